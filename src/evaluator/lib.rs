@@ -39,7 +39,7 @@ use error::Error;
 use scripts::Scripts;
 
 pub use catalog::{CommandInfo, check, commands, database, find};
-pub use parts::{PartView, client_key, entry_id_text, place_text};
+pub use parts::{PartView, client_key, entry_id_text, position_text};
 pub use reply::Reply;
 
 /// A batch with effects of this size, in bytes, gets no further programs.

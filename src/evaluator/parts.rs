@@ -45,8 +45,8 @@ impl PartView {
                 );
                 set.score(name).map(format_float).map(Self::Score)
             }
-            Part::Item(place) if entry_id(place).is_some() => {
-                let fields = if entry_id(place) == Some(EntryId::ZERO) {
+            Part::Item(position) if entry_id(position).is_some() => {
+                let fields = if entry_id(position) == Some(EntryId::ZERO) {
                     History::decode(written?)?.fields().into()
                 } else {
                     stream::fields(&written?).collect()
@@ -64,15 +64,17 @@ impl PartView {
     }
 }
 
-/// The id of an entry, if this is its place, and not that of an item in a list.
-fn entry_id(place: &Bytes) -> Option<EntryId> {
-    let is_entry = place.len() == STREAM_POSITION_BYTES;
-    stream::place(place).filter(|_| is_entry).map(|(id, _)| id)
+/// The id of an entry, if this is its position, and not that of an item in a list.
+fn entry_id(position: &Bytes) -> Option<EntryId> {
+    let is_entry = position.len() == STREAM_POSITION_BYTES;
+    stream::place(position)
+        .filter(|_| is_entry)
+        .map(|(id, _)| id)
 }
 
-/// The id of an entry as a text, if this is its place, and not that of an item in a list.
-pub fn entry_id_text(place: &Bytes) -> Option<String> {
-    entry_id(place).map(|id| id.to_string())
+/// The id of an entry as a text, if this is its position, and not that of an item in a list.
+pub fn entry_id_text(position: &Bytes) -> Option<String> {
+    entry_id(position).map(|id| id.to_string())
 }
 
 /// The number of the database, and the key in it, from a stored key.
@@ -83,19 +85,19 @@ pub fn client_key(stored: &Bytes) -> (u8, Bytes) {
     }
 }
 
-/// The place of an item in a list as a text. Places sort like these texts.
-pub fn place_text(place: &[u8]) -> String {
-    place.iter().map(|byte| format!("{byte:02x}")).collect()
+/// The position of an item in a list as a text. Positions sort like these texts.
+pub fn position_text(position: &[u8]) -> String {
+    position.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Reads the text of a place.
-pub(crate) fn parse_place(text: &[u8]) -> Option<Bytes> {
-    let mut place = BytesMut::with_capacity(text.len() / 2);
+/// Reads the text of a position.
+pub(crate) fn parse_position(text: &[u8]) -> Option<Bytes> {
+    let mut position = BytesMut::with_capacity(text.len() / 2);
     for digits in text.chunks(2) {
         let digits = std::str::from_utf8(digits)
             .ok()
             .filter(|digits| digits.len() == 2)?;
-        place.extend([u8::from_str_radix(digits, 16).ok()?]);
+        position.extend([u8::from_str_radix(digits, 16).ok()?]);
     }
-    Some(place.freeze())
+    Some(position.freeze())
 }

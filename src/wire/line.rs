@@ -18,7 +18,7 @@ pub struct Line {
     /// A member of a set or sorted set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<Blob>,
-    /// The place of an item in a list: these texts sort like the items.
+    /// The position of an item in a list: these texts sort like the items.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
     /// The id of an entry in a stream.

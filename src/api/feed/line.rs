@@ -1,7 +1,7 @@
 //! Items of the feed as lines.
 
 use sterna_core::{LiveValue, Part, RecordKey, Shown, Wall};
-use sterna_evaluator::{PartView, client_key, entry_id_text, place_text};
+use sterna_evaluator::{PartView, client_key, entry_id_text, position_text};
 use sterna_wire::line::{Deleted, Line};
 use sterna_wire::{Blob, Utc};
 
@@ -28,9 +28,9 @@ pub(super) fn of(
     match &key.part {
         Part::Field(field) | Part::FieldCounter(field) => line.field = name(field),
         Part::Member(member) | Part::Score(member) => line.member = name(member),
-        Part::Item(place) => match entry_id_text(place) {
+        Part::Item(position) => match entry_id_text(position) {
             Some(id) => line.id = Some(id),
-            None => line.at = Some(place_text(place)),
+            None => line.at = Some(position_text(position)),
         },
         Part::Value
         | Part::Clear(_)
@@ -89,7 +89,7 @@ fn deleted(part: &Part, has_objects: bool) -> Option<Deleted> {
         Part::Value | Part::Field(_) => Deleted::Value,
         Part::Counter | Part::FieldCounter(_) => Deleted::Counter,
         Part::Member(_) | Part::Score(_) => Deleted::Member,
-        Part::Item(place) if entry_id_text(place).is_some() => Deleted::Entry,
+        Part::Item(position) if entry_id_text(position).is_some() => Deleted::Entry,
         Part::Item(_) => Deleted::Item,
         Part::Expiry => Deleted::Expiry,
         Part::Conflict(_) | Part::AddedScore(_) => return None,

@@ -186,38 +186,23 @@ pub fn feed(
     }))
 }
 
-/// The part that stands for a register and its counter.
-fn canonical(part: Part) -> Part {
+/// In a `redis` keyspace: a register and the counter of what was added to it. Clients see their sum. `None` for other parts.
+fn register_and_counter(part: &Part) -> Option<(Part, Part)> {
     match part {
-        Part::Counter => Part::Value,
-        Part::FieldCounter(name) => Part::Field(name),
-        Part::AddedScore(name) => Part::Score(name),
-        Part::Value
-        | Part::Clear(_)
-        | Part::Conflict(_)
-        | Part::Field(_)
-        | Part::Member(_)
-        | Part::Expiry
-        | Part::Score(_)
-        | Part::Item(_) => part,
+        Part::Value | Part::Counter => Some((Part::Value, Part::Counter)),
+        Part::Field(name) | Part::FieldCounter(name) => {
+            Some((Part::Field(name.clone()), Part::FieldCounter(name.clone())))
+        }
+        Part::Score(name) | Part::AddedScore(name) => {
+            Some((Part::Score(name.clone()), Part::AddedScore(name.clone())))
+        }
+        Part::Clear(_) | Part::Conflict(_) | Part::Member(_) | Part::Expiry | Part::Item(_) => None,
     }
 }
 
-/// The counter that belongs to a register.
-fn counter_of(part: &Part) -> Option<Part> {
-    match part {
-        Part::Value => Some(Part::Counter),
-        Part::Field(name) => Some(Part::FieldCounter(name.clone())),
-        Part::Score(name) => Some(Part::AddedScore(name.clone())),
-        Part::Counter
-        | Part::Clear(_)
-        | Part::Conflict(_)
-        | Part::FieldCounter(_)
-        | Part::Member(_)
-        | Part::Expiry
-        | Part::AddedScore(_)
-        | Part::Item(_) => None,
-    }
+/// The part that stands for a register and its counter.
+fn shown_part(part: Part) -> Part {
+    register_and_counter(&part).map_or(part, |(register, _)| register)
 }
 
 /// What all parts of a key in a `redis` keyspace have in common.
@@ -475,7 +460,7 @@ impl<S: Read> Page<'_, S> {
             self.add(whole, Shown::Nothing);
             return self.add_object(&key, object);
         }
-        let part = canonical(changed.part);
+        let part = shown_part(changed.part);
         let key = RecordKey::new(changed.key, part);
         if object.key_type.is_none() {
             self.add(key, Shown::Nothing);
@@ -495,7 +480,7 @@ impl<S: Read> Page<'_, S> {
                 if let PartValue::Bytes(value) = value {
                     bytes += value.len();
                 }
-                let part = RecordKey::new(key.clone(), canonical(part));
+                let part = RecordKey::new(key.clone(), shown_part(part));
                 bytes += part.size();
                 parts.push(part);
                 if bytes > PAGE_BYTES_MAX {
@@ -526,8 +511,8 @@ impl<S: Read> Page<'_, S> {
             Some(PartValue::Bytes(written)) => Some(written),
             Some(PartValue::Number(_)) | None => None,
         };
-        let added = match counter_of(&key.part) {
-            Some(counter) => {
+        let added = match register_and_counter(&key.part) {
+            Some((_, counter)) => {
                 let counter = RecordKey::new(key.key.clone(), counter);
                 match key_part(keyspace, &counter, self.store)? {
                     Some(PartValue::Number(added)) => Some(added),
@@ -595,19 +580,10 @@ impl<S: Read> Page<'_, S> {
             return Ok(());
         };
         let object = self.object(&key.key)?;
-        // Of a register and its counter, the first stands for both.
-        let earlier = match &key.part {
-            Part::Counter => Some(Part::Value),
-            Part::Field(_) | Part::Score(_) => counter_of(&key.part),
-            Part::Value
-            | Part::Clear(_)
-            | Part::Conflict(_)
-            | Part::FieldCounter(_)
-            | Part::Member(_)
-            | Part::Expiry
-            | Part::AddedScore(_)
-            | Part::Item(_) => None,
-        };
+        // Of a register and its counter, the first in the order of the scan stands for both.
+        let earlier =
+            register_and_counter(&key.part).map(|(register, counter)| register.min(counter));
+        let earlier = earlier.filter(|earlier| *earlier != key.part);
         let earlier = earlier.map(|part| RecordKey::new(key.key.clone(), part));
         let is_repeated = match earlier {
             Some(earlier) => key_part(self.partition.keyspace, &earlier, self.store)?.is_some(),
@@ -616,7 +592,7 @@ impl<S: Read> Page<'_, S> {
         if object.key_type != Some(key_type) || is_repeated {
             return Ok(());
         }
-        let key = RecordKey::new(key.key, canonical(key.part));
+        let key = RecordKey::new(key.key, shown_part(key.part));
         let before = self.items.len();
         self.add_object_part(key, object)?;
         // A scan shows only what there is.

@@ -6,19 +6,20 @@ use crate::db::Db;
 use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
 use crate::list::List;
-use crate::parts::parse_place;
+use crate::parts::parse_position;
 use crate::reply::Reply;
 use crate::stream::{History, Stream};
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("place", -4, Effect::Write, (1, 1, 1), place)];
 
-/// `PLACE key ITEM place [value]` or `PLACE key ENTRY id field value …`. Without a value, removes what is there.
+/// `PLACE key ITEM position [value]` or `PLACE key ENTRY id field value …`. Without a value, removes what is there.
 fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     if arguments.accept("item") {
-        let position = parse_place(arguments.next()?).filter(|place| List::is_position(place));
-        let position = position.ok_or(Error::new("ERR this is no place in a list"))?;
+        let position =
+            parse_position(arguments.next()?).filter(|position| List::is_position(position));
+        let position = position.ok_or(Error::new("ERR this is no position in a list"))?;
         let value = arguments.rest().first();
         db.check_length(value.map_or(0, bytes::Bytes::len))?;
         if value.is_some() {

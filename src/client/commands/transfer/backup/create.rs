@@ -61,7 +61,7 @@ struct Draft {
 }
 
 /// A keyspace that is being read.
-struct Copy {
+struct KeyspaceCopy {
     name: String,
     feed: Feed,
     entry: Keyspace,
@@ -174,7 +174,7 @@ impl CreateArgs {
             let before = before.filter(|before| before.merge == *merge);
             let after = before.map(|before| before.position.clone());
             let position = after.as_deref().unwrap_or(START);
-            copies.push(Copy {
+            copies.push(KeyspaceCopy {
                 name: name.clone(),
                 feed: Feed::new((client, status), name, position, self.patience)?,
                 entry: Keyspace {
@@ -188,7 +188,7 @@ impl CreateArgs {
         draft.read(&mut copies).await?;
         // What is left is little, so that the keyspaces are as they were at about the same time.
         let last = client.clone().with_consistency(Some(self.consistency));
-        for Copy { name, feed, .. } in &mut copies {
+        for KeyspaceCopy { name, feed, .. } in &mut copies {
             *feed = Feed::new((&last, status), name, &feed.position, self.patience)?;
         }
         draft.read(&mut copies).await?;
@@ -226,7 +226,7 @@ impl CreateArgs {
 
 impl Draft {
     /// Reads the keyspaces in turn until none has more. So no position becomes so old that the cluster forgets its changes.
-    async fn read(&mut self, copies: &mut [Copy]) -> Result<(), CommandError> {
+    async fn read(&mut self, copies: &mut [KeyspaceCopy]) -> Result<(), CommandError> {
         let mut is_current = false;
         while !is_current {
             is_current = true;
@@ -248,7 +248,7 @@ impl Draft {
         Ok(())
     }
 
-    fn write(&mut self, copy: &mut Copy, text: &str) -> io::Result<()> {
+    fn write(&mut self, copy: &mut KeyspaceCopy, text: &str) -> io::Result<()> {
         if text.is_empty() {
             return Ok(());
         }
@@ -271,7 +271,7 @@ impl Draft {
     }
 
     /// Ends the last file of a keyspace.
-    fn close(&mut self, copy: &mut Copy) -> io::Result<()> {
+    fn close(&mut self, copy: &mut KeyspaceCopy) -> io::Result<()> {
         if let (Some(file), Some(name)) = (copy.file.take(), copy.entry.files.last()) {
             let file = file.finish()?;
             file.sync_all()?;
