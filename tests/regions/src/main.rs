@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn fixed_seeds_hold() {
-        for seed in 0..400 {
+        // In the last one, a region needs 90 seconds to catch up.
+        for seed in (0..400).chain([304_118]) {
             if let Err(why) = simulation::run_seed(seed, Output::Nothing) {
                 panic!("seed {seed}: {why}");
             }

@@ -653,8 +653,9 @@ impl Simulation {
         // Longer than the expiry of a deleted key is kept.
         self.now += 1_800_000_000;
         let mut quiet = 0;
-        for round in 0..400 {
-            if round == 399 {
+        // Messages are still reordered, and a page that comes too early is sent again only after six rounds.
+        for round in 0..1_000 {
+            if round == 999 {
                 return Err(format!("the regions still differ: {}", self.describe()));
             }
             self.now += 250_000;
