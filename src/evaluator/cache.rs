@@ -8,6 +8,7 @@ use sterna_core::{KeyspaceId, Part, Read, RecordKey, StoreError};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
 use crate::error;
+use crate::flushes::Flushes;
 use crate::key_index::KeyIndex;
 use crate::object::Object;
 
@@ -28,6 +29,7 @@ pub(crate) struct Cache {
     /// The keys that this batch may have changed.
     changed: Vec<Bytes>,
     index: KeyIndex,
+    pub(crate) flushes: Flushes,
     last_version: u64,
 }
 
@@ -38,6 +40,7 @@ impl Cache {
         self.older.clear();
         self.unapplied.clear();
         self.index = KeyIndex::default();
+        self.flushes = Flushes::default();
     }
 
     /// The store has the changes of the batches up to this number.
@@ -138,6 +141,9 @@ impl Cache {
                 return false;
             };
             object.is_in_batch = false;
+            if object.value().is_some() {
+                self.flushes.on_written(key);
+            }
             visit(key, object)
         });
         changed.iter().for_each(|key| self.index.add(key));
@@ -150,6 +156,7 @@ impl Cache {
 
     /// Forgets what a batch has changed.
     pub(crate) fn abandon_batch(&mut self) {
+        self.flushes = Flushes::default();
         for key in std::mem::take(&mut self.changed) {
             self.forget(&key);
         }
@@ -184,6 +191,7 @@ impl Cache {
     ) -> Result<(), StoreError> {
         for record in changed {
             self.index.add(&record.key);
+            self.flushes.on_written(&record.key);
             let known = self.recent.get_mut(&record.key);
             let Some(object) = known.or_else(|| self.older.get_mut(&record.key)) else {
                 continue;

@@ -316,9 +316,14 @@ impl<'a> Db<'a> {
     /// Deletes up to `most` keys of the current database, or of all. Returns whether there may be more.
     pub(crate) fn clear(&mut self, databases: Databases, most: usize) -> Result<bool> {
         self.check_all_keys()?;
-        let found = key_names(self.partition, 1, (Token(0), most), self.store)?;
-        let has_more = found.len() >= most;
-        let found = found.into_iter().map(|name| name.key);
+        let database = (databases == Databases::Current).then_some(self.database);
+        let flush = self.cache.flushes.resume(database);
+        let found = key_names(self.partition, 1, (flush.next, most), self.store)?;
+        let next = next_page(&found, most);
+        if let Some(next) = next {
+            self.cache.flushes.pause(database, next);
+        }
+        let found = found.into_iter().map(|name| name.key).chain(flush.written);
         let all: BTreeSet<Bytes> = found.chain(self.cache.unapplied().cloned()).collect();
         for stored in all {
             if databases == Databases::All || self.unstored(&stored).is_some() {
@@ -327,7 +332,7 @@ impl<'a> Db<'a> {
                 self.touched.push(stored);
             }
         }
-        Ok(has_more)
+        Ok(next.is_some())
     }
 
     /// Up to `most` keys of the current database, in the order of their tokens, from one on. Returns the token to go on with, if there
@@ -339,9 +344,7 @@ impl<'a> Db<'a> {
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
         self.check_all_keys()?;
         let found = key_names(self.partition, 1, (from, most), self.store)?;
-        let next = found.last().filter(|_| found.len() >= most);
-        let next =
-            next.and_then(|last| Some(Token(((last.token.0 >> 12) + 1).checked_mul(1 << 12)?)));
+        let next = next_page(&found, most);
         let is_in_page = |token: Token| token >= from && next.is_none_or(|next| token < next);
         let changed: BTreeSet<Bytes> = self.cache.unapplied().cloned().collect();
         let mut names: Vec<KeyName> = Vec::new();
@@ -459,4 +462,10 @@ impl<'a> Db<'a> {
             published: self.published,
         }
     }
+}
+
+/// The token after a page of up to `most` keys, if more may follow.
+fn next_page(found: &[KeyName], most: usize) -> Option<Token> {
+    let last = found.last().filter(|_| found.len() >= most)?;
+    ((last.token.0 >> 12) + 1).checked_mul(1 << 12).map(Token)
 }

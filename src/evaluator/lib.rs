@@ -11,6 +11,7 @@ mod counted;
 mod db;
 mod entry_id;
 mod error;
+mod flushes;
 mod hash;
 mod hash_ordered;
 mod key_index;

@@ -101,21 +101,27 @@ impl Region {
     }
 
     fn run(&mut self, now: u64, command: &str) -> String {
+        match self
+            .evaluate(now, vec![Self::program(0, command)], false)
+            .as_slice()
+        {
+            [Evaluated::Done(reply)] => shown(command, reply),
+            other => panic!("{command}: {other:?}"),
+        }
+    }
+
+    fn program(database: u8, command: &str) -> Program {
         let words = command.split(' ').map(|word| Bytes::from(word.to_owned()));
         let step = Step {
-            database: 0,
+            database,
             watched: None,
             commands: vec![words.collect()],
         };
-        let program = Program {
+        Program {
             protocol: 2,
             access: Access::default(),
             may_wait: false,
             steps: [step].into(),
-        };
-        match self.evaluate(now, vec![program], false).as_slice() {
-            [Evaluated::Done(reply)] => shown(command, reply),
-            other => panic!("{command}: {other:?}"),
         }
     }
 
@@ -262,4 +268,40 @@ fn a_key_that_cannot_be_renamed_stays() {
     let refused = region.run(2, &format!("RENAME k {long}"));
     assert!(refused.contains("too long"), "{refused}");
     assert_eq!(region.run(3, "GET k"), "v");
+}
+
+#[test]
+fn a_flush_ends_beside_a_large_database_and_misses_nothing_written_meanwhile() {
+    let Regions { mut a, mut b, now } = Regions::new();
+    let set = |region: &mut Region, database, name: &str, count| {
+        let pairs: String = (0..count).map(|n| format!(" {name}{n} v")).collect();
+        region.evaluate(
+            now,
+            vec![Region::program(database, &format!("MSET{pairs}"))],
+            false,
+        );
+    };
+    set(&mut a, 0, "kept", 11_000);
+    set(&mut a, 1, "old", 1_000);
+    let flush = Program {
+        may_wait: true,
+        ..Region::program(1, "FLUSHDB")
+    };
+    let mut pages = 1;
+    while matches!(
+        a.evaluate(now, vec![flush.clone()], false)[..],
+        [Evaluated::Continues]
+    ) {
+        pages += 1;
+        assert!(pages <= 3);
+        set(&mut a, 1, "here", 20);
+        set(&mut b, 1, "there", 20);
+        a.merge(&b);
+    }
+    let left = a.evaluate(now, vec![Region::program(1, "DBSIZE")], false);
+    assert!(
+        matches!(&left[..], [Evaluated::Done(reply)] if reply == ":0\r\n"),
+        "{left:?}"
+    );
+    assert_eq!((pages, a.run(now, "DBSIZE").as_str()), (3, "11000"));
 }
