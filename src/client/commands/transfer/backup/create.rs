@@ -28,6 +28,8 @@ use crate::http::Client;
 
 /// Compressed bytes of a file, after which the next one begins.
 const FILE_BYTES: u64 = 64 << 20;
+/// The fastest level, because a backup often shares its machine with a node.
+const ZSTD_LEVEL: i32 = 1;
 /// After this time, a backup is a full one again, so that old ones can be deleted.
 const FULL_EVERY: Duration = Duration::from_hours(24 * 7);
 
@@ -257,13 +259,15 @@ impl Draft {
             None => {
                 let number = copy.entry.files.len() + 1;
                 let name = format!("{}.{number:04}.ndjson.zst", copy.name);
-                let mut file = Encoder::new(File::create(self.folder.join(&name))?, 0)?;
+                let mut file = Encoder::new(File::create(self.folder.join(&name))?, ZSTD_LEVEL)?;
                 file.include_checksum(true)?;
                 copy.entry.files.push(name);
                 copy.file.insert(file)
             }
         };
         file.write_all(text.as_bytes())?;
+        // Compress each page by itself. A full block takes milliseconds, for which a node on this machine may lose its processor.
+        file.flush()?;
         if file.get_ref().metadata()?.len() >= FILE_BYTES {
             self.close(copy)?;
         }
