@@ -42,7 +42,7 @@ pub struct Settings {
     pub silence_max: Duration,
     /// A page with this many bytes gets no further log entries.
     pub page_bytes_max: usize,
-    /// Unacknowledged pages to one region, for each origin.
+    /// Unacknowledged pages to one region, for each origin. If a partition commits more often in a round trip, changes wait.
     pub pages_in_flight_max: usize,
     /// When a node has sent this many bytes of changes that are not acknowledged, each of its partitions sends one page at
     /// a time. After a long network outage, the send queue would otherwise overflow.
@@ -68,7 +68,7 @@ impl Default for Settings {
             idle_status_every: Duration::from_secs(1),
             silence_max: Duration::from_secs(3),
             page_bytes_max: 256 << 10,
-            pages_in_flight_max: 16,
+            pages_in_flight_max: 128,
             send_window: 4 << 20,
             merge_window: 256 << 10,
             log_bytes_max: 64 << 20,

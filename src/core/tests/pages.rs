@@ -49,6 +49,7 @@ fn a_relay_passes_pages_on_whole() {
 fn a_region_that_catches_up_gets_a_window_at_a_time() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     cluster.settings.page_bytes_max = 1;
+    cluster.settings.pages_in_flight_max = 16;
     cluster.elect(US);
     cluster.run(1);
     cluster.cut(US, EU);
