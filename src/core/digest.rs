@@ -1,7 +1,7 @@
 //! The Merkle tree of one partition, in memory. Two regions compare their trees to find the records that differ.
 //!
 //! A leaf is the wrapping sum of the hashes of all records in its range of tokens. Every other node is the sum of its
-//! children. So a change costs two additions on each level.
+//! children.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,10 +33,12 @@ impl DigestNode {
     }
 }
 
-/// The tree. It keeps no nodes that are zero, so an empty partition needs no memory.
+/// The tree. It keeps no nodes whose children are all zero, so an empty partition needs no memory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Tree {
-    nodes: BTreeMap<DigestNode, u128>,
+    root: u128,
+    /// The sums of the leaves, by the index of their parent. The nodes between them and the root are rarely needed.
+    leaves: BTreeMap<u16, Box<[u128; DIGEST_FANOUT as usize]>>,
 }
 
 impl Tree {
@@ -47,29 +49,26 @@ impl Tree {
 
     /// Adds a hash to a leaf, wrapping. To remove a hash, add its negative.
     pub fn add(&mut self, leaf: u16, delta: u128) {
-        let mut index = leaf;
-        for level in (0..=DIGEST_LEVELS).rev() {
-            let node = DigestNode { level, index };
-            let sum = self.nodes.entry(node).or_default();
+        self.root = self.root.wrapping_add(delta);
+        let sums = self.leaves.entry(leaf / DIGEST_FANOUT).or_default();
+        if let Some(sum) = sums.get_mut(usize::from(leaf % DIGEST_FANOUT)) {
             *sum = sum.wrapping_add(delta);
-            if *sum == 0 {
-                self.nodes.remove(&node);
+            if *sum == 0 && sums.iter().all(|sum| *sum == 0) {
+                self.leaves.remove(&(leaf / DIGEST_FANOUT));
             }
-            index /= DIGEST_FANOUT;
         }
     }
 
     /// The sum of all records.
     pub fn root(&self) -> u128 {
-        self.hash(DigestNode { level: 0, index: 0 })
+        self.root
     }
 
     /// The sum of one leaf.
     pub fn leaf(&self, leaf: u16) -> u128 {
-        self.hash(DigestNode {
-            level: DIGEST_LEVELS,
-            index: leaf,
-        })
+        let sums = self.leaves.get(&(leaf / DIGEST_FANOUT));
+        let sum = sums.and_then(|sums| sums.get(usize::from(leaf % DIGEST_FANOUT)));
+        sum.copied().unwrap_or_default()
     }
 
     /// The sums of a node's children. `None` for a leaf, or a node that does not exist.
@@ -88,7 +87,8 @@ impl Tree {
     }
 
     fn hash(&self, node: DigestNode) -> u128 {
-        self.nodes.get(&node).copied().unwrap_or_default()
+        let sums = node.leaves().map(|leaf| self.leaf(leaf));
+        sums.fold(0, u128::wrapping_add)
     }
 }
 
