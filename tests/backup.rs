@@ -358,6 +358,31 @@ async fn a_reader_of_the_feed_may_be_killed() {
     }
 }
 
+/// The feed says when a key is deleted. The other region must first have confirmed that it has not given the key more time.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_key_is_deleted_although_the_other_region_never_writes() {
+    let (mut cluster, redis) = cluster("expiry", &[("us", 1), ("eu", 1)], 1);
+    cluster.start_all(&["us-1", "eu-1"]).await;
+    cluster.succeed("us-1", &["upgrade", "finish"]);
+    let mut client = Connection::new(&redis);
+    until("it is written", async || {
+        client.write("SET k v PX 1000", false)
+    })
+    .await;
+    let output = cluster.path("lines");
+    let mut watch = cluster.command("us-1", &["watch", "redis"]);
+    let mut reader = watch
+        .stdout(File::create(&output).unwrap())
+        .spawn()
+        .unwrap();
+    until("it is deleted", async || {
+        fs::read_to_string(&output).unwrap().contains("\"deleted\"")
+    })
+    .await;
+    reader.kill().unwrap();
+    reader.wait().unwrap();
+}
+
 /// Types what docs/backup.md says.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_the_manual_work() {

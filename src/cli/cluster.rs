@@ -17,7 +17,7 @@ use crate::net::{Identity, bind, direct};
 use crate::node::{Handle, RunningNode, StartMode, StartOptions, Tasks, stored_revision};
 use crate::placement::{self, Region, Revision, Topology};
 use crate::redis;
-use crate::storage::DataDir;
+use crate::storage::{CacheSize, DataDir};
 
 use super::ServerError;
 use super::emulated_links::EmulatedLinks;
@@ -39,6 +39,7 @@ pub(super) struct NodeOptions<'a> {
     pub(super) port_offset: u16,
     /// The directory of its data.
     pub(super) data: DataDir,
+    pub(super) cache: CacheSize,
     pub(super) mode: StartMode,
     pub(super) identity: Identity,
     /// The servers, but for the links.
@@ -96,6 +97,7 @@ pub(super) async fn start(
         port_offset: options.port_offset,
         node: node.id,
         data: options.data,
+        cache: options.cache,
         mode: options.mode,
         identity: options.identity,
         socket: socket.map_err(listen_error(node.peer_listen()))?,

@@ -19,6 +19,7 @@ use crate::net::wan::Wan;
 use crate::net::{Identity, PeerName, Pem, make_ca, make_node};
 use crate::node::{RunningNode, StartMode, store_revision};
 use crate::placement::{Revision, Topology};
+use crate::storage::CacheSize;
 use crate::storage::DataDir;
 
 use super::ServerError;
@@ -226,6 +227,7 @@ impl DevCluster {
                     file: &self.file,
                     port_offset: self.port_offset,
                     data,
+                    cache: CacheSize::DEFAULT.shared_by(topology.nodes().count()),
                     mode: self.mode,
                     identity: identity(&self.ca, &name)?,
                     server: Options {

@@ -16,6 +16,7 @@ use crate::http::{AllowedHosts, HttpLimits, Options, Security};
 use crate::net::{HttpTls, Identity, small_buffers};
 use crate::node::{RunningNode, StartMode, store_revision, was_removed};
 use crate::placement::{self, Revision, Topology};
+use crate::storage::CacheSize;
 
 use super::ServerError;
 use super::cert::host_of;
@@ -47,6 +48,9 @@ pub struct ServeArgs {
     /// The directory with ca.pem, ID.pem and ID.key
     #[arg(long, value_name = "DIR")]
     certs: PathBuf,
+    /// Memory for caching data, in MiB. The node needs more beside it: see docs/storage.md
+    #[arg(long, default_value_t = CacheSize::DEFAULT, value_name = "MIB")]
+    cache_mib: CacheSize,
     /// Go on without data that is damaged or lost, even if no other node has a copy. What only this node had is lost
     #[arg(long, group = "mode")]
     start_empty: bool,
@@ -171,6 +175,7 @@ impl ServeArgs {
             file: &file,
             port_offset: 0,
             data,
+            cache: self.cache_mib,
             mode: self.mode(),
             identity,
             server: Options {

@@ -236,6 +236,11 @@ impl Raft {
         self.log.membership().0
     }
 
+    /// Asks for pre-votes at the next tick, unless a leader is heard first. If a group starts together, this replica wins.
+    pub fn campaign_early(&mut self) {
+        self.election_at = self.now + 1;
+    }
+
     /// Advances the time by one tick.
     pub fn tick(&mut self) {
         self.now += 1;

@@ -7,7 +7,7 @@ use bytes::{BufMut as _, Bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sterna_consensus::{Persist, Saved};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::{PartitionId, codec};
 
@@ -27,11 +27,12 @@ pub enum ColumnFamily {
 }
 
 impl ColumnFamily {
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::Records, Self::Logs, Self::Meta];
+
     /// The space with this number.
     pub fn of(number: u8) -> Option<Self> {
-        [Self::Records, Self::Logs, Self::Meta]
-            .into_iter()
-            .find(|space| *space as u8 == number)
+        Self::ALL.into_iter().find(|space| *space as u8 == number)
     }
 }
 
@@ -200,7 +201,7 @@ impl Memory {
 }
 
 fn checksum(space: ColumnFamily, name: &[u8], encoded: &[u8]) -> [u8; 8] {
-    let mut hash = Xxh3::new();
+    let mut hash = Xxh3Default::new();
     hash.update(&[space as u8]);
     hash.update(name);
     hash.update(encoded);
@@ -223,7 +224,7 @@ pub(crate) fn encode_version<T: Serialize + ?Sized>(
     name: &[u8],
     value: &T,
 ) -> Bytes {
-    let mut stored = bytes::BytesMut::with_capacity(64);
+    let mut stored = bytes::BytesMut::with_capacity(256);
     stored.put_u64(0);
     // All stored types can be encoded. If one could not, the value would read as damaged.
     drop(codec::encode_into(version, value, &mut stored));

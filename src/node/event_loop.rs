@@ -29,6 +29,8 @@ const VIEW_EVERY: Duration = Duration::from_millis(200);
 const SLOW: Duration = Duration::from_millis(500);
 /// If one batch takes longer, the disk hangs, and the process ends.
 const HUNG: Duration = Duration::from_secs(30);
+/// The same for a checkpoint, which may have to wait until the engine has merged tables.
+const CHECKPOINT_HUNG: Duration = Duration::from_mins(5);
 /// A stop waits at most this long for requests in flight.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
 
@@ -82,6 +84,11 @@ impl EventLoop {
             let event = self.next(&stop, true).await;
             if matches!(event, Event::Stop) {
                 break;
+            }
+            if self.state.pending.len() > 1 {
+                // The runtime runs a woken task first, so each request would get a turn of its own. Let the other connections
+                // deliver theirs.
+                tokio::task::yield_now().await;
             }
             self.turn(event);
         }
@@ -223,7 +230,7 @@ impl EventLoop {
     }
 
     fn execute_outputs(&mut self, now: Present) {
-        let (mut writes, mut work) = (Vec::new(), Vec::new());
+        let (mut writes, mut work, mut queries) = (Vec::new(), Vec::new(), Vec::new());
         for output in self.node.flush(now) {
             match output {
                 Output::Send(to, message) => {
@@ -233,7 +240,7 @@ impl EventLoop {
                 Output::WriteLog(partition, write) => writes.push((partition, write)),
                 Output::Store(op) => work.push(op),
                 Output::Query(number, partition, query) => {
-                    self.shared.store.query(number, partition, query);
+                    queries.push((number, partition, query));
                 }
                 Output::Evaluate(number, partition, batch) => {
                     self.shared.store.evaluate(number, partition, batch);
@@ -254,6 +261,7 @@ impl EventLoop {
         if !work.is_empty() {
             self.shared.store.submit(work);
         }
+        self.shared.store.query(queries);
     }
 
     fn reply(&mut self, id: RequestId, outcome: Outcome) {
@@ -279,10 +287,11 @@ impl EventLoop {
     fn check_disk(&mut self) {
         let now = self.now();
         let busy = self.shared.store.busy_for();
-        if busy > HUNG {
+        let longest = busy.max(self.shared.store.checkpoint_busy_for());
+        if busy > HUNG || longest > CHECKPOINT_HUNG {
             tracing::error!(
                 "the disk has not answered for {} s, the node stops",
-                busy.as_secs()
+                longest.as_secs()
             );
             std::process::abort();
         }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::net::{Identity, NetConfig, Network, PeerInfo};
 use crate::placement::{Revision, Topology, layout};
-use crate::storage::{DataDir, Error, Store, StoreOptions, WhenDamaged, abort};
+use crate::storage::{CacheSize, DataDir, Error, Store, StoreOptions, WhenDamaged, abort};
 
 use super::clock::Clock;
 use super::disk;
@@ -62,6 +62,8 @@ pub struct StartOptions {
     pub node: NodeId,
     /// Its data directory. It stays locked until the node has stopped.
     pub data: DataDir,
+    /// The memory for the caches of its store.
+    pub cache: CacheSize,
     /// Whether to recover from a loss.
     pub mode: StartMode,
     /// Its certificate and key.
@@ -121,6 +123,7 @@ impl RunningNode {
             partitions: topology.partitions,
             own: layout.own_partitions(),
             limits: topology.limits.clone(),
+            cache: options.cache,
             when_damaged: if options.mode == StartMode::MayStartEmpty {
                 WhenDamaged::StartEmpty
             } else if has_other_replicas(&layout) {

@@ -340,8 +340,8 @@ mod tests {
     use sterna_core::node::{Applier, StoreOp};
     use sterna_core::{ColumnFamily, KeyspaceId, Limits, NodeId, PartitionId};
 
-    use super::super::DataDir;
     use super::super::store::{Store, StoreOptions, WhenDamaged};
+    use super::super::{CacheSize, DataDir};
     use super::*;
 
     const PARTITION: PartitionId = PartitionId {
@@ -395,6 +395,7 @@ mod tests {
                 disk_low_bytes: u64::MAX,
                 ..Limits::default()
             },
+            cache: CacheSize::MIN,
             when_damaged: WhenDamaged::Refuse,
             on_failure: Arc::new(|reason| panic!("{reason}")),
         };

@@ -10,19 +10,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use fjall::config::PartitioningPolicy;
 use fjall::{
     AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable as _,
 };
 use sterna_core::{ColumnFamily, Read, Span, StoreError, Visit};
 
+use super::buffer::Change;
 use super::compaction::Tables;
 use super::damage::{COMMIT, DataState, STORE};
-use super::staged::Batch;
 use super::tail::{Tail, TailFile};
-use super::{Error, journal, release};
+use super::{CacheSize, Error, journal, release};
 
-/// Block cache in bytes. Several nodes may run in one process.
-const CACHE_BYTES: u64 = 16 << 20;
 /// Table files that stay open. Reading from another one costs some microseconds more. Several nodes and their clients may share
 /// the process's limit of open files: see `src/cli/file_limit.rs`.
 const OPEN_TABLES_MAX: usize = 32;
@@ -30,7 +29,7 @@ const OPEN_TABLES_MAX: usize = 32;
 const WORKERS: usize = 1;
 /// The engine's own limit for memtables is so much higher than ours that it is never reached. Beyond it, each commit asks the
 /// worker to replace the memtable. During a compaction these requests could fill the worker's queue, and block it forever.
-const ENGINE_LIMIT_FACTOR: u64 = 8;
+const ENGINE_LIMIT_FACTOR: u64 = 16;
 /// Total journal size in bytes at which idle memtables are flushed too. Journals may still grow larger.
 const JOURNAL_BYTES: u64 = 192 << 20;
 /// The version of the engine's files.
@@ -64,7 +63,7 @@ impl Keyspaces {
 
 impl Engine {
     /// Opens the database in the directory `store` of a data directory. Creates what does not exist.
-    pub(super) fn open(data: &Path) -> Result<Self, Error> {
+    pub(super) fn open(data: &Path, cache: CacheSize) -> Result<Self, Error> {
         let path = data.join(STORE);
         fs::create_dir_all(data).map_err(file_error("create the directory", data))?;
         let exists = path.try_exists().map_err(file_error("look for", &path))?;
@@ -75,7 +74,7 @@ impl Engine {
         check_version(&path)?;
         check_families(&path)?;
         journal::check(&path)?;
-        let (database, keyspaces) = open(&path)?;
+        let (database, keyspaces) = open(&path, cache)?;
         Ok(Self {
             database,
             keyspaces,
@@ -83,53 +82,41 @@ impl Engine {
         })
     }
 
-    /// Makes a batch visible, and returns its size in bytes. Only [`Engine::sync`] makes it durable.
-    /// `tail` names the batch.
-    pub(super) fn commit(&self, batch: &Batch, tail: Tail) -> Result<usize, Error> {
-        // The journal may buffer the batch: after a crash, what is missing is applied again from the Raft log.
-        let mut out = self.database.batch().durability(None);
-        let mut bytes = 0;
-        for (space, changes) in batch {
-            let keyspace = self.keyspaces.get(*space);
-            for (name, value) in changes {
-                bytes += name.len() + value.as_ref().map_or(0, Bytes::len);
-                match value {
-                    Some(value) => out.insert(keyspace, name.as_slice(), value.as_ref()),
-                    None => out.remove(keyspace, name.as_slice()),
-                }
-            }
-        }
-        out.commit().map_err(engine_error(COMMIT))?;
-        for space in batch.keys() {
-            let keyspace = self.keyspaces.get(*space);
-            let is_full = keyspace.tree.active_memtable().size() > memtable_bytes(*space);
-            if is_full {
-                // The engine may write the memtable to a table before it syncs the journal. After a crash, half of this batch
-                // would be there. And without `tail`, nobody would notice if the journal were damaged: some column families would
-                // have later batches than others.
-                self.sync(tail)?;
-                keyspace.rotate_memtable().map_err(engine_error(COMMIT))?;
-            }
-        }
-        Ok(bytes)
-    }
-
-    /// Waits until all committed batches are on disk. `tail` names the last one.
-    pub(super) fn sync(&self, tail: Tail) -> Result<(), Error> {
+    /// Commits changes as one batch, and waits until it is on disk. `tail` names it.
+    pub(super) fn commit(
+        &self,
+        changes: impl IntoIterator<Item = (ColumnFamily, Change)>,
+        tail: Tail,
+    ) -> Result<(), Error> {
         // fdatasync also syncs the metadata that is needed to read the data, such as the length.
-        self.database
-            .persist(PersistMode::SyncData)
-            .map_err(engine_error(COMMIT))?;
+        let mut batch = self
+            .database
+            .batch()
+            .durability(Some(PersistMode::SyncData));
+        for (space, (name, value)) in changes {
+            let keyspace = self.keyspaces.get(space);
+            match value {
+                Some(value) => batch.insert(keyspace, name, value.as_ref()),
+                None => batch.remove(keyspace, name),
+            }
+        }
+        batch.commit().map_err(engine_error(COMMIT))?;
+        // Before a memtable becomes a table. Otherwise nobody would notice if the journal were damaged: some column families would
+        // have later batches than others.
         if let Err(error) = self.tail.write(tail) {
             tracing::warn!(%error, "cannot write the file `tail`");
+        }
+        for space in ColumnFamily::ALL {
+            let keyspace = self.keyspaces.get(space);
+            if keyspace.tree.active_memtable().size() > memtable_bytes(space) {
+                keyspace.rotate_memtable().map_err(engine_error(COMMIT))?;
+            }
         }
         Ok(())
     }
 
     /// Replaces all memtables that are not empty. The engine writes them to tables.
-    pub(super) fn flush(&self, tail: Tail) -> Result<(), Error> {
-        // See `commit`.
-        self.sync(tail)?;
+    pub(super) fn flush(&self) -> Result<(), Error> {
         for keyspace in self.tables().keyspaces {
             keyspace.rotate_memtable().map_err(engine_error(COMMIT))?;
         }
@@ -155,8 +142,8 @@ impl Engine {
     }
 
     /// The state after the last commit. Must not be called during a commit.
-    pub(super) fn snapshot(&self) -> Snapshot {
-        Snapshot {
+    pub(super) fn snapshot(&self) -> EngineSnapshot {
+        EngineSnapshot {
             snapshot: self.database.snapshot(),
             keyspaces: self.keyspaces.clone(),
         }
@@ -197,7 +184,7 @@ fn create(data: &Path, path: &Path, tail: &mut TailFile) -> Result<(), Error> {
         fs::remove_dir_all(&temporary)
             .map_err(file_error("remove the unfinished directory", &temporary))?;
     }
-    drop(open(&temporary)?);
+    drop(open(&temporary, CacheSize::MIN)?);
     release::claim(&temporary)?;
     // The new store need not have the batches of a store that was removed.
     tail.reset()
@@ -226,9 +213,9 @@ fn check_version(path: &Path) -> Result<(), Error> {
     })
 }
 
-fn open(path: &Path) -> Result<(Database, Keyspaces), Error> {
+fn open(path: &Path, cache: CacheSize) -> Result<(Database, Keyspaces), Error> {
     let database = Database::builder(path)
-        .cache_size(CACHE_BYTES)
+        .cache_size(cache.block_cache_bytes())
         .max_cached_files(Some(OPEN_TABLES_MAX))
         .max_journaling_size(JOURNAL_BYTES)
         .worker_threads(WORKERS)
@@ -257,7 +244,12 @@ fn open(path: &Path) -> Result<(Database, Keyspaces), Error> {
         let limit = memtable_bytes(space) * ENGINE_LIMIT_FACTOR;
         database
             .keyspace(name, || {
-                KeyspaceCreateOptions::default().max_memtable_size(limit)
+                // Otherwise a read that misses the cache loads the whole index and filter of a table. Those of level 0 stay in memory.
+                let in_parts = PartitioningPolicy::new([false, true]);
+                KeyspaceCreateOptions::default()
+                    .max_memtable_size(limit)
+                    .index_block_partitioning_policy(in_parts.clone())
+                    .filter_block_partitioning_policy(in_parts)
             })
             .map_err(engine_error("open a keyspace of the database"))
     };
@@ -284,13 +276,12 @@ fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Er
 }
 
 /// A fixed state of the database.
-#[derive(Clone)]
-pub(super) struct Snapshot {
+pub(super) struct EngineSnapshot {
     snapshot: fjall::Snapshot,
     keyspaces: Keyspaces,
 }
 
-impl Snapshot {
+impl EngineSnapshot {
     /// The size of all tables in bytes.
     pub(super) fn disk_space(&self) -> u64 {
         let Keyspaces {
@@ -302,7 +293,7 @@ impl Snapshot {
     }
 }
 
-impl Read for Snapshot {
+impl Read for EngineSnapshot {
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let found = self.snapshot.get(self.keyspaces.get(space), name);
         let found = found.map_err(unreadable(space, name))?;
@@ -326,13 +317,15 @@ impl Read for Snapshot {
 }
 
 fn unreadable(space: ColumnFamily, name: &[u8]) -> impl FnOnce(fjall::Error) -> StoreError {
-    let name = name.to_vec();
     move |cause| {
         let text = cause.to_string();
         tracing::error!(error = text, "the database cannot be read");
         let action = "read the database";
         match (Error::Engine { action, cause }).data_state() {
-            DataState::Damaged => StoreError::Damaged { space, name },
+            DataState::Damaged => StoreError::Damaged {
+                space,
+                name: name.to_vec(),
+            },
             DataState::Suspect | DataState::Intact => StoreError::Unreadable(text),
         }
     }

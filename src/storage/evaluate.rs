@@ -28,7 +28,7 @@ impl EvaluatorThread {
     pub(super) fn run(mut self, requests: &mpsc::Receiver<EvaluateRequest>) {
         self.shared.watch_thread();
         while let Ok(EvaluateRequest::Batch(number, partition, batch)) = requests.recv() {
-            let snapshot = self.shared.published.load_full();
+            let snapshot = self.shared.published.load();
             match self
                 .evaluator
                 .evaluate(partition, number, *batch, &*snapshot)

@@ -120,15 +120,6 @@ fn is_zero_after(reader: &mut BufReader<File>, end: u64) -> io::Result<bool> {
     }
 }
 
-/// Syncs the newest journal without blocking the engine. Does nothing if it cannot be opened: the engine syncs it later.
-pub(super) fn sync_newest(store: &Path) -> io::Result<()> {
-    let newest = journals(store).ok().and_then(|mut all| all.pop());
-    match newest.and_then(|path| File::open(path).ok()) {
-        Some(journal) => journal.sync_data(),
-        None => Ok(()),
-    }
-}
-
 /// The journals of a store, oldest first.
 fn journals(store: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(file::numbered(store, "jnl")?.into_values().collect())

@@ -1,11 +1,13 @@
-//! A node's store: a write-ahead log for consensus, a fjall database for everything else, a writer thread for each of them,
-//! and a few readers.
+//! A node's store: a write-ahead log for consensus, a fjall database with a write buffer for everything else, and the
+//! threads that write and read them.
 //!
 //! `sterna_core::node::Applier` decides what to write, and runs on the writer thread. This module does group commit, gives snapshots
 //! to readers, and handles damage.
 //!
 //! Invariant: what was reported as synced survives a power failure. Readers see all committed data, synced or not.
 
+mod buffer;
+mod checkpoint;
 mod compaction;
 mod damage;
 mod engine;
@@ -15,10 +17,11 @@ pub(crate) mod file;
 mod journal;
 mod lock;
 mod lost;
-mod recent;
+mod memory;
 mod recover;
 mod release;
 mod scrub;
+mod snapshot;
 mod staged;
 mod store;
 mod supervise;
@@ -31,5 +34,6 @@ mod writer;
 pub use compaction::free_bytes;
 pub use error::Error;
 pub use lock::DataDir;
+pub use memory::CacheSize;
 pub use scrub::ScrubStats;
 pub use store::{OnFailure, Store, StoreFiles, StoreOptions, StoreStats, WhenDamaged, abort};

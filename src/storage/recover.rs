@@ -70,8 +70,9 @@ fn is_store_gone(data: &Path) -> Result<bool, Error> {
 
 fn try_open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Error> {
     let (directory, node, partitions) = (data.to_owned(), options.node, options.partitions);
+    let cache = options.cache;
     supervise::run(data, "open the store", OPEN_MAX, move || {
-        StoreFiles::open(&directory, node, partitions)
+        StoreFiles::open(&directory, node, partitions, cache)
     })
 }
 

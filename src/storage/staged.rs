@@ -17,8 +17,8 @@ type Found = (ColumnFamily, Vec<u8>, Option<Bytes>);
 #[derive(Debug)]
 pub(super) struct StagedStore<'a, S> {
     base: &'a S,
-    /// The last two values that were read from it. Who changes a value has usually just read it, and needs it again.
-    last_read: RefCell<[Option<Found>; 2]>,
+    /// The last values that were read from it. Who changes a value has usually just read it, and needs it again.
+    last_read: RefCell<[Option<Found>; 3]>,
     /// The batch.
     pub(super) batch: Batch,
 }
@@ -39,14 +39,19 @@ impl<S: Read> Read for StagedStore<'_, S> {
             return Ok(staged.clone());
         }
         let mut last_read = self.last_read.borrow_mut();
-        let is_wanted = |found: &&Found| found.0 == space && found.1 == name;
-        if let Some((_, _, value)) = last_read.iter().flatten().find(is_wanted) {
-            return Ok(value.clone());
-        }
-        let value = self.base.get(space, name)?;
-        last_read.rotate_right(1);
-        let [newest, _] = &mut *last_read;
-        *newest = Some((space, name.to_vec(), value.clone()));
+        let is_wanted = |found: &mut Found| found.0 == space && found.1 == name;
+        let known = last_read
+            .iter_mut()
+            .find_map(|found| found.take_if(is_wanted));
+        let found = match known {
+            Some(found) => found,
+            None => (space, name.to_vec(), self.base.get(space, name)?),
+        };
+        let value = found.2.clone();
+        // It becomes the first. The others move up to its old place, or the last one is dropped.
+        last_read
+            .iter_mut()
+            .try_fold(found, |found, place| place.replace(found));
         Ok(value)
     }
 
@@ -55,33 +60,9 @@ impl<S: Read> Read for StagedStore<'_, S> {
             return Ok(());
         }
         let staged = self.batch.get(&space).into_iter();
-        let mut staged = staged
-            .flat_map(|changes| changes.range::<[u8], _>(span.bounds()))
-            .peekable();
-        let mut flow = ControlFlow::Continue(());
-        self.base.range(space, span, &mut |name, value| {
-            while let Some((before, change)) = staged.next_if(|(next, _)| next.as_slice() < name) {
-                if let Some(value) = change {
-                    flow = visit(before, value);
-                }
-                if flow.is_break() {
-                    return flow;
-                }
-            }
-            flow = match staged.next_if(|(next, _)| next.as_slice() == name) {
-                Some((_, Some(value))) => visit(name, value),
-                Some((_, None)) => ControlFlow::Continue(()),
-                None => visit(name, value),
-            };
-            flow
-        })?;
-        let mut rest = staged.filter_map(|(name, change)| Some((name, change.as_ref()?)));
-        while flow.is_continue()
-            && let Some((name, value)) = rest.next()
-        {
-            flow = visit(name, value);
-        }
-        Ok(())
+        let staged = staged.flat_map(|changes| changes.range::<[u8], _>(span.bounds()));
+        let staged = staged.map(|(name, value)| (name, value.clone()));
+        overlay(staged, visit, |visit| self.base.range(space, span, visit))
     }
 }
 
@@ -89,4 +70,35 @@ impl<S: Read> Store for StagedStore<'_, S> {
     fn set(&mut self, space: ColumnFamily, name: Vec<u8>, value: Option<Bytes>) {
         self.batch.entry(space).or_default().insert(name, value);
     }
+}
+
+/// Visits what `base` scans, with ordered changes on top.
+pub(super) fn overlay(
+    changes: impl Iterator<Item = (impl AsRef<[u8]>, Option<Bytes>)>,
+    visit: Visit<'_>,
+    base: impl FnOnce(Visit<'_>) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let mut changes = changes.peekable();
+    let mut flow = ControlFlow::Continue(());
+    base(&mut |name, value| {
+        while let Some((before, change)) = changes.next_if(|(next, _)| next.as_ref() < name) {
+            if let Some(value) = change {
+                flow = visit(before.as_ref(), &value);
+            }
+            flow?;
+        }
+        flow = match changes.next_if(|(next, _)| next.as_ref() == name) {
+            Some((_, Some(value))) => visit(name, &value),
+            Some((_, None)) => ControlFlow::Continue(()),
+            None => visit(name, value),
+        };
+        flow
+    })?;
+    let mut rest = changes.filter_map(|(name, change)| Some((name, change?)));
+    while flow.is_continue()
+        && let Some((name, value)) = rest.next()
+    {
+        flow = visit(name.as_ref(), &value);
+    }
+    Ok(())
 }

@@ -22,22 +22,24 @@ use sterna_evaluator::Evaluator;
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
+use super::buffer::Change;
+use super::checkpoint::{CheckpointThread, Waiting};
 use super::compaction::CompactionThread;
 use super::damage::{DataState, STORE, mark};
-use super::engine::{Engine, Snapshot};
+use super::engine::{Engine, EngineSnapshot};
 use super::evaluate::{EvaluateRequest, EvaluatorThread};
-use super::journal::sync_newest;
-use super::recent::RecentRecords;
 use super::scrub::{Scrub, ScrubStats};
-use super::staged::Batch;
+use super::snapshot::{Published, Snapshot};
 use super::supervise::watch_thread;
 use super::tail::Tail;
-use super::wal::{FILE_BYTES_FULL, Wal, write_error};
+use super::wal::{FILE_BYTES_FULL, Wal};
 use super::writer::{LogRequest, LogThread, WriteRequest, WriterThread};
-use super::{DataDir, Error, recover, release};
+use super::{CacheSize, DataDir, Error, recover, release};
 
 /// Threads that answer queries.
 const READERS: usize = 2;
+/// Short queries that a reader answers together, so that threads wake each other less often.
+const SHORT_QUERIES_MAX: usize = 16;
 /// The size of a part of a snapshot, in bytes.
 const PART_BYTES: usize = 1 << 20;
 /// A snapshot transfer ends after this time without a request.
@@ -78,6 +80,8 @@ pub struct StoreOptions {
     pub own: Vec<PartitionId>,
     /// Limits.
     pub limits: Limits,
+    /// The memory for caches.
+    pub cache: CacheSize,
     /// What to do with a damaged store.
     pub when_damaged: WhenDamaged,
     /// Called when the store fails.
@@ -132,7 +136,7 @@ impl BusySince {
 /// Work for a reader thread.
 #[derive(Debug)]
 enum ReadRequest {
-    Query(u64, PartitionId, Query),
+    Queries(Vec<(u64, PartitionId, Query)>),
     /// Read a part of a snapshot for another replica.
     SnapshotPart(PartitionId, NodeId, u32),
     /// End the thread.
@@ -141,13 +145,14 @@ enum ReadRequest {
 
 /// The state that all threads share.
 pub(super) struct StoreState {
-    /// The database after the last commit.
-    pub(super) published: ArcSwap<Snapshot>,
+    /// The store after the last batch.
+    pub(super) published: Published,
     partitions: u16,
     own: ArcSwap<Vec<PartitionId>>,
     pub(super) counters: Counters,
     pub(super) writer_busy: BusySince,
     pub(super) log_busy: BusySince,
+    pub(super) checkpoint_busy: BusySince,
     events: Sender<Input>,
     transfers: Mutex<BTreeMap<(PartitionId, NodeId), SnapshotTransfer>>,
     pub(super) data_dir: PathBuf,
@@ -187,7 +192,7 @@ impl std::fmt::Debug for Store {
 /// An open store whose threads do not run yet.
 pub struct StoreFiles {
     engine: Engine,
-    snapshot: Snapshot,
+    snapshot: EngineSnapshot,
     wal: Wal,
     identity: StoreIdent,
     /// The partitions whose data this node has lost with an earlier store, and not received again.
@@ -200,7 +205,7 @@ impl std::fmt::Debug for StoreFiles {
     }
 }
 
-/// A record that says whose store this is. Every batch updates it.
+/// A record that says whose store this is. Every checkpoint updates it.
 pub(super) struct StoreIdent {
     node: NodeId,
     partitions: u16,
@@ -220,9 +225,11 @@ impl StoreIdent {
         out
     }
 
-    pub(super) fn add_to(&self, batch: &mut Batch) {
-        let records = batch.entry(ColumnFamily::Meta).or_default();
-        records.insert(IDENTITY.to_vec(), Some(self.to_bytes().into()));
+    pub(super) fn change(&self) -> (ColumnFamily, Change) {
+        (
+            ColumnFamily::Meta,
+            (IDENTITY.into(), Some(self.to_bytes().into())),
+        )
     }
 
     pub(super) fn tail(&self) -> Tail {
@@ -263,8 +270,13 @@ impl StoreIdent {
 
 impl StoreFiles {
     /// Opens the store in a data directory. Creates it if it does not exist. Repairs nothing.
-    pub(super) fn open(data: &Path, node: NodeId, partitions: u16) -> Result<Self, Error> {
-        let engine = Engine::open(data)?;
+    pub(super) fn open(
+        data: &Path,
+        node: NodeId,
+        partitions: u16,
+        cache: CacheSize,
+    ) -> Result<Self, Error> {
+        let engine = Engine::open(data, cache)?;
         let stored = engine.snapshot().get(ColumnFamily::Meta, IDENTITY)?;
         let log = data.join(STORE).join("consensus");
         if stored.is_some() && !Wal::exists(&log)? {
@@ -287,10 +299,7 @@ impl StoreFiles {
                     number: 1,
                 };
                 // Synced before any other node learns the disk id.
-                let mut batch = Batch::new();
-                identity.add_to(&mut batch);
-                engine.commit(&batch, identity.tail())?;
-                engine.sync(identity.tail())?;
+                engine.commit([identity.change()], identity.tail())?;
                 identity
             }
         };
@@ -384,12 +393,13 @@ impl Store {
         events: Sender<Input>,
     ) -> Result<Self, Error> {
         let shared = Arc::new(StoreState {
-            published: ArcSwap::from_pointee(files.snapshot),
+            published: Published::new(files.snapshot),
             partitions: options.partitions,
             own: ArcSwap::from_pointee(options.own),
             counters: Counters::default(),
             writer_busy: BusySince::default(),
             log_busy: BusySince::default(),
+            checkpoint_busy: BusySince::default(),
             events,
             transfers: Mutex::default(),
             data_dir: data.path().to_owned(),
@@ -398,7 +408,8 @@ impl Store {
         });
         let (work, work_receiver) = mpsc::channel();
         let (requests, request_receiver) = mpsc::channel();
-        let (journal, journal_receiver) = mpsc::sync_channel(1);
+        let (checkpoints, checkpoint_receiver) = mpsc::channel();
+        let (done, checkpoint_done) = mpsc::channel();
         let (log, log_receiver) = mpsc::channel();
         let scrub = Arc::new(Scrub::default());
         let compaction = CompactionThread {
@@ -410,11 +421,17 @@ impl Store {
             shared: Arc::clone(&shared),
         };
         let writer = WriterThread {
-            journal,
-            journal_unsynced: 0,
-            engine: files.engine,
             applier,
-            recent: RecentRecords::default(),
+            buffer_bytes: options.cache.buffer_bytes(),
+            checkpoints,
+            checkpoint_done,
+            checkpoint_at: None,
+            waiting: Waiting::default(),
+            shared: Arc::clone(&shared),
+        };
+        let checkpoint_thread = CheckpointThread {
+            engine: files.engine,
+            done,
             identity: files.identity,
             shared: Arc::clone(&shared),
         };
@@ -428,9 +445,8 @@ impl Store {
         threads.push(spawn("sterna-log", data, move || {
             log_thread.run(&log_receiver);
         })?);
-        let syncer = Arc::clone(&shared);
-        threads.push(spawn("sterna-journal", data, move || {
-            syncer.run_journal_syncer(&journal_receiver);
+        threads.push(spawn("sterna-checkpoint", data, move || {
+            checkpoint_thread.run(&checkpoint_receiver);
         })?);
         let request_receiver = Arc::new(Mutex::new(request_receiver));
         for _ in 0..READERS {
@@ -480,10 +496,14 @@ impl Store {
         _ = self.work.send(WriteRequest::Ops(work));
     }
 
-    /// Queues a query about a partition. The answer carries the same number.
-    pub fn query(&self, number: u64, partition: PartitionId, query: Query) {
-        let request = ReadRequest::Query(number, partition, query);
-        _ = self.requests.send(request);
+    /// Queues queries about partitions. Each answer carries the number of its query.
+    pub fn query(&self, mut queries: Vec<(u64, PartitionId, Query)>) {
+        while !queries.is_empty() {
+            let next = queries.iter().take(SHORT_QUERIES_MAX);
+            let short = next.take_while(|(_, _, query)| query.is_short()).count();
+            let some = queries.drain(..short.max(1)).collect();
+            _ = self.requests.send(ReadRequest::Queries(some));
+        }
     }
 
     /// Queues a batch of programs. The result carries the same number.
@@ -504,6 +524,11 @@ impl Store {
         writer.elapsed().max(log.elapsed())
     }
 
+    /// How long the current checkpoint has been running. Clients do not wait for it.
+    pub fn checkpoint_busy_for(&self) -> Duration {
+        self.shared.checkpoint_busy.elapsed()
+    }
+
     /// Sets the partitions that the scrub reads.
     pub fn set_partitions(&self, own: Vec<PartitionId>) {
         self.shared.own.store(Arc::new(own));
@@ -517,7 +542,7 @@ impl Store {
             syncs: counters.syncs.load(Relaxed),
             sync_micros: counters.sync_micros.load(Relaxed),
             queries: counters.queries.load(Relaxed),
-            bytes: self.shared.published.load().disk_space(),
+            bytes: self.shared.published.load().database.disk_space(),
         }
     }
 
@@ -606,41 +631,17 @@ impl StoreState {
         partition: PartitionId,
         on_bytes: &mut dyn FnMut(usize) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let snapshot = self.published.load_full();
+        let snapshot = self.published.load();
         sterna_core::state::audit(partition, self.partitions, &*snapshot, on_bytes)
-    }
-
-    /// Syncs the engine's journal on each request, until the writer has ended.
-    fn run_journal_syncer(&self, requests: &mpsc::Receiver<()>) {
-        self.watch_thread();
-        let store = self.data_dir.join(STORE);
-        while let Ok(()) = requests.recv() {
-            if let Err(error) = sync_newest(&store) {
-                return self.fail(&write_error(error));
-            }
-        }
     }
 
     fn run_reader(&self, requests: &Mutex<mpsc::Receiver<ReadRequest>>) {
         self.watch_thread();
         loop {
             let request = lock(requests).recv();
-            self.counters.queries.fetch_add(1, Relaxed);
             match request {
                 Ok(ReadRequest::Stop) | Err(_) => return,
-                Ok(ReadRequest::Query(number, partition, query)) => {
-                    let snapshot = self.published.load();
-                    let answer = node::answer(partition, self.partitions, query, &**snapshot);
-                    let failure = if let QueryAnswer::Failed(error) = &answer {
-                        Some(error.clone())
-                    } else {
-                        None
-                    };
-                    self.send(Input::Answered(number, partition, answer));
-                    if let Some(error) = failure {
-                        self.fail(&error.into());
-                    }
-                }
+                Ok(ReadRequest::Queries(queries)) => self.answer(queries),
                 Ok(ReadRequest::SnapshotPart(partition, to, part)) => {
                     match self.next_part(partition, to, part) {
                         Ok(Some(event)) => self.send(event),
@@ -649,6 +650,25 @@ impl StoreState {
                     }
                 }
             }
+        }
+    }
+
+    fn answer(&self, queries: Vec<(u64, PartitionId, Query)>) {
+        self.counters
+            .queries
+            .fetch_add(queries.len() as u64, Relaxed);
+        let snapshot = self.published.load();
+        let (mut answers, mut failure) = (Vec::with_capacity(queries.len()), None);
+        for (number, partition, query) in queries {
+            let answer = node::answer(partition, self.partitions, query, &*snapshot);
+            if let QueryAnswer::Failed(error) = &answer {
+                failure = Some(error.clone());
+            }
+            answers.push(Input::Answered(number, partition, answer));
+        }
+        answers.into_iter().for_each(|answer| self.send(answer));
+        if let Some(error) = failure {
+            self.fail(&error.into());
         }
     }
 
@@ -668,7 +688,7 @@ impl StoreState {
         self.end_idle_transfers();
         let mut transfers = lock(&self.transfers);
         let transfer = if part == 0 {
-            let snapshot = self.published.load_full();
+            let snapshot = self.published.load();
             let applied = State::load(partition, &*snapshot)?.last_applied.index;
             Some(SnapshotTransfer {
                 snapshot,

@@ -19,7 +19,7 @@ use super::staged::StagedStore;
 use super::store::StoreFiles;
 use super::tail::Tail;
 use super::wal::{FILE_BYTES_FULL, Wal};
-use super::{DataDir, Error, Store, StoreOptions, WhenDamaged, journal};
+use super::{CacheSize, DataDir, Error, Store, StoreOptions, WhenDamaged, journal};
 
 proptest! {
     #[test]
@@ -56,29 +56,27 @@ proptest! {
 }
 
 fn write(engine: &Engine, name: &[u8], value: Option<&[u8]>) {
-    let snapshot = engine.snapshot();
-    let mut staged = StagedStore::new(&snapshot);
-    let value = value.map(Bytes::copy_from_slice);
-    staged.set(ColumnFamily::Records, name.to_vec(), value);
-    engine.commit(&staged.batch, Tail::default()).unwrap();
+    let change = (name.into(), value.map(Bytes::copy_from_slice));
+    engine
+        .commit([(ColumnFamily::Records, change)], Tail::default())
+        .unwrap();
 }
 
 #[test]
 fn what_is_committed_is_there_after_a_start() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path()).unwrap();
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
     write(&engine, b"a", Some(b"1"));
     let before = engine.snapshot();
     write(&engine, b"a", None);
     write(&engine, b"b", Some(b"2"));
-    engine.sync(Tail::default()).unwrap();
     let get = |store: &dyn Fn(&[u8]) -> Option<Bytes>| [b"a", b"b"].map(|name| store(name));
     let one = Some(Bytes::from_static(b"1"));
     let two = Some(Bytes::from_static(b"2"));
     let read = |name: &[u8]| before.get(ColumnFamily::Records, name).unwrap();
     assert_eq!(get(&read), [one, None]);
     drop((engine, before));
-    let engine = Engine::open(directory.path()).unwrap();
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
     let after = engine.snapshot();
     let read = |name: &[u8]| after.get(ColumnFamily::Records, name).unwrap();
     assert_eq!(get(&read), [None, two]);
@@ -87,15 +85,15 @@ fn what_is_committed_is_there_after_a_start() {
 #[test]
 fn a_store_that_has_lost_batches_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path()).unwrap();
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
     write(&engine, b"a", Some(b"1"));
     let tail = Tail {
         source: 1,
         position: 5,
     };
-    engine.sync(tail).unwrap();
+    engine.commit([], tail).unwrap();
     drop(engine);
-    let opened = StoreFiles::open(directory.path(), NodeId(1), 16);
+    let opened = StoreFiles::open(directory.path(), NodeId(1), 16, CacheSize::MIN);
     assert!(matches!(opened, Err(Error::Lost { .. })), "{opened:?}");
 }
 
@@ -103,7 +101,7 @@ fn a_store_that_has_lost_batches_is_refused() {
 #[test]
 fn a_hole_in_the_journal_ends_it() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path()).unwrap();
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
     // The journal compresses values, but not random ones.
     let mut value = vec![0; 1 << 20];
     fastrand::Rng::with_seed(1).fill(&mut value);
@@ -115,7 +113,7 @@ fn a_hole_in_the_journal_ends_it() {
     let file = fs::File::options().write(true).open(&journal).unwrap();
     file.write_all_at(&[0; 4096], (1 << 20) + (1 << 19))
         .unwrap();
-    let engine = Engine::open(directory.path()).unwrap();
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
     let found =
         [b"a", b"b", b"c"].map(|name| engine.snapshot().get(ColumnFamily::Records, name).unwrap());
     assert_eq!(found, [Some(Bytes::from(value)), None, None]);
@@ -124,7 +122,7 @@ fn a_hole_in_the_journal_ends_it() {
 #[test]
 fn full_memtables_are_written_to_tables() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path()).unwrap();
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
     let value = vec![7; 1 << 20];
     for number in 0u8..20 {
         write(&engine, &[number], Some(&value));
@@ -151,6 +149,7 @@ fn open(data: &Path, when_damaged: WhenDamaged) -> Result<StoreFiles, Error> {
         partitions: 16,
         own: OWN.to_vec(),
         limits: Limits::default(),
+        cache: CacheSize::MIN,
         when_damaged,
         on_failure: Arc::new(super::abort),
     };
@@ -218,7 +217,7 @@ fn position(bytes: &[u8], wanted: &[u8]) -> usize {
 #[test]
 fn damage_in_an_older_journal_is_found() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path()).unwrap();
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
     for value in [b"first", b"later", b"third"] {
         write(&engine, b"a", Some(value));
     }
@@ -282,19 +281,22 @@ fn a_store_without_journal_and_tail_is_not_new() {
 #[test]
 fn the_last_batch_is_noted_before_a_memtable_is_flushed() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path()).unwrap();
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
     for position in 1..=20 {
         let tail = Tail {
             source: 1,
             position,
         };
-        let value = Some(Bytes::from(vec![7; 1 << 20]));
-        let values = BTreeMap::from([(position.to_be_bytes().to_vec(), value)]);
-        let batch = BTreeMap::from([(ColumnFamily::Records, values)]);
-        engine.commit(&batch, tail).unwrap();
+        let change = (position.to_be_bytes().into(), Some(vec![7; 1 << 20].into()));
+        engine
+            .commit([(ColumnFamily::Records, change)], tail)
+            .unwrap();
     }
     drop(engine);
-    let tail = Engine::open(directory.path()).unwrap().tail().unwrap();
+    let tail = Engine::open(directory.path(), CacheSize::MIN)
+        .unwrap()
+        .tail()
+        .unwrap();
     assert!(tail.position > 10, "{tail:?}");
 }
 
@@ -322,11 +324,12 @@ fn a_database_of_a_later_release_is_left_as_it_is() {
     let identity = [7; 30];
     let sum = xxhash_rust::xxh3::xxh3_64(&identity).to_be_bytes();
     let set_identity = |value: Bytes| {
-        let engine = Engine::open(data).unwrap();
+        let engine = Engine::open(data, CacheSize::MIN).unwrap();
         let before = engine.snapshot().get(ColumnFamily::Meta, b"i").unwrap();
-        let values = BTreeMap::from([(b"i".to_vec(), Some(value))]);
-        let batch = BTreeMap::from([(ColumnFamily::Meta, values)]);
-        engine.commit(&batch, Tail::default()).unwrap();
+        let change = ("i".into(), Some(value));
+        engine
+            .commit([(ColumnFamily::Meta, change)], Tail::default())
+            .unwrap();
         before.unwrap()
     };
     let before = set_identity([identity.as_slice(), &sum].concat().into());

@@ -364,7 +364,7 @@ impl Wal {
 }
 
 /// A failed write or sync of a log. It is no damage: see [`COMMIT`].
-pub(super) fn write_error(cause: io::Error) -> Error {
+fn write_error(cause: io::Error) -> Error {
     Error::Engine {
         action: COMMIT,
         cause: fjall::Error::Io(cause),

@@ -1,31 +1,30 @@
-//! The threads that write to the disk. One applies committed log entries to the engine, the other appends to the write-ahead log.
-//! Neither waits for the other: `sterna_core::node` decides what must be on disk before what.
+//! The threads that clients wait for. One applies committed log entries to the write buffer, the other appends to the write-ahead
+//! log. Neither waits for the other: `sterna_core::node` decides what must be on disk before what.
 
-use std::collections::BTreeMap;
 use std::iter;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
+use bytes::Bytes;
 use sterna_consensus::Persist;
-use sterna_core::node::{Applier, Input, StoreOp, SyncId};
-use sterna_core::{ColumnFamily, PartitionId};
+use sterna_core::PartitionId;
+use sterna_core::node::{Applier, Input, StoreOp};
 use tokio::time::Instant;
 
 use super::Error;
-use super::engine::Engine;
-use super::recent::RecentRecords;
+use super::checkpoint::{Checkpoint, Waiting};
 use super::staged::{Batch, StagedStore};
-use super::store::{StoreIdent, StoreState};
+use super::store::StoreState;
 use super::wal::Wal;
 
 /// The most submissions that share one batch or one sync.
 const GROUP_COMMIT_MAX: usize = 1024;
-/// The engine syncs its journal before it flushes a memtable, and no commit can pass. To keep that short, another thread
-/// syncs the journal after this many bytes.
-const JOURNAL_UNSYNCED_MAX: usize = 1 << 20;
-
-/// No value has this name.
-const UNUSED_NAME: &[u8] = &[0];
+/// A change stays in the write buffer for this long before a checkpoint is due. After a crash, that much is applied again.
+const CHECKPOINT_AFTER: Duration = Duration::from_secs(3);
+/// If a checkpoint is due while the last one runs, the writer looks again after this time.
+const CHECKPOINT_RETRY: Duration = Duration::from_millis(5);
 
 /// Work for the [`WriterThread`].
 #[derive(Debug)]
@@ -38,16 +37,17 @@ pub(super) enum WriteRequest {
     Stop,
 }
 
-/// Applies committed log entries to the engine.
+/// Applies committed log entries to the write buffer, and begins checkpoints.
 pub(super) struct WriterThread {
-    /// Asks for a sync of the engine's journal.
-    pub(super) journal: mpsc::SyncSender<()>,
-    /// Bytes that were committed since the last request.
-    pub(super) journal_unsynced: usize,
-    pub(super) engine: Engine,
     pub(super) applier: Applier,
-    pub(super) recent: RecentRecords,
-    pub(super) identity: StoreIdent,
+    /// The size of a full write buffer.
+    pub(super) buffer_bytes: u64,
+    pub(super) checkpoints: mpsc::Sender<Checkpoint>,
+    /// Has a message while no checkpoint runs.
+    pub(super) checkpoint_done: mpsc::Receiver<()>,
+    /// When the next checkpoint is due. `None` if there is no need for one.
+    pub(super) checkpoint_at: Option<Instant>,
+    pub(super) waiting: Waiting,
     pub(super) shared: Arc<StoreState>,
 }
 
@@ -55,53 +55,51 @@ impl WriterThread {
     pub(super) fn run(mut self, queue: &mpsc::Receiver<WriteRequest>) {
         self.shared.watch_thread();
         let mut is_stopping = false;
-        while !is_stopping && let Ok(first) = queue.recv() {
-            let (mut work, mut flushes) = (Vec::new(), Vec::new());
+        while !is_stopping {
+            let (first, mut work) = (self.next(queue), Vec::new());
             // Everything that is queued shares one batch.
             let more = queue.try_iter().take(GROUP_COMMIT_MAX);
             for request in iter::once(first).chain(more) {
                 match request {
                     WriteRequest::Ops(ops) => work.extend(ops),
-                    WriteRequest::Flush(done) => flushes.push(done),
+                    WriteRequest::Flush(done) => {
+                        self.waiting.flushes.push(done);
+                        self.checkpoint_within(Duration::ZERO);
+                    }
                     WriteRequest::Stop => is_stopping = true,
                 }
             }
             self.shared.writer_busy.set(Some(Instant::now()));
-            let mut result = self.write_all(work);
-            if !flushes.is_empty() && result.is_ok() {
-                result = self.flush();
-            }
+            let result = self.write_all(work);
             self.shared.writer_busy.set(None);
             if let Err(error) = result {
                 return self.shared.fail(&error);
             }
-            for done in flushes {
-                // Its receiver waits, unless the store is being closed.
-                _ = done.send(());
-            }
         }
-        // The next start then notices if anything is missing.
-        if let Err(error) = self.engine.sync(self.identity.tail()) {
-            self.shared.fail(&error);
+        if self.checkpoint_at.is_some() && self.checkpoint_done.recv().is_ok() {
+            self.begin_checkpoint();
         }
     }
 
-    /// Flushes all memtables. The engine then also deletes the journals and tables that nobody needs any more.
-    fn flush(&mut self) -> Result<(), Error> {
-        // Deletes a name that does not exist. The engine needs a change in each column family to notice that it is flushed, and a
-        // new snapshot, because the last one uses the old tables.
-        let deletion = || BTreeMap::from([(UNUSED_NAME.to_vec(), None)]);
-        let spaces = [
-            ColumnFamily::Records,
-            ColumnFamily::Logs,
-            ColumnFamily::Meta,
-        ];
-        self.commit(spaces.map(|space| (space, deletion())).into())?;
-        self.engine.flush(self.identity.tail())
+    /// Waits for a request. Meanwhile, begins the checkpoint that is due.
+    fn next(&mut self, queue: &mpsc::Receiver<WriteRequest>) -> WriteRequest {
+        while let Some(due) = self.checkpoint_at {
+            let left = due.saturating_duration_since(Instant::now());
+            if left.is_zero() && self.checkpoint_done.try_recv().is_ok() {
+                self.begin_checkpoint();
+                break;
+            }
+            match queue.recv_timeout(left.max(CHECKPOINT_RETRY)) {
+                Ok(request) => return request,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        queue.recv().unwrap_or(WriteRequest::Stop)
     }
 
     fn write_all(&mut self, work: Vec<StoreOp>) -> Result<(), Error> {
-        let syncs: Vec<SyncId> = work.iter().filter_map(StoreOp::sync).collect();
+        let syncs: Vec<_> = work.iter().filter_map(StoreOp::sync).collect();
         let mut group = Vec::with_capacity(work.len());
         for op in work {
             if let StoreOp::Clear(partition) = op {
@@ -112,10 +110,28 @@ impl WriterThread {
             }
         }
         self.write(group)?;
-        if !syncs.is_empty() {
-            self.engine.sync(self.identity.tail())?;
-            self.shared.send(Input::StoreSynced(syncs));
+        // Only now: a checkpoint may have begun in between, without all that came before these syncs.
+        for sync in syncs {
+            self.waiting.syncs.push(sync);
+            self.checkpoint_within(if sync.is_urgent {
+                Duration::ZERO
+            } else {
+                CHECKPOINT_AFTER
+            });
         }
+        Ok(())
+    }
+
+    fn write(&mut self, work: Vec<StoreOp>) -> Result<(), Error> {
+        let committed = self.shared.published.load();
+        let mut staged = StagedStore::new(&*committed);
+        let applied = self.applier.stage(work, &mut staged)?;
+        self.commit(staged.batch);
+        drop(committed);
+        if !applied.is_empty() {
+            self.shared.send(Input::Applied(applied));
+        }
+        self.make_room();
         Ok(())
     }
 
@@ -123,50 +139,52 @@ impl WriterThread {
     fn clear(&mut self, partition: PartitionId) -> Result<(), Error> {
         let mut is_done = false;
         while !is_done {
-            let committed = self.shared.published.load_full();
+            let committed = self.shared.published.load();
             let mut staged = StagedStore::new(&*committed);
             is_done = self.applier.clear(partition, &mut staged)?;
-            self.commit(staged.batch)?;
+            self.commit(staged.batch);
+            self.make_room();
             // Start the busy time again: its limits are for a single batch.
             self.shared.writer_busy.set(Some(Instant::now()));
         }
         Ok(())
     }
 
-    fn commit(&mut self, mut batch: Batch) -> Result<(), Error> {
+    fn commit(&mut self, batch: Batch) {
         if batch.is_empty() {
-            return Ok(());
+            return;
         }
-        self.identity.number += 1;
-        self.identity.add_to(&mut batch);
-        let bytes = self.engine.commit(&batch, self.identity.tail())?;
+        let size = |(name, value): (&Vec<u8>, &Option<Bytes>)| {
+            name.len() + value.as_ref().map_or(0, Bytes::len)
+        };
+        let bytes: usize = batch.values().flatten().map(size).sum();
+        self.shared.published.commit(batch);
         self.shared.counters.bytes.fetch_add(bytes as u64, Relaxed);
-        self.journal_unsynced += bytes;
-        if self.journal_unsynced > JOURNAL_UNSYNCED_MAX {
-            self.journal_unsynced = 0;
-            // If the last request still waits, one sync serves both.
-            _ = self.journal.try_send(());
-        }
-        let records = batch.remove(&ColumnFamily::Records);
-        self.recent.add(records.unwrap_or_default());
-        let snapshot = Arc::new(self.engine.snapshot());
-        self.shared.published.store(snapshot);
         self.shared.counters.commits.fetch_add(1, Relaxed);
-        Ok(())
+        self.checkpoint_within(CHECKPOINT_AFTER);
     }
 
-    fn write(&mut self, work: Vec<StoreOp>) -> Result<(), Error> {
-        let committed = self.shared.published.load_full();
-        let read = self.recent.over(&*committed);
-        let mut staged = StagedStore::new(&read);
-        let applied = self.applier.stage(work, &mut staged)?;
-        let batch = staged.batch;
-        drop(read);
-        self.commit(batch)?;
-        if !applied.is_empty() {
-            self.shared.send(Input::Applied(applied));
+    /// If the write buffer is full, waits for the last checkpoint and begins the next.
+    fn make_room(&mut self) {
+        let bytes = self.shared.published.load().active.bytes() as u64;
+        // The other thread ends early only after a failure, and then the process or the node stops.
+        if bytes >= self.buffer_bytes && self.checkpoint_done.recv().is_ok() {
+            self.begin_checkpoint();
         }
-        Ok(())
+    }
+
+    fn checkpoint_within(&mut self, time: Duration) {
+        let at = Instant::now() + time;
+        self.checkpoint_at = Some(self.checkpoint_at.map_or(at, |due| due.min(at)));
+    }
+
+    /// The last checkpoint must be done.
+    fn begin_checkpoint(&mut self) {
+        self.checkpoint_at = None;
+        _ = self.checkpoints.send(Checkpoint {
+            snapshot: self.shared.published.seal(),
+            waiting: std::mem::take(&mut self.waiting),
+        });
     }
 }
 

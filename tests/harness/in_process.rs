@@ -125,6 +125,7 @@ impl Cluster {
         .await;
         let udp = udp.unwrap();
         let options = StartOptions {
+            cache: sterna::storage::CacheSize::MIN,
             mode: StartMode::Normal,
             topology: Arc::clone(&self.topology),
             revision: self.revision.clone(),

@@ -59,6 +59,8 @@ pub struct SyncId {
     pub partition: PartitionId,
     /// Unique on a node since its start.
     pub number: u64,
+    /// Whether the replica is idle until then. Otherwise the sync may take a few seconds, to share its cost with more writes.
+    pub is_urgent: bool,
 }
 
 /// A stored value in a snapshot: space, name, value.

@@ -167,7 +167,10 @@ impl Node {
                 }
             }
             Input::StoreSynced(syncs) => {
-                for SyncId { partition, number } in syncs {
+                for SyncId {
+                    partition, number, ..
+                } in syncs
+                {
                     self.with_replica(partition, present, |replica, turn| {
                         replica.on_store_synced(number, turn);
                     });

@@ -29,6 +29,23 @@ pub enum Query {
     Expired(ExpiredQuery),
 }
 
+impl Query {
+    /// Whether it reads a single value.
+    pub fn is_short(&self) -> bool {
+        matches!(
+            self,
+            Self::Client(
+                _,
+                Operation::Read {
+                    what: ReadWhat::Value | ReadWhat::Counter,
+                    ..
+                },
+                _
+            )
+        )
+    }
+}
+
 /// The answer to a [`Query`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum QueryAnswer {

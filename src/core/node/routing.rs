@@ -103,6 +103,7 @@ impl Node {
                 && !needs_leader
                 && self.context.config.layout.consistency(request) == Consistency::Eventual
                 && replica.can_serve_reads(&self.context)
+                && !replica.is_replaying(&self.context)
             {
                 let now = Wall(turn.timestamp().micros);
                 return replica.read_local(now, pending, turn);

@@ -23,7 +23,7 @@ use std::ops::{ControlFlow, Range};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_consensus::Position;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::codec::CodingError;
 use crate::digest::{DIGEST_LEAVES, Tree};
@@ -410,7 +410,7 @@ pub fn audit(
 
 /// The hash of a stored record, for the digest.
 fn hash(name: &[u8], stored: &[u8]) -> u128 {
-    let mut hash = Xxh3::new();
+    let mut hash = Xxh3Default::new();
     hash.update(name);
     hash.update(stored);
     hash.digest128()

@@ -71,9 +71,14 @@ impl DiskOrder {
     /// Syncs the store. [`DiskOrder::on_store_synced`] returns what follows.
     pub(super) fn sync_store(&mut self, next: AfterSync, services: &mut Services) {
         let number = services.next_number();
+        let is_urgent = !matches!(next, AfterSync::CompactLog(_));
         self.syncs.insert(number, next);
         let partition = self.partition;
-        let sync = StoreOp::Sync(SyncId { partition, number });
+        let sync = StoreOp::Sync(SyncId {
+            partition,
+            number,
+            is_urgent,
+        });
         services.outputs.push(Output::Store(sync));
     }
 

@@ -4,7 +4,7 @@
 //! read directly, and need no condition. The next batch need not wait until these effects are applied, because the evaluator
 //! remembers them. If they are lost, so are those of all later batches. See [`crate::evaluation`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use sterna_consensus::{PendingRead, Position, Raft, ReadState, Term};
@@ -15,6 +15,7 @@ use crate::node::event::{DiskSpace, Output};
 use crate::node::pending::Pending;
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
+use crate::replicate::Replicator;
 use crate::request::{Operation, Outcome, Unavailable};
 use crate::state::{Command, Reply, Rules, State};
 use crate::{Duration, PartitionId, RecordKey, Time, Wall};
@@ -27,6 +28,9 @@ const BATCH_BYTES_FULL: usize = 4 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often some expired keys are deleted.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
+/// A command takes less than this from its evaluation until it is applied, in microseconds. A node stops if its
+/// writer hangs for 30 seconds.
+const COMMAND_MICROS_MAX: u64 = 40_000_000;
 /// After so many merges, a batch of programs comes first.
 const MERGES_MAX: usize = 8;
 /// A log entry must fit into a message. The evaluator refuses programs with larger effects, so this is never reached.
@@ -120,7 +124,13 @@ impl Evaluations {
     }
 
     /// Begins the next batch, if there is something to do, and the evaluator knows or can read everything in the log.
-    pub(super) fn begin(&mut self, raft: &mut Raft, applied: &State, turn: &mut Turn<'_>) {
+    pub(super) fn begin(
+        &mut self,
+        raft: &mut Raft,
+        applied: &State,
+        replicator: &Replicator,
+        turn: &mut Turn<'_>,
+    ) {
         let now = turn.present.time;
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
         let is_known = self.changed.is_some() && self.term == raft.term();
@@ -158,7 +168,7 @@ impl Evaluations {
             now: wall,
             changed,
             applied: self.applied,
-            sweep_until: is_sweep_due.then(|| self.sweep_until(wall, applied, turn)),
+            sweep_until: is_sweep_due.then(|| sweep_until(wall, applied, replicator)),
             is_space_low: turn.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
             value_bytes_max: layout.limits.value_bytes_max,
@@ -272,19 +282,6 @@ impl Evaluations {
         }
     }
 
-    /// Keys that had expired by then can be deleted: all regions have sent what they wrote before, so none has given a key more time.
-    fn sweep_until(&self, now: Wall, applied: &State, turn: &Turn<'_>) -> Wall {
-        let layout = &turn.context.config.layout;
-        let regions = layout.regions(self.partition).into_iter();
-        let others = regions.flat_map(BTreeMap::keys);
-        let others = others.filter(|region| **region != layout.region);
-        let received = others.map(|region| {
-            let until = applied.complete_until.get(region);
-            Wall(until.map_or(0, |until| until.micros))
-        });
-        received.min().unwrap_or(now).min(now)
-    }
-
     fn answer(&mut self, running: Running, turn: &mut Turn<'_>) {
         let Some(evaluation) = running.evaluation else {
             return;
@@ -395,6 +392,23 @@ impl Evaluations {
             }
         }
     }
+}
+
+/// Keys that had expired by then can be deleted: all regions have sent what they wrote before, so none has given a key more time.
+fn sweep_until(now: Wall, applied: &State, replicator: &Replicator) -> Wall {
+    let received = replicator.regions().map(|region| {
+        let by_pages = applied
+            .complete_until
+            .get(region)
+            .map_or(0, |until| until.micros);
+        // A region without writes sends no pages.
+        let by_status = replicator
+            .as_of(*region)
+            .0
+            .saturating_sub(COMMAND_MICROS_MAX);
+        Wall(by_pages.max(by_status))
+    });
+    received.fold(now, Wall::min)
 }
 
 fn program(pending: &Pending) -> Option<&Program> {

@@ -49,6 +49,8 @@ use writes::Writes;
 
 /// How often a leader tries to raise the level of a partition, in ticks.
 const RAISE_TICKS: u64 = 10;
+/// After a start, `eventual` reads wait so many ticks for a leader, who says which entries of the log are committed.
+const FIRST_LEADER_TICKS: u64 = 10;
 
 /// Whether a disk has nothing of a group but a term, as before the first log entry arrives.
 fn has_nothing(saved: &Saved) -> bool {
@@ -75,6 +77,8 @@ pub(super) struct Replica {
     applied: Applied,
     /// The last log entry that was given to the applier.
     given_to_applier: LogIndex,
+    /// The end of the log when the node started. A crash loses what was applied since the last checkpoint.
+    recovered: LogIndex,
     disk: DiskOrder,
     log_compaction: LogCompaction,
     snapshot_fetch: Option<SnapshotFetch>,
@@ -97,12 +101,15 @@ pub(super) struct Replica {
 impl Replica {
     pub(super) fn new(saved: Option<Saved>, applied: Applied, turn: &mut Turn<'_>) -> Self {
         let partition = applied.partition;
+        let last_index =
+            |saved: &Saved| saved.log_start.position.index + saved.entries.len() as u64;
         let mut replica = Self {
             partition,
             raft: None,
             is_uninitialized: saved.as_ref().is_none_or(has_nothing),
             given_to_applier: applied.state.last_applied.index,
             applied,
+            recovered: saved.as_ref().map_or(0, last_index),
             disk: DiskOrder::new(partition),
             log_compaction: LogCompaction::default(),
             snapshot_fetch: None,
@@ -143,7 +150,14 @@ impl Replica {
         let config = &turn.context.config;
         let me = replica_id(config.layout.me, config.disk);
         match Raft::new(me, self.raft_config(turn.context), saved) {
-            Ok(raft) => self.raft = Some(raft),
+            Ok(mut raft) => {
+                // Another leader would hand over to the preferred one soon, which delays the changes for other regions.
+                let replicas = config.layout.replicas(self.partition, config.layout.region);
+                if replicas.first() == Some(&config.layout.me) {
+                    raft.campaign_early();
+                }
+                self.raft = Some(raft);
+            }
             Err(error) => self.report_diverged(&error, turn),
         }
     }
@@ -459,6 +473,17 @@ impl Replica {
             && self.raft.as_ref().is_some_and(is_complete)
     }
 
+    /// Whether this replica may show older data than before its node started. Without a leader it cannot catch up, and old data is
+    /// better than none.
+    pub(super) fn is_replaying(&self, context: &Context) -> bool {
+        let last = self
+            .raft
+            .as_ref()
+            .map_or(0, |raft| raft.last().index.min(self.recovered));
+        self.applied.state.last_applied.index < last
+            && (self.leader().is_some() || context.ticks < FIRST_LEADER_TICKS)
+    }
+
     /// Whether another node, which leads, has the data of its region. `None` if there is no such node.
     fn leader_serves(&self, context: &Context) -> Option<bool> {
         let leader = context.neighbours.get(&self.leader()?)?;
@@ -575,12 +600,13 @@ impl Replica {
 
     /// Answers programs, and has the next ones evaluated.
     fn evaluate(&mut self, turn: &mut Turn<'_>) {
-        if self.partition.index != PartitionId::ONLY || self.replicator.is_none() {
+        if self.partition.index != PartitionId::ONLY {
             return;
         }
-        if let Some(raft) = &mut self.raft {
+        if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
             self.evaluations.answer_confirmed(raft, turn);
-            self.evaluations.begin(raft, &self.applied.state, turn);
+            self.evaluations
+                .begin(raft, &self.applied.state, replicator, turn);
         }
     }
 

@@ -64,6 +64,8 @@ impl Replica {
             context.config.regions.clone(),
         );
         self.replicator = Some(replicator);
+        // They may have changed while this replica did not lead.
+        self.region_leaders.clear();
         self.update_readiness(present.time, context);
         self.raised_to = Timestamp::ZERO;
     }
@@ -202,16 +204,24 @@ impl Replica {
         }
         let layout = &turn.context.config.layout;
         let replicas = layout.replicas(self.partition, region);
-        // While the leader there is not known, try another replica each second.
-        let seconds = usize::try_from(turn.present.time.0 / 1_000_000).unwrap_or(0);
-        let any = replicas.get(seconds % replicas.len().max(1));
-        if let Some(&to) = self.region_leaders.get(&region).or(any) {
-            let message = Message::Region {
-                partition: self.partition,
-                from: layout.region,
-                message: Box::new(message),
-            };
-            turn.send(to, message);
+        let wrap = |message| Message::Region {
+            partition: self.partition,
+            from: layout.region,
+            message: Box::new(message),
+        };
+        if let Some(&leader) = self.region_leaders.get(&region) {
+            turn.send(leader, wrap(message));
+        } else if matches!(message, RegionMessage::Status(_)) {
+            // A leader learns who leads here only from a message that nobody has forwarded. Then it answers at once.
+            for &to in replicas {
+                turn.send(to, wrap(message.clone()));
+            }
+        } else {
+            // Any replica forwards it. Try another one each second, because some may be down.
+            let seconds = usize::try_from(turn.present.time.0 / 1_000_000).unwrap_or(0);
+            if let Some(&to) = replicas.get(seconds % replicas.len().max(1)) {
+                turn.send(to, wrap(message));
+            }
         }
     }
 

@@ -49,3 +49,31 @@ fn a_leader_that_resigns_does_not_acknowledge_for_all_regions() {
     cluster.input(A, Input::Applied(applied));
     assert_eq!(cluster.outcomes.get(&request), Some(&Outcome::Unknown));
 }
+
+#[test]
+fn changes_flow_at_once_after_both_regions_have_changed_their_leaders() {
+    // Whichever replica a leader would guess in this second.
+    for seconds in 3..6 {
+        let mut cluster = Cluster::in_two_regions(&[A, B, C], &[D, E, F]);
+        cluster.advance(seconds * SECOND);
+        for id in [A, D] {
+            cluster.input(id, Input::Stopping);
+            cluster.deliver_messages();
+            cluster.stop(id);
+        }
+        cluster.must_put(B, "k", "v");
+        assert_eq!(cluster.value(E, "k"), Some(Bytes::from("v")), "{seconds}");
+    }
+}
+
+#[test]
+fn small_changes_do_not_wait_for_the_acknowledgement_of_earlier_ones() {
+    let mut cluster = Cluster::in_two_regions(&[A], &[D]);
+    cluster.must_put(A, "k", "v");
+    cluster.is_held = |message| matches!(message, Message::Region { message, .. } if matches!(**message, RegionMessage::Page(_)));
+    for _ in 0..100 {
+        cluster.put(A, "k", "v");
+        cluster.deliver_messages();
+    }
+    assert_eq!(cluster.held.len(), 100);
+}

@@ -217,3 +217,33 @@ fn an_unknown_command_stops_a_replica() {
     let machine = cluster.machine(A);
     assert!(machine.applier.stage(ops, &mut machine.store).is_err());
 }
+
+#[test]
+fn the_preferred_leader_wins_the_first_election() {
+    for nodes in [[A, B, C], [B, C, A], [C, A, B]] {
+        let mut cluster = Cluster::down(&nodes);
+        nodes.iter().for_each(|id| cluster.start(*id));
+        cluster.advance(2 * SECOND);
+        assert_eq!(cluster.leader(), Some(nodes[0]));
+    }
+}
+
+#[test]
+fn eventual_reads_after_a_crash_have_what_was_not_in_the_checkpoint() {
+    for (is_cut_off, wanted) in [(false, "new"), (true, "old")] {
+        let mut cluster = Cluster::new(&[A, B, C]);
+        cluster.must_put(A, "k", "old");
+        cluster.machine(C).unapplied = Some(Vec::new());
+        cluster.must_put(A, "k", "new");
+        let (disk, store) = cluster.stop(C);
+        cluster.start_on(C, disk, store);
+        // Opening the store takes time.
+        cluster.now += 2 * SECOND;
+        if is_cut_off {
+            cluster.cut(C, &[A, B]);
+            cluster.advance(SECOND);
+        }
+        cluster.consistency = Some(Consistency::Eventual);
+        assert_eq!(cluster.value(C, "k"), Some(Bytes::from(wanted)));
+    }
+}

@@ -1,0 +1,166 @@
+//! The write buffer: what has changed since the last checkpoint. One thread writes batches, and others read it as of any batch.
+//!
+//! A checkpoint takes only the newest value of each name. So the state of a partition, its digest and hot keys reach the engine once
+//! for each checkpoint, however often they change.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+
+use bytes::{Bytes, BytesMut};
+use fjall::Slice;
+use sterna_core::{ColumnFamily, Span};
+
+use super::staged::Batch;
+
+/// What a name takes in the indexes, in bytes.
+const NAME_BYTES: usize = 200;
+/// Values are copied into chunks of this size.
+const CHUNK_BYTES: usize = 32 << 10;
+/// Names that a scan reads while it holds the lock.
+const SCAN_STEP: usize = 32;
+
+/// A name and its new value; `None` deletes.
+pub(super) type Change = (Slice, Option<Bytes>);
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct WriteBuffer([RwLock<Family>; 3]);
+
+/// The changes of one column family.
+#[derive(Default)]
+struct Family {
+    newest: HashMap<Slice, Version>,
+    order: BTreeSet<OrderedName>,
+    /// Replaced versions, for readers of earlier batches.
+    replaced: Vec<Version>,
+    /// What is left of the memory that the last value was put into. One allocation for each value would scatter them.
+    chunk: BytesMut,
+    bytes: usize,
+}
+
+struct Version {
+    batch: u64,
+    value: Option<Bytes>,
+    /// The position of the version before it in [`Family::replaced`].
+    previous: Option<usize>,
+}
+
+/// Sorts like the name. Most comparisons need only its first bytes, and follow no pointer.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct OrderedName([u64; 3], Slice);
+
+impl OrderedName {
+    fn new(name: Slice) -> Self {
+        let mut head = [[0; 8]; 3];
+        for (to, byte) in head.as_flattened_mut().iter_mut().zip(&*name) {
+            *to = *byte;
+        }
+        Self(head.map(u64::from_be_bytes), name)
+    }
+}
+
+impl WriteBuffer {
+    /// Adds the batch with this number.
+    pub(super) fn write(&self, number: u64, batch: Batch) {
+        for (space, changes) in batch {
+            let family = self.family(space).write();
+            let mut family = family.unwrap_or_else(PoisonError::into_inner);
+            for (name, value) in changes {
+                family.set(number, &name, value.as_deref());
+            }
+        }
+    }
+
+    /// The change of a name as of a batch, if it has one.
+    pub(super) fn get(
+        &self,
+        batch: u64,
+        space: ColumnFamily,
+        name: &[u8],
+    ) -> Option<Option<Bytes>> {
+        Some(self.read(space).version(batch, name)?.value.clone())
+    }
+
+    /// The changes in a span as of a batch, in order. The writer can go on meanwhile.
+    pub(super) fn range(
+        &self,
+        batch: u64,
+        space: ColumnFamily,
+        span: &Span,
+    ) -> impl Iterator<Item = Change> {
+        let mut next = Some(Slice::from(span.from.as_slice()));
+        let step = move || {
+            let from = Bound::Included(OrderedName::new(next.take()?));
+            let family = self.read(space);
+            let names = family.order.range((from, Bound::Unbounded));
+            let mut names = names
+                .map(|name| &name.1)
+                .take_while(|name| span.contains(name))
+                .fuse();
+            let change =
+                |name: &Slice| Some((name.clone(), family.version(batch, name)?.value.clone()));
+            let changes: Vec<Change> = names.by_ref().take(SCAN_STEP).filter_map(change).collect();
+            next = names.next().cloned();
+            Some(changes)
+        };
+        std::iter::from_fn(step).flatten()
+    }
+
+    /// About the memory that it takes, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let bytes = |space| self.read(space).bytes;
+        ColumnFamily::ALL.into_iter().map(bytes).sum()
+    }
+
+    fn read(&self, space: ColumnFamily) -> RwLockReadGuard<'_, Family> {
+        let family = self.family(space).read();
+        family.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn family(&self, space: ColumnFamily) -> &RwLock<Family> {
+        let [records, logs, meta] = &self.0;
+        match space {
+            ColumnFamily::Records => records,
+            ColumnFamily::Logs => logs,
+            ColumnFamily::Meta => meta,
+        }
+    }
+}
+
+impl Family {
+    fn set(&mut self, batch: u64, name: &[u8], value: Option<&[u8]>) {
+        let mut version = Version {
+            batch,
+            value: value.map(|value| self.copy(value)),
+            previous: None,
+        };
+        if let Some(newest) = self.newest.get_mut(name) {
+            self.bytes += size_of::<Version>();
+            version.previous = Some(self.replaced.len());
+            self.replaced.push(std::mem::replace(newest, version));
+        } else {
+            self.bytes += name.len() + NAME_BYTES;
+            let name = Slice::from(name);
+            self.order.insert(OrderedName::new(name.clone()));
+            self.newest.insert(name, version);
+        }
+    }
+
+    fn copy(&mut self, value: &[u8]) -> Bytes {
+        if self.chunk.capacity() < value.len() {
+            self.chunk = BytesMut::with_capacity(value.len().max(CHUNK_BYTES));
+            self.bytes += self.chunk.capacity();
+        }
+        self.chunk.extend_from_slice(value);
+        self.chunk.split().freeze()
+    }
+
+    fn version(&self, batch: u64, name: &[u8]) -> Option<&Version> {
+        let mut version = self.newest.get(name)?;
+        while version.batch > batch {
+            version = self.replaced.get(version.previous?)?;
+        }
+        Some(version)
+    }
+}

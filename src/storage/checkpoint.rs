@@ -1,0 +1,101 @@
+//! The thread that commits write buffers to the database. Each becomes one atomic, synced batch: a checkpoint. After a crash, the
+//! state machines begin with the last checkpoint, and apply the following entries of their Raft logs again.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use fjall::Slice;
+use sterna_core::node::{Input, SyncId};
+use sterna_core::{ColumnFamily, Span};
+use tokio::time::Instant;
+
+use super::Error;
+use super::engine::Engine;
+use super::snapshot::Snapshot;
+use super::store::{StoreIdent, StoreState};
+
+/// How often readers get the tables that the engine has written or merged meanwhile.
+const REFRESH_EVERY: Duration = Duration::from_millis(500);
+/// No value has this name.
+const UNUSED_NAME: &[u8] = &[0];
+
+/// Who waits for a checkpoint.
+#[derive(Debug, Default)]
+pub(super) struct Waiting {
+    pub(super) syncs: Vec<SyncId>,
+    /// They also want all memtables flushed, and get an answer when the engine has begun.
+    pub(super) flushes: Vec<mpsc::Sender<()>>,
+}
+
+/// Work for the [`CheckpointThread`].
+pub(super) struct Checkpoint {
+    /// The last snapshot in which the buffer was the active one.
+    pub(super) snapshot: Arc<Snapshot>,
+    pub(super) waiting: Waiting,
+}
+
+/// See the module.
+pub(super) struct CheckpointThread {
+    pub(super) engine: Engine,
+    pub(super) identity: StoreIdent,
+    /// Gets a message at the start, and after each checkpoint.
+    pub(super) done: mpsc::Sender<()>,
+    pub(super) shared: Arc<StoreState>,
+}
+
+impl CheckpointThread {
+    /// Runs until the writer has ended.
+    pub(super) fn run(mut self, queue: &mpsc::Receiver<Checkpoint>) {
+        self.shared.watch_thread();
+        _ = self.done.send(());
+        loop {
+            match queue.recv_timeout(REFRESH_EVERY) {
+                Ok(checkpoint) => {
+                    self.shared.checkpoint_busy.set(Some(Instant::now()));
+                    if let Err(error) = self.write(checkpoint) {
+                        return self.shared.fail(&error);
+                    }
+                    self.shared.checkpoint_busy.set(None);
+                    // The writer does not wait for its last one.
+                    _ = self.done.send(());
+                }
+                Err(RecvTimeoutError::Timeout) => self.publish(),
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    }
+
+    fn write(&mut self, Checkpoint { snapshot, waiting }: Checkpoint) -> Result<(), Error> {
+        let buffer = Arc::clone(&snapshot.active);
+        // This frees the buffer of the last checkpoint, which would take the writer too long.
+        drop(snapshot);
+        let (all, is_flush) = (Span::prefix(&[]), !waiting.flushes.is_empty());
+        let changes = ColumnFamily::ALL.into_iter().flat_map(|space| {
+            // The engine needs a change in each column family to notice that it is flushed. Then it deletes the journals and tables
+            // that nobody needs any more.
+            let any = is_flush.then(|| (Slice::from(UNUSED_NAME), None));
+            let changes = buffer.range(u64::MAX, space, &all).chain(any);
+            changes.map(move |change| (space, change))
+        });
+        self.identity.number += 1;
+        let changes = changes.chain([self.identity.change()]);
+        self.engine.commit(changes, self.identity.tail())?;
+        self.publish();
+        if !waiting.syncs.is_empty() {
+            self.shared.send(Input::StoreSynced(waiting.syncs));
+        }
+        if is_flush {
+            self.engine.flush()?;
+        }
+        for done in waiting.flushes {
+            // Its receiver waits, unless the store is being closed.
+            _ = done.send(());
+        }
+        Ok(())
+    }
+
+    fn publish(&self) {
+        self.shared.published.set_database(self.engine.snapshot());
+    }
+}

@@ -1,0 +1,80 @@
+//! How a store divides its memory.
+
+/// A larger write buffer would only make checkpoints and restarts slower.
+const BUFFER_BYTES_MAX: u64 = 64 << 20;
+
+/// The memory for the block cache and the two write buffers of a store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CacheSize {
+    mebibytes: u32,
+}
+
+impl CacheSize {
+    /// The default for a process.
+    pub const DEFAULT: Self = Self { mebibytes: 256 };
+    /// With less, the filters of the tables would not fit into the block cache.
+    pub const MIN: Self = Self { mebibytes: 64 };
+
+    /// The part of one of several nodes in a process.
+    #[must_use]
+    pub fn shared_by(self, nodes: usize) -> Self {
+        let part = self.mebibytes / u32::try_from(nodes.max(1)).unwrap_or(u32::MAX);
+        Self {
+            mebibytes: part.max(Self::MIN.mebibytes),
+        }
+    }
+
+    /// The size of a full write buffer.
+    pub(super) fn buffer_bytes(self) -> u64 {
+        (self.bytes() / 4).min(BUFFER_BYTES_MAX)
+    }
+
+    pub(super) fn block_cache_bytes(self) -> u64 {
+        self.bytes() - 2 * self.buffer_bytes()
+    }
+
+    fn bytes(self) -> u64 {
+        u64::from(self.mebibytes) << 20
+    }
+}
+
+impl std::str::FromStr for CacheSize {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.parse() {
+            Ok(mebibytes) if (Self::MIN.mebibytes..=1 << 20).contains(&mebibytes) => {
+                Ok(Self { mebibytes })
+            }
+            Ok(_) | Err(_) => Err(format!(
+                "give a number of MiB from {} to 1048576, without a unit: 2048 is 2 GiB",
+                Self::MIN
+            )),
+        }
+    }
+}
+
+impl std::fmt::Display for CacheSize {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.mebibytes.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_block_cache_gets_what_the_buffers_leave() {
+        for (text, buffer, blocks) in [("64", 16, 32), ("256", 64, 128), ("1024", 64, 896)] {
+            let size: CacheSize = text.parse().unwrap();
+            assert_eq!(
+                (size.buffer_bytes() >> 20, size.block_cache_bytes() >> 20),
+                (buffer, blocks)
+            );
+        }
+        for text in ["", "63", "1G", "268435456"] {
+            assert!(text.parse::<CacheSize>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! What readers see: the database with two write buffers on top, as of one batch.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use sterna_core::{ColumnFamily, Read, Span, StoreError, Visit};
+
+use super::buffer::WriteBuffer;
+use super::engine::EngineSnapshot;
+use super::staged::{Batch, overlay};
+
+/// A fixed state of the store.
+#[derive(Clone)]
+pub(super) struct Snapshot {
+    /// The number of its last batch.
+    batch: u64,
+    pub(super) active: Arc<WriteBuffer>,
+    /// The buffer of the last checkpoint. It stays as a cache when the database has it, too.
+    sealed: Arc<WriteBuffer>,
+    /// Has all buffers before `sealed`, and none after it.
+    pub(super) database: Arc<EngineSnapshot>,
+}
+
+impl Read for Snapshot {
+    fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let get = |buffer: &WriteBuffer| buffer.get(self.batch, space, name);
+        match get(&self.active).or_else(|| get(&self.sealed)) {
+            Some(value) => Ok(value),
+            None => self.database.get(space, name),
+        }
+    }
+
+    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
+        let [active, sealed] =
+            [&self.active, &self.sealed].map(|buffer| buffer.range(self.batch, space, span));
+        overlay(active, visit, |visit| {
+            overlay(sealed, visit, |visit| {
+                self.database.range(space, span, visit)
+            })
+        })
+    }
+}
+
+/// The newest snapshot. The writer adds batches and seals buffers, and the checkpoint thread replaces the database.
+pub(super) struct Published(ArcSwap<Snapshot>);
+
+impl Published {
+    pub(super) fn new(database: EngineSnapshot) -> Self {
+        Self(ArcSwap::from_pointee(Snapshot {
+            batch: 0,
+            active: Arc::default(),
+            sealed: Arc::default(),
+            database: Arc::new(database),
+        }))
+    }
+
+    pub(super) fn load(&self) -> Arc<Snapshot> {
+        self.0.load_full()
+    }
+
+    /// Makes a batch visible.
+    pub(super) fn commit(&self, changes: Batch) {
+        let last = self.load();
+        let batch = last.batch + 1;
+        last.active.write(batch, changes);
+        self.0.rcu(|last| Snapshot {
+            batch,
+            ..Snapshot::clone(last)
+        });
+    }
+
+    /// Begins a new write buffer. The database must have the last sealed one. Returns the snapshot before.
+    pub(super) fn seal(&self) -> Arc<Snapshot> {
+        self.0.rcu(|last| Snapshot {
+            active: Arc::default(),
+            sealed: Arc::clone(&last.active),
+            ..Snapshot::clone(last)
+        })
+    }
+
+    /// Lets readers use a newer state of the database.
+    pub(super) fn set_database(&self, database: EngineSnapshot) {
+        let database = Arc::new(database);
+        self.0.rcu(|last| Snapshot {
+            database: Arc::clone(&database),
+            ..Snapshot::clone(last)
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+
+    use sterna_core::{Memory, Store as _};
+
+    use super::super::CacheSize;
+    use super::super::engine::Engine;
+    use super::super::tail::Tail;
+    use super::*;
+
+    const SPACE: ColumnFamily = ColumnFamily::Records;
+
+    /// Names that differ early or late, or only in how many zeros they end with.
+    fn name(rng: &mut fastrand::Rng) -> Vec<u8> {
+        let mut name = vec![0; rng.usize(1..4) + 22 * rng.usize(..2)];
+        name.extend((0..rng.usize(..3)).map(|_| rng.u8(..6)));
+        name
+    }
+
+    fn scan(store: &impl Read, span: &Span, most: usize) -> Vec<(Vec<u8>, Bytes)> {
+        let mut found = Vec::new();
+        let visit: Visit<'_> = &mut |name, value| {
+            found.push((name.to_vec(), value.clone()));
+            if found.len() < most {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        };
+        store.range(SPACE, span, visit).unwrap();
+        found
+    }
+
+    #[test]
+    fn snapshots_stay_as_they_were_through_batches_and_checkpoints() {
+        let seed = std::env::var("STERNA_SEED")
+            .map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
+        println!("seed {seed}");
+        let rng = &mut fastrand::Rng::with_seed(seed);
+        let directory = tempfile::tempdir().unwrap();
+        let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+        let published = Published::new(engine.snapshot());
+        let mut model = Memory::default();
+        let (mut readers, mut sealed) = (Vec::new(), None::<Arc<Snapshot>>);
+        let all = Span::prefix(&[]);
+        for step in 0..2_000 {
+            let mut batch = Batch::new();
+            for _ in 0..rng.usize(..8) {
+                let (name, value) = (name(rng), rng.bool().then(|| Bytes::from(step.to_string())));
+                model.set(SPACE, name.clone(), value.clone());
+                batch.entry(SPACE).or_default().insert(name, value);
+            }
+            published.commit(batch);
+            match rng.u8(..30) {
+                0 => match sealed.take() {
+                    None => sealed = Some(published.seal()),
+                    Some(sealed) => {
+                        let changes = sealed.active.range(u64::MAX, SPACE, &all);
+                        engine
+                            .commit(changes.map(|change| (SPACE, change)), Tail::default())
+                            .unwrap();
+                        published.set_database(engine.snapshot());
+                    }
+                },
+                1..8 => readers.push((published.load(), model.clone())),
+                _ => readers.retain(|_| rng.u8(..8) > 0),
+            }
+            for (snapshot, model) in &readers {
+                let span = Span {
+                    from: name(rng),
+                    to: rng.bool().then(|| name(rng)),
+                };
+                assert_eq!(
+                    snapshot.get(SPACE, &span.from),
+                    model.get(SPACE, &span.from)
+                );
+                let most = rng.usize(1..100);
+                assert_eq!(scan(&**snapshot, &span, most), scan(model, &span, most));
+            }
+        }
+    }
+}
