@@ -16,7 +16,7 @@ use super::backoff::Backoff;
 /// The position before all data.
 pub(super) const START: &str = "start";
 /// Most lines of a page while all data is read, so that other clients of the node need not wait.
-const SCANNED_LINES: usize = 200;
+const SCANNED_LINES: usize = 100;
 /// Most lines of a page that has only changes. It must have room for all that clients write meanwhile.
 const CHANGED_LINES: usize = 10_000;
 

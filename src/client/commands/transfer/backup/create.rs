@@ -28,6 +28,8 @@ use crate::http::Client;
 
 /// Compressed bytes of a file, after which the next one begins.
 const FILE_BYTES: u64 = 64 << 20;
+/// A file is synced in parts of this size. Syncs of a node on the same disk would wait for a whole one.
+const SYNC_BYTES: u64 = 1 << 20;
 /// The fastest level, because a backup often shares its machine with a node.
 const ZSTD_LEVEL: i32 = 1;
 /// After this time, a backup is a full one again, so that old ones can be deleted.
@@ -265,11 +267,15 @@ impl Draft {
                 copy.file.insert(file)
             }
         };
+        let before = file.get_ref().metadata()?.len();
         file.write_all(text.as_bytes())?;
         // Compress each page by itself. A full block takes milliseconds, for which a node on this machine may lose its processor.
         file.flush()?;
-        if file.get_ref().metadata()?.len() >= FILE_BYTES {
+        let length = file.get_ref().metadata()?.len();
+        if length >= FILE_BYTES {
             self.close(copy)?;
+        } else if length / SYNC_BYTES > before / SYNC_BYTES {
+            file.get_ref().sync_data()?;
         }
         Ok(())
     }
