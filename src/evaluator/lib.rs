@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use sterna_core::evaluation::{Batch, Evaluate, Evaluated, Evaluation, Program};
-use sterna_core::{PartitionId, Read, StoreError};
+use sterna_core::{PartitionId, Read, StoreError, Time};
 
 use cache::Cache;
 use db::Db;
@@ -64,6 +64,19 @@ const REPLY_TOO_LARGE: Error = Error::Stopped(Bytes::from_static(
 pub struct Evaluator {
     caches: BTreeMap<PartitionId, Cache>,
     scripts: Scripts,
+}
+
+/// Reads a monotonic clock.
+pub type Clock = fn() -> Time;
+
+impl Evaluator {
+    /// One that also limits the time of scripts. The default counts only their instructions, so that simulations repeat.
+    pub fn with_clock(clock: Clock) -> Self {
+        Self {
+            caches: BTreeMap::new(),
+            scripts: Scripts::new(Some(clock)),
+        }
+    }
 }
 
 impl Evaluate for Evaluator {

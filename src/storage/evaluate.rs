@@ -1,11 +1,12 @@
 //! The thread that evaluates the programs of clients. Scripts may take long, so no other work waits for it.
 
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, LazyLock, mpsc};
 
-use sterna_core::PartitionId;
 use sterna_core::evaluation::{Batch, Evaluate as _};
 use sterna_core::node::Input;
+use sterna_core::{PartitionId, Time};
 use sterna_evaluator::Evaluator;
+use tokio::time::Instant;
 
 use super::store::StoreState;
 
@@ -41,4 +42,10 @@ impl EvaluatorThread {
             }
         }
     }
+}
+
+/// The clock that limits scripts.
+pub(super) fn script_clock() -> Time {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Time(0).after(START.elapsed())
 }

@@ -27,7 +27,7 @@ use super::checkpoint::{CheckpointThread, Waiting};
 use super::compaction::CompactionThread;
 use super::damage::{DataState, STORE, mark};
 use super::engine::{Engine, EngineSnapshot};
-use super::evaluate::{EvaluateRequest, EvaluatorThread};
+use super::evaluate::{EvaluateRequest, EvaluatorThread, script_clock};
 use super::scrub::{Scrub, ScrubStats};
 use super::snapshot::{Published, Snapshot};
 use super::supervise::watch_thread;
@@ -457,7 +457,7 @@ impl Store {
         }
         let (programs, program_receiver) = mpsc::channel();
         let evaluator = EvaluatorThread {
-            evaluator: Evaluator::default(),
+            evaluator: Evaluator::with_clock(script_clock),
             shared: Arc::clone(&shared),
         };
         threads.push(spawn("sterna-evaluate", data, move || {

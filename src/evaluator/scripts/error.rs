@@ -7,7 +7,13 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use mlua::{Lua, Table, Value};
 
+use crate::Clock;
 use crate::error::Error;
+
+/// A script may execute so many instructions: for about a second on a slow machine.
+const INSTRUCTIONS_MAX: u64 = 50_000_000;
+/// It may run for so many microseconds, because one instruction can copy megabytes. Redis answers `BUSY` after the same time.
+const MICROS_MAX: u64 = 5_000_000;
 
 /// An error that a function written in Rust raises in a script.
 #[derive(Clone, Debug)]
@@ -65,7 +71,10 @@ pub(super) fn bad_argument(lua: &Lua, number: usize, reason: impl fmt::Display) 
 #[derive(Debug)]
 pub(super) struct Guard {
     /// How many instructions the script may still execute.
-    pub(super) instructions: AtomicU64,
+    instructions: AtomicU64,
+    /// Until when it may run, in microseconds of `clock`.
+    deadline: AtomicU64,
+    clock: Option<Clock>,
     /// The version of the protocol in which it gets replies.
     pub(super) protocol: AtomicU8,
     /// Why it must stop.
@@ -74,12 +83,26 @@ pub(super) struct Guard {
 
 impl Guard {
     /// Before the first script.
-    pub(super) fn new() -> Self {
+    pub(super) fn new(clock: Option<Clock>) -> Self {
         Self {
+            clock,
+            deadline: AtomicU64::new(0),
             instructions: AtomicU64::new(0),
             protocol: AtomicU8::new(2),
             stopped: Mutex::new(None),
         }
+    }
+
+    /// A script begins.
+    pub(super) fn begin(&self) {
+        self.instructions.store(INSTRUCTIONS_MAX, Ordering::Relaxed);
+        self.deadline
+            .store(self.now() + MICROS_MAX, Ordering::Relaxed);
+        self.protocol.store(2, Ordering::Relaxed);
+    }
+
+    fn now(&self) -> u64 {
+        self.clock.map_or(0, |clock| clock().0)
     }
 
     /// Stops the script. It cannot catch the error that this returns.
@@ -105,7 +128,7 @@ impl Guard {
         let left = self.instructions.load(Ordering::Relaxed);
         self.instructions
             .store(left.saturating_sub(instructions), Ordering::Relaxed);
-        if left > instructions {
+        if left > instructions && self.now() < self.deadline.load(Ordering::Relaxed) {
             return Ok(());
         }
         let text =

@@ -30,6 +30,7 @@ use mlua::chunk::ChunkMode;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
+use crate::Clock;
 use crate::error::{Error, Result};
 use sandbox::Sandbox;
 
@@ -41,6 +42,7 @@ const SCRIPTS_BYTES_MAX: usize = 8 << 20;
 /// The known scripts. They are forgotten after a restart, and when there are too many: clients then send them again.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
+    clock: Option<Clock>,
     sandbox: Option<Arc<Sandbox>>,
     recent: HashMap<Bytes, Script, Xxh3DefaultBuilder>,
     recent_bytes: usize,
@@ -60,9 +62,16 @@ pub(crate) struct Script {
 }
 
 impl Scripts {
+    pub(crate) fn new(clock: Option<Clock>) -> Self {
+        Self {
+            clock,
+            ..Self::default()
+        }
+    }
+
     /// Forgets all scripts.
     pub(crate) fn clear(&mut self) {
-        *self = Self::default();
+        *self = Self::new(self.clock);
     }
 
     /// The script with this SHA-1.
@@ -117,7 +126,8 @@ impl Scripts {
         if let Some(sandbox) = &self.sandbox {
             return Ok(Arc::clone(sandbox));
         }
-        let sandbox = Sandbox::new().map_err(|error| Error::from(format!("ERR {error}")))?;
+        let sandbox =
+            Sandbox::new(self.clock).map_err(|error| Error::from(format!("ERR {error}")))?;
         Ok(Arc::clone(self.sandbox.insert(Arc::new(sandbox))))
     }
 }

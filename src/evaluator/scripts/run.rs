@@ -15,9 +15,6 @@ use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
 use crate::reply::Reply;
 
-/// A script may execute so many instructions: for about a second on a slow machine.
-const INSTRUCTIONS_MAX: u64 = 50_000_000;
-
 /// How a script is called.
 pub(crate) struct Call<'a> {
     pub(crate) keys: &'a [Bytes],
@@ -35,10 +32,7 @@ pub(crate) fn run(db: &mut Db<'_>, script: &Script, call: &Call<'_>) -> Result<R
     }
     let sandbox = db.scripts.sandbox()?;
     let guard = &sandbox.guard;
-    guard
-        .instructions
-        .store(INSTRUCTIONS_MAX, Ordering::Relaxed);
-    guard.protocol.store(2, Ordering::Relaxed);
+    guard.begin();
     sandbox.random.seed(db.rng.i32(..));
     sandbox.json.reset();
     let protocol = db.protocol;

@@ -7,13 +7,14 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmStat
 use super::error::Guard;
 use super::random::{self, Random};
 use super::{bits, call, json, msgpack, packing};
+use crate::Clock;
 
 /// The Lua state may take this much memory, in bytes.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// When more is left after a script, it is cleaned up.
 const MEMORY_BYTES_KEPT: usize = 24 << 20;
 /// How often the instructions are counted.
-const HOOK_INSTRUCTIONS: u32 = 10_000;
+const HOOK_INSTRUCTIONS: u32 = 1_000;
 
 /// See the module.
 #[derive(Debug)]
@@ -31,10 +32,10 @@ pub(super) struct Sandbox {
 }
 
 impl Sandbox {
-    pub(super) fn new() -> mlua::Result<Self> {
+    pub(super) fn new(clock: Option<Clock>) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let guard = Arc::new(Guard::new());
+        let guard = Arc::new(Guard::new(clock));
         let redis = call::library(&lua, &guard)?;
         let rust = lua.create_table()?;
         rust.set("redis", &redis)?;

@@ -1,8 +1,10 @@
 //! Limits of scripts, and what they protect.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use bytes::Bytes;
 use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, Step};
-use sterna_core::{KeyspaceId, Memory, PartitionId, RegionId, Wall};
+use sterna_core::{KeyspaceId, Memory, PartitionId, RegionId, Time, Wall};
 
 use crate::Evaluator;
 
@@ -97,6 +99,21 @@ fn endless_scripts_are_stopped_without_effect() {
     let inner = "coroutine.resume(coroutine.create(function() while true do end end))";
     check_stopped(&format!("while true do {inner} end"), reason);
     check_stopped("while true do redis.pcall('get', 'a') end", reason);
+}
+
+#[test]
+fn a_script_with_few_but_slow_instructions_is_stopped() {
+    static NOW: AtomicU64 = AtomicU64::new(0);
+    let mut evaluator = Evaluator::with_clock(|| Time(NOW.fetch_add(1_000_000, Ordering::Relaxed)));
+    let slow = "for n = 1, 10 do redis.call('incr', 'a') end";
+    let commands: [&[&str]; 3] = [
+        &["script", "flush"],
+        &["eval", slow, "0"],
+        &["eval", "return redis.call('incr', 'a')", "0"],
+    ];
+    let replies = replies(&evaluate(&mut evaluator, &commands));
+    assert!(replies[1].contains("ran for too long"), "{replies:?}");
+    assert_eq!(replies[2], ":1\r\n");
 }
 
 #[test]
