@@ -366,6 +366,19 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     Some(kibibytes * 1024)
 }
 
+/// The time that this process has spent in its own code, and in the kernel. `None` unless the system is Linux.
+pub(crate) fn processor_time() -> Option<[Duration; 2]> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // The 14th and 15th field, in hundredths of a second. The second one is a name in brackets.
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut next = || {
+        Some(Duration::from_millis(
+            10 * fields.next()?.parse::<u64>().ok()?,
+        ))
+    };
+    Some([next()?, next()?])
+}
+
 #[cfg(test)]
 mod tests {
     use crate::net::NetStats;

@@ -11,6 +11,8 @@ mod topology;
 #[path = "harness/wait.rs"]
 mod wait;
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 use std::ops::Range;
 
 use process::ProcessCluster;
@@ -22,17 +24,54 @@ const SEEDS: Range<u64> = 0..20;
 
 const KEYSPACE: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
 
+/// A cluster of one node, and its address for Redis clients.
+async fn start() -> (ProcessCluster, String) {
+    let address = format!("127.0.0.1:{}", free_port());
+    let text = topology("redis", &[("us", 1)], "", KEYSPACE);
+    let text = text.replacen("\npeer = ", &format!("\nredis = \"{address}\"\npeer = "), 1);
+    let mut cluster = ProcessCluster::new(&text);
+    cluster.start_all(&["us-1"]).await;
+    (cluster, address)
+}
+
+/// With these, the code of Lua 5.1 would leave its stack.
+#[tokio::test]
+async fn scripts_do_not_crash_the_node() {
+    let (_cluster, address) = start().await;
+    let mut client = BufReader::new(TcpStream::connect(address).unwrap());
+    for (script, reason) in [
+        ("return unpack({1}, 0, 2147483647)", "too many results"),
+        (
+            "return unpack({1}, 4294967296, 6442450943)",
+            "too many results",
+        ),
+        (
+            "return (''):find(('a*'):rep(5000000))",
+            "pattern too complex",
+        ),
+        (
+            "return string.gfind('', ('a-'):rep(5000000))()",
+            "pattern too complex",
+        ),
+        (
+            "local function f() return (('a'):gsub('a', f)) end return f()",
+            "stack overflow",
+        ),
+    ] {
+        writeln!(client.get_mut(), "EVAL \"{script}\" 0").unwrap();
+        let mut reply = String::new();
+        client.read_line(&mut reply).unwrap();
+        assert!(reply.contains(reason), "{script}: {reply}");
+    }
+}
+
 #[tokio::test]
 async fn the_endpoint_replies_as_redis_does() {
     let Some(redis) = RedisServer::start().unwrap() else {
         println!("not tested: there is no program redis-server");
         return;
     };
-    let ours = format!("127.0.0.1:{}", free_port());
-    let text = topology("redis", &[("us", 1)], "", KEYSPACE);
-    let text = text.replacen("\npeer = ", &format!("\nredis = \"{ours}\"\npeer = "), 1);
-    let mut cluster = ProcessCluster::new(&text);
-    cluster.start_all(&["us-1"]).await;
+    let (_cluster, ours) = start().await;
     let servers = Servers {
         ours,
         theirs: redis.address.clone(),

@@ -100,6 +100,7 @@ impl<'a> Db<'a> {
 
     /// Begins a program.
     pub(crate) fn begin(&mut self, program: &Program) {
+        self.scripts.begin_program();
         self.access = program.access.clone();
         self.protocol = program.protocol;
         self.waiting = if program.may_wait {

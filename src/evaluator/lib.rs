@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use sterna_core::evaluation::{Batch, Evaluate, Evaluated, Evaluation, Program};
-use sterna_core::{PartitionId, Read, StoreError, Time};
+use sterna_core::{Duration, PartitionId, Read, StoreError, Time};
 
 use cache::Cache;
 use db::Db;
@@ -45,6 +45,8 @@ pub use reply::Reply;
 
 /// A batch with effects of this size, in bytes, gets no further programs.
 const EFFECTS_BYTES_FULL: usize = 1 << 20;
+/// Nor does one that has taken so long. Changes of other regions wait for it.
+const BATCH_TIME_FULL: Duration = Duration::from_secs(1);
 /// A program with larger effects is refused.
 const EFFECTS_BYTES_MAX: usize = 12 << 20;
 /// The refusal.
@@ -95,9 +97,10 @@ impl Evaluate for Evaluator {
         cache.forget_applied(batch.applied);
         // Programs that were stopped, with their replies. The batch is evaluated again without them, so they have changed nothing.
         let mut stopped: BTreeMap<usize, Error> = BTreeMap::new();
+        let full_at = self.scripts.now().after(BATCH_TIME_FULL);
         loop {
             let mut db = Db::new(partition, &batch, (cache, &mut self.scripts), store);
-            match evaluate(&mut db, &batch, &stopped) {
+            match evaluate(&mut db, &batch, &stopped, full_at) {
                 Ok(results) => return Ok(db.finish(number, results)),
                 Err((_, Error::Store(error))) => return Err(error),
                 Err(_) if db.has_unapplied() => {
@@ -118,13 +121,17 @@ fn evaluate(
     db: &mut Db<'_>,
     batch: &Batch,
     stopped: &BTreeMap<usize, Error>,
+    full_at: Time,
 ) -> Result<Vec<Evaluated>, (usize, Error)> {
     let mut results = Vec::with_capacity(batch.programs.len());
     if let Some(until) = batch.sweep_until {
         db.sweep(until).map_err(|error| (0, error))?;
     }
+    // A program that was stopped gets its reply, however long that took.
+    let last_stopped = stopped.last_key_value().map_or(0, |(index, _)| *index);
     for (index, program) in batch.programs.iter().enumerate() {
-        if db.effects_bytes() > EFFECTS_BYTES_FULL {
+        let is_late = index > last_stopped && db.scripts.now() > full_at;
+        if is_late || db.effects_bytes() > EFFECTS_BYTES_FULL {
             break;
         }
         let result = match stopped.get(&index) {

@@ -29,6 +29,8 @@ pub(super) enum Special {
     Nothing,
     /// Its reply has the versions of these keys, which the client gets as `OK`.
     Watch(Vec<Bytes>),
+    /// It is a transaction. If that is done, this database is selected.
+    Select(u8),
     /// It may wait until there is something to take. `None`: without a limit.
     Block(Option<Duration>),
 }
@@ -45,6 +47,8 @@ pub(super) struct Batch {
     pub(super) next: Next,
     /// The client wants no replies.
     pub(super) is_silent: bool,
+    /// What it gets all the same: that its subscriptions have changed.
+    pub(super) pushes: BytesMut,
 }
 
 impl Batch {

@@ -134,11 +134,7 @@ impl Session {
         let mut clients = self.visible(server);
         match options {
             [] => {}
-            [word, kind] if word.eq_ignore_ascii_case(b"type") => {
-                if !kind.eq_ignore_ascii_case(b"normal") {
-                    clients.clear();
-                }
-            }
+            [word, kind] if word.eq_ignore_ascii_case(b"type") => keep_type(&mut clients, kind)?,
             [word, ids @ ..] if word.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
                 let ids = ids.iter().map(|id| u64::try_from(integer(id)?).ok());
                 let Some(ids) = ids.collect::<Option<Vec<_>>>() else {
@@ -166,8 +162,11 @@ impl Session {
                 },
                 b"addr" => clients.retain(|client| is_at(client, value)),
                 b"user" => clients.retain(|client| client.shown().user.as_bytes() == value),
-                b"type" if value.eq_ignore_ascii_case(b"normal") => {}
-                b"type" => clients.clear(),
+                b"type" => {
+                    if let Err(reply) = keep_type(&mut clients, value) {
+                        return reply;
+                    }
+                }
                 b"skipme" => skips_own = !value.eq_ignore_ascii_case(b"no"),
                 _ => return error("ERR syntax error"),
             }
@@ -178,6 +177,20 @@ impl Session {
         }
         Reply::count(clients.len())
     }
+}
+
+/// Keeps the connections of a type.
+fn keep_type(clients: &mut Vec<Arc<ClientRecord>>, name: &Bytes) -> Result<(), Reply> {
+    match name.to_ascii_lowercase().as_slice() {
+        b"normal" => clients.retain(|client| !client.shown().is_subscribed()),
+        b"pubsub" => clients.retain(|client| client.shown().is_subscribed()),
+        b"master" | b"replica" | b"slave" => clients.clear(),
+        _ => {
+            let name = String::from_utf8_lossy(name);
+            return Err(error(format!("ERR Unknown client type '{name}'")));
+        }
+    }
+    Ok(())
 }
 
 fn is_at(client: &ClientRecord, address: &[u8]) -> bool {

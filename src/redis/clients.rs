@@ -33,8 +33,16 @@ pub(super) struct Shown {
     pub(super) queued: Option<usize>,
     /// Keys that it watches.
     pub(super) watched: usize,
+    /// See [`Session::subscriptions`](super::session::Session::subscriptions).
+    pub(super) subscriptions: [usize; 3],
     pub(super) command: &'static str,
     pub(super) used: Instant,
+}
+
+impl Shown {
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.subscriptions != [0; 3]
+    }
 }
 
 impl ClientRecord {
@@ -45,15 +53,20 @@ impl ClientRecord {
     /// A line for `CLIENT LIST`, without its end.
     pub(super) fn line(&self, listen: &str) -> String {
         let shown = self.shown().clone();
-        let flags = if shown.queued.is_some() { "x" } else { "N" };
+        let flags = match shown.queued {
+            Some(_) => "x",
+            None if shown.is_subscribed() => "P",
+            None => "N",
+        };
+        let [sub, psub, ssub] = shown.subscriptions;
         let queued = shown
             .queued
             .map_or(-1, |count| i64::try_from(count).unwrap_or(i64::MAX));
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         format!(
-            "id={} addr={} laddr={listen} fd=0 name={} age={} idle={} flags={flags} db={} sub=0 psub=0 ssub=0 multi={queued} \
-             watch={} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={} user={} \
-             redir=-1 resp={} lib-name={} lib-ver={}",
+            "id={} addr={} laddr={listen} fd=0 name={} age={} idle={} flags={flags} db={} sub={sub} psub={psub} ssub={ssub} \
+             multi={queued} watch={} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={} \
+             user={} redir=-1 resp={} lib-name={} lib-ver={}",
             self.id,
             self.address,
             text(&shown.name),
@@ -116,6 +129,7 @@ impl Clients {
                 protocol: 2,
                 queued: None,
                 watched: 0,
+                subscriptions: [0; 3],
                 command: "NULL",
                 used: now,
             }),

@@ -27,7 +27,7 @@ use super::blocking;
 use super::clients::Registration;
 use super::memory::Memory;
 use super::own;
-use super::reply::{encoded, error, error_text};
+use super::reply::{encoded, ends_with_array, error, error_text};
 use super::request::{Parser, ProtocolError};
 use super::session::{Session, Silence, lowercase};
 use super::subscribe::messages;
@@ -109,7 +109,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 // Its token was revoked, and it does not expect a reply.
                 return Ok(());
             }
-            let batch = self.collect(&api);
+            let mut batch = self.collect(&api);
             if batch.is_empty() {
                 if !self.next(&api, close).await? {
                     return Ok(());
@@ -117,13 +117,13 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 continue;
             }
             let (is_last, is_silent) = (batch.next == Next::Close, batch.is_silent);
+            let pushes = batch.pushes.split().freeze();
             let replies = self.evaluate(batch, &api, close).await?;
-            if !is_silent {
-                // What is too much for the budget is written, too: the commands were done.
-                let is_counted = replies.len() > REPLY_BYTES_FREE;
-                let _counted = is_counted.then(|| api.budget.reserve(replies.len()));
-                self.write(&replies).await?;
-            }
+            let replies = if is_silent { pushes } else { replies };
+            // What is too much for the budget is written, too: the commands were done.
+            let is_counted = replies.len() > REPLY_BYTES_FREE;
+            let _counted = is_counted.then(|| api.budget.reserve(replies.len()));
+            self.write(&replies).await?;
             if is_last {
                 return Ok(());
             }
@@ -273,7 +273,9 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         let special = std::mem::take(&mut batch.special);
         let done = match special {
             Special::Block(timeout) => self.block(program, timeout, api, close).await?,
-            Special::Nothing | Special::Watch(_) => call(&self.session, program, api).await,
+            Special::Nothing | Special::Watch(_) | Special::Select(_) => {
+                call(&self.session, program, api).await
+            }
         };
         let mut replies = done.unwrap_or_else(|why| {
             let text = if why.kind == ErrorKind::UnknownOutcome && !may_write(&sent) {
@@ -284,8 +286,12 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             let reply = encoded(&error(text), self.session.protocol);
             reply.repeat(count).into()
         });
-        if let Special::Watch(keys) = special {
-            replies = self.session.on_watched(&keys, replies);
+        match special {
+            Special::Watch(keys) => replies = self.session.on_watched(&keys, replies),
+            Special::Select(database) if ends_with_array(&replies) => {
+                self.session.database = database
+            }
+            Special::Nothing | Special::Select(_) | Special::Block(_) => {}
         }
         Ok(batch.join(replies))
     }

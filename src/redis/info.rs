@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use crate::api::{Api, NodeHandle};
-use crate::metrics::resident_bytes;
+use crate::metrics::{processor_time, resident_bytes};
 
 use super::own::REDIS_VERSION;
 use super::{RedisServer, address};
@@ -119,6 +119,11 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("master_failover_state", &"no-failover");
                 add("master_replid", &format_args!("{:040x}", api.node.node().0));
                 add("master_repl_offset", &0);
+            }
+            "cpu" => {
+                let [user, system] = processor_time().unwrap_or_default();
+                add("used_cpu_sys", &format_args!("{:.6}", system.as_secs_f64()));
+                add("used_cpu_user", &format_args!("{:.6}", user.as_secs_f64()));
             }
             "cluster" => add("cluster_enabled", &0),
             _ => {}

@@ -79,6 +79,7 @@ pub(super) const OWN: &[Own] = &[
     any("echo", 2),
     any("exec", 1),
     any("failover", -1),
+    any("function", -2),
     open("hello", -1),
     any("info", -1),
     any("lastsave", 1),
@@ -87,7 +88,6 @@ pub(super) const OWN: &[Own] = &[
     any("migrate", -6),
     any("module", -2),
     any("monitor", 1),
-    any("move", 3),
     any("multi", 1),
     any("ping", -1),
     before("psubscribe", -2),
@@ -182,7 +182,6 @@ fn advice(name: &[u8]) -> Option<&'static str> {
         b"module" => "there are no modules",
         b"monitor" => "see the metrics of the node, with `curl http://NODE/metrics`",
         b"swapdb" => "write to the other database, and then SELECT it",
-        b"move" => "use COPY with DB, and then DEL",
         _ => return None,
     })
 }
@@ -213,6 +212,7 @@ impl Session {
             }
             b"config" => server.settings.config(arguments),
             b"echo" => first.map_or(Reply::Null, |echo| Reply::Bulk(echo.clone())),
+            b"function" => function(arguments),
             b"hello" => self.hello(arguments, api),
             b"info" => return text(&server.info(arguments, api), self.protocol),
             b"lastsave" => Reply::Integer(seconds(api)),
@@ -310,6 +310,16 @@ fn memory(arguments: &[Bytes]) -> Reply {
         }
         [what] if what.eq_ignore_ascii_case(b"purge") => Reply::OK,
         _ => unknown_subcommand("MEMORY", arguments.first().unwrap_or(&Bytes::new())),
+    }
+}
+
+/// There are no functions, but programs that clean up or list everything ask for them.
+fn function(arguments: &[Bytes]) -> Reply {
+    let subcommand = arguments.first().map(|name| name.to_ascii_lowercase());
+    match subcommand.as_deref() {
+        Some(b"flush") => Reply::OK,
+        Some(b"list") => Reply::Array(Vec::new()),
+        _ => error("ERR FUNCTION has only FLUSH and LIST here: use scripts, with EVAL"),
     }
 }
 

@@ -95,3 +95,13 @@ pub(super) fn integers(bytes: &[u8]) -> Vec<u64> {
         .filter_map(|number| u64::try_from(number).ok())
         .collect()
 }
+
+/// Whether the last of some replies is an array: not an error, and not null.
+pub(super) fn ends_with_array(mut replies: &[u8]) -> bool {
+    while let Some(rest) = length(replies).and_then(|end| replies.get(end..))
+        && !rest.is_empty()
+    {
+        replies = rest;
+    }
+    replies.starts_with(b"*") && !replies.starts_with(b"*-1")
+}

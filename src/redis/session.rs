@@ -167,6 +167,9 @@ impl Session {
                     }
                     _ => {
                         let reply = self.run_own(name, &command, server, api);
+                        if batch.is_silent && name.ends_with(b"subscribe") {
+                            batch.pushes.extend_from_slice(&reply);
+                        }
                         batch.reply(reply);
                     }
                 }
@@ -259,11 +262,16 @@ impl Session {
                 let text = "EXECABORT Transaction discarded because of previous errors.";
                 self.reply(&error(text), batch);
             }
-            Some(open) => batch.push(Step {
-                database: self.database,
-                watched: Some(watched),
-                commands: open.commands,
-            }),
+            Some(open) => {
+                if let Some(database) = open.commands.iter().rev().find_map(|one| selected(one)) {
+                    batch.special = Special::Select(database);
+                }
+                batch.push(Step {
+                    database: self.database,
+                    watched: Some(watched),
+                    commands: open.commands,
+                });
+            }
         }
     }
 
@@ -331,12 +339,22 @@ impl Session {
         shown.protocol = self.protocol;
         shown.queued = self.transaction.as_ref().map(|open| open.commands.len());
         shown.watched = self.watched.len();
+        shown.subscriptions = self.subscriptions();
         shown.command = command;
         shown.used = Instant::now();
         if shown.user != self.user() {
             self.user().clone_into(&mut shown.user);
         }
     }
+}
+
+/// The database that a command selects, if it does.
+fn selected(command: &[Bytes]) -> Option<u8> {
+    let [name, database] = command else {
+        return None;
+    };
+    let is_select = name.eq_ignore_ascii_case(b"select");
+    is_select.then(|| sterna_evaluator::database(database).ok())?
 }
 
 fn while_subscribed(name: &[u8]) -> Bytes {

@@ -11,11 +11,12 @@ use super::own::{unknown_subcommand, wrong_count};
 use super::reply::error;
 
 /// The parameters with their first values.
-const PARAMETERS: [(&str, &str); 36] = [
+const PARAMETERS: [(&str, &str); 39] = [
     ("activerehashing", "yes"),
     ("appendfsync", "always"),
     ("appendonly", "yes"),
     ("bind", ""),
+    ("busy-reply-threshold", "5000"),
     (
         "client-output-buffer-limit",
         "normal 0 0 0 slave 0 0 0 pubsub 0 0 0",
@@ -30,9 +31,11 @@ const PARAMETERS: [(&str, &str); 36] = [
     ("latency-monitor-threshold", "0"),
     ("lazyfree-lazy-expire", "no"),
     ("lazyfree-lazy-server-del", "no"),
+    ("lazyfree-lazy-user-del", "no"),
+    ("lazyfree-lazy-user-flush", "no"),
+    ("list-compress-depth", "0"),
     ("list-max-listpack-size", "-2"),
     ("loglevel", "notice"),
-    ("lua-time-limit", "5000"),
     ("maxclients", "10000"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
@@ -51,6 +54,15 @@ const PARAMETERS: [(&str, &str); 36] = [
     ("timeout", "0"),
     ("zset-max-listpack-entries", "128"),
     ("zset-max-listpack-value", "64"),
+];
+/// Earlier names of parameters, with the present ones.
+const OLD_NAMES: [(&str, &str); 6] = [
+    ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
+    ("hash-max-ziplist-value", "hash-max-listpack-value"),
+    ("list-max-ziplist-size", "list-max-listpack-size"),
+    ("lua-time-limit", "busy-reply-threshold"),
+    ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
+    ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
 /// The longest value that is remembered.
 const VALUE_BYTES_MAX: usize = 1024;
@@ -81,9 +93,9 @@ impl Settings {
             let mut patterns = patterns.iter();
             patterns.any(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
         };
-        let found = PARAMETERS.iter().filter(|(name, _)| is_wanted(name));
-        let pairs = found.map(|(name, first)| {
-            let value = set.get(name).cloned();
+        let found = parameters().filter(|(name, _)| is_wanted(name));
+        let pairs = found.map(|(name, (parameter, first))| {
+            let value = set.get(parameter).cloned();
             let value = value.unwrap_or(Bytes::from_static(first.as_bytes()));
             let name = Bytes::from_static(name.as_bytes());
             (Reply::Bulk(name), Reply::Bulk(value))
@@ -96,10 +108,8 @@ impl Settings {
         for pair in pairs.chunks_exact(2) {
             let [name, value] = pair else { continue };
             let lower = name.to_ascii_lowercase();
-            let known = PARAMETERS
-                .iter()
-                .find(|(known, _)| known.as_bytes() == lower);
-            let Some((known, _)) = known else {
+            let known = parameters().find(|(known, _)| known.as_bytes() == lower);
+            let Some((_, (known, _))) = known else {
                 let name = String::from_utf8_lossy(name);
                 return error(format!(
                     "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
@@ -110,12 +120,22 @@ impl Settings {
                     "ERR CONFIG SET failed (possibly related to argument '{known}') - {why}"
                 ));
             }
-            changes.push((*known, Bytes::copy_from_slice(value)));
+            changes.push((known, Bytes::copy_from_slice(value)));
         }
         let mut set = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         set.extend(changes);
         Reply::OK
     }
+}
+
+/// All names, each with its entry of [`PARAMETERS`].
+fn parameters() -> impl Iterator<Item = (&'static str, (&'static str, &'static str))> {
+    PARAMETERS.into_iter().flat_map(|parameter| {
+        let old = OLD_NAMES.into_iter();
+        let old = old.filter_map(move |(old, name)| (name == parameter.0).then_some(old));
+        let names = [parameter.0].into_iter().chain(old);
+        names.map(move |name| (name, parameter))
+    })
 }
 
 /// Why a parameter cannot have this value.

@@ -71,14 +71,17 @@ fn count(subscriber: Option<&Subscriber>, kind: TopicKind) -> Reply {
 impl Session {
     /// Whether the client gets messages. Before version 3, it can then do nothing else.
     pub(super) fn is_subscribed(&self) -> bool {
+        self.subscriptions() != [0; 3]
+    }
+
+    /// How many it has of channels, of patterns, and of channels of `SSUBSCRIBE`.
+    pub(super) fn subscriptions(&self) -> [usize; 3] {
         let kinds = [
             TopicKind::Channel,
             TopicKind::Pattern,
             TopicKind::ShardChannel,
         ];
-        let subscriber = self.subscriber.as_ref();
-        let has = |kind| subscriber.is_some_and(|open| open.count(kind) > 0);
-        kinds.into_iter().any(has)
+        kinds.map(|kind| self.subscriber.as_ref().map_or(0, |open| open.count(kind)))
     }
 
     pub(super) fn subscribe<N: NodeHandle>(

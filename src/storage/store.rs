@@ -42,6 +42,8 @@ const READERS: usize = 2;
 const SHORT_QUERIES_MAX: usize = 16;
 /// The size of a part of a snapshot, in bytes.
 const PART_BYTES: usize = 1 << 20;
+/// Of each thread. Lua nests up to 200 calls with large frames. Only what is used takes memory.
+const STACK_BYTES: usize = 32 << 20;
 /// A snapshot transfer ends after this time without a request.
 const SNAPSHOT_IDLE: Duration = Duration::from_secs(60);
 /// How long closing waits for a merge of tables.
@@ -590,7 +592,8 @@ fn spawn(
     data: &DataDir,
     run: impl FnOnce() + Send + 'static,
 ) -> Result<JoinHandle<()>, Error> {
-    let (thread, data) = (thread::Builder::new().name(name.to_owned()), data.clone());
+    let thread = thread::Builder::new().name(name.to_owned());
+    let (thread, data) = (thread.stack_size(STACK_BYTES), data.clone());
     let run = move || {
         run();
         drop(data);

@@ -21,6 +21,11 @@ pub(super) const COMMANDS: &[Command] = &[
         keys: (0, 0, 0),
         run: ping,
     },
+    // For transactions and scripts. Elsewhere the endpoint does it.
+    Command::new("select", 2, Effect::None, (0, 0, 0), |db, mut arguments| {
+        db.select(arguments.database()?);
+        Ok(Reply::OK)
+    }),
     Command {
         name: "time",
         arity: 1,

@@ -27,6 +27,7 @@ pub(super) const COMMANDS: &[Command] = &[
         Ok(Reply::count(usize::from(is_renamed)))
     }),
     Command::new("copy", -3, Effect::Write, (1, 2, 1), copy),
+    Command::new("move", 3, Effect::Write, KEY, move_key),
 ];
 
 fn delete(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
@@ -88,8 +89,7 @@ fn rename(db: &mut Db<'_>, mut arguments: Arguments<'_>, target: Target) -> Resu
 
 fn copy(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (from, to) = (arguments.next()?, arguments.next()?);
-    let current = db.database();
-    let (mut database, mut target) = (current, Target::New);
+    let (mut database, mut target) = (db.database(), Target::New);
     while !arguments.is_empty() {
         if arguments.accept("replace") {
             target = Target::Any;
@@ -99,13 +99,31 @@ fn copy(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             return Err(Error::SYNTAX);
         }
     }
+    let is_copied = copy_to(db, from, (database, to), target)?;
+    Ok(Reply::count(usize::from(is_copied)))
+}
+
+fn move_key(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let (key, database) = (arguments.next()?, arguments.database()?);
+    let is_moved = copy_to(db, key, (database, key), Target::New)? && db.delete(key)?;
+    Ok(Reply::count(usize::from(is_moved)))
+}
+
+/// Copies a key of the current database to one of any. Returns whether it has.
+fn copy_to(
+    db: &mut Db<'_>,
+    from: &Bytes,
+    (database, to): (u8, &Bytes),
+    target: Target,
+) -> Result<bool> {
+    let current = db.database();
     if from == to && database == current {
         return Err(Error::new(
             "ERR source and destination objects are the same",
         ));
     }
     let Some(value) = db.copy(from)? else {
-        return Ok(Reply::ZERO);
+        return Ok(false);
     };
     let expires = db.expires(from)?;
     db.select(database);
@@ -120,11 +138,11 @@ fn put_copy(
     target: Target,
     value: Value,
     expires: Option<u64>,
-) -> Result<Reply> {
+) -> Result<bool> {
     if target == Target::New && db.exists(key)? {
-        return Ok(Reply::ZERO);
+        return Ok(false);
     }
     db.replace(key, value)?;
     db.set_expires(key, expires)?;
-    Ok(Reply::ONE)
+    Ok(true)
 }

@@ -6,14 +6,13 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use mlua::{Lua, Table, Value};
+use sterna_core::Time;
 
 use crate::Clock;
 use crate::error::Error;
 
 /// A script may execute so many instructions: for about a second on a slow machine.
 const INSTRUCTIONS_MAX: u64 = 50_000_000;
-/// It may run for so many microseconds, because one instruction can copy megabytes. Redis answers `BUSY` after the same time.
-const MICROS_MAX: u64 = 5_000_000;
 
 /// An error that a function written in Rust raises in a script.
 #[derive(Clone, Debug)]
@@ -93,11 +92,10 @@ impl Guard {
         }
     }
 
-    /// A script begins.
-    pub(super) fn begin(&self) {
+    /// A script begins, which may run until then.
+    pub(super) fn begin(&self, deadline: Time) {
         self.instructions.store(INSTRUCTIONS_MAX, Ordering::Relaxed);
-        self.deadline
-            .store(self.now() + MICROS_MAX, Ordering::Relaxed);
+        self.deadline.store(deadline.0, Ordering::Relaxed);
         self.protocol.store(2, Ordering::Relaxed);
     }
 

@@ -28,6 +28,7 @@ use bytes::Bytes;
 use mlua::Function;
 use mlua::chunk::ChunkMode;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use sterna_core::{Duration, Time};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
 use crate::Clock;
@@ -38,11 +39,16 @@ pub(crate) use run::{Call, run};
 
 /// The most memory that the known scripts take, as text, in bytes. Each half is forgotten as a whole.
 const SCRIPTS_BYTES_MAX: usize = 8 << 20;
+/// The scripts of a program may run for so long together, because one instruction can copy megabytes. Redis answers `BUSY` after
+/// the same time.
+const PROGRAM_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The known scripts. They are forgotten after a restart, and when there are too many: clients then send them again.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
     clock: Option<Clock>,
+    /// Until when those of the current program may run.
+    deadline: Time,
     sandbox: Option<Arc<Sandbox>>,
     recent: HashMap<Bytes, Script, Xxh3DefaultBuilder>,
     recent_bytes: usize,
@@ -69,9 +75,22 @@ impl Scripts {
         }
     }
 
+    /// The time, which stands still without a clock.
+    pub(crate) fn now(&self) -> Time {
+        self.clock.map_or(Time(0), |clock| clock())
+    }
+
+    /// A program begins.
+    pub(crate) fn begin_program(&mut self) {
+        self.deadline = self.now().after(PROGRAM_TIME_MAX);
+    }
+
     /// Forgets all scripts.
     pub(crate) fn clear(&mut self) {
-        *self = Self::new(self.clock);
+        *self = Self {
+            deadline: self.deadline,
+            ..Self::new(self.clock)
+        };
     }
 
     /// The script with this SHA-1.

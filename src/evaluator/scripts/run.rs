@@ -32,13 +32,14 @@ pub(crate) fn run(db: &mut Db<'_>, script: &Script, call: &Call<'_>) -> Result<R
     }
     let sandbox = db.scripts.sandbox()?;
     let guard = &sandbox.guard;
-    guard.begin();
+    guard.begin(db.scripts.deadline);
     sandbox.random.seed(db.rng.i32(..));
     sandbox.json.reset();
-    let protocol = db.protocol;
+    let (protocol, database) = (db.protocol, db.database());
     let waiting = std::mem::replace(&mut db.waiting, Waiting::Never);
     let result = run_in(&sandbox, db, script, call);
     (db.protocol, db.waiting) = (protocol, waiting);
+    db.select(database);
     sandbox.clean();
     if let Some(reason) = guard.take_reason() {
         return Err(reason);

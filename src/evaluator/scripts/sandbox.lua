@@ -14,7 +14,7 @@ local READONLY = 'Attempt to modify a readonly table'
 local globals = { _VERSION = _VERSION }
 for _, name in ipairs {
   'assert', 'error', 'gcinfo', 'getmetatable', 'ipairs', 'next', 'pairs', 'rawequal', 'select', 'setmetatable', 'tonumber', 'tostring',
-  'type', 'unpack',
+  'type',
 } do
   globals[name] = _G[name]
 end
@@ -95,6 +95,38 @@ end
 
 function globals.collectgarbage(what)
   return what == 'count' and collectgarbage('count') or 0
+end
+
+-- Lua 5.1 does not check these arguments, and the process would crash.
+
+local tonumber, unpack, gsub = tonumber, unpack, string.gsub
+-- As in Lua's `luaconf.h`.
+local RESULTS_MAX = 8000
+-- To match a pattern, Lua recurses for each repetition and capture.
+local PATTERN_DEPTH_MAX = 1000
+
+function globals.unpack(values, first, last)
+  if type(values) ~= 'table' then
+    error("bad argument #1 to 'unpack' (table expected, got " .. type(values) .. ')', 2)
+  end
+  local from, to = tonumber(first or 1), tonumber(last or #values)
+  if from and to and from >= to + 1 then
+    return
+  elseif from and to and not (to - from < RESULTS_MAX and from >= -2 ^ 31 and to < 2 ^ 31) then
+    error('too many results to unpack', 2)
+  end
+  return unpack(values, first, last)
+end
+
+for _, name in ipairs { 'find', 'gfind', 'gmatch', 'gsub', 'match' } do
+  local search = string[name]
+  string[name] = function(text, pattern, from, is_plain)
+    if type(pattern) == 'string' and #pattern > PATTERN_DEPTH_MAX and not (name == 'find' and is_plain)
+      and #gsub(pattern, '[^(?*+-]+', '') > PATTERN_DEPTH_MAX then
+      error('pattern too complex', 2)
+    end
+    return search(text, pattern, from, is_plain)
+  end
 end
 
 local libraries = {

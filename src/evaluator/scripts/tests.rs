@@ -10,21 +10,22 @@ use crate::Evaluator;
 
 /// Evaluates programs with one command each, on an empty store.
 fn evaluate(evaluator: &mut Evaluator, commands: &[&[&str]]) -> Evaluation {
-    let programs = commands.iter().map(|command| Program {
+    let pipelines: Vec<_> = commands.chunks(1).collect();
+    evaluate_pipelines(evaluator, &pipelines)
+}
+
+fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Evaluation {
+    let argument = |text: &&str| Bytes::copy_from_slice(text.as_bytes());
+    let step = |command: &&[&str]| Step {
+        database: 0,
+        watched: None,
+        commands: vec![command.iter().map(argument).collect()],
+    };
+    let programs = pipelines.iter().map(|commands| Program {
         protocol: 2,
         access: Access::default(),
         may_wait: true,
-        steps: [Step {
-            database: 0,
-            watched: None,
-            commands: vec![
-                command
-                    .iter()
-                    .map(|part| Bytes::copy_from_slice(part.as_bytes()))
-                    .collect(),
-            ],
-        }]
-        .into(),
+        steps: commands.iter().map(step).collect(),
     });
     let batch = Batch {
         region: RegionId(1),
@@ -106,14 +107,25 @@ fn a_script_with_few_but_slow_instructions_is_stopped() {
     static NOW: AtomicU64 = AtomicU64::new(0);
     let mut evaluator = Evaluator::with_clock(|| Time(NOW.fetch_add(1_000_000, Ordering::Relaxed)));
     let slow = "for n = 1, 10 do redis.call('incr', 'a') end";
-    let commands: [&[&str]; 3] = [
-        &["script", "flush"],
-        &["eval", slow, "0"],
-        &["eval", "return redis.call('incr', 'a')", "0"],
-    ];
-    let replies = replies(&evaluate(&mut evaluator, &commands));
-    assert!(replies[1].contains("ran for too long"), "{replies:?}");
-    assert_eq!(replies[2], ":1\r\n");
+    evaluate(&mut evaluator, &[&["script", "flush"]]);
+    let quick = ["eval", "return redis.call('incr', 'a')", "0"];
+    // The batch ends with it.
+    let stopped = replies(&evaluate(&mut evaluator, &[&["eval", slow, "0"], &quick]));
+    assert!(
+        matches!(&stopped[..], [reply] if reply.contains("ran for too long")),
+        "{stopped:?}"
+    );
+    assert_eq!(replies(&evaluate(&mut evaluator, &[&quick])), [":1\r\n"]);
+}
+
+#[test]
+fn the_scripts_of_a_pipeline_share_their_time() {
+    static NOW: AtomicU64 = AtomicU64::new(0);
+    let mut evaluator = Evaluator::with_clock(|| Time(NOW.fetch_add(1_000_000, Ordering::Relaxed)));
+    let quick: &[&str] = &["eval", "return redis.call('incr', 'a')", "0"];
+    let evaluation = evaluate_pipelines(&mut evaluator, &[&[quick; 10]]);
+    assert!(replies(&evaluation)[0].contains("ran for too long"));
+    assert!(evaluation.writes.is_empty());
 }
 
 #[test]
