@@ -383,6 +383,42 @@ async fn an_expired_key_is_deleted_although_the_other_region_never_writes() {
     reader.wait().unwrap();
 }
 
+/// Such as the visitors of a day, whose time to live each request renews.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_key_whose_time_to_live_is_renewed_is_backed_up_and_restored() {
+    const MEMBERS: usize = 2_000;
+    let (mut cluster, redis) = cluster("renewed", &[("us", 1)], 1);
+    cluster.start_all(&["us-1"]).await;
+    cluster.succeed("us-1", &["upgrade", "finish"]);
+    let mut client = Connection::new(&redis);
+    // Together they do not fit into a page of the feed.
+    let add = "EVAL \"for n = 1, 500 do redis.call('sadd', 'k', ARGV[1] .. n .. ('x'):rep(7000)) end return 1\" 0";
+    for part in 0..MEMBERS / 500 {
+        let add = format!("{add} {part}-");
+        until("it is written", async || client.write(&add, false)).await;
+    }
+    let lifetime = Duration::from_secs(10);
+    let expire = format!("EXPIRE k {}", lifetime.as_secs());
+    assert!(client.write(&expire, false));
+    let mut backup = cluster
+        .command("us-1", &["backup", "backups"])
+        .spawn()
+        .unwrap();
+    while backup.try_wait().unwrap().is_none() {
+        client.write(&expire, false);
+    }
+    assert!(backup.wait().unwrap().success());
+    assert!(client.write("EXPIRE k 1000", false));
+    let report = cluster.succeed("us-1", &["backup", "backups"]);
+    assert!(report.contains("changes, 3 keyspaces, 1 lines"), "{report}");
+    // All times in the full backup must have passed.
+    tokio::time::sleep(lifetime).await;
+    cluster.succeed("us-1", &["restore", "backups", "--replace"]);
+    let lines = lines(&cluster, "us-1");
+    assert_eq!(lines.len(), MEMBERS);
+    assert!(lines.iter().all(|line| line["expires"].is_string()));
+}
+
 /// Types what docs/backup.md says.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_the_manual_work() {

@@ -40,7 +40,7 @@ pub(super) fn check_parts(limits: &Limits, op: &WriteOp) -> Result<(), Error> {
     }
 }
 
-fn check_name(limits: &Limits, name: &[u8]) -> Result<(), Error> {
+pub(super) fn check_name(limits: &Limits, name: &[u8]) -> Result<(), Error> {
     let bytes_max = limits.key_bytes_max;
     match name.len() {
         0 => Err(Error::new(

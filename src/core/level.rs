@@ -7,4 +7,4 @@
 /// - Add a row to the table in `docs/format.md`, and raise this number once for each release.
 /// - Read the form always, but write it only if the cluster has the level (`Revision::level` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
-pub const LEVEL: u16 = 5;
+pub const LEVEL: u16 = 6;

@@ -37,9 +37,10 @@ pub use request::{
     Refusal, Request, Seen, Session, Unavailable, WhenBehind, Write, WriteOp, Written,
 };
 pub use state::{
-    ChangeLog, ChangePage, Command, Deletion, FeedAnswer, FeedPage, FeedPosition, FeedQuery,
-    FieldValue, KeyChange, KeyPage, KeyQuery, LeafRecords, ListItem, ListPage, ListQuery, Listed,
-    LiveValue, MembersPage, PageQuery, Reply, Rules, Shown, State, StateMachine, Value,
+    ChangeLog, ChangePage, Command, Deletion, FeedAnswer, FeedExpiry, FeedPage, FeedPosition,
+    FeedQuery, FieldValue, KeyChange, KeyPage, KeyQuery, LeafRecords, ListItem, ListPage,
+    ListQuery, Listed, LiveValue, MembersPage, PageQuery, Reply, Rules, Shown, State, StateMachine,
+    Value,
 };
 pub use store::{ColumnFamily, Disk, Memory, Read, Span, Store, StoreError, Visit};
 pub use time::{Duration, Time, Timestamp, Wall};

@@ -88,6 +88,8 @@ pub enum Operation {
         /// From where on.
         query: Box<FeedQuery>,
     },
+    /// Reads the change feed of a `redis` keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since level 6.
+    FeedOfKeys(Box<FeedQuery>),
 }
 
 impl Operation {

@@ -40,7 +40,7 @@ use error::Error;
 use scripts::Scripts;
 
 pub use catalog::{CommandInfo, check, commands, database, find};
-pub use parts::{PartView, client_key, entry_id_text, position_text};
+pub use parts::{PartView, client_key, entry_id_text, entry_origin, position_text};
 pub use reply::Reply;
 
 /// A batch with effects of this size, in bytes, gets no further programs.

@@ -1,8 +1,8 @@
 //! What clients see of single parts of a key, for the change feed, and the command with which they come back.
 
 use bytes::{Bytes, BytesMut};
-use sterna_core::Part;
 use sterna_core::state::{PartValue, STREAM_POSITION_BYTES};
+use sterna_core::{Part, RegionId};
 
 use crate::counted::Counted;
 use crate::db::DATABASE_MARK;
@@ -75,6 +75,13 @@ fn entry_id(position: &Bytes) -> Option<EntryId> {
 /// The id of an entry as a text, if this is its position, and not that of an item in a list.
 pub fn entry_id_text(position: &Bytes) -> Option<String> {
     entry_id(position).map(|id| id.to_string())
+}
+
+/// The region that has made the entry at this position. It tells entries with the same id apart.
+pub fn entry_origin(position: &Bytes) -> Option<RegionId> {
+    let is_entry = entry_id(position).is_some_and(|id| id != EntryId::ZERO);
+    let (_, region) = stream::place(position).filter(|_| is_entry)?;
+    Some(region)
 }
 
 /// The number of the database, and the key in it, from a stored key.

@@ -5,6 +5,7 @@
 //! was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use sterna_core::state::{KeyType, PartValue, STREAM_POSITION_BYTES};
@@ -66,6 +67,11 @@ pub(crate) struct Trim {
     pub(crate) is_exact: bool,
     /// The most entries to remove.
     pub(crate) most: usize,
+}
+
+/// Where the entries with an id may be.
+fn places(id: EntryId) -> RangeInclusive<Place> {
+    (id, RegionId(0))..=(id, RegionId(u32::MAX))
 }
 
 /// The name of the record of an entry.
@@ -202,12 +208,14 @@ impl Stream {
         })
     }
 
-    /// Adds an entry. Its id must be higher than the last one.
+    /// Adds an entry, or gives the one that is there other fields.
     pub(crate) fn add(&mut self, id: EntryId, fields: &[Bytes], region: RegionId) {
+        let before = self.entries.get(&(id, region));
+        let number = before.map_or_else(|| self.history().added.saturating_add(1), number);
         let bytes: usize = fields.iter().map(|text| text.len() + 4).sum();
         let mut entry = BytesMut::with_capacity(FIELDS_START + bytes);
         entry.put_u8(FORMAT);
-        entry.put_u64(self.history().added.saturating_add(1));
+        entry.put_u64(number);
         for text in fields {
             entry.put_u32(u32::try_from(text.len()).unwrap_or(u32::MAX));
             entry.put_slice(text);
@@ -215,12 +223,15 @@ impl Stream {
         self.bytes += entry.len() + ENTRY_BYTES;
         self.edits += 1;
         self.changed.insert((id, region));
-        self.entries.insert((id, region), entry.freeze());
+        if let Some(before) = self.entries.insert((id, region), entry.freeze()) {
+            self.bytes = self.bytes.saturating_sub(before.len() + ENTRY_BYTES);
+        }
     }
 
-    /// Whether there is an entry with this id.
-    pub(crate) fn contains(&self, id: EntryId) -> bool {
-        self.range(id, id).next().is_some()
+    /// The region of an entry with this id, if there is one.
+    pub(crate) fn region_of(&self, id: EntryId) -> Option<RegionId> {
+        let mut entries = self.entries.range(places(id));
+        entries.next().map(|((_, region), _)| *region)
     }
 
     fn remove(&mut self, place: Place) {
@@ -235,10 +246,10 @@ impl Stream {
         }
     }
 
-    /// Removes the entries with an id, and remembers nothing of them. [`Stream::delete`] does.
-    pub(crate) fn forget(&mut self, id: EntryId) {
-        let places = (id, RegionId(0))..=(id, RegionId(u32::MAX));
-        for (place, entry) in self.entries.extract_if(places, |_, _| true) {
+    /// Removes the entry with an id that a region has made, or those of all. Unlike [`Stream::delete`], remembers nothing of them.
+    pub(crate) fn forget(&mut self, id: EntryId, region: Option<RegionId>) {
+        let is_meant = |place: &Place, _: &mut Bytes| region.is_none_or(|region| region == place.1);
+        for (place, entry) in self.entries.extract_if(places(id), is_meant) {
             self.bytes = self.bytes.saturating_sub(entry.len() + ENTRY_BYTES);
             self.edits += 1;
             self.changed.insert(place);
@@ -247,10 +258,9 @@ impl Stream {
 
     /// Deletes the entries with an id. Returns how many there were: usually one, but another region may have added one, too.
     pub(crate) fn delete(&mut self, id: EntryId) -> usize {
-        let places = (id, RegionId(0))..=(id, RegionId(u32::MAX));
         let places: Vec<Place> = self
             .entries
-            .range(places)
+            .range(places(id))
             .map(|(place, _)| *place)
             .collect();
         for place in &places {

@@ -9,13 +9,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sterna_core::{FeedPosition, KeyspaceId, codec};
+use sterna_core::{FeedExpiry, FeedPosition, KeyspaceId, codec};
 use sterna_wire::Blob;
 use sterna_wire::json::Results;
 use sterna_wire::line::{Changes, Line};
 
 use crate::api::{
-    ChangesPage, ChangesQuery, KeyspacePosition, NodeHandle, RequestContext, TIMEOUT_MAX,
+    ChangesPage, ChangesQuery, KeyspacePosition, Lacks, NodeHandle, RequestContext, TIMEOUT_MAX,
 };
 
 use super::batch::{ITEMS_MAX, check_count, read_batch};
@@ -58,6 +58,7 @@ pub(super) async fn read<N: NodeHandle>(
         position: KeyspacePosition::new(partitions, &FeedPosition::START),
         limit: LIMIT,
         prefix: Bytes::new(),
+        expiry: FeedExpiry::Part,
         wait: Duration::ZERO,
     };
     for (name, value) in query_bytes(uri)? {
@@ -73,6 +74,9 @@ pub(super) async fn read<N: NodeHandle>(
             }
             ("limit", text) => query.limit = parse_limit(text)?,
             ("prefix", _) => query.prefix = value.into(),
+            ("expiry", b"part") => query.expiry = FeedExpiry::Part,
+            ("expiry", b"key") => query.expiry = FeedExpiry::Key,
+            ("expiry", _) => return Err(bad_query("expiry must be `part` or `key`")),
             ("wait", text) => {
                 let wait = std::str::from_utf8(text).ok().and_then(parse_long_duration);
                 query.wait = wait
@@ -81,7 +85,7 @@ pub(super) async fn read<N: NodeHandle>(
             }
             (name, _) => {
                 return Err(bad_query(format!(
-                    "unknown parameter `{name}`: this feed takes after, limit, prefix, wait"
+                    "unknown parameter `{name}`: this feed takes after, limit, prefix, expiry, wait"
                 )));
             }
         }
@@ -89,13 +93,14 @@ pub(super) async fn read<N: NodeHandle>(
     let ChangesPage {
         lines,
         next,
-        is_current,
+        lacks,
         permit: _permit,
     } = http.api.changes(query, &request).await?;
     Ok(json(&Changes {
         items: lines,
         next: encode(&next, request.keyspace.id),
-        is_current,
+        is_current: lacks == Lacks::Nothing,
+        is_behind: lacks == Lacks::Changes,
     }))
 }
 

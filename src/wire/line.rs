@@ -24,6 +24,9 @@ pub struct Line {
     /// The id of an entry in a stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// A number for the region that has made the entry. Two regions may give the same id to different entries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<u32>,
     /// The value of the key, of the field, or of the item.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<Blob>,
@@ -51,6 +54,18 @@ pub struct Line {
     /// What there is no longer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deleted: Option<Deleted>,
+}
+
+impl Line {
+    /// Whether it only says when a key of Redis clients expires, or that it no longer does.
+    pub fn is_expiry(&self) -> bool {
+        let has_data = self.value.is_some()
+            || self.siblings.is_some()
+            || self.counter.is_some()
+            || self.member.is_some()
+            || self.entry.is_some();
+        self.deleted == Some(Deleted::Expiry) || self.expires.is_some() && !has_data
+    }
 }
 
 /// What a [`Line`] deletes.
@@ -86,6 +101,9 @@ pub struct Changes {
     pub next: String,
     /// Whether there is nothing more at present.
     pub is_current: bool,
+    /// Whether there are more changes than the page had room for.
+    #[serde(default)]
+    pub is_behind: bool,
 }
 
 /// The body of `POST /v1/changes/{keyspace}`.

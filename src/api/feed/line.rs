@@ -1,7 +1,7 @@
 //! Items of the feed as lines.
 
 use sterna_core::{LiveValue, Part, RecordKey, Shown, Wall};
-use sterna_evaluator::{PartView, client_key, entry_id_text, position_text};
+use sterna_evaluator::{PartView, client_key, entry_id_text, entry_origin, position_text};
 use sterna_wire::line::{Deleted, Line};
 use sterna_wire::{Blob, Utc};
 
@@ -29,7 +29,10 @@ pub(super) fn of(
         Part::Field(field) | Part::FieldCounter(field) => line.field = name(field),
         Part::Member(member) | Part::Score(member) => line.member = name(member),
         Part::Item(position) => match entry_id_text(position) {
-            Some(id) => line.id = Some(id),
+            Some(id) => {
+                line.id = Some(id);
+                line.origin = entry_origin(position).map(|region| region.0);
+            }
             None => line.at = Some(position_text(position)),
         },
         Part::Value
@@ -43,6 +46,7 @@ pub(super) fn of(
         Shown::Nothing => line.deleted = Some(deleted(&key.part, has_objects)?),
         Shown::Counter(sum) => line.counter = Some(sum),
         Shown::Values(values) => set_values(&mut line, topology, &key.part, &values),
+        Shown::Object { expires, .. } if key.part == Part::Expiry => line.expires = time(expires),
         Shown::Object {
             written,
             added,

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sterna_core::{
-    Consistency, Data, FeedAnswer, FeedPage, FeedPosition, FeedQuery, Operation, Outcome,
+    Consistency, Data, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Operation,
+    Outcome,
 };
 use sterna_wire::line::Line;
 use tokio::sync::OwnedSemaphorePermit;
@@ -25,12 +26,16 @@ use super::request::RequestContext;
 
 /// The level of the cluster from which on nodes know the feed.
 const FEED_LEVEL: u16 = 5;
+/// The level from which on they know [`FeedExpiry::Key`], and the origins of entries in streams.
+const KEYS_LEVEL: u16 = 6;
 /// A page ends when its items have this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Partitions that are asked at the same time whether they have anything new.
 const CONCURRENCY: usize = 8;
 /// Lines that one step of a scan reads at most, so that clients need not wait long for a reader thread.
 const SCANNED_LINES: usize = 50;
+/// The same in bytes.
+const SCANNED_BYTES: usize = 512 << 10;
 /// Records that one query of a partition reads at most.
 const VISITS_MAX: usize = 1_000;
 /// How often a waiting reader looks for changes.
@@ -54,6 +59,12 @@ impl KeyspacePosition {
             partitions: vec![each.clone(); partitions.into()],
         }
     }
+
+    /// The first partition whose scan is not over.
+    fn unscanned(&self) -> Option<(usize, &FeedPosition)> {
+        let mut partitions = self.partitions.iter().enumerate();
+        partitions.find(|(_, partition)| partition.scan.is_some())
+    }
 }
 
 /// Asks for a page.
@@ -63,21 +74,35 @@ pub(crate) struct ChangesQuery {
     /// The page ends after about so many lines.
     pub(crate) limit: usize,
     pub(crate) prefix: Bytes,
+    pub(crate) expiry: FeedExpiry,
     /// How long to wait if there is nothing.
     pub(crate) wait: Duration,
 }
 
 impl ChangesQuery {
-    fn of_partition(&self, position: &KeyspacePosition, index: usize, most: usize) -> FeedQuery {
-        let partition = position.partitions.get(index).cloned();
+    fn of_partition(&self, position: FeedPosition, (most, bytes_max): Room) -> FeedQuery {
         FeedQuery {
-            position: partition.unwrap_or(FeedPosition::START),
+            position,
             prefix: self.prefix.clone(),
             most,
-            bytes_max: PAGE_BYTES_MAX / CONCURRENCY,
+            bytes_max,
             visits_max: VISITS_MAX,
         }
     }
+}
+
+/// Numbers of lines and of bytes.
+type Room = (usize, usize);
+
+/// What a reader lacks after a page.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Lacks {
+    /// It has the state of the keyspace.
+    Nothing,
+    /// Data that the scan has not reached.
+    Data,
+    /// Changes for which the page had no room, and perhaps data.
+    Changes,
 }
 
 /// The lines of a page, while it is being read.
@@ -88,8 +113,10 @@ struct PageLines {
 }
 
 impl PageLines {
-    fn is_full(&self, limit: usize) -> bool {
-        self.lines.len() >= limit || self.bytes >= PAGE_BYTES_MAX
+    /// What is left of some room, if anything.
+    fn left(&self, (lines, bytes): Room) -> Option<Room> {
+        let is_left = self.lines.len() < lines && self.bytes < bytes;
+        is_left.then(|| (lines - self.lines.len(), bytes - self.bytes))
     }
 }
 
@@ -98,8 +125,7 @@ impl PageLines {
 pub(crate) struct ChangesPage {
     pub(crate) lines: Vec<Line>,
     pub(crate) next: KeyspacePosition,
-    /// Whether the reader now has the state of the keyspace.
-    pub(crate) is_current: bool,
+    pub(crate) lacks: Lacks,
     /// Reserves the page's memory.
     pub(crate) permit: OwnedSemaphorePermit,
 }
@@ -117,17 +143,30 @@ impl<N: NodeHandle> Api<N> {
         let mut position = query.position.clone();
         loop {
             let mut permit = self.budget.reserve(PAGE_BYTES_MAX)?;
-            let (page, is_current) = self.read_page(&mut position, &query, request).await?;
+            let mut page = PageLines::default();
+            let lacks = match self
+                .read_page(&mut page, &mut position, &query, request)
+                .await
+            {
+                Ok(lacks) => lacks,
+                // Return what was found. If the error persists, the next page reports it.
+                Err(_) if !page.lines.is_empty() => Lacks::Changes,
+                Err(error) => return Err(error),
+            };
             let PageLines { lines, bytes } = page;
             if bytes > PAGE_BYTES_MAX {
                 permit.merge(self.budget.reserve(bytes - PAGE_BYTES_MAX)?);
             }
             let is_over = start.elapsed() + LOOK_EVERY > query.wait;
-            if !lines.is_empty() || !is_current || is_over || !self.node.not_ready().is_empty() {
+            if !lines.is_empty()
+                || lacks != Lacks::Nothing
+                || is_over
+                || !self.node.not_ready().is_empty()
+            {
                 return Ok(ChangesPage {
                     lines,
                     next: position,
-                    is_current,
+                    lacks,
                     permit,
                 });
             }
@@ -146,64 +185,72 @@ impl<N: NodeHandle> Api<N> {
         ))
     }
 
-    /// Reads what has changed in the partitions that the reader has, then scans the others one after another, until the page is full.
-    /// Returns whether the reader has everything.
+    /// Reads what has changed, and then goes on with the scan of one partition after the other, until the page is full.
     async fn read_page(
         &self,
+        page: &mut PageLines,
         position: &mut KeyspacePosition,
         query: &ChangesQuery,
         request: &RequestContext<'_>,
-    ) -> Result<(PageLines, bool), Error> {
-        let mut page = PageLines::default();
-        let count = position.partitions.len();
-        let first = usize::from(position.turn);
-        let scanned = (0..count).map(|step| (first + step) % count);
-        let has_all = |index: &usize| {
-            let partition = position.partitions.get(*index);
-            partition.is_some_and(|partition| partition.scan.is_none())
-        };
-        let scanned: Vec<usize> = scanned.filter(has_all).collect();
+    ) -> Result<Lacks, Error> {
         // The scan gets half of the page, so that it ends however much changes.
-        let limit = query
-            .limit
-            .div_ceil(if scanned.len() < count { 2 } else { 1 });
-        let mut is_current = true;
-        for some in scanned.chunks(CONCURRENCY) {
-            if page.is_full(limit) {
-                is_current = false;
-                break;
-            }
-            let most = (limit - page.lines.len()).div_ceil(some.len());
-            let reads = some.iter().map(|&index| {
-                let query = query.of_partition(position, index, most);
-                self.read_partition(index, query, request)
+        let share = position.unscanned().map_or(1, |_| 2);
+        let share = (query.limit.div_ceil(share), PAGE_BYTES_MAX / share);
+        let changes = self.read_changes(page, position, (query, share), request);
+        let mut has_changes = changes.await?;
+        let room = (
+            query.limit.max(page.lines.len() + share.0),
+            PAGE_BYTES_MAX.max(page.bytes + share.1),
+        );
+        while let Some((index, partition)) = position.unscanned()
+            && let Some((lines, bytes)) = page.left(room)
+        {
+            let step = (lines.min(SCANNED_LINES), bytes.min(SCANNED_BYTES));
+            let step = query.of_partition(partition.clone(), step);
+            let answer = self
+                .read_partition(index, step, query.expiry, request)
+                .await?;
+            has_changes &= answer.is_current || answer.next.scan.is_some();
+            self.add(page, position, index, answer, request);
+        }
+        Ok(match (has_changes, position.unscanned()) {
+            (false, _) => Lacks::Changes,
+            (true, Some(_)) => Lacks::Data,
+            (true, None) => Lacks::Nothing,
+        })
+    }
+
+    /// Reads what has changed in the partitions of which the reader has anything. Returns whether there was room for all of it.
+    async fn read_changes(
+        &self,
+        page: &mut PageLines,
+        position: &mut KeyspacePosition,
+        (query, room): (&ChangesQuery, Room),
+        request: &RequestContext<'_>,
+    ) -> Result<bool, Error> {
+        let mut begun: Vec<_> = position.partitions.iter().cloned().enumerate().collect();
+        begun.rotate_left(position.turn.into());
+        begun.retain(|(_, partition)| *partition != FeedPosition::START);
+        let mut has_all = true;
+        for some in begun.chunks(CONCURRENCY) {
+            let Some((lines, bytes)) = page.left(room) else {
+                return Ok(false);
+            };
+            let each = (lines.div_ceil(some.len()), bytes.div_ceil(some.len()));
+            let reads = some.iter().map(|(index, partition)| {
+                let since = partition.since.clone();
+                let changes = query.of_partition(FeedPosition { since, scan: None }, each);
+                self.read_partition(*index, changes, query.expiry, request)
             });
-            for (&index, answer) in some.iter().zip(join_all(reads).await) {
-                match answer {
-                    Ok(answer) => {
-                        is_current &= answer.is_current;
-                        self.add(&mut page, position, index, answer, request);
-                    }
-                    // Return what was found. If the error persists, the next page reports it.
-                    Err(_) if !page.lines.is_empty() => return Ok((page, false)),
-                    Err(error) => return Err(error),
-                }
+            for ((index, partition), answer) in some.iter().zip(join_all(reads).await) {
+                let mut answer = answer?;
+                has_all &= answer.is_current;
+                answer.next.scan.clone_from(&partition.scan);
+                position.turn = u16::try_from((index + 1) % position.partitions.len()).unwrap_or(0);
+                self.add(page, position, *index, answer, request);
             }
         }
-        let is_unscanned = |partition: &FeedPosition| partition.scan.is_some();
-        while let Some(index) = position.partitions.iter().position(is_unscanned) {
-            if page.is_full(query.limit) {
-                return Ok((page, false));
-            }
-            let most = (query.limit - page.lines.len()).min(SCANNED_LINES);
-            let query = query.of_partition(position, index, most);
-            match self.read_partition(index, query, request).await {
-                Ok(answer) => self.add(&mut page, position, index, answer, request),
-                Err(_) if !page.lines.is_empty() => return Ok((page, false)),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok((page, is_current))
+        Ok(has_all)
     }
 
     /// Adds what was found in a partition.
@@ -225,7 +272,6 @@ impl<N: NodeHandle> Api<N> {
         let lines =
             items.filter_map(|(key, shown)| line::of(&self.topology, has_objects, &key, shown));
         page.lines.extend(lines);
-        position.turn = u16::try_from((index + 1) % position.partitions.len()).unwrap_or(0);
         if let Some(had) = position.partitions.get_mut(index) {
             *had = answer.next;
         }
@@ -236,8 +282,20 @@ impl<N: NodeHandle> Api<N> {
         &self,
         index: usize,
         query: FeedQuery,
+        expiry: FeedExpiry,
         request: &RequestContext<'_>,
     ) -> Result<FeedPage, Error> {
+        let query = Box::new(query);
+        // Below that level, the reader gets more lines than it needs.
+        let operation = if expiry == FeedExpiry::Key
+            && request.keyspace.merge == MergePolicy::Redis
+            && self.node.revision().level >= KEYS_LEVEL
+        {
+            Operation::FeedOfKeys(query)
+        } else {
+            let index = u16::try_from(index).unwrap_or(u16::MAX);
+            Operation::Feed { index, query }
+        };
         let start = Instant::now();
         let mut level = request.consistency.unwrap_or(Consistency::Eventual);
         loop {
@@ -246,11 +304,7 @@ impl<N: NodeHandle> Api<N> {
                 timeout: request.timeout.saturating_sub(start.elapsed()),
                 ..request.clone()
             };
-            let operation = Operation::Feed {
-                index: u16::try_from(index).unwrap_or(u16::MAX),
-                query: Box::new(query.clone()),
-            };
-            let outcome = self.call(Op::List, operation, &request).await;
+            let outcome = self.call(Op::List, operation.clone(), &request).await;
             let Outcome::Read(Data::Feed(answer), _) = outcome else {
                 return Err(self.error(&outcome, &request));
             };

@@ -132,9 +132,19 @@ fn commands(line: &Line) -> Result<Vec<Vec<Bytes>>, Error> {
         start.into_iter().chain(arguments).collect::<Vec<Bytes>>()
     };
     let text = |text: &Option<String>| text.clone().map(Bytes::from);
-    let (item, entry) = (Bytes::from_static(b"ITEM"), Bytes::from_static(b"ENTRY"));
+    let item = Bytes::from_static(b"ITEM");
     let (member, field) = (line.member.as_ref(), line.field.as_ref());
     let (at, id) = (text(&line.at), text(&line.id));
+    let place_entry = |id: &Bytes, fields: &[Blob]| {
+        let origin = line
+            .origin
+            .map(|origin| ["ORIGIN".into(), origin.to_string().into()]);
+        let mut command = command("PLACE", &[]);
+        command.extend(origin.into_iter().flatten());
+        command.extend(["ENTRY".into(), id.clone()]);
+        command.extend(fields.iter().map(|Blob(text)| text.clone()));
+        command
+    };
     if let Some(deleted) = line.deleted {
         return Ok(match (deleted, member, field) {
             (Deleted::Member, Some(Blob(member)), _) => {
@@ -148,9 +158,7 @@ fn commands(line: &Line) -> Result<Vec<Vec<Bytes>>, Error> {
             (Deleted::Item, ..) => {
                 vec![command("PLACE", &[&item, &at.ok_or_else(unclear)?])]
             }
-            (Deleted::Entry, ..) => {
-                vec![command("PLACE", &[&entry, &id.ok_or_else(unclear)?])]
-            }
+            (Deleted::Entry, ..) => vec![place_entry(&id.ok_or_else(unclear)?, &[])],
             (Deleted::Expiry, ..) => vec![command("PERSIST", &[])],
             (Deleted::Key | Deleted::Set | Deleted::Map, ..) => vec![command("DEL", &[])],
             (Deleted::Member, None, _) => return Err(unclear()),
@@ -174,11 +182,7 @@ fn commands(line: &Line) -> Result<Vec<Vec<Bytes>>, Error> {
             None => vec![command("SADD", &[member])],
         },
         (None, None, None) => match (&line.entry, &id) {
-            (Some(fields), Some(id)) => {
-                let fields = fields.iter().map(|Blob(text)| text);
-                let arguments: Vec<&Bytes> = [&entry, id].into_iter().chain(fields).collect();
-                vec![command("PLACE", &arguments)]
-            }
+            (Some(fields), Some(id)) => vec![place_entry(id, fields)],
             _ if expires.is_some() => Vec::new(),
             _ => return Err(unclear()),
         },

@@ -16,8 +16,10 @@ use crate::api::error::{Error, ErrorKind};
 use crate::api::node_handle::NodeHandle;
 use crate::api::operations::Api;
 use crate::api::request::RequestContext;
-use crate::api::sizes::{check_parts, check_sizes};
+use crate::api::sizes::{check_name, check_parts, check_sizes};
 use crate::placement::MergePolicy;
+
+use super::KEYS_LEVEL;
 
 /// Keys that are written at the same time.
 const CONCURRENT_KEYS: usize = 256;
@@ -36,7 +38,9 @@ impl<N: NodeHandle> Api<N> {
         let mut outcomes: BTreeMap<usize, Result<(), Error>> = BTreeMap::new();
         let now = self.node.now();
         let mut keys: BTreeMap<Blob, Vec<IndexedLine>> = BTreeMap::new();
-        for (index, line) in lines.into_iter().enumerate() {
+        let knows_origins = self.node.revision().level >= KEYS_LEVEL;
+        for (index, mut line) in lines.into_iter().enumerate() {
+            line.origin = line.origin.filter(|_| knows_origins);
             match expiry(&line) {
                 // What was there before must go, too.
                 Ok(Some(at)) if at <= now => {
@@ -98,7 +102,6 @@ impl<N: NodeHandle> Api<N> {
         let member = |line: &Line| line.member.clone().unwrap_or_default().0;
         let field = |line: &Line| line.field.clone().unwrap_or_default().0;
         let write = |op| self.write_line(line, op, request);
-        let (put, add, remove) = (Vec::new(), Vec::new(), Vec::new());
         match (Content::of(line)?, &line.deleted) {
             (Content::Value, None) => {
                 let context = self.context(key, request).await?;
@@ -123,19 +126,13 @@ impl<N: NodeHandle> Api<N> {
             (Content::Value | Content::Siblings(_), Some(_)) => {
                 write(WriteOp::Delete { context: None }).await
             }
-            (Content::Counter(sum), None) => {
-                let what = ReadWhat::Counter;
-                let Data::Counter(now) = self.read_now(key, what, request).await? else {
-                    return Err(Error::wrong_answer());
-                };
-                write(WriteOp::Add(difference(sum, now)?)).await
-            }
+            (Content::Counter(sum), None) => write(set_counter(Part::Counter, sum)?).await,
             (Content::Counter(_), Some(_)) => write(WriteOp::ResetCounter).await,
             (Content::Collection(collection), _) => write(WriteOp::Clear(collection)).await,
             (Content::Member, None) => {
                 write(WriteOp::ChangeSet {
                     add: lines.map(member).collect(),
-                    remove,
+                    remove: Vec::new(),
                 })
                 .await
             }
@@ -148,16 +145,13 @@ impl<N: NodeHandle> Api<N> {
             }
             (Content::Field, None) => {
                 let put = lines.map(|line| (field(line), value(line))).collect();
+                let (add, remove) = (Vec::new(), Vec::new());
                 write(WriteOp::ChangeMap { put, add, remove }).await
             }
             (Content::FieldCounter(sum), None) => {
-                let what = ReadWhat::Field(field(line));
-                let Data::Field(_, now) = self.read_now(key, what, request).await? else {
-                    return Err(Error::wrong_answer());
-                };
-                let now = now.unwrap_or(0);
-                let add = vec![(field(line), difference(sum, now)?)];
-                write(WriteOp::ChangeMap { put, add, remove }).await
+                let name = field(line);
+                check_name(&self.topology.limits, &name)?;
+                write(set_counter(Part::FieldCounter(name), sum)?).await
             }
             (Content::Field | Content::FieldCounter(_), Some(_)) => {
                 // Only one of the two things that a field may have.
@@ -196,20 +190,6 @@ impl<N: NodeHandle> Api<N> {
         Err(self.error(&outcome, request))
     }
 
-    async fn read_now(
-        &self,
-        key: &Bytes,
-        what: ReadWhat,
-        request: &RequestContext<'_>,
-    ) -> Result<Data, Error> {
-        let request = RequestContext {
-            consistency: Some(Consistency::Regional),
-            ..request.clone()
-        };
-        let read = self.read_key(key.clone(), what, &request);
-        Ok(read.await?.0)
-    }
-
     /// What a write must replace in a `siblings` keyspace.
     async fn context(
         &self,
@@ -219,7 +199,12 @@ impl<N: NodeHandle> Api<N> {
         if request.keyspace.merge != MergePolicy::Siblings {
             return Ok(None);
         }
-        let Data::Value(value) = self.read_now(key, ReadWhat::Value, request).await? else {
+        let request = RequestContext {
+            consistency: Some(Consistency::Regional),
+            ..request.clone()
+        };
+        let read = self.read_key(key.clone(), ReadWhat::Value, &request);
+        let (Data::Value(value), _) = read.await? else {
             return Err(Error::wrong_answer());
         };
         Ok(value.context)
@@ -299,13 +284,17 @@ fn are_similar(a: &Line, b: &Line) -> bool {
     are_alike && a.expires == b.expires && a.deleted == b.deleted
 }
 
-/// What to add to a counter.
-fn difference(wanted: i128, now: i128) -> Result<i64, Error> {
-    i64::try_from(wanted - now).map_err(|_too_large| {
-        let message =
-            "the counter cannot be set at once: the difference exceeds a signed 64-bit integer";
+/// Resets a counter and adds to it in one write, so that a repetition does not count twice.
+fn set_counter(counter: Part, sum: i128) -> Result<WriteOp, Error> {
+    let sum = i64::try_from(sum).map_err(|_too_large| {
+        let message = "the counter cannot be set at once: it exceeds a signed 64-bit integer";
         Error::new(ErrorKind::CounterRange, message)
-    })
+    })?;
+    Ok(WriteOp::Change(Box::new(KeyChange {
+        remove: vec![counter.clone()],
+        add: vec![(counter, sum)],
+        ..KeyChange::default()
+    })))
 }
 
 /// The deletion of what a line has, which has expired.

@@ -342,6 +342,7 @@ impl State {
             items: items.map(|(_, line)| line.clone()).collect(),
             next: next.to_string(),
             is_current: next == self.changes.len(),
+            is_behind: false,
         };
         respond(200, serde_json::to_vec(&page).unwrap())
     }

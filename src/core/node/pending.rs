@@ -54,6 +54,7 @@ impl Pending {
             | Operation::ListConflicts { .. }
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
+            | Operation::FeedOfKeys(_)
             | Operation::AwaitReplication { .. } => 0,
         }
     }
@@ -87,6 +88,7 @@ impl Pending {
             | Operation::ListConflicts { .. }
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
+            | Operation::FeedOfKeys(_)
             | Operation::AwaitReplication { .. }
             | Operation::Evaluate(_) => None,
         }
@@ -102,6 +104,7 @@ impl Pending {
             | Operation::ListConflicts { .. }
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
+            | Operation::FeedOfKeys(_)
             | Operation::Evaluate(_) => Timestamp::ZERO,
         }
     }

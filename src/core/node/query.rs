@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::compare::{DigestData, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredPage, ExpiredQuery};
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
-use crate::state::{self, ChangePage, PageQuery, State};
+use crate::state::{self, ChangePage, FeedExpiry, PageQuery, State};
 use crate::store::{Read, StoreError};
 use crate::{KeyspaceId, Part, PartitionId, Wall};
 
@@ -104,7 +104,12 @@ fn client(
             Data::Keys(state::keys(partition, partitions, &query, now, store)?)
         }
         Operation::Feed { query, .. } => {
-            Data::Feed(state::feed(partition, partitions, *query, now, store)?)
+            let query = (*query, FeedExpiry::Part);
+            Data::Feed(state::feed(partition, partitions, query, now, store)?)
+        }
+        Operation::FeedOfKeys(query) => {
+            let query = (*query, FeedExpiry::Key);
+            Data::Feed(state::feed(partition, partitions, query, now, store)?)
         }
         // The leader handles these without the store.
         Operation::AwaitReplication { .. } | Operation::Write(_) | Operation::Evaluate(_) => {

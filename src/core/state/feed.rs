@@ -66,6 +66,15 @@ pub struct FeedQuery {
     pub visits_max: usize,
 }
 
+/// How a reader learns when the keys of a `redis` keyspace expire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FeedExpiry {
+    /// It drops each part at the time that came with it. So when that time changes, all parts of the key come again.
+    Part,
+    /// It keeps a key until the feed deletes it. When the time of a large key changes, only its [`Part::Expiry`] comes.
+    Key,
+}
+
 /// The answer to a [`FeedQuery`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum FeedAnswer {
@@ -125,7 +134,7 @@ impl Shown {
 pub fn feed(
     partition: PartitionId,
     partitions: u16,
-    query: FeedQuery,
+    (query, expiry): (FeedQuery, FeedExpiry),
     now: Wall,
     store: &impl Read,
 ) -> Result<FeedAnswer, StoreError> {
@@ -148,6 +157,7 @@ pub fn feed(
     let mut page = Page {
         partition,
         prefix: query.prefix,
+        expiry,
         now,
         store,
         items: Vec::new(),
@@ -213,15 +223,20 @@ struct Object {
     expires: Option<Wall>,
     /// Regions have written several types at the same time. Only one is visible.
     is_mixed: bool,
+    /// It has at least [`TYPED_PARTS`] parts, or [`LARGE_BYTES`] of values.
+    is_large: bool,
 }
 
 /// So many parts of a key are looked at to find out whether it has several types.
 const TYPED_PARTS: usize = 16;
+/// See [`Object::is_large`].
+const LARGE_BYTES: usize = 4 << 10;
 
 /// A page that is being read.
 struct Page<'a, S> {
     partition: PartitionId,
     prefix: Bytes,
+    expiry: FeedExpiry,
     now: Wall,
     store: &'a S,
     items: Vec<(RecordKey, Shown)>,
@@ -253,6 +268,7 @@ impl<S: Read> Page<'_, S> {
         since: &mut VersionVector,
         (most, bytes_max): (usize, usize),
     ) -> Result<Option<bool>, StoreError> {
+        let mut known = BTreeSet::new();
         for Dot { origin, number } in state.coverage.applied.iter() {
             let after = since.get(origin);
             if after == number {
@@ -281,7 +297,7 @@ impl<S: Read> Page<'_, S> {
                 if self.items.len() >= most || self.bytes >= bytes_max {
                     return Ok(Some(false));
                 }
-                for key in keys {
+                for key in keys.into_iter().filter(|key| known.insert(key.clone())) {
                     self.add_change(key)?;
                     if self.bytes > PAGE_BYTES_MAX {
                         return Ok(None);
@@ -404,12 +420,15 @@ impl<S: Read> Page<'_, S> {
         }
         let keyspace = self.partition.keyspace;
         let mut object = Object::default();
-        let (mut time, mut count) = (None, 0);
+        let (mut time, mut count, mut bytes) = (None, 0, 0);
         key_parts(keyspace, key, self.store, &mut |part, value| {
             let key_type = KeyType::of(&part);
             object.is_mixed |=
                 object.key_type.is_some() && key_type.is_some() && object.key_type != key_type;
             object.key_type = object.key_type.or(key_type);
+            if let PartValue::Bytes(value) = &value {
+                bytes += value.len();
+            }
             if part == Part::Expiry {
                 time = Some(value);
             }
@@ -420,6 +439,7 @@ impl<S: Read> Page<'_, S> {
                 ControlFlow::Continue(())
             }
         })?;
+        object.is_large = count >= TYPED_PARTS || bytes >= LARGE_BYTES;
         // Only the expiry of a string may be outdated. It comes soon after the string.
         if object.key_type != Some(KeyType::String) {
             time = key_part(
@@ -431,7 +451,9 @@ impl<S: Read> Page<'_, S> {
         if let Some(PartValue::Bytes(time)) = time {
             object.expires = expiry(&time);
         }
-        if object.expires.is_some_and(|expires| expires <= self.now) {
+        // Another region may still give it more time. Then a reader must have its parts, or get them again.
+        let has_expired = object.expires.is_some_and(|expires| expires <= self.now);
+        if has_expired && self.expiry == FeedExpiry::Part {
             object = Object::default();
         }
         self.object = Some((key.clone(), object));
@@ -443,11 +465,7 @@ impl<S: Read> Page<'_, S> {
         let key_type = KeyType::of(&changed.part);
         // If it has expired already, the key is deleted as a whole.
         if changed.part == Part::Expiry && object.key_type.is_some() {
-            if object.expires.is_none() {
-                self.add(changed.clone(), Shown::Nothing);
-            }
-            // Readers may have dropped the key when the old time was over.
-            return self.add_object(&changed.key, object);
+            return self.add_expiry(changed, object);
         }
         let is_other = object.key_type.is_some() && object.key_type != key_type;
         if key_type.is_none() || is_other || object.is_mixed {
@@ -467,6 +485,26 @@ impl<S: Read> Page<'_, S> {
             return Ok(());
         }
         self.add_object_part(key, object)
+    }
+
+    /// Adds that an existing key expires at another time, or no longer.
+    fn add_expiry(&mut self, changed: RecordKey, object: Object) -> Result<(), StoreError> {
+        let key = changed.key.clone();
+        let has_parts = self.expiry == FeedExpiry::Part || !object.is_large;
+        if object.expires.is_none() {
+            self.add(changed, Shown::Nothing);
+        } else if !has_parts {
+            let shown = Shown::Object {
+                written: None,
+                added: None,
+                expires: object.expires,
+            };
+            self.add(changed, shown);
+        }
+        if has_parts {
+            self.add_object(&key, object)?;
+        }
+        Ok(())
     }
 
     /// Adds everything that a key in a `redis` keyspace has.

@@ -42,7 +42,7 @@ use key_parts::stored_expiry;
 
 pub use collect::expired_values;
 pub use command::{ChangePage, Command, Reply, Rules};
-pub use feed::{FeedAnswer, FeedPage, FeedPosition, FeedQuery, Shown, feed};
+pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
 pub use key_change::{Deletion, KeyChange};
 pub use key_parts::{
     KeyName, KeyType, PartValue, STREAM_POSITION_BYTES, deadlines, expiry, key_names, key_part,

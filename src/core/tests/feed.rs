@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::{
-    Collection, Duration, FeedAnswer, FeedPage, FeedPosition, FeedQuery, KeyChange, Shown,
+    Collection, Duration, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, KeyChange,
+    Shown,
 };
 
 impl Cluster {
@@ -15,7 +16,14 @@ impl Cluster {
             visits_max: 100,
         };
         let store = &self.regions[&id].store;
-        crate::state::feed(PARTITION, 1, query, Wall(self.now), store).unwrap()
+        crate::state::feed(
+            PARTITION,
+            1,
+            (query, FeedExpiry::Part),
+            Wall(self.now),
+            store,
+        )
+        .unwrap()
     }
 
     fn feed_page(&self, id: RegionId, position: &FeedPosition) -> FeedPage {
@@ -135,7 +143,13 @@ fn a_scan_goes_on_however_much_changes() {
             visits_max: 100,
         };
         let store = &cluster.regions[&US].store;
-        let answer = crate::state::feed(PARTITION, 1, query, Wall(cluster.now), store);
+        let answer = crate::state::feed(
+            PARTITION,
+            1,
+            (query, FeedExpiry::Part),
+            Wall(cluster.now),
+            store,
+        );
         let Ok(FeedAnswer::Page(page)) = answer else {
             panic!("{answer:?}");
         };
@@ -190,7 +204,8 @@ fn a_type_that_becomes_hidden_is_deleted() {
             bytes_max: 1 << 20,
             visits_max: 100,
         };
-        let answer = crate::state::feed(partition, 1, query, Wall(START), &store);
+        let answer =
+            crate::state::feed(partition, 1, (query, FeedExpiry::Part), Wall(START), &store);
         let Ok(FeedAnswer::Page(page)) = answer else {
             panic!("{answer:?}");
         };

@@ -15,11 +15,12 @@ const LOGS: [&str; 4] = [
     include_str!("../../../tests/fixtures/level-4-logs.txt"),
     include_str!("../../../tests/fixtures/level-5-logs.txt"),
 ];
-const MESSAGES: [&str; 4] = [
+const MESSAGES: [&str; 5] = [
     include_str!("../../../tests/fixtures/level-1-messages.txt"),
     include_str!("../../../tests/fixtures/level-3-messages.txt"),
     include_str!("../../../tests/fixtures/level-4-messages.txt"),
     include_str!("../../../tests/fixtures/level-5-messages.txt"),
+    include_str!("../../../tests/fixtures/level-6-messages.txt"),
 ];
 
 /// The version of the encoding of commands and messages.

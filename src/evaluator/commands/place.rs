@@ -1,11 +1,14 @@
 //! `PLACE`, a command of Sterna: puts an item or an entry where it was when the change feed showed it. To repeat it changes nothing.
 
+use sterna_core::RegionId;
+
 use super::{Command, Effect};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
 use crate::list::List;
+use crate::number::parse_integer;
 use crate::parts::parse_position;
 use crate::reply::Reply;
 use crate::stream::{History, Stream};
@@ -13,7 +16,7 @@ use crate::stream::{History, Stream};
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("place", -4, Effect::Write, (1, 1, 1), place)];
 
-/// `PLACE key ITEM position [value]` or `PLACE key ENTRY id field value …`. Without a value, removes what is there.
+/// `PLACE key ITEM position [value]` or `PLACE key [ORIGIN region] ENTRY id field value …`. Without a value, removes what is there.
 fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     if arguments.accept("item") {
@@ -29,6 +32,11 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         }
         return Ok(Reply::OK);
     }
+    let mut origin = None;
+    if arguments.accept("origin") {
+        let number = parse_integer(arguments.next()?).and_then(|number| number.try_into().ok());
+        origin = Some(RegionId(number.ok_or(Error::SYNTAX)?));
+    }
     if !arguments.accept("entry") {
         return Err(Error::SYNTAX);
     }
@@ -39,7 +47,7 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         // The change feed shows what the stream remembers in a line of its own.
         match db.edit::<Stream>(key)? {
             Some(stream) if id == EntryId::ZERO => stream.set_history(History::default()),
-            Some(stream) => stream.forget(id),
+            Some(stream) => stream.forget(id, origin),
             None => {}
         }
         return Ok(Reply::OK);
@@ -49,8 +57,9 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if id == EntryId::ZERO {
         let history = History::of_fields(fields).ok_or(Error::SYNTAX)?;
         stream.set_history(history);
-    } else if !stream.contains(id) {
-        stream.add(id, fields, region);
+    } else {
+        let origin = origin.or_else(|| stream.region_of(id));
+        stream.add(id, fields, origin.unwrap_or(region));
     }
     Ok(Reply::OK)
 }

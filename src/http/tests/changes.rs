@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::client::Server;
 use super::listing::raise_level;
+use crate::api::NodeHandle as _;
 
 const PATH: &str = "/v1/changes/default";
 
@@ -98,7 +99,8 @@ async fn lines_of_redis_clients_are_written_and_read() {
         json!({"key": "l", "at": place(1), "value": "first"}),
         json!({"key": "l", "at": place(2), "value": "second"}),
         json!({"key": "l", "at": place(1) + &place(1), "value": "inserted"}),
-        json!({"key": "x", "id": "5-1", "entry": ["name", "Ada"]}),
+        json!({"key": "x", "id": "5-1", "origin": 7, "entry": ["name", "Ada"]}),
+        json!({"key": "x", "id": "5-1", "origin": 8, "entry": ["name", "Bo"]}),
         json!({"key": "x", "id": "0-0", "entry": ["last", "7-1", "added", "3", "deleted", "7-1"]}),
     ];
     let sorted = |lines: &[Value]| {
@@ -158,7 +160,8 @@ async fn lines_of_redis_clients_are_written_and_read() {
         json!({"key": "l", "at": place(1), "deleted": "item"}),
         json!({"key": "s", "deleted": "expiry"}),
         json!({"key": "s", "value": "v"}),
-        json!({"key": "x", "id": "5-1", "deleted": "entry"}),
+        json!({"key": "x", "id": "5-1", "origin": 7, "deleted": "entry"}),
+        json!({"key": "x", "id": "5-1", "origin": 8, "deleted": "entry"}),
         json!({"key": "x", "id": "0-0", "deleted": "entry"}),
         json!({"key": "z", "member": "a", "deleted": "member"}),
     ];
@@ -177,6 +180,7 @@ async fn what_cannot_be_read_or_written_is_refused() {
         "limit=0",
         "wait=soon",
         "wait=2m",
+        "expiry=never",
         "x=1",
     ] {
         assert_eq!(
@@ -229,4 +233,100 @@ async fn a_deleted_stream_does_not_come_back_empty() {
     let page = server.get(REDIS).await.json();
     let expected = json!([{"key": "empty", "id": "0-0", "entry": history}]);
     assert_eq!(page["items"], expected);
+}
+
+/// Writes lines, none of which may be refused.
+async fn write(server: &Server, path: &str, lines: impl IntoIterator<Item = Value>) {
+    let lines: Vec<Value> = lines.into_iter().collect();
+    let body = json!({"items": lines}).to_string();
+    let answer = server.request("POST", path, body).await;
+    assert!(!answer.text().contains("error"), "{}", answer.text());
+}
+
+#[tokio::test]
+async fn a_reader_is_not_current_when_its_scan_ends_before_its_changes() {
+    const REDIS: &str = "/v1/changes/redis";
+    let server = Server::start().await;
+    raise_level(&server).await;
+    let lines = |value| (0..3).map(move |key| json!({"key": key.to_string(), "value": value}));
+    write(&server, REDIS, lines(String::new())).await;
+    let mut page = server.get(&format!("{REDIS}?limit=2")).await.json();
+    assert_eq!([&page["is_current"], &page["is_behind"]], [false, false]);
+    for value in 0..10 {
+        write(&server, REDIS, lines(value.to_string())).await;
+    }
+    write(
+        &server,
+        REDIS,
+        [json!({"key": "0", "member": "m", "deleted": "key"})],
+    )
+    .await;
+    let mut last = Value::Null;
+    while page["is_current"] == false {
+        let next = page["next"].as_str().unwrap();
+        page = server
+            .get(&format!("{REDIS}?limit=2&after={next}"))
+            .await
+            .json();
+        assert_ne!(page["is_behind"], page["is_current"]);
+        last = page["next"].clone();
+    }
+    let rest = format!("{REDIS}?after={}", last.as_str().unwrap());
+    assert_eq!(server.get(&rest).await.json()["items"], json!([]));
+}
+
+#[tokio::test]
+async fn a_line_changes_only_the_entry_of_its_origin() {
+    const REDIS: &str = "/v1/changes/redis";
+    let server = Server::start().await;
+    raise_level(&server).await;
+    let entry =
+        |origin, name| json!({"key": "x", "id": "1-1", "origin": origin, "entry": ["name", name]});
+    let deletion = json!({"key": "x", "id": "1-1", "origin": 1, "deleted": "entry"});
+    write(
+        &server,
+        REDIS,
+        [entry(1, "Ada"), entry(2, "Bo"), entry(2, "Cy"), deletion],
+    )
+    .await;
+    assert_eq!(
+        server.get(REDIS).await.json()["items"],
+        json!([entry(2, "Cy")])
+    );
+}
+
+/// A repetition may arrive while the first write is still under way.
+#[tokio::test]
+async fn a_counter_is_set_by_a_write_that_may_be_repeated() {
+    let server = Server::start().await;
+    raise_level(&server).await;
+    let line = json!({"counter": 7, "key": "c"});
+    write(&server, PATH, [line.clone()]).await;
+    let (request, deadline) = server.fake.take_call();
+    server.fake.call(request, deadline).await;
+    assert_eq!(read(&server, "").await.0, [line.to_string()]);
+}
+
+#[tokio::test]
+async fn a_large_key_need_not_come_again_with_its_expiry() {
+    const REDIS: &str = "/v1/changes/redis";
+    let server = Server::start().await;
+    raise_level(&server).await;
+    let members = (0..100).map(|member| json!({"key": "large", "member": member.to_string()}));
+    write(
+        &server,
+        REDIS,
+        members.chain([json!({"key": "small", "value": "v"})]),
+    )
+    .await;
+    let page = server.get(REDIS).await.json();
+    let after = format!("{REDIS}?after={}", page["next"].as_str().unwrap());
+    let expires = "2099-12-24T10:00:00.000Z";
+    let lines = ["large", "small"].map(|key| json!({"key": key, "expires": expires}));
+    write(&server, REDIS, lines.clone()).await;
+    let page = server.get(&after).await.json();
+    assert_eq!(page["items"].as_array().unwrap().len(), 101);
+    let page = server.get(&format!("{after}&expiry=key")).await.json();
+    let small = json!({"key": "small", "value": "v", "expires": expires});
+    assert_eq!(page["items"], json!([lines[0], small]));
 }

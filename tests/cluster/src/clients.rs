@@ -74,6 +74,17 @@ fn keys() -> [Bytes; 4] {
     ["a", "b", "c", "d"].map(Bytes::from)
 }
 
+/// Asks the change feed for all keys that begin like this.
+fn everything(prefix: Bytes) -> Box<FeedQuery> {
+    Box::new(FeedQuery {
+        position: FeedPosition::START,
+        prefix,
+        most: 10,
+        bytes_max: 1_000,
+        visits_max: 1_000,
+    })
+}
+
 impl Simulation {
     /// Sends a random request to a random node.
     pub(crate) fn send_request(&mut self) -> SimResult {
@@ -91,7 +102,11 @@ impl Simulation {
         let request_id = RequestId(self.clients.last_request);
         if self.rng.u8(0..4) == 0 {
             let program = programs::draw(&mut self.rng, request_id.0);
-            let operation = Operation::Evaluate(Box::new(program));
+            let operation = if request_id.0 % 8 == 0 {
+                Operation::FeedOfKeys(everything(Bytes::new()))
+            } else {
+                Operation::Evaluate(Box::new(program))
+            };
             return self.send_to(id, request_id, (PROGRAMS.keyspace, operation), None);
         }
         let put = WriteOp::Put {
@@ -134,13 +149,7 @@ impl Simulation {
             // Others are found in the change feed.
             Err(ReadWhat::Counter) if request_id.0 % 4 == 1 => Operation::Feed {
                 index: Token::of(&key).partition_index(self.layout.partitions),
-                query: Box::new(FeedQuery {
-                    position: FeedPosition::START,
-                    prefix: key,
-                    most: 10,
-                    bytes_max: 1_000,
-                    visits_max: 1_000,
-                }),
+                query: everything(key),
             },
             Err(what) => Operation::Read { key, what },
             Ok(op) => Operation::Write(Box::new(Write {
@@ -332,9 +341,16 @@ impl Simulation {
                 history.on_add(span, &query.prefix, 0, Some(sums.sum()))?;
                 "read"
             }
+            (Operation::FeedOfKeys(_), Outcome::Read(Data::Feed(FeedAnswer::Page(page)), _)) => {
+                history.on_add(span, &programs::KEY, 0, Some(programs::fed_value(page)?))?;
+                "read"
+            }
             // The node has crashed, or finds no leader.
             (
-                Operation::Read { .. } | Operation::ListKeys { .. } | Operation::Feed { .. },
+                Operation::Read { .. }
+                | Operation::ListKeys { .. }
+                | Operation::Feed { .. }
+                | Operation::FeedOfKeys(_),
                 Outcome::Unknown
                 | Outcome::NotYet
                 | Outcome::Unavailable(_)

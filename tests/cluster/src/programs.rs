@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::evaluation::{Access, Program, Step};
+use sterna_core::{FeedPage, Shown};
 
 use crate::history::DELTA_BITS;
 
@@ -64,6 +65,17 @@ pub(crate) fn value(reply: &Bytes) -> Result<i128, String> {
     match (numbers.next(), numbers.next()) {
         (Some(left), Some(right)) if left == right => Ok(left),
         _ => Err(format!("a program has found different values: {text:?}")),
+    }
+}
+
+/// The value that both keys have in the change feed.
+pub(crate) fn fed_value(page: &FeedPage) -> Result<i128, String> {
+    match page.items.as_slice() {
+        [] => Ok(0),
+        [(_, left @ Shown::Object { added, .. }), (_, right)] if left == right => {
+            Ok(added.unwrap_or(0))
+        }
+        items => Err(format!("the feed has different values: {items:?}")),
     }
 }
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::state::feed;
 use sterna_core::{
-    Collection, FeedAnswer, FeedPage, FeedPosition, FeedQuery, Memory, Part, PartitionId,
-    RecordKey, Shown, Wall,
+    Collection, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Memory, Part,
+    PartitionId, RecordKey, Shown, Wall,
 };
 
 use crate::history::SimResult;
@@ -43,6 +43,7 @@ impl Reader {
             bytes_max: 1_000,
             visits_max: self.rng.usize(1..4),
         };
+        let query = (query, FeedExpiry::Part);
         let answer = feed(partition, 1, query, now, store).map_err(|error| error.to_string())?;
         match answer {
             FeedAnswer::Page(page) => {

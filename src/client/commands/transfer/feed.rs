@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use sterna_core::Consistency;
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 
 use crate::http::{Client, Error, keyspace_path, segment};
@@ -15,10 +16,12 @@ use super::backoff::Backoff;
 
 /// The position before all data.
 pub(super) const START: &str = "start";
-/// Most lines of a page while all data is read, so that other clients of the node need not wait.
-const SCANNED_LINES: usize = 100;
-/// Most lines of a page that has only changes. It must have room for all that clients write meanwhile.
-const CHANGED_LINES: usize = 10_000;
+/// Lines of a page while all data is read, so that other clients of the node need not wait. More if the reader falls behind them.
+const LINES_MIN: usize = 100;
+/// Lines of a page that has only changes. It must have room for all that clients write meanwhile.
+const LINES_MAX: usize = 10_000;
+/// The level of the cluster from which on its nodes know `expiry=key`.
+const KEYS_LEVEL: u16 = 6;
 
 /// A page of lines. They stay as the node has written them, because a later release may know more fields than this one.
 #[derive(Deserialize)]
@@ -27,6 +30,8 @@ pub(super) struct Page {
     next: String,
     /// Whether the reader now has exactly what the keyspace has.
     pub(super) is_current: bool,
+    #[serde(default)]
+    is_behind: bool,
 }
 
 impl Page {
@@ -40,13 +45,23 @@ impl Page {
 pub(super) struct Feed {
     client: Client,
     others: VecDeque<Client>,
+    /// With the beginning of the query.
     path: String,
     /// More parameters of the query. Each begins with `&`.
     pub(super) parameters: String,
     /// The position after the last page.
     pub(super) position: String,
-    has_all: bool,
+    limit: usize,
+    barrier: Barrier,
     patience: Duration,
+}
+
+/// Whether the node must first get what other regions have acknowledged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Barrier {
+    None,
+    Due,
+    Passed,
 }
 
 impl Feed {
@@ -61,37 +76,74 @@ impl Feed {
         Ok(Self {
             client: clients.pop_front().unwrap_or_else(|| client.clone()),
             others: clients,
-            path: keyspace_path("changes", keyspace),
+            path: keyspace_path("changes", keyspace) + "?",
             parameters: String::new(),
             position: position.to_owned(),
-            has_all: position != START,
+            limit: if position == START {
+                LINES_MIN
+            } else {
+                LINES_MAX
+            },
+            barrier: Barrier::None,
             patience,
         })
     }
 
+    /// Asks for one line, not for all of a large Redis key, when its time to live changes.
+    pub(super) fn with_expiry_of_keys(mut self, status: &Status) -> Self {
+        if status.level >= Some(KEYS_LEVEL) {
+            self.path += "expiry=key&";
+        }
+        self
+    }
+
+    /// From now on, a page is current only with everything that was acknowledged before this call: in the region, or in all.
+    pub(super) fn catch_up(&mut self, consistency: Consistency) {
+        // To wait for other regions with each page would be too slow to follow the writers.
+        let each = Some(consistency.min(Consistency::Regional));
+        for client in self.others.iter_mut().chain([&mut self.client]) {
+            *client = client.clone().with_consistency(each);
+        }
+        if consistency == Consistency::AllRegions {
+            self.barrier = Barrier::Due;
+        }
+    }
+
     pub(super) async fn next(&mut self) -> Result<Page, Error> {
-        let after = segment(self.position.as_bytes());
-        let (path, more) = (&self.path, &self.parameters);
-        let limit = if self.has_all {
-            CHANGED_LINES
-        } else {
-            SCANNED_LINES
-        };
-        let path = format!("{path}?after={after}&limit={limit}{more}");
         let mut backoff = Backoff::new(self.patience);
-        loop {
-            match self.client.get_json::<Page>(&path).await {
-                Ok(reply) => {
-                    self.position.clone_from(&reply.body.next);
-                    self.has_all |= reply.body.is_current;
-                    return Ok(reply.body);
-                }
+        let page = loop {
+            match self.ask().await {
+                Ok(page) => break page,
                 Err(error) => backoff.pause(error).await?,
             }
             if let Some(next) = self.others.pop_front() {
                 self.others.push_back(mem::replace(&mut self.client, next));
             }
+            if self.barrier == Barrier::Passed {
+                // The next node may be in another region.
+                self.barrier = Barrier::Due;
+            }
+        };
+        self.position.clone_from(&page.next);
+        self.limit = match (page.is_current, page.is_behind) {
+            (true, _) => LINES_MAX,
+            (false, true) => (self.limit * 2).min(LINES_MAX),
+            (false, false) => (self.limit / 2).max(LINES_MIN),
+        };
+        Ok(page)
+    }
+
+    async fn ask(&mut self) -> Result<Page, Error> {
+        let (path, limit, more) = (&self.path, self.limit, &self.parameters);
+        if self.barrier == Barrier::Due {
+            let client = self.client.clone();
+            let client = client.with_consistency(Some(Consistency::AllRegions));
+            client.get_json::<Page>(&format!("{path}after=now")).await?;
+            self.barrier = Barrier::Passed;
         }
+        let after = segment(self.position.as_bytes());
+        let path = format!("{path}after={after}&limit={limit}{more}");
+        Ok(self.client.get_json(&path).await?.body)
     }
 }
 

@@ -1,7 +1,8 @@
 //! `sterna watch`: prints the changes of a keyspace.
 
-use std::fs;
-use std::io::{ErrorKind, Write};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -53,6 +54,10 @@ pub struct WatchArgs {
         value_name = "TEXT"
     )]
     prefix: String,
+    /// When the time to live of a large Redis key changes, print only that, not the whole key again. Then keep keys until a line
+    /// deletes them
+    #[arg(long)]
+    expiry_of_keys: bool,
     /// If the changes since the position are no longer known, print all data again. Forget keys that do not appear there
     #[arg(long)]
     restart: bool,
@@ -72,6 +77,9 @@ impl WatchArgs {
         let saved = (self.position_file.as_deref()).map_or(Ok(None), read_position)?;
         let position = saved.as_ref().unwrap_or(&self.after);
         let mut feed = Feed::new((&client, &status), &self.keyspace, position, SILENCE_MAX)?;
+        if self.expiry_of_keys {
+            feed = feed.with_expiry_of_keys(&status);
+        }
         let prefix = format!("&prefix={}", segment(self.prefix.as_bytes()));
         loop {
             // The first answer to `now` is only a position. It is saved before anything is missed.
@@ -97,10 +105,20 @@ impl WatchArgs {
             out.write_all(page.text().as_bytes())?;
             out.flush()?;
             if let Some(path) = &self.position_file {
+                sync_output()?;
                 checkpoint::replace(path, feed.position.as_bytes())?;
             }
         }
     }
+}
+
+/// If standard output is a file, its lines must be on disk before the position after them.
+fn sync_output() -> io::Result<()> {
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    if output.metadata()?.is_file() {
+        output.sync_data()?;
+    }
+    Ok(())
 }
 
 fn read_position(path: &Path) -> Result<Option<String>, CommandError> {

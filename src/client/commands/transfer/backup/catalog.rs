@@ -19,8 +19,8 @@ pub(super) const MANIFEST: &str = "manifest.json";
 /// For `sha256sum -c`. It has all other files.
 pub(super) const SUMS: &str = "SHA256SUMS";
 pub(super) const UNFINISHED: &str = ".unfinished";
-/// Of the manifest and all files.
-pub(super) const FORMAT: u16 = 1;
+/// Of the manifest and all files. Since 2, a line may say that a key expires later than its earlier lines say.
+pub(super) const FORMAT: u16 = 2;
 
 /// What a backup has.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,13 +52,6 @@ pub(super) struct Keyspace {
 /// All finished backups by name, the oldest first.
 pub(super) type Backups = BTreeMap<String, Manifest>;
 
-/// The longest parts of some lines.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Longest {
-    pub(super) key: usize,
-    pub(super) value: usize,
-}
-
 impl Manifest {
     pub(super) fn kind(&self) -> &'static str {
         if self.previous.is_none() {
@@ -78,11 +71,19 @@ impl Manifest {
 
     fn read(folder: &Path) -> io::Result<Self> {
         let manifest: Self = serde_json::from_slice(&fs::read(folder.join(MANIFEST))?)?;
-        if manifest.format == FORMAT {
+        if manifest.format <= FORMAT {
             Ok(manifest)
         } else {
             Err(io::Error::other("a later release has written it"))
         }
+    }
+}
+
+impl Keyspace {
+    /// Whether its files are in a folder, and as long as they were.
+    pub(super) fn has_files(&self, folder: &Path) -> bool {
+        let length = |name| Some(fs::metadata(folder.join(name)).ok()?.len());
+        self.files.iter().map(length).sum::<Option<u64>>() == Some(self.bytes)
     }
 }
 
@@ -222,26 +223,20 @@ pub(super) fn lines<'a>(
     })
 }
 
-/// Reads all lines of a keyspace in a backup.
+/// Reads all lines of a keyspace in a backup, and checks that none is missing.
 pub(super) fn check_lines(
     folder: PathBuf,
     keyspace: &Keyspace,
     bar: &ProgressBar,
-) -> io::Result<Longest> {
-    let (mut longest, mut count) = (Longest::default(), 0);
-    let length = |blob: &sterna_wire::Blob| blob.0.len();
+    mut visit: impl FnMut(Line),
+) -> io::Result<()> {
+    let mut count = 0;
     for line in lines(folder, keyspace, bar) {
-        let (_, line) = line?;
-        let names = [Some(&line.key), line.field.as_ref(), line.member.as_ref()];
-        let values = line.siblings.iter().chain(&line.entry).flatten();
-        let key = names.into_iter().flatten().map(length).max();
-        let value = values.chain(&line.value).map(length).max();
-        longest.key = longest.key.max(key.unwrap_or_default());
-        longest.value = longest.value.max(value.unwrap_or_default());
+        visit(line?.1);
         count += 1;
     }
     if count == keyspace.lines {
-        Ok(longest)
+        Ok(())
     } else {
         let wanted = keyspace.lines;
         Err(io::Error::other(format!(
@@ -285,7 +280,7 @@ pub(super) fn problems(
         return vec![format!("this release cannot read {MANIFEST}")];
     };
     let keyspaces = manifest.keyspaces.iter().flat_map(|(keyspace, entry)| {
-        let lines = check_lines(folder.clone(), entry, bar);
+        let lines = check_lines(folder.clone(), entry, bar, drop);
         let lines = lines.map_err(|error| format!("keyspace {keyspace}: {error}"));
         [chain(backups, name, keyspace).err(), lines.err()]
     });

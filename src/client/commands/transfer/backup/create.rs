@@ -97,7 +97,7 @@ impl CreateArgs {
             )));
         }
         let folder = dir.join(format!("{name}{UNFINISHED}"));
-        let mut previous = self.previous(&backups);
+        let mut previous = self.previous(dir, &backups);
         let manifest = loop {
             match self.copy((&client, &status), &folder, previous).await {
                 Err(CommandError::Client(error))
@@ -146,11 +146,14 @@ impl CreateArgs {
     }
 
     /// The backup whose changes the next one can continue.
-    fn previous<'a>(&self, backups: &'a Backups) -> Option<(&'a String, &'a Manifest)> {
+    fn previous<'a>(&self, dir: &Path, backups: &'a Backups) -> Option<(&'a String, &'a Manifest)> {
         let full = backups.values().rfind(|one| one.previous.is_none())?;
         let (name, newest) = backups.last_key_value()?;
         let mut keyspaces = newest.keyspaces.keys();
-        let is_whole = keyspaces.all(|keyspace| chain(backups, name, keyspace).is_ok());
+        let has_files = |(folder, part): &(&str, &Keyspace)| part.has_files(&dir.join(folder));
+        let is_whole = keyspaces.all(|keyspace| {
+            chain(backups, name, keyspace).is_ok_and(|chain| chain.iter().all(has_files))
+        });
         (!self.full && is_whole && full.began > ago(FULL_EVERY)).then_some((name, newest))
     }
 
@@ -178,9 +181,10 @@ impl CreateArgs {
             let before = before.filter(|before| before.merge == *merge);
             let after = before.map(|before| before.position.clone());
             let position = after.as_deref().unwrap_or(START);
+            let feed = Feed::new((client, status), name, position, self.patience)?;
             copies.push(KeyspaceCopy {
                 name: name.clone(),
-                feed: Feed::new((client, status), name, position, self.patience)?,
+                feed: feed.with_expiry_of_keys(status),
                 entry: Keyspace {
                     merge: merge.clone(),
                     after,
@@ -191,9 +195,8 @@ impl CreateArgs {
         }
         draft.read(&mut copies).await?;
         // What is left is little, so that the keyspaces are as they were at about the same time.
-        let last = client.clone().with_consistency(Some(self.consistency));
-        for KeyspaceCopy { name, feed, .. } in &mut copies {
-            *feed = Feed::new((&last, status), name, &feed.position, self.patience)?;
+        for copy in &mut copies {
+            copy.feed.catch_up(self.consistency);
         }
         draft.read(&mut copies).await?;
         let mut keyspaces = BTreeMap::new();

@@ -3,11 +3,12 @@
 mod catalog;
 mod create;
 mod restore;
+mod survey;
 #[cfg(test)]
 mod tests;
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -20,7 +21,7 @@ use crate::wall_clock;
 use super::super::options::duration;
 use super::super::table::{scaled, write};
 use super::super::{CommandError, Exit};
-use catalog::{delete, folders, load, lock, problems};
+use catalog::{Manifest, delete, folders, load, lock, problems};
 use create::CreateArgs;
 
 pub use restore::RestoreArgs;
@@ -70,7 +71,7 @@ pub enum BackupAction {
     /// Delete old backups
     ///
     /// A full backup and the changes after it are deleted together, when the last of them is old enough. The newest ones always
-    /// stay.
+    /// stay. If they are damaged, nothing is deleted, and the exit code is 1.
     Prune {
         /// The directory of the backups
         dir: PathBuf,
@@ -136,24 +137,34 @@ impl BackupAction {
                 }
                 Ok(Exit::success_if(wrong == 0 && !names.is_empty()))
             }
-            Self::Prune { dir, keep } => {
-                let _lock = lock(dir)?;
-                let mut chains: Vec<Vec<(String, String)>> = Vec::new();
-                for (name, one) in load(dir)? {
-                    match chains.last_mut().filter(|_| one.previous.is_some()) {
-                        Some(chain) => chain.push((name, one.ended)),
-                        None => chains.push(vec![(name, one.ended)]),
-                    }
-                }
-                chains.pop();
-                let oldest = ago(*keep);
-                chains.retain(|chain| chain.iter().all(|(_, ended)| *ended < oldest));
-                for (name, _) in chains.iter().flat_map(|chain| chain.iter().rev()) {
-                    delete(dir, name)?;
-                    writeln!(out, "deleted {name}")?;
-                }
-                Ok(Exit::Success)
-            }
+            Self::Prune { dir, keep } => prune(dir, *keep, out),
         }
     }
+}
+
+fn prune(dir: &Path, keep: Duration, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    let _lock = lock(dir)?;
+    let backups = load(dir)?;
+    let mut chains: Vec<Vec<(&String, &Manifest)>> = Vec::new();
+    for (name, one) in &backups {
+        match chains.last_mut().filter(|_| one.previous.is_some()) {
+            Some(chain) => chain.push((name, one)),
+            None => chains.push(vec![(name, one)]),
+        }
+    }
+    let newest = chains.pop().unwrap_or_default();
+    let oldest = ago(keep);
+    chains.retain(|chain| chain.iter().all(|(_, one)| one.ended < oldest));
+    for (name, _) in newest.iter().filter(|_| !chains.is_empty()) {
+        if let Some(problem) = problems(dir, name, &backups, &ProgressBar::hidden()).first() {
+            return Err(CommandError::Negative(format!(
+                "nothing was deleted, because backup {name} cannot be restored: {problem}\nmake a new one with --full"
+            )));
+        }
+    }
+    for (name, _) in chains.iter().flat_map(|chain| chain.iter().rev()) {
+        delete(dir, name)?;
+        writeln!(out, "deleted {name}")?;
+    }
+    Ok(Exit::Success)
 }

@@ -19,6 +19,7 @@ use super::super::super::{CommandError, Exit};
 use super::super::feed::{Feed, START, nearest};
 use super::super::sender::{RecordError, Row, Sender};
 use super::catalog::{Backups, Keyspace, chain, check_lines, lines, load};
+use super::survey::Survey;
 
 /// Requests that are sent at the same time.
 const CONCURRENCY: u16 = 64;
@@ -102,9 +103,8 @@ impl RestoreArgs {
         if let Ok(style) = ProgressStyle::with_template("{bar:30} {percent} %") {
             bar.set_style(style);
         }
-        for job in &jobs {
-            self.check(job, status.limits, &bar)?;
-        }
+        let surveys = jobs.iter().map(|job| self.check(job, status.limits, &bar));
+        let surveys = surveys.collect::<Result<Vec<_>, _>>()?;
         // Other replicas may lack what was written just before.
         let exact = client.with_consistency(Some(Consistency::Regional));
         for job in &jobs {
@@ -112,8 +112,8 @@ impl RestoreArgs {
             self.make_empty(job, &mut feed).await?;
         }
         let mut refused = Vec::new();
-        for job in &jobs {
-            let (count, errors) = self.write(job, &bar).await?;
+        for (job, survey) in jobs.iter().zip(&surveys) {
+            let (count, errors) = self.write(job, survey, &bar).await?;
             writeln!(out, "{}: {count} lines", job.target)?;
             refused.extend(errors);
         }
@@ -187,25 +187,35 @@ impl RestoreArgs {
     }
 
     /// Reads all files of a keyspace, and compares what they have with the limits of the cluster.
-    fn check(&self, job: &Job<'_>, limits: Limits, bar: &ProgressBar) -> Result<(), CommandError> {
+    fn check(
+        &self,
+        job: &Job<'_>,
+        limits: Limits,
+        bar: &ProgressBar,
+    ) -> Result<Survey, CommandError> {
+        let mut survey = Survey::default();
         for (folder, part) in &job.chain {
             let folder = self.dir.join(folder);
-            let found = check_lines(folder.clone(), part, bar);
-            let found = found.map_err(CommandError::file("read", &folder))?;
-            for (name, found, most) in [
-                ("key_bytes_max", found.key, limits.key_bytes_max),
-                ("value_bytes_max", found.value, limits.value_bytes_max),
-            ] {
-                if found > most {
-                    return Err(CommandError::usage(format!(
-                        "`{}` has {found} bytes where the cluster takes {most}: set `{name} = {found}` in `[limits]` of its topology \
-                         file, apply it, and restart the nodes",
-                        job.target
-                    )));
-                }
+            let checked = check_lines(folder.clone(), part, bar, |line| survey.add(line));
+            checked.map_err(CommandError::file("read", &folder))?;
+        }
+        for (name, found, most) in [
+            ("key_bytes_max", survey.key_bytes, limits.key_bytes_max),
+            (
+                "value_bytes_max",
+                survey.value_bytes,
+                limits.value_bytes_max,
+            ),
+        ] {
+            if found > most {
+                return Err(CommandError::usage(format!(
+                    "`{}` has {found} bytes where the cluster takes {most}: set `{name} = {found}` in `[limits]` of its topology \
+                     file, apply it, and restart the nodes",
+                    job.target
+                )));
             }
         }
-        Ok(())
+        Ok(survey)
     }
 
     /// Deletes what a keyspace has, if that is wanted. Otherwise it is an error if it has anything.
@@ -244,6 +254,7 @@ impl RestoreArgs {
     async fn write(
         &self,
         job: &Job<'_>,
+        survey: &Survey,
         bar: &ProgressBar,
     ) -> Result<(u64, Vec<RecordError>), CommandError> {
         let parts = job.chain.iter();
@@ -254,13 +265,20 @@ impl RestoreArgs {
             while !job.sender.is_full(rows.len(), bytes)
                 && let Some(line) = all.next()
             {
-                let (item, Line { key, .. }) =
-                    line.map_err(CommandError::file("read", &self.dir))?;
-                bytes += item.len();
+                let (mut item, mut line) = line.map_err(CommandError::file("read", &self.dir))?;
                 count += 1;
+                // If that time has passed, the line would delete the key.
+                if survey.is_expiry_replaced(count, &line) {
+                    if line.is_expiry() {
+                        continue;
+                    }
+                    line.expires = None;
+                    item = json!(line).to_string();
+                }
+                bytes += item.len();
                 rows.push(Row {
                     line: count,
-                    key,
+                    key: line.key,
                     item,
                 });
             }

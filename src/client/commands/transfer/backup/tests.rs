@@ -153,3 +153,16 @@ async fn old_chains_are_deleted_but_never_the_newest() {
     let list = setup.run("backup list @backups --max-age 1h").await;
     assert!(list.contains("  full "), "{list}");
 }
+
+#[tokio::test]
+async fn a_damaged_chain_is_not_continued_and_replaces_no_other() {
+    let setup = backed_up().await;
+    setup.run("backup @backups --full").await;
+    fs::remove_file(folders(&setup)[2].join("carts.0001.ndjson.zst")).unwrap();
+    let prune = "backup prune @backups --keep 1ms";
+    let output = setup.run(prune).await;
+    assert!(output.starts_with("nothing was deleted"), "{output}");
+    let output = setup.run("backup @backups").await;
+    assert!(output.contains(": full"), "{output}");
+    assert_eq!(setup.run(prune).await.matches("deleted 2").count(), 3);
+}
