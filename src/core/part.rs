@@ -91,7 +91,8 @@ impl RecordKey {
 
     /// The stored form: keyspace, token, key, part. So the records of a partition, of a digest leaf and of a key are adjacent.
     pub(crate) fn stored(&self, keyspace: KeyspaceId) -> Vec<u8> {
-        let mut out = stored_key(keyspace, &self.key);
+        let mut out = Vec::with_capacity(self.size());
+        push_key(&mut out, keyspace, &self.key);
         match &self.part {
             Part::Value => {}
             Part::Clear(Collection::Set) => out.push(CLEAR_SET),
@@ -180,11 +181,15 @@ fn parse_dot(bytes: &[u8]) -> Option<Dot> {
 /// a prefix of another.
 pub(crate) fn stored_key(keyspace: KeyspaceId, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() + 24);
+    push_key(&mut out, keyspace, key);
+    out
+}
+
+fn push_key(out: &mut Vec<u8>, keyspace: KeyspaceId, key: &[u8]) {
     out.put_u32(keyspace.0);
     out.put_u64(Token::of(key).0);
-    push_escaped(&mut out, key);
+    push_escaped(out, key);
     out.extend([0, 1]);
-    out
 }
 
 /// Appends a key, or the beginning of one, as it is in stored keys.

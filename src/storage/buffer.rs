@@ -4,12 +4,14 @@
 //! for each checkpoint, however often they change.
 
 use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher, Hasher};
 use std::ops::Bound;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::{Bytes, BytesMut};
 use fjall::Slice;
 use sterna_core::{ColumnFamily, Span};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::staged::Batch;
 
@@ -30,7 +32,7 @@ pub(super) struct WriteBuffer([RwLock<Family>; 3]);
 /// The changes of one column family.
 #[derive(Default)]
 struct Family {
-    newest: HashMap<Slice, Version>,
+    newest: HashMap<Slice, Version, NameHasher>,
     order: BTreeSet<OrderedName>,
     /// Replaced versions, for readers of earlier batches.
     replaced: Vec<Version>,
@@ -44,6 +46,34 @@ struct Version {
     value: Option<Bytes>,
     /// The position of the version before it in [`Family::replaced`].
     previous: Option<usize>,
+}
+
+/// XXH3 with a random seed, which is faster than the default. A write looks its name up four times.
+#[derive(Clone, Copy)]
+struct NameHasher(u64);
+
+impl Default for NameHasher {
+    fn default() -> Self {
+        Self(fastrand::u64(..))
+    }
+}
+
+impl BuildHasher for NameHasher {
+    type Hasher = Self;
+
+    fn build_hasher(&self) -> Self {
+        *self
+    }
+}
+
+impl Hasher for NameHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxh3_64_with_seed(bytes, self.0);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 /// Sorts like the name. Most comparisons need only its first bytes, and follow no pointer.

@@ -26,7 +26,7 @@ pub(super) struct Change<'a> {
     dot: Dot,
     expires: Option<Wall>,
     rules: &'a Rules,
-    changed_keys: BTreeSet<RecordKey>,
+    changed_keys: Vec<RecordKey>,
     /// The ETag of the key's value, if the write concerns it.
     etag: Option<Etag>,
 }
@@ -126,7 +126,7 @@ impl StateMachine {
         };
         let after = self.state.coverage.applied.get(origin);
         let mut upto = after;
-        let mut changed = BTreeSet::new();
+        let mut changed = Vec::with_capacity(writes.len());
         let mut results = Vec::with_capacity(writes.len());
         for write in writes {
             let (result, keys) = self.apply_write(
@@ -147,7 +147,9 @@ impl StateMachine {
         if upto > after {
             let latest = (origin.region, self.state.closed_timestamp);
             self.state.coverage.raise_latest([latest]);
-            let keys = changed.into_iter().collect();
+            let mut keys = changed;
+            keys.sort_unstable();
+            keys.dedup();
             self.append_change(origin, &ChangeLogEntry { after, keys }, upto, store);
         }
         Ok(results)
@@ -160,7 +162,7 @@ impl StateMachine {
         rules: &Rules,
         dot: Dot,
         store: &mut impl Store,
-    ) -> Result<(Result<Written, Denied>, BTreeSet<RecordKey>), StoreError> {
+    ) -> Result<(Result<Written, Denied>, Vec<RecordKey>), StoreError> {
         let name = write
             .idempotency
             .map(|key| names::idempotency(self.partition, key.id));
@@ -173,7 +175,7 @@ impl StateMachine {
             } else {
                 Ok(known.written)
             };
-            return Ok((result, BTreeSet::new()));
+            return Ok((result, Vec::new()));
         }
         let mut change = Change {
             key: &write.key,
@@ -181,12 +183,12 @@ impl StateMachine {
             dot,
             expires: write.expires,
             rules,
-            changed_keys: BTreeSet::new(),
+            changed_keys: Vec::new(),
             etag: None,
         };
         let counter = match self.apply_op(write, &mut change, store)? {
             Ok(counter) => counter,
-            Err(denied) => return Ok((Err(denied), BTreeSet::new())),
+            Err(denied) => return Ok((Err(denied), Vec::new())),
         };
         let is_change = !change.changed_keys.is_empty();
         if is_change {
@@ -292,7 +294,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         if self.replace(&key, record, change.now(), store)? {
-            change.changed_keys.insert(key);
+            change.changed_keys.push(key);
         }
         Ok(())
     }
@@ -351,7 +353,7 @@ impl StateMachine {
             change.etag = Some(etag_of(&after));
             let before_and_after = (stored, Some(after));
             if self.replace_stored(&key, name, before_and_after, record.garbage_at(now), store) {
-                change.changed_keys.insert(key);
+                change.changed_keys.push(key);
             }
         }
         Ok(Ok(()))
