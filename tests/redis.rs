@@ -1,6 +1,8 @@
 //! Compares the Redis endpoint with the real server.
 #![cfg(test)]
 
+#[path = "harness/command.rs"]
+mod command;
 #[expect(dead_code, reason = "other tests use the rest")]
 #[path = "harness/lifecycle.rs"]
 mod lifecycle;
@@ -31,6 +33,7 @@ async fn start() -> (ProcessCluster, String) {
     let text = text.replacen("\npeer = ", &format!("\nredis = \"{address}\"\npeer = "), 1);
     let mut cluster = ProcessCluster::new(&text);
     cluster.start_all(&["us-1"]).await;
+    cluster.succeed("us-1", &["upgrade", "finish"]);
     (cluster, address)
 }
 

@@ -31,7 +31,7 @@ pub(crate) use audit::Entry;
 pub(crate) use budget::Budget;
 pub(crate) use client_write::ClientWrite;
 pub(crate) use error::{Error, ErrorKind};
-pub(crate) use feed::{ChangesPage, ChangesQuery, KeyspacePosition, Lacks};
+pub(crate) use feed::{ChangesPage, ChangesQuery, KeyspacePosition, Progress};
 pub(crate) use listen::{Client, ListenOptions, Listener, Protocol, Rejection};
 pub use listen::{Connections, REFUSALS_MAX};
 pub(crate) use listing::{After, Cursor, Listing, ListingQuery};

@@ -89,7 +89,7 @@ pub enum Operation {
         query: Box<FeedQuery>,
     },
     /// Reads the change feed of a `redis` keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since level 6.
-    FeedOfKeys(Box<FeedQuery>),
+    FeedWithKeyExpiry(Box<FeedQuery>),
 }
 
 impl Operation {

@@ -40,6 +40,7 @@ use error::Error;
 use scripts::Scripts;
 
 pub use catalog::{CommandInfo, check, commands, database, find};
+pub use number::parse_integer;
 pub use parts::{PartView, client_key, entry_id_text, entry_origin, position_text};
 pub use reply::Reply;
 

@@ -1,7 +1,7 @@
 //! Numbers as Redis reads and writes them.
 
 /// Reads an integer: only digits, without leading zeros, perhaps after a `-`.
-pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
+pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let is_strict = match digits {
         [b'0'] => digits.len() == text.len(),

@@ -15,7 +15,7 @@ use sterna_wire::json::Results;
 use sterna_wire::line::{Changes, Line};
 
 use crate::api::{
-    ChangesPage, ChangesQuery, KeyspacePosition, Lacks, NodeHandle, RequestContext, TIMEOUT_MAX,
+    ChangesPage, ChangesQuery, KeyspacePosition, NodeHandle, Progress, RequestContext, TIMEOUT_MAX,
 };
 
 use super::batch::{ITEMS_MAX, check_count, read_batch};
@@ -93,14 +93,14 @@ pub(super) async fn read<N: NodeHandle>(
     let ChangesPage {
         lines,
         next,
-        lacks,
+        progress,
         permit: _permit,
     } = http.api.changes(query, &request).await?;
     Ok(json(&Changes {
         items: lines,
         next: encode(&next, request.keyspace.id),
-        is_current: lacks == Lacks::Nothing,
-        is_behind: lacks == Lacks::Changes,
+        is_current: progress == Progress::Current,
+        is_behind: progress == Progress::Behind,
     }))
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sterna_evaluator::Reply;
+use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, NodeHandle};
 
@@ -11,7 +11,6 @@ use super::clients::{ClientRecord, list};
 use super::login::{BAD_NAME, is_name, wrong_client_count};
 use super::own::unknown_subcommand;
 use super::reply::{encoded, error, text};
-use super::request::integer;
 use super::session::{Session, Silence};
 use super::{RedisServer, address};
 
@@ -136,7 +135,7 @@ impl Session {
             [] => {}
             [word, kind] if word.eq_ignore_ascii_case(b"type") => keep_type(&mut clients, kind)?,
             [word, ids @ ..] if word.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
-                let ids = ids.iter().map(|id| u64::try_from(integer(id)?).ok());
+                let ids = ids.iter().map(|id| u64::try_from(parse_integer(id)?).ok());
                 let Some(ids) = ids.collect::<Option<Vec<_>>>() else {
                     return Err(error("ERR Invalid client ID"));
                 };
@@ -156,7 +155,7 @@ impl Session {
                 return error("ERR syntax error");
             };
             match name.to_ascii_lowercase().as_slice() {
-                b"id" => match integer(value).and_then(|id| u64::try_from(id).ok()) {
+                b"id" => match parse_integer(value).and_then(|id| u64::try_from(id).ok()) {
                     Some(id) if id > 0 => clients.retain(|client| client.id == id),
                     _ => return error("ERR client-id should be greater than 0"),
                 },

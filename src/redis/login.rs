@@ -1,13 +1,12 @@
 //! `AUTH` and `HELLO`: the password is an access token.
 
 use bytes::Bytes;
-use sterna_evaluator::Reply;
+use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, NodeHandle};
 
 use super::own::{REDIS_VERSION, wrong_count};
 use super::reply::error;
-use super::request::integer;
 use super::session::Session;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -59,7 +58,7 @@ impl Session {
         let mut rest = arguments;
         if let Some((version, options)) = rest.split_first() {
             rest = options;
-            protocol = match integer(version) {
+            protocol = match parse_integer(version) {
                 None => {
                     return error("ERR Protocol version is not an integer or out of range");
                 }

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_evaluator::Reply;
+use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Error, ErrorKind, NodeHandle};
 
 use super::RedisServer;
 use super::reply::{encoded, error, text};
-use super::request::integer;
 use super::session::Session;
 
 /// The version of Redis whose commands there are. Clients decide by it what they use.
@@ -278,7 +277,7 @@ impl Session {
 
     /// After a reply, a majority has the data on disk.
     fn wait<N: NodeHandle>(&self, arguments: &[Bytes], api: &Api<N>) -> Reply {
-        let numbers = arguments.iter().map(|text| integer(text));
+        let numbers = arguments.iter().map(|text| parse_integer(text));
         match numbers.collect::<Option<Vec<_>>>().as_deref() {
             None => error("ERR value is not an integer or out of range"),
             Some([_, timeout]) if *timeout < 0 => error("ERR timeout is negative"),

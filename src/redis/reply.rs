@@ -1,11 +1,9 @@
 //! The bytes of replies.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use sterna_evaluator::Reply;
+use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Error, ErrorKind};
-
-use super::request::integer;
 
 /// The bytes of a reply.
 pub(super) fn encoded(reply: &Reply, protocol: u8) -> Bytes {
@@ -74,7 +72,7 @@ pub(super) fn length(bytes: &[u8]) -> Option<usize> {
         missing -= 1;
         let (kind, number) = rest.get(..end)?.split_first()?;
         // A negative length stands for nothing.
-        let count = || Some(usize::try_from(integer(number)?).unwrap_or(0));
+        let count = || Some(usize::try_from(parse_integer(number)?).unwrap_or(0));
         match kind {
             b'*' | b'~' | b'>' => missing += count()?,
             b'%' => missing += 2 * count()?,
@@ -90,7 +88,7 @@ pub(super) fn length(bytes: &[u8]) -> Option<usize> {
 pub(super) fn integers(bytes: &[u8]) -> Vec<u64> {
     let lines = bytes.split(|byte| *byte == b'\n');
     let numbers = lines.filter_map(|line| line.trim_ascii().strip_prefix(b":"));
-    let numbers = numbers.filter_map(integer);
+    let numbers = numbers.filter_map(parse_integer);
     numbers
         .filter_map(|number| u64::try_from(number).ok())
         .collect()

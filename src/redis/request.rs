@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use sterna_evaluator::parse_integer;
 
 /// The longest line: a length, or a command without lengths.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -144,7 +145,7 @@ impl Parser {
         }
         self.at += end + 2;
         let text = rest.get(1..end).unwrap_or_default();
-        Ok(Some(integer(text)))
+        Ok(Some(parse_integer(text)))
     }
 
     /// Takes the command out of the buffer.
@@ -153,12 +154,6 @@ impl Parser {
         let arguments = std::mem::take(&mut self.arguments).into_iter();
         arguments.map(|range| bytes.slice(range)).collect()
     }
-}
-
-/// An integer as Redis reads it: without plus sign, spaces or leading zeros.
-pub(super) fn integer(text: &[u8]) -> Option<i64> {
-    let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    (number.to_string().as_bytes() == text).then_some(number)
 }
 
 /// Takes a line that a person has typed.

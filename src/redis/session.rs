@@ -20,6 +20,8 @@ use super::request::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
 
 /// The most keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
+/// Below this level of the cluster, the leader may not know `MOVE` and `SELECT`, and would do the rest of a transaction without them.
+const SELECT_LEVEL: u16 = 6;
 
 /// See the module.
 #[derive(Debug)]
@@ -139,6 +141,12 @@ impl Session {
         let name = lowercase(&command, &mut buffer);
         let is_usage = |what: &Bytes| what.eq_ignore_ascii_case(b"usage");
         let needs_data = name == b"memory" && command.get(1).is_some_and(is_usage);
+        let is_new = matches!(name, b"move" | b"select") && self.transaction.is_some();
+        if is_new && api.node.revision().level < SELECT_LEVEL {
+            let text =
+                "ERR MOVE and SELECT are available in a transaction after `sterna upgrade finish`";
+            return self.refuse(text.into(), batch);
+        }
         if let Some(own) = own::find(name).filter(|_| !needs_data) {
             if !own.accepts(command.len()) && name == b"exec" {
                 self.abort(batch);

@@ -12,7 +12,7 @@ use sterna_core::{
     Consistency, Data, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Operation,
     Outcome,
 };
-use sterna_wire::line::Line;
+use sterna_wire::line::{KEY_EXPIRY_LEVEL, Line};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -26,8 +26,6 @@ use super::request::RequestContext;
 
 /// The level of the cluster from which on nodes know the feed.
 const FEED_LEVEL: u16 = 5;
-/// The level from which on they know [`FeedExpiry::Key`], and the origins of entries in streams.
-const KEYS_LEVEL: u16 = 6;
 /// A page ends when its items have this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Partitions that are asked at the same time whether they have anything new.
@@ -80,7 +78,7 @@ pub(crate) struct ChangesQuery {
 }
 
 impl ChangesQuery {
-    fn of_partition(&self, position: FeedPosition, (most, bytes_max): Room) -> FeedQuery {
+    fn of_partition(&self, position: FeedPosition, (most, bytes_max): PageSize) -> FeedQuery {
         FeedQuery {
             position,
             prefix: self.prefix.clone(),
@@ -92,17 +90,17 @@ impl ChangesQuery {
 }
 
 /// Numbers of lines and of bytes.
-type Room = (usize, usize);
+type PageSize = (usize, usize);
 
-/// What a reader lacks after a page.
+/// How far a reader is after a page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Lacks {
+pub(crate) enum Progress {
     /// It has the state of the keyspace.
-    Nothing,
-    /// Data that the scan has not reached.
-    Data,
-    /// Changes for which the page had no room, and perhaps data.
-    Changes,
+    Current,
+    /// It lacks only data that the scan has not reached.
+    Scanning,
+    /// It lacks changes for which the page had no room.
+    Behind,
 }
 
 /// The lines of a page, while it is being read.
@@ -114,7 +112,7 @@ struct PageLines {
 
 impl PageLines {
     /// What is left of some room, if anything.
-    fn left(&self, (lines, bytes): Room) -> Option<Room> {
+    fn left(&self, (lines, bytes): PageSize) -> Option<PageSize> {
         let is_left = self.lines.len() < lines && self.bytes < bytes;
         is_left.then(|| (lines - self.lines.len(), bytes - self.bytes))
     }
@@ -125,7 +123,7 @@ impl PageLines {
 pub(crate) struct ChangesPage {
     pub(crate) lines: Vec<Line>,
     pub(crate) next: KeyspacePosition,
-    pub(crate) lacks: Lacks,
+    pub(crate) progress: Progress,
     /// Reserves the page's memory.
     pub(crate) permit: OwnedSemaphorePermit,
 }
@@ -144,29 +142,23 @@ impl<N: NodeHandle> Api<N> {
         loop {
             let mut permit = self.budget.reserve(PAGE_BYTES_MAX)?;
             let mut page = PageLines::default();
-            let lacks = match self
+            let progress = self
                 .read_page(&mut page, &mut position, &query, request)
-                .await
-            {
-                Ok(lacks) => lacks,
-                // Return what was found. If the error persists, the next page reports it.
-                Err(_) if !page.lines.is_empty() => Lacks::Changes,
-                Err(error) => return Err(error),
-            };
+                .await?;
             let PageLines { lines, bytes } = page;
             if bytes > PAGE_BYTES_MAX {
                 permit.merge(self.budget.reserve(bytes - PAGE_BYTES_MAX)?);
             }
             let is_over = start.elapsed() + LOOK_EVERY > query.wait;
             if !lines.is_empty()
-                || lacks != Lacks::Nothing
+                || progress != Progress::Current
                 || is_over
                 || !self.node.not_ready().is_empty()
             {
                 return Ok(ChangesPage {
                     lines,
                     next: position,
-                    lacks,
+                    progress,
                     permit,
                 });
             }
@@ -192,12 +184,18 @@ impl<N: NodeHandle> Api<N> {
         position: &mut KeyspacePosition,
         query: &ChangesQuery,
         request: &RequestContext<'_>,
-    ) -> Result<Lacks, Error> {
+    ) -> Result<Progress, Error> {
         // The scan gets half of the page, so that it ends however much changes.
         let share = position.unscanned().map_or(1, |_| 2);
         let share = (query.limit.div_ceil(share), PAGE_BYTES_MAX / share);
         let changes = self.read_changes(page, position, (query, share), request);
-        let mut has_changes = changes.await?;
+        let mut has_all_changes = match changes.await {
+            Ok(has_all) => has_all,
+            // Return what was found. The next page begins with that partition, and reports an error that lasts.
+            Err(_) if !page.lines.is_empty() => return Ok(Progress::Behind),
+            Err(error) => return Err(error),
+        };
+        let changes = page.lines.len();
         let room = (
             query.limit.max(page.lines.len() + share.0),
             PAGE_BYTES_MAX.max(page.bytes + share.1),
@@ -207,16 +205,22 @@ impl<N: NodeHandle> Api<N> {
         {
             let step = (lines.min(SCANNED_LINES), bytes.min(SCANNED_BYTES));
             let step = query.of_partition(partition.clone(), step);
-            let answer = self
+            let answer = match self
                 .read_partition(index, step, query.expiry, request)
-                .await?;
-            has_changes &= answer.is_current || answer.next.scan.is_some();
+                .await
+            {
+                Ok(answer) => answer,
+                // Changes alone would hide that the scan does not go on.
+                Err(_) if page.lines.len() > changes => break,
+                Err(error) => return Err(error),
+            };
+            has_all_changes &= answer.is_current || answer.next.scan.is_some();
             self.add(page, position, index, answer, request);
         }
-        Ok(match (has_changes, position.unscanned()) {
-            (false, _) => Lacks::Changes,
-            (true, Some(_)) => Lacks::Data,
-            (true, None) => Lacks::Nothing,
+        Ok(match (has_all_changes, position.unscanned()) {
+            (false, _) => Progress::Behind,
+            (true, Some(_)) => Progress::Scanning,
+            (true, None) => Progress::Current,
         })
     }
 
@@ -225,7 +229,7 @@ impl<N: NodeHandle> Api<N> {
         &self,
         page: &mut PageLines,
         position: &mut KeyspacePosition,
-        (query, room): (&ChangesQuery, Room),
+        (query, room): (&ChangesQuery, PageSize),
         request: &RequestContext<'_>,
     ) -> Result<bool, Error> {
         let mut begun: Vec<_> = position.partitions.iter().cloned().enumerate().collect();
@@ -289,9 +293,9 @@ impl<N: NodeHandle> Api<N> {
         // Below that level, the reader gets more lines than it needs.
         let operation = if expiry == FeedExpiry::Key
             && request.keyspace.merge == MergePolicy::Redis
-            && self.node.revision().level >= KEYS_LEVEL
+            && self.node.revision().level >= KEY_EXPIRY_LEVEL
         {
-            Operation::FeedOfKeys(query)
+            Operation::FeedWithKeyExpiry(query)
         } else {
             let index = u16::try_from(index).unwrap_or(u16::MAX);
             Operation::Feed { index, query }

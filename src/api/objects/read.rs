@@ -54,7 +54,7 @@ impl<N: NodeHandle> Api<N> {
                 Operation::List { .. }
                 | Operation::ListConflicts { .. }
                 | Operation::Feed { .. }
-                | Operation::FeedOfKeys(_)
+                | Operation::FeedWithKeyExpiry(_)
                 | Operation::AwaitReplication { .. }
                 | Operation::Write(_)
                 | Operation::Evaluate(_) => return Err(Error::wrong_answer()),

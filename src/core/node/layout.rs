@@ -89,7 +89,7 @@ impl Layout {
     pub(super) fn partition_of(&self, request: &Request) -> PartitionId {
         let index = match &request.operation {
             _ if self.has_one_partition(request.keyspace) => PartitionId::ONLY,
-            Operation::Evaluate(_) | Operation::FeedOfKeys(_) => PartitionId::ONLY,
+            Operation::Evaluate(_) | Operation::FeedWithKeyExpiry(_) => PartitionId::ONLY,
             Operation::Write(write) => Token::of(&write.key).partition_index(self.partitions),
             Operation::Read { key, .. } => Token::of(key).partition_index(self.partitions),
             Operation::List { index, .. }

@@ -54,7 +54,7 @@ impl Pending {
             | Operation::ListConflicts { .. }
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
-            | Operation::FeedOfKeys(_)
+            | Operation::FeedWithKeyExpiry(_)
             | Operation::AwaitReplication { .. } => 0,
         }
     }
@@ -88,7 +88,7 @@ impl Pending {
             | Operation::ListConflicts { .. }
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
-            | Operation::FeedOfKeys(_)
+            | Operation::FeedWithKeyExpiry(_)
             | Operation::AwaitReplication { .. }
             | Operation::Evaluate(_) => None,
         }
@@ -104,7 +104,7 @@ impl Pending {
             | Operation::ListConflicts { .. }
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
-            | Operation::FeedOfKeys(_)
+            | Operation::FeedWithKeyExpiry(_)
             | Operation::Evaluate(_) => Timestamp::ZERO,
         }
     }

@@ -107,7 +107,7 @@ fn client(
             let query = (*query, FeedExpiry::Part);
             Data::Feed(state::feed(partition, partitions, query, now, store)?)
         }
-        Operation::FeedOfKeys(query) => {
+        Operation::FeedWithKeyExpiry(query) => {
             let query = (*query, FeedExpiry::Key);
             Data::Feed(state::feed(partition, partitions, query, now, store)?)
         }

@@ -298,7 +298,7 @@ fn is_too_far_in_future(request: &Request, wall: Wall, max_offset: Duration) -> 
         | Operation::ListConflicts { .. }
         | Operation::ListKeys { .. }
         | Operation::Feed { .. }
-        | Operation::FeedOfKeys(_)
+        | Operation::FeedWithKeyExpiry(_)
         | Operation::Evaluate(_) => session,
     };
     latest.micros > wall.0.saturating_add(limit)

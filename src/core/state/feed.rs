@@ -163,6 +163,7 @@ pub fn feed(
         items: Vec::new(),
         seen: BTreeSet::new(),
         bytes: 0,
+        repeated: (0, 0),
         clear: None,
         object: None,
     };
@@ -178,12 +179,10 @@ pub fn feed(
         query.visits_max,
     );
     let scan = match scan {
-        Some(from) => page.scan(partitions, &from, limits)?,
-        None => None,
+        // The last value may have several megabytes, too.
+        Some(from) if page.bytes < PAGE_BYTES_MAX / 2 => page.scan(partitions, &from, limits)?,
+        Some(_) | None => scan,
     };
-    if page.bytes > PAGE_BYTES_MAX {
-        return Ok(FeedAnswer::Lost);
-    }
     let mut items = page.items;
     items.sort_by_key(|(_, shown)| *shown != Shown::Nothing);
     Ok(FeedAnswer::Page(FeedPage {
@@ -242,6 +241,9 @@ struct Page<'a, S> {
     items: Vec<(RecordKey, Shown)>,
     seen: BTreeSet<RecordKey>,
     bytes: usize,
+    /// The items and bytes of large keys that come again with their expiry. They take no room from changes: if that is renewed often,
+    /// the reader would get one renewal with each page, and never be current.
+    repeated: (usize, usize),
     /// The last collection whose clear was read.
     clear: Option<((Bytes, Collection), Option<Clear>)>,
     /// The last key in a `redis` keyspace.
@@ -294,13 +296,16 @@ impl<S: Read> Page<'_, S> {
                 },
             )?;
             for (upto, keys) in changes {
-                if self.items.len() >= most || self.bytes >= bytes_max {
+                let (items, bytes) = (self.items.len(), self.bytes);
+                if items - self.repeated.0 >= most || bytes - self.repeated.1 >= bytes_max {
                     return Ok(Some(false));
                 }
                 for key in keys.into_iter().filter(|key| known.insert(key.clone())) {
                     self.add_change(key)?;
                     if self.bytes > PAGE_BYTES_MAX {
-                        return Ok(None);
+                        // It may fit into a page of its own.
+                        self.items.truncate(items);
+                        return Ok((items > 0).then_some(false));
                     }
                 }
                 since.add(Dot {
@@ -501,8 +506,13 @@ impl<S: Read> Page<'_, S> {
             };
             self.add(changed, shown);
         }
+        let (items, bytes) = (self.items.len(), self.bytes);
         if has_parts {
             self.add_object(&key, object)?;
+        }
+        if object.is_large {
+            self.repeated.0 += self.items.len() - items;
+            self.repeated.1 += self.bytes - bytes;
         }
         Ok(())
     }

@@ -13,6 +13,9 @@ use crate::parts::parse_position;
 use crate::reply::Reply;
 use crate::stream::{History, Stream};
 
+/// Of entries that were placed without one, as in older backups. Any origin matches it.
+const UNKNOWN_ORIGIN: RegionId = RegionId(0);
+
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("place", -4, Effect::Write, (1, 1, 1), place)];
 
@@ -47,19 +50,24 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         // The change feed shows what the stream remembers in a line of its own.
         match db.edit::<Stream>(key)? {
             Some(stream) if id == EntryId::ZERO => stream.set_history(History::default()),
-            Some(stream) => stream.forget(id, origin),
+            Some(stream) => {
+                stream.forget(id, Some(UNKNOWN_ORIGIN));
+                stream.forget(id, origin);
+            }
             None => {}
         }
         return Ok(Reply::OK);
     }
-    let region = db.region;
     let stream = db.write::<Stream>(key)?;
     if id == EntryId::ZERO {
         let history = History::of_fields(fields).ok_or(Error::SYNTAX)?;
         stream.set_history(history);
     } else {
         let origin = origin.or_else(|| stream.region_of(id));
-        stream.add(id, fields, origin.unwrap_or(region));
+        stream.add(id, fields, origin.unwrap_or(UNKNOWN_ORIGIN));
+        if origin.is_some_and(|origin| origin != UNKNOWN_ORIGIN) {
+            stream.forget(id, Some(UNKNOWN_ORIGIN));
+        }
     }
     Ok(Reply::OK)
 }

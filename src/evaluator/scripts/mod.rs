@@ -39,9 +39,10 @@ pub(crate) use run::{Call, run};
 
 /// The most memory that the known scripts take, as text, in bytes. Each half is forgotten as a whole.
 const SCRIPTS_BYTES_MAX: usize = 8 << 20;
-/// The scripts of a program may run for so long together, because one instruction can copy megabytes. Redis answers `BUSY` after
-/// the same time.
-const PROGRAM_TIME_MAX: Duration = Duration::from_secs(5);
+/// A script may run for so long, because one instruction can copy megabytes. Redis answers `BUSY` after the same time.
+const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
+/// The same for all scripts of a program. Other regions rely on it when they delete expired keys.
+const PROGRAM_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The known scripts. They are forgotten after a restart, and when there are too many: clients then send them again.
 #[derive(Debug, Default)]
@@ -83,6 +84,11 @@ impl Scripts {
     /// A program begins.
     pub(crate) fn begin_program(&mut self) {
         self.deadline = self.now().after(PROGRAM_TIME_MAX);
+    }
+
+    /// Until when a script that begins now may run.
+    fn script_deadline(&self) -> Time {
+        self.deadline.min(self.now().after(SCRIPT_TIME_MAX))
     }
 
     /// Forgets all scripts.

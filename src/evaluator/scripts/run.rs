@@ -32,7 +32,7 @@ pub(crate) fn run(db: &mut Db<'_>, script: &Script, call: &Call<'_>) -> Result<R
     }
     let sandbox = db.scripts.sandbox()?;
     let guard = &sandbox.guard;
-    guard.begin(db.scripts.deadline);
+    guard.begin(db.scripts.script_deadline());
     sandbox.random.seed(db.rng.i32(..));
     sandbox.json.reset();
     let (protocol, database) = (db.protocol, db.database());

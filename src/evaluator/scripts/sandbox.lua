@@ -99,7 +99,8 @@ end
 
 -- Lua 5.1 does not check these arguments, and the process would crash.
 
-local tonumber, unpack, gsub = tonumber, unpack, string.gsub
+local tonumber, unpack = tonumber, unpack
+local find, gmatch, gsub, match = string.find, string.gmatch, string.gsub, string.match
 -- As in Lua's `luaconf.h`.
 local RESULTS_MAX = 8000
 -- To match a pattern, Lua recurses for each repetition and capture.
@@ -112,21 +113,54 @@ function globals.unpack(values, first, last)
   local from, to = tonumber(first or 1), tonumber(last or #values)
   if from and to and from >= to + 1 then
     return
-  elseif from and to and not (to - from < RESULTS_MAX and from >= -2 ^ 31 and to < 2 ^ 31) then
+  elseif from and to and not (to - from + 1 < RESULTS_MAX and from >= -2 ^ 31 and to < 2 ^ 31) then
     error('too many results to unpack', 2)
+  elseif first == nil and last == nil then
+    -- Arguments count towards the limit.
+    return unpack(values)
   end
   return unpack(values, first, last)
 end
 
-for _, name in ipairs { 'find', 'gfind', 'gmatch', 'gsub', 'match' } do
-  local search = string[name]
-  string[name] = function(text, pattern, from, is_plain)
-    if type(pattern) == 'string' and #pattern > PATTERN_DEPTH_MAX and not (name == 'find' and is_plain)
-      and #gsub(pattern, '[^(?*+-]+', '') > PATTERN_DEPTH_MAX then
-      error('pattern too complex', 2)
-    end
-    return search(text, pattern, from, is_plain)
+local function check_pattern(pattern)
+  if type(pattern) == 'string' and #pattern > PATTERN_DEPTH_MAX and #gsub(pattern, '[^(?*+-]+', '') > PATTERN_DEPTH_MAX then
+    error('pattern too complex', 3)
   end
+end
+
+function string.find(text, pattern, from, is_plain)
+  check_pattern(is_plain or pattern)
+  return find(text, pattern, from, is_plain)
+end
+
+function string.gmatch(text, pattern)
+  check_pattern(pattern)
+  return gmatch(text, pattern)
+end
+string.gfind = string.gmatch
+
+function string.gsub(text, pattern, replacement, most)
+  check_pattern(pattern)
+  return gsub(text, pattern, replacement, most)
+end
+
+function string.match(text, pattern, from)
+  check_pattern(pattern)
+  return match(text, pattern, from)
+end
+
+-- Each coroutine counts its instructions from zero, so short ones would never reach the hook.
+
+local create, wrap, count = coroutine.create, coroutine.wrap, rust.count
+
+function coroutine.create(body)
+  count()
+  return create(body)
+end
+
+function coroutine.wrap(body)
+  count()
+  return wrap(body)
 end
 
 local libraries = {

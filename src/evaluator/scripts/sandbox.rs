@@ -50,6 +50,10 @@ impl Sandbox {
             let guard = Arc::clone(&guard);
             lua.create_function(move |lua, value: Value| guard.caught(lua, value))?
         })?;
+        rust.set("count", {
+            let guard = Arc::clone(&guard);
+            lua.create_function(move |_, ()| guard.count(HOOK_INSTRUCTIONS.into()))?
+        })?;
         rust.set(
             "position",
             lua.create_function(|lua, ()| Ok(position(lua)))?,

@@ -100,6 +100,8 @@ fn endless_scripts_are_stopped_without_effect() {
     let inner = "coroutine.resume(coroutine.create(function() while true do end end))";
     check_stopped(&format!("while true do {inner} end"), reason);
     check_stopped("while true do redis.pcall('get', 'a') end", reason);
+    let short = "local function f(n) for i = 1, n do coroutine.wrap(f)(n - 1) end end f(20)";
+    check_stopped(short, reason);
 }
 
 #[test]
@@ -123,7 +125,7 @@ fn the_scripts_of_a_pipeline_share_their_time() {
     static NOW: AtomicU64 = AtomicU64::new(0);
     let mut evaluator = Evaluator::with_clock(|| Time(NOW.fetch_add(1_000_000, Ordering::Relaxed)));
     let quick: &[&str] = &["eval", "return redis.call('incr', 'a')", "0"];
-    let evaluation = evaluate_pipelines(&mut evaluator, &[&[quick; 10]]);
+    let evaluation = evaluate_pipelines(&mut evaluator, &[&[quick; 30]]);
     assert!(replies(&evaluation)[0].contains("ran for too long"));
     assert!(evaluation.writes.is_empty());
 }

@@ -276,6 +276,23 @@ async fn a_reader_is_not_current_when_its_scan_ends_before_its_changes() {
 }
 
 #[tokio::test]
+async fn lines_with_origins_continue_older_ones_without() {
+    const REDIS: &str = "/v1/changes/redis";
+    let server = Server::start().await;
+    raise_level(&server).await;
+    let old = |id| json!({"key": "x", "id": id, "entry": ["name", "Ada"]});
+    let new = json!({"key": "x", "id": "6-1", "origin": 7, "entry": ["name", "Ada"]});
+    let deletion = json!({"key": "x", "id": "5-1", "origin": 7, "deleted": "entry"});
+    write(
+        &server,
+        REDIS,
+        [old("5-1"), old("6-1"), deletion, new.clone()],
+    )
+    .await;
+    assert_eq!(server.get(REDIS).await.json()["items"], json!([new]));
+}
+
+#[tokio::test]
 async fn a_line_changes_only_the_entry_of_its_origin() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
@@ -329,4 +346,28 @@ async fn a_large_key_need_not_come_again_with_its_expiry() {
     let page = server.get(&format!("{after}&expiry=key")).await.json();
     let small = json!({"key": "small", "value": "v", "expires": expires});
     assert_eq!(page["items"], json!([lines[0], small]));
+}
+
+/// Otherwise a reader would get one renewal with each page, and never be current.
+#[tokio::test]
+async fn a_key_that_comes_again_leaves_room_for_changes() {
+    const REDIS: &str = "/v1/changes/redis";
+    let server = Server::start().await;
+    raise_level(&server).await;
+    let members = (0..100).map(|member| json!({"key": "large", "member": member.to_string()}));
+    write(&server, REDIS, members).await;
+    let next = server.get(REDIS).await.json()["next"].clone();
+    for year in 2090..2099 {
+        let renewal = json!({"key": "large", "expires": format!("{year}-12-24T10:00:00.000Z")});
+        write(
+            &server,
+            REDIS,
+            [renewal, json!({"key": year.to_string(), "value": ""})],
+        )
+        .await;
+    }
+    let after = format!("{REDIS}?limit=50&after={}", next.as_str().unwrap());
+    let page = server.get(&after).await.json();
+    assert_eq!(page["items"].as_array().unwrap().len(), 109);
+    assert_eq!(page["is_current"], true);
 }

@@ -121,3 +121,12 @@ async fn errors_say_whether_the_command_may_take_effect() {
         .script(Outcome::Unavailable(Unavailable::Overloaded));
     assert_eq!(client.call("INCR a").await, ":1|");
 }
+
+#[tokio::test]
+async fn a_transaction_selects_nothing_while_the_leader_may_be_of_an_earlier_release() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    assert_eq!(client.call("MULTI").await, "+OK|");
+    assert!(client.call("SELECT 3").await.contains("upgrade finish"));
+    assert!(client.call("EXEC").await.starts_with("-EXECABORT"));
+}

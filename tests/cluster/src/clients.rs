@@ -103,7 +103,7 @@ impl Simulation {
         if self.rng.u8(0..4) == 0 {
             let program = programs::draw(&mut self.rng, request_id.0);
             let operation = if request_id.0 % 8 == 0 {
-                Operation::FeedOfKeys(everything(Bytes::new()))
+                Operation::FeedWithKeyExpiry(everything(Bytes::new()))
             } else {
                 Operation::Evaluate(Box::new(program))
             };
@@ -341,7 +341,10 @@ impl Simulation {
                 history.on_add(span, &query.prefix, 0, Some(sums.sum()))?;
                 "read"
             }
-            (Operation::FeedOfKeys(_), Outcome::Read(Data::Feed(FeedAnswer::Page(page)), _)) => {
+            (
+                Operation::FeedWithKeyExpiry(_),
+                Outcome::Read(Data::Feed(FeedAnswer::Page(page)), _),
+            ) => {
                 history.on_add(span, &programs::KEY, 0, Some(programs::fed_value(page)?))?;
                 "read"
             }
@@ -350,7 +353,7 @@ impl Simulation {
                 Operation::Read { .. }
                 | Operation::ListKeys { .. }
                 | Operation::Feed { .. }
-                | Operation::FeedOfKeys(_),
+                | Operation::FeedWithKeyExpiry(_),
                 Outcome::Unknown
                 | Outcome::NotYet
                 | Outcome::Unavailable(_)

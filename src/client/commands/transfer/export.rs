@@ -141,8 +141,7 @@ impl ExportArgs {
         // Other replicas may lack what was written just before.
         let exact = client.clone().with_consistency(Some(Consistency::Regional));
         let feed = || Feed::new((&exact, &status), &self.keyspace, begin, self.patience);
-        let feed = self.all.then(feed).transpose()?;
-        let mut feed = feed.map(|feed| feed.with_expiry_of_keys(&status));
+        let mut feed = self.all.then(feed).transpose()?;
         let bytes = progress.bytes;
         // Read the first page before an older file is overwritten.
         let mut text = self.next(&client, &mut feed, &mut progress).await?;

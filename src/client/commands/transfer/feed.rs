@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use sterna_core::Consistency;
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
+use sterna_wire::line::KEY_EXPIRY_LEVEL;
 
 use crate::http::{Client, Error, keyspace_path, segment};
 
@@ -20,8 +21,6 @@ pub(super) const START: &str = "start";
 const LINES_MIN: usize = 100;
 /// Lines of a page that has only changes. It must have room for all that clients write meanwhile.
 const LINES_MAX: usize = 10_000;
-/// The level of the cluster from which on its nodes know `expiry=key`.
-const KEYS_LEVEL: u16 = 6;
 
 /// A page of lines. They stay as the node has written them, because a later release may know more fields than this one.
 #[derive(Deserialize)]
@@ -91,7 +90,7 @@ impl Feed {
 
     /// Asks for one line, not for all of a large Redis key, when its time to live changes.
     pub(super) fn with_expiry_of_keys(mut self, status: &Status) -> Self {
-        if status.level >= Some(KEYS_LEVEL) {
+        if status.level >= Some(KEY_EXPIRY_LEVEL) {
             self.path += "expiry=key&";
         }
         self

@@ -40,6 +40,14 @@ pub struct WatchArgs {
     /// Keyspace
     #[arg(default_value = "default", value_name = "KEYSPACE")]
     keyspace: String,
+    /// The same, as other commands take it
+    #[arg(
+        long = "keyspace",
+        short = 'k',
+        conflicts_with = "keyspace",
+        value_name = "NAME"
+    )]
+    named_keyspace: Option<String>,
     /// Where to begin: `now`, `start` for all data, or a position that --position-file or the API gave
     #[arg(long, default_value = NOW, value_name = "POSITION")]
     after: String,
@@ -55,7 +63,7 @@ pub struct WatchArgs {
     )]
     prefix: String,
     /// When the time to live of a large Redis key changes, print only that, not the whole key again. Then keep keys until a line
-    /// deletes them
+    /// deletes them. `sterna import` does not do that
     #[arg(long)]
     expiry_of_keys: bool,
     /// If the changes since the position are no longer known, print all data again. Forget keys that do not appear there
@@ -76,7 +84,8 @@ impl WatchArgs {
         let status = client.status().await?;
         let saved = (self.position_file.as_deref()).map_or(Ok(None), read_position)?;
         let position = saved.as_ref().unwrap_or(&self.after);
-        let mut feed = Feed::new((&client, &status), &self.keyspace, position, SILENCE_MAX)?;
+        let keyspace = self.named_keyspace.as_ref().unwrap_or(&self.keyspace);
+        let mut feed = Feed::new((&client, &status), keyspace, position, SILENCE_MAX)?;
         if self.expiry_of_keys {
             feed = feed.with_expiry_of_keys(&status);
         }

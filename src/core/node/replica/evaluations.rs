@@ -420,7 +420,7 @@ fn program(pending: &Pending) -> Option<&Program> {
         | Operation::ListConflicts { .. }
         | Operation::ListKeys { .. }
         | Operation::Feed { .. }
-        | Operation::FeedOfKeys(_)
+        | Operation::FeedWithKeyExpiry(_)
         | Operation::AwaitReplication { .. } => None,
     }
 }

@@ -113,7 +113,7 @@ pub(super) fn folders(dir: &Path, ending: &str) -> Result<Vec<String>, CommandEr
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             // Other folders may be there, too, such as `lost+found`.
-            if name.strip_suffix(ending).is_some_and(is_time) {
+            if name.strip_suffix(ending).is_some_and(is_name) {
                 names.push(name);
             }
         }
@@ -124,8 +124,8 @@ pub(super) fn folders(dir: &Path, ending: &str) -> Result<Vec<String>, CommandEr
 }
 
 /// Whether a name is like `2026-11-23T06-38-27.042Z`.
-fn is_time(name: &str) -> bool {
-    name.len() == 24 && name.ends_with('Z') && name.get(10..11) == Some("T")
+pub(super) fn is_name(name: &str) -> bool {
+    name.len() == 24 && name.ends_with('Z') && name.get(10..11) == Some("T") && !name.contains(':')
 }
 
 /// Finds the backups. Damaged ones are left out.
@@ -272,9 +272,13 @@ pub(super) fn problems(
             changed.insert(SUMS);
         }
         let changed = changed.into_iter();
-        return changed
-            .map(|file| format!("{file} is missing, changed or new"))
-            .collect();
+        let is_in = |lines: &BTreeSet<&str>, file| lines.iter().any(|line| line.ends_with(file));
+        let problem = |file| match (folder.join(file).exists(), is_in(&wanted, file)) {
+            (false, _) => format!("{file} is missing"),
+            (true, false) if file != SUMS => format!("{file} is not in {SUMS}"),
+            (true, _) => format!("{file} has changed"),
+        };
+        return changed.map(problem).collect();
     }
     let Some(manifest) = backups.get(name) else {
         return vec![format!("this release cannot read {MANIFEST}")];

@@ -10,6 +10,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 use sterna_core::Consistency;
 use sterna_wire::json::{KeyspaceEntry, Status};
+use sterna_wire::line::KEY_EXPIRY_LEVEL;
 use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
 
@@ -82,6 +83,9 @@ impl CreateArgs {
     ) -> Result<Exit, CommandError> {
         let client = self.node.client()?;
         let status = client.status().await?;
+        if !dir.exists() {
+            writeln!(notes, "note: creating the directory {}", dir.display())?;
+        }
         let _lock = lock(dir)?;
         for name in folders(dir, UNFINISHED)? {
             fs::remove_dir_all(dir.join(&name)).map_err(CommandError::file("delete", dir))?;
@@ -216,7 +220,12 @@ impl CreateArgs {
             Err(error) => return Err(error.into()),
         }
         let manifest = Manifest {
-            format: FORMAT,
+            // Below that level, the operator may still go back to a release that reads only format 1.
+            format: if status.level >= Some(KEY_EXPIRY_LEVEL) {
+                FORMAT
+            } else {
+                1
+            },
             cluster: status.cluster.clone(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             began,

@@ -95,7 +95,7 @@ impl BackupArgs {
         notes: &mut dyn Write,
     ) -> Result<Exit, CommandError> {
         match (&self.action, &self.dir) {
-            (Some(action), _) => action.run(out),
+            (Some(action), _) => action.run(out, notes),
             (None, Some(dir)) => self.create.run(dir, out, notes).await,
             (None, None) => Err(CommandError::usage("write `sterna backup DIR`")),
         }
@@ -103,7 +103,7 @@ impl BackupArgs {
 }
 
 impl BackupAction {
-    fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit, CommandError> {
         match self {
             Self::List { dir, max_age } => {
                 let backups = load(dir)?;
@@ -116,6 +116,9 @@ impl BackupAction {
                 });
                 write(out, &["backup", "kind", "ended", ">lines", ">size"], rows)?;
                 let is_recent = max_age.is_none_or(|age| newest >= Some(ago(age)));
+                if !is_recent {
+                    writeln!(notes, "note: no backup is as recent as --max-age demands")?;
+                }
                 Ok(Exit::success_if(is_recent))
             }
             Self::Verify { dir } => {
@@ -133,7 +136,13 @@ impl BackupAction {
                 match (names.len(), wrong) {
                     (0, _) => writeln!(out, "there are no backups")?,
                     (count, 0) => writeln!(out, "{count} backups can be restored")?,
-                    (_, count) => writeln!(out, "{count} problems")?,
+                    (_, count) => {
+                        writeln!(out, "{count} problems")?;
+                        writeln!(
+                            notes,
+                            "note: the backups after a damaged one need it, up to the next full one: make one with --full"
+                        )?;
+                    }
                 }
                 Ok(Exit::success_if(wrong == 0 && !names.is_empty()))
             }

@@ -18,7 +18,7 @@ use super::super::super::options::{NodeArgs, duration};
 use super::super::super::{CommandError, Exit};
 use super::super::feed::{Feed, START, nearest};
 use super::super::sender::{RecordError, Row, Sender};
-use super::catalog::{Backups, Keyspace, chain, check_lines, lines, load};
+use super::catalog::{Backups, Keyspace, chain, check_lines, is_name, lines, load};
 use super::survey::Survey;
 
 /// Requests that are sent at the same time.
@@ -46,7 +46,7 @@ Examples:
 pub struct RestoreArgs {
     /// The directory of the backups
     dir: PathBuf,
-    /// Take the last backup that ended before this time, in UTC [default: the newest]
+    /// Take the last backup that ended before this time, in UTC, or the one with this name [default: the newest]
     #[arg(long, value_parser = time, value_name = "TIME")]
     at: Option<String>,
     /// Restore only this keyspace
@@ -80,16 +80,23 @@ impl RestoreArgs {
         let client = self.node.client()?;
         let status = client.status().await?;
         let (backups, start) = (load(&self.dir)?, Instant::now());
-        let mut by_then = backups.iter().filter(|(_, backup)| {
-            let ended = backup.ended.trim_end_matches('Z');
-            self.at.as_deref().is_none_or(|at| ended <= at)
-        });
+        let mut by_then = backups
+            .iter()
+            .filter(|(name, backup)| match self.at.as_deref() {
+                None => true,
+                Some(at) if is_name(at) => at == *name,
+                Some(at) => backup.ended.trim_end_matches('Z') <= at,
+            });
         let Some((name, backup)) = by_then.next_back() else {
             let dir = self.dir.display();
             let reason = if backups.is_empty() {
-                format!("{dir} has no backups: give the directory that `sterna backup` got")
+                format!(
+                    "{dir} has no backups: give the directory that `sterna backup` got, and choose one with --at"
+                )
             } else {
-                format!("no backup had ended by then: see `sterna backup list {dir}`")
+                format!(
+                    "no backup had ended by then, or has that name: see `sterna backup list {dir}`"
+                )
             };
             return Err(CommandError::Negative(reason));
         };
@@ -314,14 +321,17 @@ fn deletion(line: Line, merge: &str) -> Line {
     }
 }
 
-/// Parses the beginning of a time such as `2026-11-23T09:30:00.000Z`.
+/// Parses the beginning of a time such as `2026-11-23T09:30:00.000Z`, or the name of a backup.
 fn time(text: &str) -> Result<String, String> {
+    if is_name(text) {
+        return Ok(text.to_owned());
+    }
     const FORM: &str = "0000-00-00T00:00:00.000";
     let time = text.trim_end_matches('Z').replace(' ', "T");
     let is_so = |(c, form): (char, char)| c == form || form == '0' && c.is_ascii_digit();
     if (10..=FORM.len()).contains(&time.len()) && time.chars().zip(FORM.chars()).all(is_so) {
         Ok(time)
     } else {
-        Err("write a time in UTC as 2026-11-23T09:30".to_owned())
+        Err("write a time in UTC as 2026-11-23T09:30, or the name of a backup".to_owned())
     }
 }

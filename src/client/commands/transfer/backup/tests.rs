@@ -81,6 +81,9 @@ async fn the_last_backup_before_a_time_is_restored() {
     assert!(output.contains("no backup had ended"), "{output}");
     let output = setup.run(&format!("{restore} {}", time(second))).await;
     assert!(output.contains("old: 0 lines"), "{output}");
+    let name = first.file_name().unwrap().display();
+    let output = setup.run(&format!("{restore} {name}")).await;
+    assert!(output.contains(&format!("restored {name}")), "{output}");
     let output = setup.run(&format!("{restore} 9999-01-01")).await;
     assert!(output.contains("old: 1 lines"), "{output}");
     assert!(
@@ -165,4 +168,15 @@ async fn a_damaged_chain_is_not_continued_and_replaces_no_other() {
     let output = setup.run("backup @backups").await;
     assert!(output.contains(": full"), "{output}");
     assert_eq!(setup.run(prune).await.matches("deleted 2").count(), 3);
+}
+
+/// With each page, it would be too slow to follow the writers.
+#[tokio::test]
+async fn a_backup_waits_for_other_regions_once() {
+    let setup = Setup::new().await;
+    setup.fake.change("default", LINES);
+    setup.fake.state().page_items_max = Some(1);
+    setup.run("backup @backups").await;
+    let levels = setup.fake.headers("sterna-consistency");
+    assert_eq!(levels, ["all_regions", "regional"]);
 }
