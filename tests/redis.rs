@@ -37,7 +37,7 @@ async fn start() -> (ProcessCluster, String) {
     (cluster, address)
 }
 
-/// With these, the code of Lua 5.1 would leave its stack.
+/// Without limits, each of these would overflow a stack.
 #[tokio::test]
 async fn scripts_do_not_crash_the_node() {
     let (_cluster, address) = start().await;
@@ -55,6 +55,10 @@ async fn scripts_do_not_crash_the_node() {
         (
             "return string.gfind('', ('a-'):rep(5000000))()",
             "pattern too complex",
+        ),
+        (
+            "cjson.encode_max_depth(1e9) local t = {} t[1] = t return cjson.encode(t)",
+            "excessive nesting",
         ),
         (
             "local function f() return (('a'):gsub('a', f)) end return f()",

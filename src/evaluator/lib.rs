@@ -163,6 +163,9 @@ fn run(db: &mut Db<'_>, program: &Program) -> Result<Evaluated, Error> {
             }
             Some(watched) => commands::transaction(db, watched, &step.commands)?,
         };
+        if reply.size() > REPLY_BYTES_MAX {
+            return Err(REPLY_TOO_LARGE);
+        }
         reply.encode(program.protocol, &mut out);
         if out.len() > REPLY_BYTES_MAX {
             return Err(REPLY_TOO_LARGE);

@@ -4,6 +4,9 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::number::format_float;
 
+/// The length of the shortest reply.
+pub(crate) const SIZE_MIN: usize = 3;
+
 /// The reply to a command.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
@@ -56,6 +59,28 @@ impl Reply {
     /// An array of strings.
     pub fn bulks(values: impl IntoIterator<Item = Bytes>) -> Self {
         Self::Array(values.into_iter().map(Self::Bulk).collect())
+    }
+
+    /// Its encoded length is at least this. It may be far more than its memory, because its strings are shared.
+    pub(crate) fn size(&self) -> usize {
+        let content = match self {
+            Self::Status(text)
+            | Self::Error(text)
+            | Self::Bulk(text)
+            | Self::BigNumber(text)
+            | Self::Verbatim(text) => text.len(),
+            Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
+            Self::Map(pairs) => pairs
+                .iter()
+                .map(|(key, value)| key.size() + value.size())
+                .sum(),
+            Self::Integer(_)
+            | Self::Null
+            | Self::NullArray
+            | Self::Double(_)
+            | Self::Boolean(_) => 0,
+        };
+        content + SIZE_MIN
     }
 
     /// Appends it in the form of the protocol's version 2 or 3.

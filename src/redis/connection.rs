@@ -289,7 +289,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         match special {
             Special::Watch(keys) => replies = self.session.on_watched(&keys, replies),
             Special::Select(database) if ends_with_array(&replies) => {
-                self.session.database = database
+                self.session.database = database;
             }
             Special::Nothing | Special::Select(_) | Special::Block(_) => {}
         }

@@ -11,8 +11,9 @@ use crate::error::{Error, Result};
 use crate::hash::Hash;
 use crate::list::{End, List};
 use crate::number::parse_weight;
-use crate::reply::Reply;
+use crate::reply::{Reply, SIZE_MIN};
 use crate::value::{Kind as _, Text, Value};
+use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 const KEY: (i32, i32, i32) = (1, 1, 1);
 
@@ -185,7 +186,11 @@ fn output(db: &mut Db<'_>, elements: Vec<Bytes>, options: &Options<'_>) -> Resul
     if options.get.is_empty() {
         return Ok(elements.into_iter().map(Reply::Bulk).collect());
     }
-    let mut replies = Vec::with_capacity(elements.len() * options.get.len());
+    let count = elements.len() * options.get.len();
+    if count * SIZE_MIN > REPLY_BYTES_MAX {
+        return Err(REPLY_TOO_LARGE);
+    }
+    let mut replies = Vec::with_capacity(count);
     for element in elements {
         for pattern in &options.get {
             replies.push(Reply::bulk_or_null(look_up(db, pattern, &element)?));

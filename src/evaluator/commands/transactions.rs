@@ -7,6 +7,7 @@ use crate::arguments::Arguments;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
 use crate::reply::Reply;
+use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("watch", -2, Effect::Read, (1, -1, 1), watch),
@@ -43,13 +44,18 @@ pub(crate) fn transaction(
         }
     }
     let waiting = std::mem::replace(&mut db.waiting, Waiting::Never);
-    let mut replies = Vec::with_capacity(commands.len());
+    let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for command in commands {
-        replies.push(match call(db, command) {
+        let reply = match call(db, command) {
             Ok(reply) => reply,
             Err(Error::Reply(text)) => Reply::Error(text),
             Err(error) => return Err(error),
-        });
+        };
+        bytes += reply.size();
+        if bytes > REPLY_BYTES_MAX {
+            return Err(REPLY_TOO_LARGE);
+        }
+        replies.push(reply);
     }
     db.waiting = waiting;
     Ok(Reply::Array(replies))

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use mlua::{IntoLua as _, Lua, LuaString, MultiValue, Table, Value, Variadic};
+use mlua::{IntoLua as _, Lua, LuaString, MultiValue, Table, Value};
 
-use super::conversion::{Argument, Received};
+use super::conversion::{Received, argument, string_bytes};
 use super::error::{Guard, Raised, error_table};
 use super::inputs::Inputs;
 use super::memory::without_limit;
+use super::meter::Meter;
 use super::sha1;
 use crate::EFFECTS_TOO_LARGE;
 use crate::commands::{self, Effect};
@@ -46,8 +47,8 @@ pub(super) struct Caller<'a, 'db> {
 
 impl Caller<'_, '_> {
     /// `redis.call`.
-    pub(super) fn call(&mut self, lua: &Lua, arguments: Variadic<Argument>) -> mlua::Result<Value> {
-        let command = read_command(arguments)?;
+    pub(super) fn call(&mut self, lua: &Lua, arguments: &MultiValue) -> mlua::Result<Value> {
+        let command = read_command(lua, arguments)?;
         let found = command.first().and_then(|name| commands::find(name));
         let found = found.and_then(|found| Some((found, commands::form(found, &command)?)));
         let Some((found, (_, arity))) = found else {
@@ -86,19 +87,21 @@ impl Caller<'_, '_> {
             return Err(self.guard.stop(EFFECTS_TOO_LARGE));
         }
         self.guard.count(CALL_INSTRUCTIONS)?;
-        // An object is not much larger than what a script may take.
-        without_limit(lua, 0, || Received(&reply, self.db.protocol).into_lua(lua))
+        without_limit(lua, reply.size(), || {
+            Received(&reply, self.db.protocol).into_lua(lua)
+        })
     }
 }
 
-fn read_command(arguments: Variadic<Argument>) -> mlua::Result<Vec<Bytes>> {
+fn read_command(lua: &Lua, arguments: &MultiValue) -> mlua::Result<Vec<Bytes>> {
     if arguments.is_empty() {
         return Err(Raised::Refused(
             "ERR Please specify at least one argument for this redis lib call",
         )
         .into());
     }
-    let command: Option<Vec<Bytes>> = arguments.into_iter().map(|argument| argument.0).collect();
+    Meter::new(lua).take(arguments.iter().map(string_bytes).sum())?;
+    let command: Option<Vec<Bytes>> = arguments.iter().map(argument).collect();
     command.ok_or_else(|| {
         Raised::Refused("ERR Lua redis lib command arguments must be strings or integers").into()
     })
@@ -224,8 +227,8 @@ fn set_repl(lua: &Lua, values: MultiValue) -> mlua::Result<()> {
 }
 
 /// Whether a command exists: what it may do is checked when it is called.
-fn acl_check_cmd(_: &Lua, arguments: Variadic<Argument>) -> mlua::Result<bool> {
-    let command = read_command(arguments)?;
+fn acl_check_cmd(lua: &Lua, values: MultiValue) -> mlua::Result<bool> {
+    let command = read_command(lua, &Inputs::new(lua, values).values)?;
     let found = command.first().and_then(|name| commands::find(name));
     found
         .map(|_| true)

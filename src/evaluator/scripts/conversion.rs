@@ -1,33 +1,37 @@
 //! Replies as Lua values, and Lua values as replies.
 
 use bytes::Bytes;
-use mlua::{FromLua, IntoLua, Lua, LuaString, Table, Value};
+use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
 use super::error::error_table;
 use super::inputs::truncate;
+use super::meter::Meter;
 use super::number::format_general;
 use crate::number::format_float;
 use crate::reply::Reply;
 
 /// Tables that are deeper inside others become an error.
 const DEPTH_MAX: usize = 500;
+/// What each part of a reply counts for. It takes more, but every reply must fit that is not too long for a client.
+const REPLY_BYTES: usize = 12;
 
 /// An argument of `redis.call`. `None` if it is neither a string nor a number.
-pub(super) struct Argument(pub(super) Option<Bytes>);
-
-impl FromLua for Argument {
-    fn from_lua(value: Value, _: &Lua) -> mlua::Result<Self> {
-        Ok(Self(match value {
-            Value::String(text) => Some(copy(&text)),
-            Value::Integer(number) if number.unsigned_abs() < 1 << 53 => {
-                Some(number.to_string().into())
-            }
-            #[expect(clippy::cast_precision_loss, reason = "it was a floating-point number")]
-            Value::Integer(number) => Some(format_general(number as f64, 17).into()),
-            Value::Number(number) => Some(format_general(number, 17).into()),
-            _ => None,
-        }))
+pub(super) fn argument(value: &Value) -> Option<Bytes> {
+    match *value {
+        Value::String(ref text) => Some(copy(text)),
+        Value::Integer(number) if number.unsigned_abs() < 1 << 53 => {
+            Some(number.to_string().into())
+        }
+        #[expect(clippy::cast_precision_loss, reason = "it was a floating-point number")]
+        Value::Integer(number) => Some(format_general(number as f64, 17).into()),
+        Value::Number(number) => Some(format_general(number, 17).into()),
+        _ => None,
     }
+}
+
+/// The length of a value that is a string, and otherwise 0.
+pub(super) fn string_bytes(value: &Value) -> usize {
+    value.as_string().map_or(0, |text| text.as_bytes().len())
 }
 
 fn copy(text: &LuaString) -> Bytes {
@@ -94,19 +98,33 @@ impl IntoLua for Received<'_> {
 }
 
 /// What a script has returned, as a reply. In version 3 of the protocol there are booleans.
-pub(super) fn to_reply(value: &Value, protocol: u8) -> mlua::Result<Reply> {
-    Returned { protocol, depth: 0 }.reply(value)
+pub(super) fn to_reply(lua: &Lua, value: &Value, protocol: u8) -> mlua::Result<Reply> {
+    let mut returned = Returned {
+        meter: Meter::new(lua),
+        protocol,
+        depth: 0,
+    };
+    returned.reply(value)
 }
 
 /// Converts a value, at some depth of tables in tables.
-#[derive(Clone, Copy)]
-struct Returned {
+struct Returned<'a> {
+    meter: Meter<'a>,
     protocol: u8,
     depth: usize,
 }
 
-impl Returned {
-    fn reply(self, value: &Value) -> mlua::Result<Reply> {
+impl Returned<'_> {
+    fn reply(&mut self, value: &Value) -> mlua::Result<Reply> {
+        let reply = self.convert(value)?;
+        // The items of a table were counted.
+        let has_items = matches!(reply, Reply::Array(_) | Reply::Map(_) | Reply::Set(_));
+        let bytes = if has_items { 0 } else { reply.size() };
+        self.meter.take(bytes + REPLY_BYTES)?;
+        Ok(reply)
+    }
+
+    fn convert(&mut self, value: &Value) -> mlua::Result<Reply> {
         Ok(match value {
             Value::String(text) => Reply::Bulk(copy(text)),
             Value::Boolean(value) if self.protocol >= 3 => Reply::Boolean(*value),
@@ -117,14 +135,16 @@ impl Returned {
                 Reply::Error(Bytes::from_static(b"ERR reached lua stack limit"))
             }
             Value::Table(table) => {
-                let depth = self.depth + 1;
-                return Self { depth, ..self }.table(table);
+                self.depth += 1;
+                let reply = self.table(table)?;
+                self.depth -= 1;
+                reply
             }
             _ => Reply::Null,
         })
     }
 
-    fn table(self, table: &Table) -> mlua::Result<Reply> {
+    fn table(&mut self, table: &Table) -> mlua::Result<Reply> {
         if let Value::String(text) = table.raw_get("err")? {
             return Ok(Reply::Error(copy(&text)));
         }

@@ -110,6 +110,12 @@ impl Guard {
         Raised::Stopped.into()
     }
 
+    /// Stops a script that takes too much memory.
+    pub(super) fn stop_for_memory(&self) -> mlua::Error {
+        let text = "ERR the script took more than 64 MiB of memory and was stopped: nothing that it changed was written";
+        self.stop(Error::Stopped(Bytes::from_static(text.as_bytes())))
+    }
+
     /// Why the script was stopped, if it was.
     pub(super) fn take_reason(&self) -> Option<Error> {
         let mut stopped = self.stopped.lock().unwrap_or_else(PoisonError::into_inner);
@@ -145,8 +151,7 @@ impl Guard {
             _ => false,
         };
         if is_out_of_memory {
-            let text = "ERR the script took more than 64 MiB of memory and was stopped: nothing that it changed was written";
-            return Err(self.stop(Error::Stopped(Bytes::from_static(text.as_bytes()))));
+            return Err(self.stop_for_memory());
         }
         let Value::Error(error) = &value else {
             return Ok(value);

@@ -1,9 +1,12 @@
 //! The arguments of functions that scripts call, checked as Lua's own libraries do.
 
 use bytes::Bytes;
-use mlua::{Lua, MultiValue, Value};
+use mlua::{Lua, LuaString, MultiValue, Value};
 
 use super::error::bad_argument;
+
+/// A function of Lua returns at most so many values.
+pub(super) const RESULTS_MAX: usize = 8000;
 
 /// The arguments of the current function. They are counted from 1.
 pub(super) struct Inputs<'a> {
@@ -55,6 +58,11 @@ impl<'a> Inputs<'a> {
     }
 
     pub(super) fn string(&self, number: usize) -> mlua::Result<Bytes> {
+        Ok(Bytes::copy_from_slice(&self.lua_string(number)?.as_bytes()))
+    }
+
+    /// The same, without a copy.
+    pub(super) fn lua_string(&self, number: usize) -> mlua::Result<LuaString> {
         let value = self.get(number).cloned().unwrap_or(Value::Nil);
         let found = match value {
             Value::String(_) | Value::Integer(_) | Value::Number(_) => {
@@ -62,8 +70,7 @@ impl<'a> Inputs<'a> {
             }
             _ => None,
         };
-        let found = found.ok_or_else(|| self.wrong_type(number, "string"))?;
-        Ok(Bytes::copy_from_slice(&found.as_bytes()))
+        found.ok_or_else(|| self.wrong_type(number, "string"))
     }
 }
 

@@ -2,6 +2,8 @@
 
 use mlua::Lua;
 
+/// The Lua state may take this much memory, in bytes, and so may each function that it calls.
+pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// See [`without_limit`].
 const UNLIMITED_BYTES_MAX: usize = 1 << 18;
 

@@ -12,12 +12,14 @@ mod error;
 mod inputs;
 mod json;
 mod memory;
+mod meter;
 mod msgpack;
 mod number;
 mod packing;
 mod random;
 mod run;
 mod sandbox;
+mod search;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +27,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mlua::Function;
+use mlua::RegistryKey;
 use mlua::chunk::ChunkMode;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use sterna_core::{Duration, Time};
@@ -62,7 +64,8 @@ pub(crate) struct Scripts {
 pub(crate) struct Script {
     /// The SHA-1 of its text, in small hexadecimal digits.
     pub(crate) sha: Bytes,
-    function: Function,
+    /// Not a `Function`: Lua has room for only 8,000 such handles, and the arguments of `redis.call` need them.
+    function: Arc<RegistryKey>,
     text_bytes: usize,
     /// What its first line says about writing, if it begins with `#!lua`.
     may_write: Option<bool>,
@@ -117,9 +120,12 @@ impl Scripts {
             return Ok(script);
         }
         let (may_write, code) = read_header(text)?;
-        let chunk = self.sandbox()?.lua.load(code);
+        let lua = &self.sandbox()?.lua;
+        let chunk = lua.load(code);
         let chunk = chunk.set_name("@user_script").set_mode(ChunkMode::Text);
-        let function = chunk.into_function().map_err(|error| {
+        let function = chunk.into_function();
+        let function = function.and_then(|function| lua.create_registry_value(function));
+        let function = function.map_err(|error| {
             let reason = match error {
                 mlua::Error::SyntaxError { message, .. } => message,
                 error => error.to_string(),
@@ -130,7 +136,7 @@ impl Scripts {
         })?;
         let script = Script {
             sha: sha.into(),
-            function,
+            function: Arc::new(function),
             text_bytes: text.len(),
             may_write,
         };

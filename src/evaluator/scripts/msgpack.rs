@@ -7,9 +7,11 @@ use rmp::encode::{
     write_sint, write_str_len,
 };
 
+use super::conversion::string_bytes;
 use super::error::failure;
-use super::inputs::{Inputs, truncate};
+use super::inputs::{Inputs, RESULTS_MAX, truncate};
 use super::memory::without_limit;
+use super::meter::Meter;
 
 /// Deeper tables are written as nil.
 const WRITE_DEPTH_MAX: usize = 16;
@@ -33,14 +35,20 @@ fn pack(lua: &Lua, values: MultiValue) -> mlua::Result<LuaString> {
     if inputs.len() == 0 {
         return Err(inputs.error(0, "MessagePack pack needs input."));
     }
-    let mut out = ByteBuf::new();
+    let (mut out, mut meter) = (ByteBuf::new(), Meter::new(lua));
     for value in &inputs.values {
-        write(value, 0, &mut out)?;
+        write(value, 0, &mut out, &mut meter)?;
     }
     lua.create_string(out.as_slice())
 }
 
-fn write(value: &Value, depth: usize, out: &mut ByteBuf) -> mlua::Result<()> {
+fn write(
+    value: &Value,
+    depth: usize,
+    out: &mut ByteBuf,
+    meter: &mut Meter<'_>,
+) -> mlua::Result<()> {
+    meter.take(string_bytes(value) + 4)?;
     match value {
         Value::Boolean(value) => {
             let Ok(()) = write_bool(out, *value);
@@ -52,7 +60,9 @@ fn write(value: &Value, depth: usize, out: &mut ByteBuf) -> mlua::Result<()> {
             let Ok(_) = write_str_len(out, u32::try_from(text.len()).unwrap_or(u32::MAX));
             out.as_mut_vec().put_slice(&text);
         }
-        Value::Table(table) if depth < WRITE_DEPTH_MAX => write_table(table, depth + 1, out)?,
+        Value::Table(table) if depth < WRITE_DEPTH_MAX => {
+            write_table(table, depth + 1, out, meter)?;
+        }
         _ => {
             let Ok(()) = write_nil(out);
         }
@@ -82,7 +92,12 @@ fn write_number(number: f64, out: &mut ByteBuf) {
 }
 
 /// Writes a table as an array if its keys are the numbers from 1 on, and else as a map.
-fn write_table(table: &Table, depth: usize, out: &mut ByteBuf) -> mlua::Result<()> {
+fn write_table(
+    table: &Table,
+    depth: usize,
+    out: &mut ByteBuf,
+    meter: &mut Meter<'_>,
+) -> mlua::Result<()> {
     let (mut count, mut last, mut is_array) = (0, 0, true);
     for pair in table.pairs::<Value, Value>() {
         let key = pair?.0.as_integer().and_then(|key| i32::try_from(key).ok());
@@ -95,15 +110,15 @@ fn write_table(table: &Table, depth: usize, out: &mut ByteBuf) -> mlua::Result<(
     if is_array && usize::try_from(last).is_ok_and(|last| last == count) {
         let Ok(_) = write_array_len(out, length);
         for index in 1..=count {
-            write(&table.get(index)?, depth, out)?;
+            write(&table.get(index)?, depth, out, meter)?;
         }
         return Ok(());
     }
     let Ok(_) = write_map_len(out, length);
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
-        write(&key, depth, out)?;
-        write(&value, depth, out)?;
+        write(&key, depth, out, meter)?;
+        write(&value, depth, out, meter)?;
     }
     Ok(())
 }
@@ -139,6 +154,9 @@ fn unpack_from(inputs: &Inputs<'_>, limit: i64, offset: i64) -> mlua::Result<Mul
     let has_limit = most > 0 || start > 0;
     let mut results = Vec::new();
     while !rest.is_empty() && (results.len() < most || !has_limit) {
+        if results.len() == RESULTS_MAX {
+            return Err(failure(inputs.lua, "too many results to unpack"));
+        }
         let value = without_limit(inputs.lua, rest.len(), || {
             read(inputs.lua, &mut rest, 0).map_err(|stop| match stop {
                 Stop::Short => failure(inputs.lua, "Missing bytes in input."),

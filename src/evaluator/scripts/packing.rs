@@ -4,7 +4,8 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::error::failure;
-use super::inputs::{Inputs, truncate};
+use super::inputs::{Inputs, RESULTS_MAX, truncate};
+use super::meter::Meter;
 
 /// The largest integer, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
@@ -173,7 +174,7 @@ fn pack(lua: &Lua, mut values: MultiValue) -> mlua::Result<LuaString> {
     values.push_back(Value::Nil);
     let inputs = Inputs::new(lua, values);
     let mut format = Format::new(&inputs)?;
-    let mut out = BytesMut::new();
+    let (mut out, mut meter) = (BytesMut::new(), Meter::new(lua));
     let mut next = 2;
     while let Some(item) = format.next(&inputs)? {
         out.put_bytes(0, format.gap(out.len(), item));
@@ -199,6 +200,7 @@ fn pack(lua: &Lua, mut values: MultiValue) -> mlua::Result<LuaString> {
             Item::Padding => out.put_u8(0),
             Item::Characters(_) | Item::String => {
                 let text = inputs.string(next)?;
+                meter.take(text.len())?;
                 let size = if item.size() == 0 {
                     text.len()
                 } else {
@@ -235,7 +237,7 @@ fn unpack(lua: &Lua, values: MultiValue) -> mlua::Result<MultiValue> {
     if start == 0 {
         return Err(inputs.error(3, "offset must be 1 or greater"));
     }
-    let position = usize::try_from(start - 1).ok();
+    let position = usize::try_from(start.saturating_sub(1)).ok();
     let position = position.filter(|position| *position <= data.len());
     let mut position = position.ok_or_else(|| inputs.error(2, "data string too short"))?;
     let mut results = Vec::new();
@@ -246,6 +248,9 @@ fn unpack(lua: &Lua, values: MultiValue) -> mlua::Result<MultiValue> {
         bytes.ok_or_else(|| inputs.error(2, "data string too short"))
     };
     while let Some(item) = format.next(&inputs)? {
+        if results.len() == RESULTS_MAX {
+            return Err(failure(lua, "too many results"));
+        }
         position += format.gap(position, item);
         let bytes = read(position, item.size())?;
         position += item.size();

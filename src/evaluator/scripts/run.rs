@@ -64,12 +64,12 @@ fn run_in(
         is_read_only: call.is_read_only || script.may_write == Some(false),
     };
     let (is_ok, value): (bool, Value) = lua.scope(|scope| {
-        let function = scope.create_function_mut(|lua, arguments| caller.call(lua, arguments))?;
+        let function = scope.create_function_mut(|lua, arguments| caller.call(lua, &arguments))?;
         sandbox.redis.raw_set("call", function)?;
-        sandbox.run(&script.function)
+        sandbox.run(&lua.registry_value(&script.function)?)
     })?;
     if is_ok {
-        return to_reply(&value, guard.protocol.load(Ordering::Relaxed));
+        return to_reply(lua, &value, guard.protocol.load(Ordering::Relaxed));
     }
     match guard.caught(lua, value)? {
         Value::Table(error) => describe(&error, script),

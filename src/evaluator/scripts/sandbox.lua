@@ -97,14 +97,11 @@ function globals.collectgarbage(what)
   return what == 'count' and collectgarbage('count') or 0
 end
 
--- Lua 5.1 does not check these arguments, and the process would crash.
+-- The `unpack` of Lua 5.1 does not check its range, and the process would crash.
 
 local tonumber, unpack = tonumber, unpack
-local find, gmatch, gsub, match = string.find, string.gmatch, string.gsub, string.match
 -- As in Lua's `luaconf.h`.
 local RESULTS_MAX = 8000
--- To match a pattern, Lua recurses for each repetition and capture.
-local PATTERN_DEPTH_MAX = 1000
 
 function globals.unpack(values, first, last)
   if type(values) ~= 'table' then
@@ -122,32 +119,19 @@ function globals.unpack(values, first, last)
   return unpack(values, first, last)
 end
 
-local function check_pattern(pattern)
-  if type(pattern) == 'string' and #pattern > PATTERN_DEPTH_MAX and #gsub(pattern, '[^(?*+-]+', '') > PATTERN_DEPTH_MAX then
-    error('pattern too complex', 3)
-  end
-end
+-- Searches that can be stopped.
 
-function string.find(text, pattern, from, is_plain)
-  check_pattern(is_plain or pattern)
-  return find(text, pattern, from, is_plain)
-end
+local next_match = rust.search.next_match
 
 function string.gmatch(text, pattern)
-  check_pattern(pattern)
-  return gmatch(text, pattern)
+  local at = 0
+  local function advance(after, ...)
+    at = after or at
+    return ...
+  end
+  return function() return advance(next_match(text, pattern, at)) end
 end
-string.gfind = string.gmatch
-
-function string.gsub(text, pattern, replacement, most)
-  check_pattern(pattern)
-  return gsub(text, pattern, replacement, most)
-end
-
-function string.match(text, pattern, from)
-  check_pattern(pattern)
-  return match(text, pattern, from)
-end
+string.find, string.gfind, string.gsub, string.match = rust.search.find, string.gmatch, rust.search.gsub, rust.search.match
 
 -- Each coroutine counts its instructions from zero, so short ones would never reach the hook.
 

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
 
 use super::error::Guard;
+use super::memory::MEMORY_BYTES_MAX;
 use super::random::{self, Random};
-use super::{bits, call, json, msgpack, packing};
+use super::{bits, call, json, msgpack, packing, search};
 use crate::Clock;
 
-/// The Lua state may take this much memory, in bytes.
-const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// When more is left after a script, it is cleaned up.
 const MEMORY_BYTES_KEPT: usize = 24 << 20;
 /// How often the instructions are counted.
@@ -36,6 +35,7 @@ impl Sandbox {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         let guard = Arc::new(Guard::new(clock));
+        lua.set_app_data(Arc::clone(&guard));
         let redis = call::library(&lua, &guard)?;
         let rust = lua.create_table()?;
         rust.set("redis", &redis)?;
@@ -43,6 +43,7 @@ impl Sandbox {
         rust.set("bit", bits::library(&lua)?)?;
         rust.set("cjson", json::library(&lua, &json)?)?;
         rust.set("cmsgpack", msgpack::library(&lua)?)?;
+        rust.set("search", search::library(&lua)?)?;
         rust.set("struct", packing::library(&lua)?)?;
         let random = Arc::new(Random::default());
         random::register(&lua, &rust, &random)?;
@@ -91,6 +92,7 @@ impl Sandbox {
     /// Frees memory after a script that took much.
     pub(super) fn clean(&self) {
         if self.lua.used_memory() > MEMORY_BYTES_KEPT {
+            self.lua.expire_registry_values();
             // It fails only if a destructor does, and scripts have none.
             _ = self.lua.gc_collect();
         }

@@ -182,6 +182,98 @@ fn a_script_leaves_nothing_for_the_next_one() {
 }
 
 #[test]
+fn small_values_that_mean_much_work_are_stopped() {
+    let long = "local t, s = {}, ('x'):rep(1e6) for i = 1, 3000 do t[i] = s end";
+    for call in [
+        "t",
+        "cjson.encode(t)",
+        "cmsgpack.pack(t)",
+        "struct.pack(('s'):rep(3000), unpack(t))",
+        "redis.call('del', unpack(t))",
+        "s:gsub('.', s)",
+    ] {
+        check_stopped(&format!("{long} return {call}"), "64 MiB of memory");
+    }
+    static NOW: AtomicU64 = AtomicU64::new(0);
+    let mut evaluator = Evaluator::with_clock(|| Time(NOW.fetch_add(100_000, Ordering::Relaxed)));
+    let circle = "local t = {} for i = 1, 8 do t[i] = t end";
+    for call in [
+        "t",
+        "cmsgpack.pack(t)",
+        "('a'):rep(40):find(('a*'):rep(20) .. 'b')",
+    ] {
+        let script = format!("{circle} return {call}");
+        let replies = replies(&evaluate(&mut evaluator, &[&["eval", &script, "0"]]));
+        assert!(
+            replies[0].contains("ran for too long"),
+            "{call}: {replies:?}"
+        );
+    }
+}
+
+/// Tests have checks for overflows, so one would be a panic.
+#[test]
+fn no_arguments_make_a_library_panic() {
+    let script = "
+        local values = { 0, -1, 2 ^ 31, -2 ^ 31, 2 ^ 63, -2 ^ 63, 1 / 0, 0 / 0, '', 'b', 'c0', '!16i32s', '%f[', '\\221\\255', { 1 } }
+        local count = 0
+        for name in ARGV[2]:gmatch('%S+') do
+          for _, a in ipairs(values) do for _, b in ipairs(values) do for _, c in ipairs(values) do
+            pcall(_G[ARGV[1]][name], a, b, c)
+          end end end
+          count = count + 1
+        end
+        return count";
+    for (library, names) in [
+        ("struct", "pack unpack size"),
+        ("cmsgpack", "pack unpack unpack_one unpack_limit"),
+        ("cjson", "encode_sparse_array encode_max_depth"),
+        ("bit", "tohex lshift arshift rol band"),
+        ("math", "random randomseed"),
+        ("string", "find match gsub"),
+        ("_G", "unpack"),
+    ] {
+        let command = ["eval", script, "0", library, names];
+        let replies = replies(&evaluate(&mut Evaluator::default(), &[&command]));
+        assert_eq!(replies, [format!(":{}\r\n", names.split(' ').count())]);
+    }
+}
+
+#[test]
+fn searches_keep_their_place_and_pass_errors_on() {
+    let words = "local all = {} for a, b in ('k=1, l=2'):gmatch('(%a)=(%d)') do all[#all + 1] = a .. b end return table.concat(all)";
+    assert_eq!(eval(words), "$4\r\nk1l2\r\n");
+    let failing = "return select(2, pcall(string.gsub, 'a', 'a', function() error('mine', 0) end))";
+    assert_eq!(eval(failing), "$4\r\nmine\r\n");
+}
+
+#[test]
+fn many_known_scripts_leave_room_for_arguments() {
+    let mut evaluator = Evaluator::default();
+    for number in 0..2000 {
+        evaluate(
+            &mut evaluator,
+            &[&["script", "load", &format!("return {number}")]],
+        );
+    }
+    let script = "local t = {} for i = 1, 7000 do t[i] = 'k' .. i end return redis.call('exists', unpack(t))";
+    assert_eq!(
+        replies(&evaluate(&mut evaluator, &[&["eval", script, "0"]])),
+        [":0\r\n"]
+    );
+}
+
+#[test]
+fn a_reply_that_is_too_long_is_not_encoded() {
+    let value = "x".repeat(1 << 20);
+    let mut get = vec!["k"; 200_000];
+    get[0] = "mget";
+    let pipeline: [&[&str]; 2] = [&["set", "k", &value], &get];
+    let evaluation = evaluate_pipelines(&mut Evaluator::default(), &[&pipeline]);
+    assert!(replies(&evaluation)[0].contains("more than 14 MiB"));
+}
+
+#[test]
 fn compiled_code_is_refused() {
     for load in [
         "loadstring(code)",

@@ -102,7 +102,7 @@ impl Simulation {
         let request_id = RequestId(self.clients.last_request);
         if self.rng.u8(0..4) == 0 {
             let program = programs::draw(&mut self.rng, request_id.0);
-            let operation = if request_id.0 % 8 == 0 {
+            let operation = if request_id.0.is_multiple_of(8) {
                 Operation::FeedWithKeyExpiry(everything(Bytes::new()))
             } else {
                 Operation::Evaluate(Box::new(program))

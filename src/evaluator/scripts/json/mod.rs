@@ -10,6 +10,9 @@ use mlua::{Lua, MultiValue, Table, Value};
 use super::inputs::{Inputs, lower_half};
 use super::memory::without_limit;
 
+/// Whatever a script sets, deeper values would overflow the stack.
+const DEPTH_MAX: i32 = 2000;
+
 /// What a script can change about the library.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Settings {

@@ -96,7 +96,7 @@ impl Reader<'_> {
 
     fn nested(&mut self, read: fn(&mut Self) -> mlua::Result<Value>) -> mlua::Result<Value> {
         self.depth += 1;
-        if self.depth > self.settings.read_depth_max {
+        if self.depth > self.settings.read_depth_max.min(super::DEPTH_MAX) {
             let text = format!(
                 "Found too many nested data structures ({}) at character {}",
                 self.depth, self.at

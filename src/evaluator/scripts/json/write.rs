@@ -2,14 +2,17 @@
 
 use mlua::{Lua, Table, Value};
 
-use super::{Invalid, Settings};
+use super::{DEPTH_MAX, Invalid, Settings};
+use crate::scripts::conversion::string_bytes;
 use crate::scripts::error::failure;
 use crate::scripts::inputs::type_name;
+use crate::scripts::meter::Meter;
 use crate::scripts::number::format_general;
 
 pub(super) fn write(lua: &Lua, value: &Value, settings: Settings) -> mlua::Result<Vec<u8>> {
     let mut writer = Writer {
         lua,
+        meter: Meter::new(lua),
         settings,
         out: Vec::new(),
     };
@@ -19,12 +22,14 @@ pub(super) fn write(lua: &Lua, value: &Value, settings: Settings) -> mlua::Resul
 
 struct Writer<'a> {
     lua: &'a Lua,
+    meter: Meter<'a>,
     settings: Settings,
     out: Vec<u8>,
 }
 
 impl Writer<'_> {
     fn write(&mut self, value: &Value, depth: i32) -> mlua::Result<()> {
+        self.meter.take(string_bytes(value) + 4)?;
         match value {
             Value::String(text) => self.write_string(&text.as_bytes()),
             Value::Integer(number) => self.write_integer(*number),
@@ -88,7 +93,7 @@ impl Writer<'_> {
     }
 
     fn write_table(&mut self, table: &Table, depth: i32) -> mlua::Result<()> {
-        if depth > self.settings.write_depth_max {
+        if depth > self.settings.write_depth_max.min(DEPTH_MAX) {
             let text = format!("Cannot serialise, excessive nesting ({depth})");
             return Err(failure(self.lua, text));
         }
@@ -119,6 +124,7 @@ impl Writer<'_> {
     }
 
     fn write_key(&mut self, key: &Value) -> mlua::Result<()> {
+        self.meter.take(string_bytes(key))?;
         match key {
             Value::String(text) => self.write_string(&text.as_bytes()),
             Value::Integer(_) | Value::Number(_) => {
