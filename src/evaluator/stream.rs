@@ -23,6 +23,9 @@ const FIELDS_START: usize = 9;
 /// When a stream is trimmed approximately, so many entries are removed together.
 const BLOCK_ENTRIES: u64 = 100;
 
+/// The region of entries that were placed without one, as in older backups. Any region matches it.
+pub(crate) const UNKNOWN_ORIGIN: RegionId = RegionId(0);
+
 /// Where an entry is.
 type Place = (EntryId, RegionId);
 
@@ -210,8 +213,11 @@ impl Stream {
 
     /// Adds an entry, or gives the one that is there other fields.
     pub(crate) fn add(&mut self, id: EntryId, fields: &[Bytes], region: RegionId) {
-        let before = self.entries.get(&(id, region));
-        let number = before.map_or_else(|| self.history().added.saturating_add(1), number);
+        let mut entries = self.entries.range(places(id));
+        let before = entries.find(|((_, of), _)| [region, UNKNOWN_ORIGIN].contains(of));
+        let next = || self.history().added.saturating_add(1);
+        let number = before.map_or_else(next, |(_, entry)| number(entry));
+        self.forget(id, Some(region));
         let bytes: usize = fields.iter().map(|text| text.len() + 4).sum();
         let mut entry = BytesMut::with_capacity(FIELDS_START + bytes);
         entry.put_u8(FORMAT);
@@ -223,9 +229,7 @@ impl Stream {
         self.bytes += entry.len() + ENTRY_BYTES;
         self.edits += 1;
         self.changed.insert((id, region));
-        if let Some(before) = self.entries.insert((id, region), entry.freeze()) {
-            self.bytes = self.bytes.saturating_sub(before.len() + ENTRY_BYTES);
-        }
+        self.entries.insert((id, region), entry.freeze());
     }
 
     /// The region of an entry with this id, if there is one.
@@ -248,7 +252,9 @@ impl Stream {
 
     /// Removes the entry with an id that a region has made, or those of all. Unlike [`Stream::delete`], remembers nothing of them.
     pub(crate) fn forget(&mut self, id: EntryId, region: Option<RegionId>) {
-        let is_meant = |place: &Place, _: &mut Bytes| region.is_none_or(|region| region == place.1);
+        let is_meant = |place: &Place, _: &mut Bytes| {
+            region.is_none_or(|region| [region, UNKNOWN_ORIGIN].contains(&place.1))
+        };
         for (place, entry) in self.entries.extract_if(places(id), is_meant) {
             self.bytes = self.bytes.saturating_sub(entry.len() + ENTRY_BYTES);
             self.edits += 1;
@@ -444,6 +450,17 @@ mod tests {
         assert_eq!(stream.history(), history);
         let stream = reloaded([stream]);
         assert_eq!((stream.len(), stream.history()), (0, history));
+    }
+
+    /// Otherwise they would all be in one block, which may be too large to trim.
+    #[test]
+    fn entries_keep_their_numbers_when_they_get_an_origin() {
+        let mut stream = Stream::default();
+        for region in [UNKNOWN_ORIGIN, REGION] {
+            (1..=3).for_each(|time| add(&mut stream, time, region));
+        }
+        let numbers: Vec<u64> = stream.entries.values().map(number).collect();
+        assert_eq!(numbers, [1, 2, 3]);
     }
 
     #[test]

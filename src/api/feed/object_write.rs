@@ -172,10 +172,10 @@ fn commands(line: &Line) -> Result<Vec<Vec<Bytes>>, Error> {
         .or(sibling.map(|Blob(value)| value.clone()));
     let expires = expiry(line)?.map(|at| Bytes::from((at.0 / 1000).to_string()));
     let mut commands = match (&value, member, field) {
-        (Some(value), None, None) if let Some(at) = &at => {
-            vec![command("PLACE", &[&item, at, value])]
-        }
-        (Some(value), None, None) => vec![command("SET", &[value])],
+        (Some(value), None, None) => match &at {
+            Some(at) => vec![command("PLACE", &[&item, at, value])],
+            None => vec![command("SET", &[value])],
+        },
         (Some(value), None, Some(Blob(field))) => vec![command("HSET", &[field, value])],
         (None, Some(Blob(member)), None) => match text(&line.score) {
             Some(score) => vec![command("ZADD", &[&score, member])],

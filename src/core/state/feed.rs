@@ -24,8 +24,10 @@ use super::{ChangeLogEntry, State, entries, names};
 
 /// The length of the keyspace, with which stored keys begin.
 const KEYSPACE_BYTES: usize = 4;
-/// A page that would be larger does not fit into a message.
+/// The most bytes of changes in a page.
 const PAGE_BYTES_MAX: usize = 12 << 20;
+/// With what the scan adds, a page must fit into a message.
+const MESSAGE_BYTES_MAX: usize = 18 << 20;
 /// About what an item takes beside its names and values, in bytes.
 const ITEM_BYTES: usize = 48;
 
@@ -179,8 +181,13 @@ pub fn feed(
         query.visits_max,
     );
     let scan = match scan {
-        // The last value may have several megabytes, too.
-        Some(from) if page.bytes < PAGE_BYTES_MAX / 2 => page.scan(partitions, &from, limits)?,
+        Some(from) if page.bytes <= PAGE_BYTES_MAX => {
+            let next = page.scan(partitions, &from, limits)?;
+            if page.bytes > MESSAGE_BYTES_MAX {
+                return Ok(FeedAnswer::Lost);
+            }
+            next
+        }
         Some(_) | None => scan,
     };
     let mut items = page.items;

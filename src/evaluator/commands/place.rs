@@ -11,10 +11,7 @@ use crate::list::List;
 use crate::number::parse_integer;
 use crate::parts::parse_position;
 use crate::reply::Reply;
-use crate::stream::{History, Stream};
-
-/// Of entries that were placed without one, as in older backups. Any origin matches it.
-const UNKNOWN_ORIGIN: RegionId = RegionId(0);
+use crate::stream::{History, Stream, UNKNOWN_ORIGIN};
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("place", -4, Effect::Write, (1, 1, 1), place)];
@@ -38,7 +35,8 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let mut origin = None;
     if arguments.accept("origin") {
         let number = parse_integer(arguments.next()?).and_then(|number| number.try_into().ok());
-        origin = Some(RegionId(number.ok_or(Error::SYNTAX)?));
+        let region = RegionId(number.ok_or(Error::SYNTAX)?);
+        origin = Some(region).filter(|region| *region != UNKNOWN_ORIGIN);
     }
     if !arguments.accept("entry") {
         return Err(Error::SYNTAX);
@@ -50,10 +48,7 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         // The change feed shows what the stream remembers in a line of its own.
         match db.edit::<Stream>(key)? {
             Some(stream) if id == EntryId::ZERO => stream.set_history(History::default()),
-            Some(stream) => {
-                stream.forget(id, Some(UNKNOWN_ORIGIN));
-                stream.forget(id, origin);
-            }
+            Some(stream) => stream.forget(id, origin),
             None => {}
         }
         return Ok(Reply::OK);
@@ -65,9 +60,6 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     } else {
         let origin = origin.or_else(|| stream.region_of(id));
         stream.add(id, fields, origin.unwrap_or(UNKNOWN_ORIGIN));
-        if origin.is_some_and(|origin| origin != UNKNOWN_ORIGIN) {
-            stream.forget(id, Some(UNKNOWN_ORIGIN));
-        }
     }
     Ok(Reply::OK)
 }

@@ -245,6 +245,8 @@ fn searches_keep_their_place_and_pass_errors_on() {
     assert_eq!(eval(words), "$4\r\nk1l2\r\n");
     let failing = "return select(2, pcall(string.gsub, 'a', 'a', function() error('mine', 0) end))";
     assert_eq!(eval(failing), "$4\r\nmine\r\n");
+    let refusing = "('a'):gsub('a', function() error(redis.error_reply('LIMIT reached')) end)";
+    assert!(eval(refusing).starts_with("-LIMIT reached"));
 }
 
 #[test]

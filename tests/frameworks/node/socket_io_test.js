@@ -5,6 +5,7 @@ const { createAdapter } = require("@socket.io/redis-adapter");
 const { createClient } = require("redis");
 const { Server } = require("socket.io");
 const { io } = require("socket.io-client");
+const { withinASecond } = require("./harness");
 
 async function start(endpoint) {
   const publisher = await createClient({ url: endpoint }).connect();
@@ -20,6 +21,10 @@ async function start(endpoint) {
 async function main() {
   const here = await start(process.env.ENDPOINT);
   const there = await start(process.env.OTHER_ENDPOINT);
+  // Another region must first learn of the subscriptions.
+  for (const { server } of [here, there]) {
+    await withinASecond(() => server.of("/").adapter.serverCount(), 2);
+  }
 
   const heard = [here, there].map(({ client }) => once(client, "news"));
   here.server.emit("news", "hello", Buffer.from([0, 255]));

@@ -325,7 +325,8 @@ const KINDS: &[Kind] = &[
     Kind {
         name: "wait-millis",
         usual: Words(&[b"10"]),
-        rare: &[b"-1", b"abc", b"", b"1.5", b"9223372036854775807"],
+        // Not the highest integer: we refuse it, and in Redis it overflows, so that the command never ends.
+        rare: &[b"-1", b"abc", b"", b"1.5"],
     },
     Kind {
         name: "database",

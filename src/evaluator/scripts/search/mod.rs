@@ -8,12 +8,14 @@ mod tests;
 use std::ops::Range;
 
 use memchr::{memchr, memmem};
-use mlua::{Lua, LuaString, MultiValue, Table, Value};
+use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
 use super::error::{Raised, failure};
 use super::inputs::{Inputs, lower_half, type_name};
 use matcher::{Capture, Matcher};
 
+/// The name of Lua's own `pcall` in the registry.
+const PCALL: &str = "pcall";
 /// A pattern without these is a plain text.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
 
@@ -22,6 +24,7 @@ type Search = fn(&Inputs<'_>, &[u8], &[u8]) -> mlua::Result<Vec<Value>>;
 
 /// Makes the functions. `sandbox.lua` makes `gmatch` of `next_match`.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
+    lua.set_named_registry_value(PCALL, lua.globals().get::<Function>("pcall")?)?;
     let library = lua.create_table()?;
     let add = |name: &str, function: Search| {
         let function = move |lua: &Lua, values| {
@@ -124,13 +127,11 @@ fn append_replacement(
     let whole = matcher.text.get(found.clone()).unwrap_or_default();
     let value = match with {
         Value::String(template) => return expand(lua, matcher, (found, template), out),
-        Value::Function(function) => {
-            function.call(MultiValue::from_vec(captures(lua, matcher, found)?))
-        }
-        Value::Table(table) => table.get(capture(lua, matcher, found, 0)?),
-        _ => Ok(Value::Nil),
+        Value::Function(function) => call(lua, function, captures(lua, matcher, found)?)?,
+        Value::Table(table) => table.get(capture(lua, matcher, found, 0)?)?,
+        _ => Value::Nil,
     };
-    match value.map_err(without_traceback)? {
+    match value {
         Value::Nil | Value::Boolean(false) => append(matcher, whole, out),
         value => append_value(lua, matcher, value, out),
     }
@@ -176,13 +177,21 @@ fn append(matcher: &mut Matcher<'_>, bytes: &[u8], out: &mut Vec<u8>) -> mlua::R
     Ok(())
 }
 
-/// An error of a Lua function, as it was raised.
-fn without_traceback(error: mlua::Error) -> mlua::Error {
-    let mlua::Error::RuntimeError(text) = error else {
-        return error;
+/// Calls a function of the script, and passes its error on. `Function::call` would add a traceback, and make texts of tables.
+fn call(lua: &Lua, function: &Function, arguments: Vec<Value>) -> mlua::Result<Value> {
+    let pcall: Function = lua.named_registry_value(PCALL)?;
+    let error = match pcall.call((function, MultiValue::from_vec(arguments)))? {
+        (true, value) => return Ok(value),
+        (false, error) => error,
     };
-    let text = text.split("\nstack traceback:").next().unwrap_or_default();
-    Raised::Text(text.to_owned()).into()
+    Err(match error {
+        Value::Error(error) => *error,
+        Value::Table(table) if table.contains_key("err")? => {
+            let text: LuaString = table.get("err")?;
+            Raised::Reply(text.as_bytes().to_vec().into()).into()
+        }
+        error => Raised::Text(error.to_string()?).into(),
+    })
 }
 
 /// Where a pattern may match.
