@@ -139,13 +139,20 @@ impl Span {
                 at(ranks.start)..at(ranks.end)
             }
             Self::Scores(min, max) => Place(*min, Bytes::new())..Place(*max, Bytes::new()),
-            // The scores are equal, or the result is undefined.
+            // With different scores, the result is defined only if the names rise with them.
             Self::Names(min, max) => {
-                let place = |name: &Option<Bytes>, rank| match name {
-                    Some(name) => Place(at(rank).0, name.clone()),
-                    None => Place::END,
+                let order = set.order();
+                let score = order.first().map(|first| first.0);
+                let only_score = score.filter(|_| order.last().map(|last| last.0) == score);
+                let place = |name: &Option<Bytes>| match (name, only_score) {
+                    (Some(name), Some(score)) => Place(score, name.clone()),
+                    (Some(name), None) => {
+                        let first = order.iter().find(|place| place.1 >= name);
+                        first.cloned().unwrap_or(Place::END)
+                    }
+                    (None, _) => Place::END,
                 };
-                place(min, 0)..place(max, set.len().saturating_sub(1))
+                place(min)..place(max)
             }
         }
     }
