@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use sterna_core::{
-    Consistency, Data, KeyQuery, ListItem, ListPage, ListQuery, Listed, Operation, RecordKey,
-    Session,
+    Consistency, Data, Feature, KeyQuery, ListItem, ListPage, ListQuery, Listed, Operation,
+    RecordKey, Session,
 };
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -20,8 +20,6 @@ use super::request::RequestContext;
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Records that one query of a partition reads at most.
 const VISITS_MAX: usize = 10_000;
-/// The level of the cluster from which on nodes know [`Operation::ListKeys`].
-const KEY_QUERY_LEVEL: u16 = 3;
 
 /// Asks for one page.
 #[derive(Clone, Debug)]
@@ -90,7 +88,7 @@ impl<N: NodeHandle> Api<N> {
         if is_other_cursor {
             return Err(Error::bad_cursor());
         }
-        if !is_plain && self.node.revision().level < KEY_QUERY_LEVEL {
+        if !is_plain && !Feature::ListKeys.is_in(self.node.revision().level) {
             return Err(Error::new(
                 ErrorKind::Unavailable,
                 "this cluster still lets nodes of earlier releases take part, which cannot list by prefix, nor counters, sets and maps. If there are none, type `sterna upgrade finish`",

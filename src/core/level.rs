@@ -4,7 +4,58 @@
 ///
 /// A cluster keeps its level until `sterna upgrade finish` raises it. Below that, nodes of the previous release take part, and each
 /// node may go back to it. So a new stored or sent form, a new lane, and a new option of the topology file need a new level:
-/// - Add a row to the table in `docs/format.md`, and raise this number once for each release.
+/// - Add a [`Feature`] and a row to the table in `docs/format.md`, and raise this number once for each release.
 /// - Read the form always, but write it only if the cluster has the level (`Revision::level` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
-pub const LEVEL: u16 = 6;
+pub const LEVEL: u16 = 7;
+
+/// The level of the first release. It has no [`Feature`].
+pub const FIRST_LEVEL: u16 = 1;
+
+/// What nodes may use only from a certain level on.
+///
+/// Rules by which commands are applied depend on the level of the partition (`State::level`). All else depends on that of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feature {
+    /// While a region is away, expired versions lose their values, and expired responses to writes are deleted.
+    ExpiryWithoutAllRegions,
+    /// Topology files may have the names of an earlier release.
+    OldNames,
+    /// Listings by prefix, and of counters, sets and maps.
+    ListKeys,
+    /// The response to a write with an idempotency key has a hash of the write, so that another write with that key is denied.
+    WriteHash,
+    /// Keyspaces and listeners for Redis clients.
+    Redis,
+    /// Published messages, in a lane of their own.
+    PubSub,
+    /// The change feed, and with it backups. Repaired records are in the change log.
+    Feed,
+    /// `expiry=key` in the change feed, and format 2 of backups.
+    FeedKeyExpiry,
+    /// A restore keeps the origins of entries in streams.
+    StreamOrigins,
+    /// `MOVE` and `SELECT` in transactions. An older leader would do the rest of the transaction without them.
+    SelectInTransaction,
+    /// The rules by which a Redis key is created, deleted, expires and changes its type in several regions.
+    KeyLife,
+}
+
+impl Feature {
+    /// The lowest level that has this feature.
+    pub const fn level(self) -> u16 {
+        match self {
+            Self::ExpiryWithoutAllRegions | Self::OldNames => 2,
+            Self::ListKeys | Self::WriteHash => 3,
+            Self::Redis | Self::PubSub => 4,
+            Self::Feed => 5,
+            Self::FeedKeyExpiry | Self::StreamOrigins | Self::SelectInTransaction => 6,
+            Self::KeyLife => 7,
+        }
+    }
+
+    /// Whether a cluster, a partition or a connection of this level has this feature.
+    pub const fn is_in(self, level: u16) -> bool {
+        level >= self.level()
+    }
+}

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::compare::{Comparison, DigestData, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredPage, ExpiredQuery, ExpiredValues};
 use crate::state::{ChangePage, Command, PageQuery, Rules, State};
-use crate::{Coverage, Dot, Duration, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::{
+    Coverage, Dot, Duration, Feature, Origin, RegionId, Time, Timestamp, VersionVector, Wall,
+};
 
 /// The changes that every region has are trimmed from a change log when there are more than this, or when the log is
 /// larger than [`TRIM_BYTES`].
@@ -875,7 +877,7 @@ impl Replicator {
             return;
         }
         let is_overdue = moment.wall.0.saturating_sub(garbage_at.0) > micros(GARBAGE_OVERDUE);
-        if is_overdue && local.state.level >= 2 {
+        if is_overdue && Feature::ExpiryWithoutAllRegions.is_in(local.state.level) {
             // A region that is away holds up the collection.
             let reachable = self
                 .peers

@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use sterna_core::Feature;
 use sterna_core::node::Message;
 use sterna_core::replicate::RegionMessage;
 
@@ -40,7 +41,7 @@ impl Lane {
 
     /// Whether a connection has this lane. `level` is the highest that both nodes know.
     pub(super) fn is_open_at(self, level: u16) -> bool {
-        level >= 4 || self != Self::Published
+        Feature::PubSub.is_in(level) || self != Self::Published
     }
 
     /// The priority of its stream. Many published messages do not hold up changes, which have the same.

@@ -21,7 +21,7 @@ use rustls::{
     DigitallySignedStruct, DistinguishedName, OtherError, RootCertStore, SignatureScheme,
 };
 
-use sterna_core::NodeId;
+use sterna_core::{FIRST_LEVEL, NodeId};
 
 use super::config::PeerInfo;
 use super::identity::{Identity, PeerName};
@@ -30,7 +30,7 @@ use super::identity::{Identity, PeerName};
 const PROTOCOL: &str = "sterna/";
 
 fn protocols(level: u16) -> Vec<Vec<u8>> {
-    let levels = (1..=level).rev();
+    let levels = (FIRST_LEVEL..=level).rev();
     levels
         .map(|level| format!("{PROTOCOL}{level}").into_bytes())
         .collect()
@@ -43,7 +43,7 @@ pub(super) fn common_level(connection: &Connection) -> u16 {
         .and_then(|data| data.downcast::<HandshakeData>().ok())
         .and_then(|data| String::from_utf8(data.protocol?).ok());
     let level = protocol.and_then(|name| name.strip_prefix(PROTOCOL)?.parse().ok());
-    level.unwrap_or(1)
+    level.unwrap_or(FIRST_LEVEL)
 }
 
 /// A peer does not know the level of the cluster. Both sides log this.
@@ -103,7 +103,7 @@ impl TrustedPeers {
             cluster: cluster.to_owned(),
             peers: ArcSwap::default(),
             removed: ArcSwap::default(),
-            level: AtomicU16::new(1),
+            level: AtomicU16::new(FIRST_LEVEL),
         }
     }
 

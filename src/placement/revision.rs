@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{LEVEL, NodeId, RegionId};
+use sterna_core::{FIRST_LEVEL, Feature, LEVEL, NodeId, RegionId};
 
 use super::addresses::{keep_addresses, move_nodes};
 use super::{AccessToken, NodeDescriptor, Topology, TopologyError, old_names};
@@ -40,7 +40,7 @@ pub struct Revision {
 }
 
 fn first_level() -> u16 {
-    1
+    FIRST_LEVEL
 }
 
 fn is_first_level(level: &u16) -> bool {
@@ -197,7 +197,7 @@ impl Revision {
         }
         // Nodes that know only level 1 could not read the file.
         if let Some(old) = old_names(file, &text).into_iter().next()
-            && self.level < 2
+            && !Feature::OldNames.is_in(self.level)
         {
             return Err(old.into());
         }

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use sterna_core::{Consistency, Duration, KeyspaceId, Limits, NodeId, PartitionId, RegionId};
+use sterna_core::{
+    Consistency, Duration, FIRST_LEVEL, Feature, KeyspaceId, Limits, NodeId, PartitionId, RegionId,
+};
 
 use super::check;
 
@@ -206,11 +208,11 @@ impl Topology {
                 .iter()
                 .any(|keyspace| keyspace.merge == MergePolicy::Redis);
         if self.limits.changes_kept.is_some() {
-            5
+            Feature::Feed.level()
         } else if has_redis {
-            4
+            Feature::Redis.level()
         } else {
-            1
+            FIRST_LEVEL
         }
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sterna_core::Feature;
 use sterna_core::evaluation::{Program, Step};
 use sterna_evaluator::{Reply, check};
 use tokio::time::Instant;
@@ -20,8 +21,6 @@ use super::request::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
 
 /// The most keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
-/// Below this level of the cluster, the leader may not know `MOVE` and `SELECT`, and would do the rest of a transaction without them.
-const SELECT_LEVEL: u16 = 6;
 
 /// See the module.
 #[derive(Debug)]
@@ -142,7 +141,7 @@ impl Session {
         let is_usage = |what: &Bytes| what.eq_ignore_ascii_case(b"usage");
         let needs_data = name == b"memory" && command.get(1).is_some_and(is_usage);
         let is_new = matches!(name, b"move" | b"select") && self.transaction.is_some();
-        if is_new && api.node.revision().level < SELECT_LEVEL {
+        if is_new && !Feature::SelectInTransaction.is_in(api.node.revision().level) {
             let text =
                 "ERR MOVE and SELECT are available in a transaction after `sterna upgrade finish`";
             return self.refuse(text.into(), batch);

@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::Blob;
 
-/// The level of a cluster from which on its nodes know `expiry=key`.
-pub const KEY_EXPIRY_LEVEL: u16 = 6;
-
 /// What one part of a key has now. Lines that are written in their order, once or several times, lead to the same data.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Line {

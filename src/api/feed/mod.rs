@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sterna_core::{
-    Consistency, Data, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Operation,
-    Outcome,
+    Consistency, Data, Feature, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
+    Operation, Outcome,
 };
-use sterna_wire::line::{KEY_EXPIRY_LEVEL, Line};
+use sterna_wire::line::Line;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -24,8 +24,6 @@ use super::node_handle::NodeHandle;
 use super::operations::Api;
 use super::request::RequestContext;
 
-/// The level of the cluster from which on nodes know the feed.
-const FEED_LEVEL: u16 = 5;
 /// A page ends when its items have this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Partitions that are asked at the same time whether they have anything new.
@@ -168,7 +166,7 @@ impl<N: NodeHandle> Api<N> {
     }
 
     fn check_feed_level(&self) -> Result<(), Error> {
-        if self.node.revision().level >= FEED_LEVEL {
+        if Feature::Feed.is_in(self.node.revision().level) {
             return Ok(());
         }
         Err(Error::new(
@@ -293,7 +291,7 @@ impl<N: NodeHandle> Api<N> {
         // Below that level, the reader gets more lines than it needs.
         let operation = if expiry == FeedExpiry::Key
             && request.keyspace.merge == MergePolicy::Redis
-            && self.node.revision().level >= KEY_EXPIRY_LEVEL
+            && Feature::FeedKeyExpiry.is_in(self.node.revision().level)
         {
             Operation::FeedWithKeyExpiry(query)
         } else {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::{
-    Collection, Consistency, Data, KeyChange, Operation, Outcome, Part, ReadWhat, VersionVector,
-    Wall, Write, WriteOp,
+    Collection, Consistency, Data, Feature, KeyChange, Operation, Outcome, Part, ReadWhat,
+    VersionVector, Wall, Write, WriteOp,
 };
 use sterna_wire::line::{Deleted, Line};
 use sterna_wire::{Blob, Utc};
@@ -19,8 +19,6 @@ use crate::api::request::RequestContext;
 use crate::api::sizes::{check_name, check_parts, check_sizes};
 use crate::placement::MergePolicy;
 
-/// The level of the cluster from which on all leaders know the origins of entries in streams.
-const ORIGIN_LEVEL: u16 = 6;
 /// Keys that are written at the same time.
 const CONCURRENT_KEYS: usize = 256;
 
@@ -38,7 +36,7 @@ impl<N: NodeHandle> Api<N> {
         let mut outcomes: BTreeMap<usize, Result<(), Error>> = BTreeMap::new();
         let now = self.node.now();
         let mut keys: BTreeMap<Blob, Vec<IndexedLine>> = BTreeMap::new();
-        let knows_origins = self.node.revision().level >= ORIGIN_LEVEL;
+        let knows_origins = Feature::StreamOrigins.is_in(self.node.revision().level);
         for (index, mut line) in lines.into_iter().enumerate() {
             line.origin = line.origin.filter(|_| knows_origins);
             match expiry(&line) {

@@ -10,10 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::glob;
 use crate::node::layout::Layout;
-use crate::{KeyspaceId, NodeId};
+use crate::{Feature, KeyspaceId, NodeId};
 
-/// From this level on, nodes know the messages of this module.
-const LEVEL: u16 = 4;
 /// Nodes tell each other about so many bytes of names in one message.
 const UPDATE_BYTES_FULL: usize = 32 << 10;
 
@@ -143,7 +141,8 @@ impl Subscriptions {
     /// The nodes that have to be told something.
     pub fn uninformed(&self, layout: &Layout) -> Vec<NodeId> {
         let peers = self.untold.iter();
-        let peers = peers.filter(|(_, topics)| !topics.is_empty() && layout.level >= LEVEL);
+        let peers =
+            peers.filter(|(_, topics)| !topics.is_empty() && Feature::PubSub.is_in(layout.level));
         peers.map(|(peer, _)| *peer).collect()
     }
 
@@ -180,7 +179,7 @@ impl Subscriptions {
             !publication.is_sharded && glob::matches(&pattern.name, &publication.channel)
         });
         let mut audience = Audience::default();
-        if layout.level >= LEVEL {
+        if Feature::PubSub.is_in(layout.level) {
             audience.nodes.extend(layout.neighbours());
         }
         for (topic, nodes) in exact.into_iter().chain(matching) {

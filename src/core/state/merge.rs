@@ -10,8 +10,8 @@ use crate::part::stored_leaf;
 use crate::record::{Conflict, Record, Version, merge};
 use crate::store::{ColumnFamily, Span, Store, StoreError, load};
 use crate::{
-    Collection, Coverage, Dot, KeyspaceId, Origin, Part, PartitionId, Read, RecordKey, RegionId,
-    Wall,
+    Collection, Coverage, Dot, Feature, KeyspaceId, Origin, Part, PartitionId, Read, RecordKey,
+    RegionId, Wall,
 };
 
 use super::{ChangeLogEntry, ChangePage, Reply, Rules, State, StateMachine, entries, names};
@@ -130,7 +130,7 @@ impl StateMachine {
         }
         if let Some(origin) = self.state.origin
             && !changed_keys.is_empty()
-            && self.state.level >= 5
+            && Feature::Feed.is_in(self.state.level)
         {
             // Readers of the change feed have the changes, but not what they should have led to.
             let after = self.state.coverage.applied.get(origin);

@@ -32,8 +32,8 @@ use crate::store::{
     save,
 };
 use crate::{
-    Coverage, Dot, LEVEL, Origin, Part, PartitionId, Read, Record, RecordKey, RegionId, Timestamp,
-    Token, VersionVector, Wall,
+    Coverage, Dot, FIRST_LEVEL, Feature, LEVEL, Origin, Part, PartitionId, Read, Record, RecordKey,
+    RegionId, Timestamp, Token, VersionVector, Wall,
 };
 
 use collect::SweptMembers;
@@ -87,7 +87,7 @@ impl State {
     /// The state of a partition without data.
     pub(crate) fn empty() -> Self {
         Self {
-            level: 1,
+            level: FIRST_LEVEL,
             ..Self::default()
         }
     }
@@ -96,7 +96,7 @@ impl State {
     /// level 1 keeps them until all regions have reached that time.
     fn responses_until(&self) -> Wall {
         let collected_at = self.coverage.collected_at;
-        let until = if self.level < 2 {
+        let until = if !Feature::ExpiryWithoutAllRegions.is_in(self.level) {
             collected_at
         } else {
             collected_at.max(self.closed_timestamp)

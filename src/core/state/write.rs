@@ -13,7 +13,9 @@ use crate::store::{
     ColumnFamily, Span, Store, StoreError, decode_value, decode_version, encode_value,
     encode_version, version_of,
 };
-use crate::{Collection, Dot, Part, Read, RecordKey, Timestamp, VersionVector, Wall, codec};
+use crate::{
+    Collection, Dot, Feature, Part, Read, RecordKey, Timestamp, VersionVector, Wall, codec,
+};
 
 use super::merge::read_record;
 use super::read::etag_of;
@@ -205,7 +207,9 @@ impl StateMachine {
             self.garbage.add(expires, store);
             let response = Response {
                 written,
-                hash: (self.state.level >= 3).then(|| hash_of(&write.op)),
+                hash: Feature::WriteHash
+                    .is_in(self.state.level)
+                    .then(|| hash_of(&write.op)),
             };
             response.save(name, store);
         }
@@ -532,7 +536,7 @@ impl StateMachine {
     ) -> Result<(), StoreError> {
         let mut applied = self.state.coverage.applied.clone();
         let has_ahead = !applied.includes(&self.state.ahead);
-        if self.state.level >= 4 {
+        if Feature::Redis.is_in(self.state.level) {
             // Earlier writes of the same log entry.
             applied.add(Dot {
                 number: change.dot.number.saturating_sub(1),

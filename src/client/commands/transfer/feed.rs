@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use sterna_core::Consistency;
+use sterna_core::{Consistency, Feature};
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
-use sterna_wire::line::KEY_EXPIRY_LEVEL;
 
 use crate::http::{Client, Error, keyspace_path, segment};
 
@@ -90,7 +89,7 @@ impl Feed {
 
     /// Asks for one line, not for all of a large Redis key, when its time to live changes.
     pub(super) fn with_expiry_of_keys(mut self, status: &Status) -> Self {
-        if status.level >= Some(KEY_EXPIRY_LEVEL) {
+        if status.level >= Some(Feature::FeedKeyExpiry.level()) {
             self.path += "expiry=key&";
         }
         self

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use sterna_core::Consistency;
+use sterna_core::{Consistency, Feature};
 use sterna_wire::json::{KeyspaceEntry, Status};
-use sterna_wire::line::KEY_EXPIRY_LEVEL;
 use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
 
@@ -221,7 +220,7 @@ impl CreateArgs {
         }
         let manifest = Manifest {
             // Below that level, the operator may still go back to a release that reads only format 1.
-            format: if status.level >= Some(KEY_EXPIRY_LEVEL) {
+            format: if status.level >= Some(Feature::FeedKeyExpiry.level()) {
                 FORMAT
             } else {
                 1
