@@ -1,7 +1,7 @@
 //! Evaluates the programs of Redis clients.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, Program};
+use sterna_core::evaluation::{Access, Program, ProgramOutcome};
 use sterna_core::{Operation, Outcome};
 
 use crate::metrics::Op;
@@ -33,12 +33,12 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// Evaluates a program, and returns the replies of all its steps. `None`: it has waited, and must be sent again.
+    /// Has the leader evaluate a program.
     pub(crate) async fn evaluate(
         &self,
         program: Program,
         request: &RequestContext<'_>,
-    ) -> Result<Option<Bytes>, Error> {
+    ) -> Result<ProgramOutcome, Error> {
         let op = if program.may_wait {
             Op::Block
         } else {
@@ -46,8 +46,8 @@ impl<N: NodeHandle> Api<N> {
         };
         let operation = Operation::Evaluate(Box::new(program));
         let outcome = self.call(op, operation, request).await;
-        if let Outcome::Evaluated(reply) = outcome {
-            Ok(reply)
+        if let Outcome::Evaluated(evaluated) = outcome {
+            Ok(evaluated)
         } else {
             Err(self.error(&outcome, request))
         }

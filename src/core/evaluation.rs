@@ -8,7 +8,29 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{RecordKey, RegionId, StoreError, Wall, Write};
+use crate::{Duration, RecordKey, RegionId, StoreError, Wall, Write};
+
+/// A status that a region sends at some time covers all commands that were evaluated this long before, in microseconds.
+///
+/// A command that was evaluated just before a key expired may give it more time. So other regions, also those of earlier releases,
+/// delete an expired key only when they have a status that is this much later than its deadline.
+///
+/// Time limits cannot ensure this. A slow script and a slow writer together exceed it, and an entry may wait for a majority for hours.
+/// So a leader sends no status while a command may be older and is not applied (`Evaluations::is_overdue`).
+pub const COMMAND_MICROS_MAX: u64 = 40_000_000;
+/// All scripts of a program may run for so long.
+pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(20);
+/// Until a batch has taken so long, the evaluator may begin it again without a step that it has stopped.
+pub const RESTART_TIME_MAX: Duration = Duration::from_secs(10);
+/// A node stops if its writer needs longer for one batch.
+pub const WRITER_TIME_MAX: Duration = Duration::from_secs(30);
+
+// Neither a client's scripts nor a slow writer alone may make a region silent.
+const _: () = {
+    let command = COMMAND_MICROS_MAX as u128;
+    assert!(RESTART_TIME_MAX.as_micros() + SCRIPTS_TIME_MAX.as_micros() < command);
+    assert!(WRITER_TIME_MAX.as_micros() < command);
+};
 
 /// Commands that a client has sent together. They see the same state, and take effect together.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -95,10 +117,29 @@ pub struct Batch {
     pub value_bytes_max: usize,
 }
 
+/// What the evaluator has done with a [`Batch`].
+#[derive(Clone, PartialEq, Debug)]
+pub enum BatchOutcome {
+    /// It has evaluated it.
+    Evaluated(Evaluation),
+    /// It has evaluated nothing. It needs the programs again when the store has the effects of all earlier batches.
+    Postponed,
+}
+
+impl BatchOutcome {
+    /// The result, unless the batch was postponed.
+    pub fn evaluation(self) -> Option<Evaluation> {
+        match self {
+            Self::Evaluated(evaluation) => Some(evaluation),
+            Self::Postponed => None,
+        }
+    }
+}
+
 /// The result of a [`Batch`].
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Evaluation {
-    /// For the first programs, in order. The others were not evaluated. If none was, the evaluator needs a store with all effects.
+    /// For the first programs, in order. The others were not evaluated.
     pub results: Vec<Evaluated>,
     /// What the programs change.
     pub writes: Vec<Write>,
@@ -119,6 +160,25 @@ pub enum Evaluated {
     Continues,
 }
 
+/// What the client of a program gets. Between nodes it has the bytes of an `Option<Bytes>`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ProgramOutcome {
+    /// Send it again: it has waited for something to take, or has done a part of its work.
+    SendAgain,
+    /// The replies of all its steps.
+    Replies(Bytes),
+}
+
+impl ProgramOutcome {
+    /// The replies, if it is done.
+    pub fn replies(self) -> Option<Bytes> {
+        match self {
+            Self::SendAgain => None,
+            Self::Replies(replies) => Some(replies),
+        }
+    }
+}
+
 /// Evaluates batches. It may remember what it has read.
 pub trait Evaluate {
     /// Evaluates a batch on the applied state of a partition.
@@ -128,5 +188,22 @@ pub trait Evaluate {
         number: u64,
         batch: Batch,
         store: &dyn crate::Read,
-    ) -> Result<Evaluation, StoreError>;
+    ) -> Result<BatchOutcome, StoreError>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outcomes_have_the_bytes_that_earlier_releases_send() {
+        let replies = ProgramOutcome::Replies(Bytes::from_static(b"ok"));
+        for (outcome, bytes) in [
+            (ProgramOutcome::SendAgain, &[1, 0][..]),
+            (replies, &[1, 1, 2, b'o', b'k']),
+        ] {
+            assert_eq!(crate::codec::encode(1, &outcome).unwrap(), bytes);
+            assert_eq!(crate::codec::encode(1, &outcome.replies()).unwrap(), bytes);
+        }
+    }
 }

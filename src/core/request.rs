@@ -7,7 +7,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::evaluation::Program;
+use crate::evaluation::{Program, ProgramOutcome};
 use crate::state::{
     FeedAnswer, FeedQuery, FieldValue, KeyChange, KeyPage, KeyQuery, ListPage, ListQuery,
     LiveValue, MembersPage, Value,
@@ -237,8 +237,8 @@ pub enum Outcome {
     Unavailable(Unavailable),
     /// UNKNOWN: the write may take effect later, as a whole or not at all.
     Unknown,
-    /// The reply to a program. `None` if it has waited: send it again, unless the client has left.
-    Evaluated(Option<Bytes>),
+    /// The outcome of a program.
+    Evaluated(ProgramOutcome),
 }
 
 /// The result of a read.

@@ -258,7 +258,7 @@ mod tests {
         };
         let mut evaluator = Evaluator::default();
         let evaluation = evaluator.evaluate(partition, 1, batch, &Memory::default());
-        assert_eq!(evaluation.unwrap().writes.len(), 1);
+        assert_eq!(evaluation.unwrap().evaluation().unwrap().writes.len(), 1);
         assert!(received.is_unique());
     }
 }

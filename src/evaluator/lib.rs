@@ -31,7 +31,7 @@ mod value;
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use sterna_core::evaluation::{Batch, Evaluate, Evaluated, Evaluation, Program};
+use sterna_core::evaluation::{Batch, BatchOutcome, Evaluate, Evaluated, Program};
 use sterna_core::{Duration, PartitionId, Read, StoreError, Time};
 
 use cache::Cache;
@@ -89,7 +89,7 @@ impl Evaluate for Evaluator {
         number: u64,
         mut batch: Batch,
         store: &dyn Read,
-    ) -> Result<Evaluation, StoreError> {
+    ) -> Result<BatchOutcome, StoreError> {
         let cache = self.caches.entry(partition).or_default();
         match batch.changed.take() {
             Some(changed) => cache.refresh(partition.keyspace, &changed, store)?,
@@ -102,11 +102,11 @@ impl Evaluate for Evaluator {
         loop {
             let mut db = Db::new(partition, &batch, (cache, &mut self.scripts), store);
             match evaluate(&mut db, &batch, &stopped, full_at) {
-                Ok(results) => return Ok(db.finish(number, results)),
+                Ok(results) => return Ok(BatchOutcome::Evaluated(db.finish(number, results))),
                 Err((_, Error::Store(error))) => return Err(error),
                 Err(_) if db.has_unapplied() => {
                     // The store lacks changes of earlier batches, so what this one has changed cannot be read again.
-                    return Ok(Evaluation::default());
+                    return Ok(BatchOutcome::Postponed);
                 }
                 Err((index, error)) => {
                     db.abandon();

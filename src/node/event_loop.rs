@@ -28,7 +28,7 @@ const VIEW_EVERY: Duration = Duration::from_millis(200);
 /// If one batch takes longer, the disk is slow, and other nodes should lead.
 const SLOW: Duration = Duration::from_millis(500);
 /// If one batch takes longer, the disk hangs, and the process ends.
-const HUNG: Duration = Duration::from_secs(30);
+const HUNG: Duration = sterna_core::evaluation::WRITER_TIME_MAX;
 /// The same for a checkpoint, which may have to wait until the engine has merged tables.
 const CHECKPOINT_HUNG: Duration = Duration::from_mins(5);
 /// A stop waits at most this long for requests in flight.

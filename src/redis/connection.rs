@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
-use sterna_core::evaluation::Program;
+use sterna_core::evaluation::{Program, ProgramOutcome};
 use sterna_core::{Session as Seen, WhenBehind};
 use sterna_evaluator::find;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -322,8 +322,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             let waited = self.wait(program.clone(), wait, api).await?;
             program.may_wait = false;
             match waited {
-                Ok(Some(reply)) => return Ok(Ok(reply)),
-                Ok(None) => {}
+                Ok(ProgramOutcome::Replies(reply)) => return Ok(Ok(reply)),
+                Ok(ProgramOutcome::SendAgain) => {}
                 // Nothing was taken.
                 Err(why)
                     if [ErrorKind::Unavailable, ErrorKind::Overloaded].contains(&why.kind)
@@ -342,7 +342,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         program: Program,
         wait: Duration,
         api: &Api<N>,
-    ) -> Result<Result<Option<Bytes>, Error>, Gone> {
+    ) -> Result<Result<ProgramOutcome, Error>, Gone> {
         let caller = self.session.caller.clone();
         let request = match request(api, &caller, wait) {
             Ok(request) => request,
@@ -382,7 +382,7 @@ async fn call<N: NodeHandle>(
         };
         match done {
             Ok(reply) => {
-                let reply = reply.ok_or_else(Error::wrong_answer)?;
+                let reply = reply.replies().ok_or_else(Error::wrong_answer)?;
                 let bytes = u64::try_from(program.size() + reply.len()).unwrap_or(u64::MAX);
                 api.rates.count_bytes(&session.caller, bytes);
                 return Ok(reply);

@@ -87,14 +87,15 @@ impl<N: NodeHandle> Api<N> {
             ..request.clone()
         };
         let reply = self.evaluate(program, &request).await;
-        let mut reply = match reply.and_then(|reply| reply.ok_or_else(Error::wrong_answer)) {
-            Ok(reply) => reply,
-            Err(error) => {
-                let failed = owners.into_iter();
-                outcomes.extend(failed.map(|(index, _)| (index, Err(error.clone()))));
-                return;
-            }
-        };
+        let mut reply =
+            match reply.and_then(|reply| reply.replies().ok_or_else(Error::wrong_answer)) {
+                Ok(reply) => reply,
+                Err(error) => {
+                    let failed = owners.into_iter();
+                    outcomes.extend(failed.map(|(index, _)| (index, Err(error.clone()))));
+                    return;
+                }
+            };
         for (index, is_deletion) in owners {
             let outcome = match Answer::take(&mut reply) {
                 // What is of another type is not there.

@@ -70,7 +70,7 @@ impl<N: NodeHandle> Api<N> {
             ..request.clone()
         };
         let reply = self.evaluate(program, &request).await?;
-        let mut reply = reply.ok_or_else(Error::wrong_answer)?;
+        let mut reply = reply.replies().ok_or_else(Error::wrong_answer)?;
         Ok(std::iter::from_fn(|| Answer::take(&mut reply)).collect())
     }
 

@@ -2,7 +2,7 @@
 
 use sterna_consensus::{Persist, WriteId};
 
-use crate::evaluation::{Batch, Evaluation};
+use crate::evaluation::{Batch, BatchOutcome};
 use crate::node::applier::{Applied, SnapshotItem, StoreOp, SyncId};
 use crate::node::clock::ClockDifferences;
 use crate::node::layout::Layout;
@@ -54,7 +54,7 @@ pub enum Input {
     /// The store has answered [`Output::Query`].
     Answered(u64, PartitionId, QueryAnswer),
     /// The evaluator has finished [`Output::Evaluate`].
-    Evaluated(u64, PartitionId, Evaluation),
+    Evaluated(u64, PartitionId, BatchOutcome),
     /// The store has answered [`Output::ReadSnapshot`].
     SnapshotRead {
         /// The partition.

@@ -1,5 +1,6 @@
 //! A client's request that has not been answered yet.
 
+use crate::evaluation::ProgramOutcome;
 use crate::node::event::{Output, RequestId};
 use crate::node::message::{Answer, Message};
 use crate::request::{Operation, Outcome, Request, Unavailable, Write};
@@ -69,7 +70,7 @@ impl Pending {
         let is_waiting = |operation: &Operation| matches!(operation, Operation::Evaluate(program) if program.may_wait);
         let outcome = if is_waiting(&self.request.operation) {
             // It has almost certainly waited for something to take, so its client asks again.
-            Outcome::Evaluated(None)
+            Outcome::Evaluated(ProgramOutcome::SendAgain)
         } else {
             Outcome::Unknown
         };

@@ -30,6 +30,7 @@ use bytes::Bytes;
 use mlua::RegistryKey;
 use mlua::chunk::ChunkMode;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use sterna_core::evaluation::SCRIPTS_TIME_MAX;
 use sterna_core::{Duration, Time};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
@@ -43,8 +44,6 @@ pub(crate) use run::{Call, run};
 const SCRIPTS_BYTES_MAX: usize = 8 << 20;
 /// A script may run for so long, because one instruction can copy megabytes. Redis answers `BUSY` after the same time.
 const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
-/// The same for all scripts of a program. Other regions rely on it when they delete expired keys.
-const PROGRAM_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The known scripts. They are forgotten after a restart, and when there are too many: clients then send them again.
 #[derive(Debug, Default)]
@@ -86,7 +85,7 @@ impl Scripts {
 
     /// A program begins.
     pub(crate) fn begin_program(&mut self) {
-        self.deadline = self.now().after(PROGRAM_TIME_MAX);
+        self.deadline = self.now().after(SCRIPTS_TIME_MAX);
     }
 
     /// Until when a script that begins now may run.

@@ -45,6 +45,8 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
     evaluator
         .evaluate(partition, 1, batch, &Memory::default())
         .unwrap()
+        .evaluation()
+        .unwrap()
 }
 
 /// The reply to each command.

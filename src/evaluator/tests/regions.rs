@@ -85,7 +85,7 @@ impl Region {
             value_bytes_max: 100,
         };
         let evaluated = self.evaluator.evaluate(PARTITION, 1, batch, &self.store);
-        let evaluation = evaluated.unwrap();
+        let evaluation = evaluated.unwrap().evaluation().unwrap();
         if !evaluation.writes.is_empty() {
             let clock = Timestamp {
                 micros: now,

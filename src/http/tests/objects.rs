@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use serde_json::json;
-use sterna_core::evaluation::{Access, Program, Step};
+use sterna_core::evaluation::{Access, Program, ProgramOutcome, Step};
 use sterna_core::{
     Duration, KeyspaceId, Operation, Outcome, Request, Session, Unavailable, WhenBehind,
 };
@@ -38,7 +38,7 @@ async fn redis(server: &Server, command: &str) -> String {
         when_behind: WhenBehind::Refuse,
     };
     let outcome = server.fake.call(request, Duration::from_secs(1)).await;
-    let Outcome::Evaluated(Some(reply)) = outcome else {
+    let Outcome::Evaluated(ProgramOutcome::Replies(reply)) = outcome else {
         panic!("{outcome:?}");
     };
     let reply = String::from_utf8(reply.to_vec()).unwrap();

@@ -1,5 +1,6 @@
 //! What is sent together, transactions, and commands that wait.
 
+use sterna_core::evaluation::ProgramOutcome;
 use sterna_core::{Operation, Outcome, Unavailable};
 
 use super::client::{Server, command};
@@ -87,11 +88,17 @@ async fn a_watched_key_that_changes_stops_the_transaction() {
 async fn a_command_that_waits_is_sent_again_until_its_timeout() {
     let server = Server::start().await;
     let mut client = server.client().await;
-    server.fake.script(Outcome::Evaluated(None));
-    server.fake.script(Outcome::Evaluated(None));
-    server.fake.script(Outcome::Evaluated(Some(
-        "*2\r\n$1\r\na\r\n$1\r\nb\r\n".into(),
-    )));
+    server
+        .fake
+        .script(Outcome::Evaluated(ProgramOutcome::SendAgain));
+    server
+        .fake
+        .script(Outcome::Evaluated(ProgramOutcome::SendAgain));
+    server
+        .fake
+        .script(Outcome::Evaluated(ProgramOutcome::Replies(
+            "*2\r\n$1\r\na\r\n$1\r\nb\r\n".into(),
+        )));
     client.send(command("BLPOP list 0")).await;
     client.send(command("PING")).await;
     let mut read = String::new();

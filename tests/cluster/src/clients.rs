@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use sterna_core::evaluation::ProgramOutcome;
 use sterna_core::node::{Input, RequestId};
 use sterna_core::{
     Condition, Data, Denied, Duration, Etag, FeedAnswer, FeedPosition, FeedQuery, KeyQuery,
@@ -263,12 +264,12 @@ impl Simulation {
                 }
                 "denied"
             }
-            (Operation::Evaluate(_), Outcome::Evaluated(Some(reply)))
+            (Operation::Evaluate(_), Outcome::Evaluated(ProgramOutcome::Replies(reply)))
                 if programs::is_refused(reply) && !pending.must_succeed =>
             {
                 "not evaluated"
             }
-            (Operation::Evaluate(program), Outcome::Evaluated(Some(reply))) => {
+            (Operation::Evaluate(program), Outcome::Evaluated(ProgramOutcome::Replies(reply))) => {
                 let value = programs::value(reply)?;
                 history.on_add(span, &programs::KEY, programs::delta(program), Some(value))?;
                 "evaluated"

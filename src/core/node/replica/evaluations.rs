@@ -9,7 +9,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use sterna_consensus::{PendingRead, Position, Raft, ReadState, Term};
 
-use crate::evaluation::{Batch, Evaluated, Evaluation, Program};
+use crate::evaluation::{
+    Batch, BatchOutcome, COMMAND_MICROS_MAX, Evaluated, Evaluation, Program, ProgramOutcome,
+};
 use crate::node::applier::encode;
 use crate::node::event::{DiskSpace, Output};
 use crate::node::pending::Pending;
@@ -28,9 +30,6 @@ const BATCH_BYTES_FULL: usize = 4 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often some expired keys are deleted.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
-/// A command takes less than this from its evaluation until it is applied, in microseconds. A node stops if its
-/// writer hangs for 30 seconds.
-const COMMAND_MICROS_MAX: u64 = 40_000_000;
 /// After so many merges, a batch of programs comes first.
 const MERGES_MAX: usize = 8;
 /// A log entry must fit into a message. The evaluator refuses programs with larger effects, so this is never reached.
@@ -39,11 +38,15 @@ const ENTRY_BYTES_MAX: usize = 18 << 20;
 const RUNNING_MAX: usize = 64;
 /// With more changes than this since the last batch, the evaluator reads everything again.
 const CHANGED_MAX: usize = 10_000;
+/// The answer to a program that was woken, has waited for long enough, or has done a part of its work.
+const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
 
 /// A batch that is being evaluated or written.
 #[derive(Debug)]
 struct Running {
     number: u64,
+    /// The time that its commands see.
+    now: Wall,
     /// One that has timed out leaves `None`.
     programs: Vec<Option<Pending>>,
     /// Confirms that this replica still led when the evaluation began.
@@ -52,6 +55,27 @@ struct Running {
     evaluation: Option<Evaluation>,
     /// Where its effects are in the log, if it has any.
     position: Option<Position>,
+}
+
+impl Running {
+    /// Answers the programs that have taken something after their deadline, and returns whether there were any. Their nodes send them
+    /// again and no longer expect this reply, so nobody would get what they have taken.
+    fn dismiss_late_takers(&mut self, evaluation: &Evaluation, turn: &mut Turn<'_>) -> bool {
+        let now = turn.present.time;
+        let is_late = |pending: &mut Pending| {
+            pending.deadline <= now && program(pending).is_some_and(|program| program.may_wait)
+        };
+        let mut has_dismissed = false;
+        for (result, pending) in evaluation.results.iter().zip(&mut self.programs) {
+            if matches!(result, Evaluated::Done(_))
+                && let Some(late) = pending.take_if(is_late)
+            {
+                late.reply(SEND_AGAIN, &mut turn.services.outputs);
+                has_dismissed = true;
+            }
+        }
+        has_dismissed
+    }
 }
 
 /// A program that has found nothing to take.
@@ -118,6 +142,13 @@ impl Evaluations {
         self.is_evaluating() || !self.queue.is_empty() && self.merges >= MERGES_MAX
     }
 
+    /// Whether a command that is older than [`COMMAND_MICROS_MAX`] may still be applied. Then the leader must send no status. A new
+    /// leader sends none before it has applied the commands of earlier ones.
+    pub(super) fn is_overdue(&self, now: Wall) -> bool {
+        let is_old = |running: &Running| now.0.saturating_sub(running.now.0) >= COMMAND_MICROS_MAX;
+        self.running.front().is_some_and(is_old)
+    }
+
     /// A merge is in the log.
     pub(super) fn on_merge_proposed(&mut self) {
         self.merges += 1;
@@ -133,15 +164,15 @@ impl Evaluations {
     ) {
         let now = turn.present.time;
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
-        let is_known = self.changed.is_some() && self.term == raft.term();
-        let is_current = applied.last_applied.index == raft.last().index
-            && applied.last_applied.term == raft.term()
-            || is_known && self.last == Some(raft.last());
-        if self.is_evaluating()
-            || self.running.len() >= RUNNING_MAX
-            || self.queue.is_empty() && !is_sweep_due
-            || !is_current
-        {
+        let has_work = !self.queue.is_empty() || is_sweep_due;
+        let is_busy = self.is_evaluating() || self.running.len() >= RUNNING_MAX;
+        let is_cache_valid = self.changed.is_some() && self.term == raft.term();
+        let store_has_log = applied.last_applied.index == raft.last().index
+            && applied.last_applied.term == raft.term();
+        // After any other entry, no batch begins until that is applied. So all unapplied entries are batches, too.
+        let cache_has_log = is_cache_valid && self.last == Some(raft.last());
+        let is_current = store_has_log || cache_has_log;
+        if is_busy || !has_work || !is_current {
             return;
         }
         let Ok(read) = raft.read() else { return };
@@ -159,7 +190,7 @@ impl Evaluations {
         if is_sweep_due {
             self.swept_at = now;
         }
-        let changed = self.changed.take().filter(|_| is_known);
+        let changed = self.changed.take().filter(|_| is_cache_valid);
         (self.changed, self.term) = (Some(Vec::new()), raft.term());
         let layout = &turn.context.config.layout;
         let batch = Batch {
@@ -176,6 +207,7 @@ impl Evaluations {
         let number = turn.services.next_number();
         self.running.push_back(Running {
             number,
+            now: wall,
             programs: programs.into_iter().map(Some).collect(),
             read,
             evaluation: None,
@@ -189,7 +221,7 @@ impl Evaluations {
     pub(super) fn on_evaluated(
         &mut self,
         number: u64,
-        evaluation: Evaluation,
+        outcome: BatchOutcome,
         (raft, rules): (&mut Raft, Rules),
         turn: &mut Turn<'_>,
     ) {
@@ -200,11 +232,13 @@ impl Evaluations {
         if raft.term() != self.term {
             return self.take_back_running();
         }
-        if evaluation.results.is_empty() && !running.programs.is_empty() {
-            // It needs to read what is not applied yet.
+        let BatchOutcome::Evaluated(evaluation) = outcome else {
             return self.take_back_running();
-        }
+        };
         if !evaluation.writes.is_empty() {
+            if running.dismiss_late_takers(&evaluation, turn) {
+                return self.take_back_running();
+            }
             let command = Command::Write {
                 clock: turn.timestamp(),
                 rules,
@@ -291,7 +325,7 @@ impl Evaluations {
             let Some(program) = program else { continue };
             match result {
                 Evaluated::Done(reply) => {
-                    let outcome = Outcome::Evaluated(Some(reply));
+                    let outcome = Outcome::Evaluated(ProgramOutcome::Replies(reply));
                     program.reply(outcome, &mut turn.services.outputs);
                 }
                 Evaluated::Waits(keys) => self.waiting.push(Waiting {
@@ -301,7 +335,7 @@ impl Evaluations {
                 }),
                 Evaluated::Continues => {
                     // Its client sends it again, so it has no deadline for all of its work.
-                    program.reply(Outcome::Evaluated(None), &mut turn.services.outputs);
+                    program.reply(SEND_AGAIN, &mut turn.services.outputs);
                 }
             }
         }
@@ -328,8 +362,9 @@ impl Evaluations {
             .waiting
             .extract_if(.., |waiting| waiting.keys.contains(key));
         for waiting in woken.take(count) {
-            let outcome = Outcome::Evaluated(None);
-            waiting.program.reply(outcome, &mut turn.services.outputs);
+            waiting
+                .program
+                .reply(SEND_AGAIN, &mut turn.services.outputs);
         }
     }
 
@@ -365,7 +400,7 @@ impl Evaluations {
     pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) -> Vec<Pending> {
         let is_over = |waiting: &mut Waiting| waiting.until.min(waiting.program.deadline) <= now;
         for waiting in self.waiting.extract_if(.., is_over) {
-            waiting.program.reply(Outcome::Evaluated(None), outputs);
+            waiting.program.reply(SEND_AGAIN, outputs);
         }
         let is_late = |program: &Pending| program.deadline <= now;
         let proposed = self.running.iter_mut();

@@ -20,7 +20,7 @@ use sterna_consensus::{
     Config, Error, LogIndex, LogWrite, Persist, Raft, ReplicaId, Saved, WriteId,
 };
 
-use crate::evaluation::Evaluation;
+use crate::evaluation::BatchOutcome;
 use crate::node::applier::{Applied, StoreOp, encode};
 use crate::node::context::{Context, Neighbour};
 use crate::node::event::{Output, Report};
@@ -611,7 +611,7 @@ impl Replica {
     }
 
     /// The evaluator has finished a batch.
-    pub(super) fn on_evaluated(&mut self, number: u64, found: Evaluation, turn: &mut Turn<'_>) {
+    pub(super) fn on_evaluated(&mut self, number: u64, found: BatchOutcome, turn: &mut Turn<'_>) {
         let rules = self.rules(turn.context);
         if let (Some(raft), Some(rules)) = (&mut self.raft, rules) {
             self.evaluations

@@ -120,6 +120,9 @@ impl Replica {
             return;
         };
         let moment = moment(turn);
+        if self.evaluations.is_overdue(moment.median) {
+            return;
+        }
         let local = Local {
             state: &self.applied.state,
             root: self.applied.root,

@@ -3,6 +3,7 @@
 
 mod away;
 mod clocks;
+mod evaluations;
 mod logs;
 mod lost;
 mod pubsub;
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use sterna_consensus::{Body, Config, WriteId};
 
 use super::*;
+use crate::evaluation::{Batch, BatchOutcome, Evaluation};
 use crate::node::clock::RegionClock;
 use crate::replicate::Settings;
 use crate::request::{
@@ -55,6 +57,8 @@ struct Machine {
     /// Log entries that are not applied yet. `None` if the writer applies them at once.
     unapplied: Option<Vec<StoreOp>>,
     snapshots: BTreeMap<NodeId, (Memory, SnapshotCursor, u64)>,
+    /// Batches of programs, with their numbers, that the test has yet to evaluate.
+    batches: VecDeque<(u64, Batch)>,
 }
 
 /// Nodes with disks and a network. Everything takes no time, or never happens.
@@ -74,6 +78,7 @@ struct Cluster {
     consistency: Option<Consistency>,
     outcomes: BTreeMap<RequestId, Outcome>,
     reports: Vec<(NodeId, Report)>,
+    published: Vec<Publication>,
     recovers_without_quorum: bool,
     /// What nodes have lost that start now.
     lost: BTreeSet<PartitionId>,
@@ -151,6 +156,7 @@ impl Cluster {
             consistency: None,
             outcomes: BTreeMap::new(),
             reports: Vec::new(),
+            published: Vec::new(),
             recovers_without_quorum: false,
             lost: BTreeSet::new(),
         }
@@ -191,6 +197,7 @@ impl Cluster {
             unsynced: Vec::new(),
             unapplied: None,
             snapshots: BTreeMap::new(),
+            batches: VecDeque::new(),
         };
         self.machines.insert(id, machine);
     }
@@ -220,12 +227,20 @@ impl Cluster {
         }
     }
 
+    /// The only partition.
+    fn partition(&self) -> PartitionId {
+        let replicas = &self.layout.keyspaces[&PARTITION.keyspace].replicas;
+        let index = *replicas.keys().next().expect("a partition");
+        PartitionId { index, ..PARTITION }
+    }
+
     fn leader(&self) -> Option<NodeId> {
-        let leads = |machine: &Machine| machine.node.replicas[&PARTITION].is_leader();
+        let partition = self.partition();
+        let leads = |machine: &Machine| machine.node.replicas[&partition].is_leader();
         let leaders = self.machines.iter().filter(|(_, machine)| leads(machine));
         leaders
             .max_by_key(|(_, machine)| {
-                let raft = machine.node.replicas[&PARTITION].raft();
+                let raft = machine.node.replicas[&partition].raft();
                 raft.map(sterna_consensus::Raft::term)
             })
             .map(|(id, _)| *id)
@@ -255,7 +270,13 @@ impl Cluster {
                     let found = answer(partition, 1, query, &machine.store);
                     next.push(Input::Answered(number, partition, found));
                 }
-                Output::Evaluate(..) | Output::Publish(_) => panic!("there are no programs"),
+                // A sweep finds nothing.
+                Output::Evaluate(number, partition, batch) if batch.programs.is_empty() => {
+                    let outcome = BatchOutcome::Evaluated(Evaluation::default());
+                    next.push(Input::Evaluated(number, partition, outcome));
+                }
+                Output::Evaluate(number, _, batch) => machine.batches.push_back((number, *batch)),
+                Output::Publish(publication) => self.published.push(publication),
                 Output::ReadSnapshot(partition, to, part) => {
                     next.extend(machine.read_snapshot(partition, to, part));
                 }

@@ -1,0 +1,490 @@
+//! Programs on the leader. The tests play the evaluator: they decide when a batch ends, and with what.
+
+use super::*;
+use crate::evaluation::{Access, COMMAND_MICROS_MAX, Evaluated, Program, ProgramOutcome, Step};
+
+const PROGRAMS: PartitionId = PartitionId {
+    index: PartitionId::ONLY,
+    ..PARTITION
+};
+/// The counter to which programs add, and the key for which they wait.
+const KEY: Bytes = Bytes::from_static(b"n");
+const REPLY: Bytes = Bytes::from_static(b"+OK\r\n");
+const DONE: Outcome = Outcome::Evaluated(ProgramOutcome::Replies(REPLY));
+const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
+const FAILED: Outcome = Outcome::Unavailable(Unavailable::NoLeader);
+
+/// Starts nodes with a keyspace for programs. The first of each region leads.
+fn start(us: &[NodeId], eu: &[NodeId]) -> Cluster {
+    let mut cluster = Cluster::down(us);
+    cluster.layout.level = crate::LEVEL;
+    cluster.layout.nodes.extend(eu.iter().map(|id| (*id, EU)));
+    let mut regions = BTreeMap::from([(US, us.to_vec()), (EU, eu.to_vec())]);
+    regions.retain(|_, nodes| !nodes.is_empty());
+    let keyspace = cluster.layout.keyspaces.get_mut(&PROGRAMS.keyspace);
+    keyspace.unwrap().replicas = BTreeMap::from([(PROGRAMS.index, regions)]);
+    us.iter().chain(eu).for_each(|id| cluster.start(*id));
+    cluster.advance(5 * SECOND);
+    assert!(cluster.machine(A).node.replicas[&PROGRAMS].is_leader());
+    cluster
+}
+
+fn program() -> Program {
+    let step = Step {
+        database: 0,
+        watched: None,
+        commands: vec![vec![KEY]],
+    };
+    Program {
+        protocol: 2,
+        access: Access::default(),
+        may_wait: false,
+        steps: [step].into(),
+    }
+}
+
+/// So many programs have only read.
+fn reads(count: usize) -> Evaluation {
+    Evaluation {
+        results: vec![Evaluated::Done(REPLY); count],
+        ..Evaluation::default()
+    }
+}
+
+/// So many programs have each added 1 to the counter.
+fn adds(count: usize) -> Evaluation {
+    Evaluation {
+        writes: vec![Write::new(KEY, WriteOp::Add(1)); count],
+        ..reads(count)
+    }
+}
+
+impl Cluster {
+    fn send_program(&mut self, id: NodeId) -> RequestId {
+        self.request(id, Operation::Evaluate(Box::new(program())))
+    }
+
+    /// Sends a program that may wait.
+    fn send_taker(&mut self, id: NodeId) -> RequestId {
+        let program = Program {
+            may_wait: true,
+            ..program()
+        };
+        self.request(id, Operation::Evaluate(Box::new(program)))
+    }
+
+    /// Sends a program that finds nothing to take from a key.
+    fn wait_for(&mut self, key: Bytes) -> RequestId {
+        let request = self.send_taker(A);
+        let evaluation = Evaluation {
+            results: vec![Evaluated::Waits(vec![key])],
+            ..Evaluation::default()
+        };
+        self.evaluate(A, evaluation);
+        request
+    }
+
+    /// Ends the batch that a node is evaluating, and returns it.
+    fn end_batch(&mut self, id: NodeId, outcome: BatchOutcome) -> Batch {
+        let (number, batch) = self.machine(id).batches.pop_front().expect("a batch");
+        self.input(id, Input::Evaluated(number, PROGRAMS, outcome));
+        self.deliver_messages();
+        batch
+    }
+
+    fn evaluate(&mut self, id: NodeId, evaluation: Evaluation) -> Batch {
+        self.end_batch(id, BatchOutcome::Evaluated(evaluation))
+    }
+
+    fn outcome(&self, request: RequestId) -> Option<Outcome> {
+        self.outcomes.get(&request).cloned()
+    }
+
+    fn counter(&mut self, id: NodeId) -> i128 {
+        let what = ReadWhat::Counter;
+        let request = self.request(id, Operation::Read { key: KEY, what });
+        self.advance(300 * MILLISECOND);
+        match self.outcome(request) {
+            Some(Outcome::Read(Data::Counter(sum), _)) => sum,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// From now on, a node applies nothing.
+    fn pause_writer(&mut self, id: NodeId) {
+        self.machine(id).unapplied = Some(Vec::new());
+    }
+
+    fn resume_writer(&mut self, id: NodeId) {
+        let machine = self.machine(id);
+        let ops = machine.unapplied.take().expect("a paused writer");
+        let applied = machine.write(ops);
+        self.input(id, Input::Applied(applied));
+        self.deliver_messages();
+    }
+
+    /// Cuts off the leader, and returns its successor.
+    fn replace_leader(&mut self) -> NodeId {
+        self.cut(A, &[B, C]);
+        self.advance(2 * SECOND);
+        self.leader().filter(|id| *id != A).expect("a new leader")
+    }
+
+    /// Heals all links. Too little time passes for the preferred leader to take over.
+    fn heal(&mut self) {
+        self.cuts.clear();
+        self.advance(SECOND);
+    }
+
+    /// The other region has all changes that this one had made by then.
+    fn complete_as_of(&mut self) -> u64 {
+        let replica = &self.machine(D).node.replicas[&PROGRAMS];
+        replica.replicator().expect("a leader").as_of(US).0
+    }
+}
+
+#[test]
+fn a_program_is_answered_when_its_effects_are_applied() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.pause_writer(A);
+    let request = cluster.send_program(A);
+    let published = vec![(KEY, REPLY)];
+    cluster.evaluate(
+        A,
+        Evaluation {
+            published,
+            ..adds(1)
+        },
+    );
+    assert_eq!(
+        (cluster.outcome(request), cluster.published.len()),
+        (None, 0)
+    );
+    cluster.resume_writer(A);
+    assert_eq!(cluster.outcome(request), Some(DONE));
+    assert_eq!((cluster.counter(B), cluster.published.len()), (1, 1));
+}
+
+#[test]
+fn a_program_that_has_read_unapplied_effects_is_answered_after_them() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.pause_writer(A);
+    cluster.send_program(A);
+    let (number, _) = cluster.machine(A).batches[0];
+    cluster.evaluate(A, adds(1));
+    let read = cluster.send_program(A);
+    let batch = cluster.evaluate(A, reads(1));
+    assert!(batch.changed.is_some() && batch.applied < number);
+    assert_eq!(cluster.outcome(read), None);
+    cluster.resume_writer(A);
+    assert_eq!(cluster.outcome(read), Some(DONE));
+    cluster.send_program(A);
+    assert_eq!(cluster.evaluate(A, reads(1)).applied, number);
+}
+
+#[test]
+fn programs_that_were_not_evaluated_begin_the_next_batch() {
+    let mut cluster = start(&[A], &[]);
+    let requests = [(); 3].map(|()| cluster.send_program(A));
+    assert_eq!(cluster.evaluate(A, adds(1)).programs.len(), 1);
+    assert_eq!(cluster.evaluate(A, adds(1)).programs.len(), 2);
+    let outcomes = requests.map(|request| cluster.outcome(request));
+    assert_eq!(outcomes, [Some(DONE), Some(DONE), None]);
+    cluster.evaluate(A, adds(1));
+    assert_eq!(cluster.outcome(requests[2]), Some(DONE));
+}
+
+#[test]
+fn a_postponed_batch_begins_again_when_the_store_has_all_effects() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.pause_writer(A);
+    cluster.send_program(A);
+    cluster.evaluate(A, adds(1));
+    let request = cluster.send_program(A);
+    cluster.end_batch(A, BatchOutcome::Postponed);
+    cluster.advance(100 * MILLISECOND);
+    assert!(cluster.machine(A).batches.is_empty());
+    cluster.resume_writer(A);
+    assert_eq!(cluster.evaluate(A, adds(1)).changed, None);
+    assert_eq!(cluster.outcome(request), Some(DONE));
+    assert_eq!(cluster.counter(A), 2);
+}
+
+#[test]
+fn a_leader_that_resigns_passes_on_what_it_is_evaluating() {
+    let mut cluster = start(&[A, B, C], &[]);
+    let request = cluster.send_program(A);
+    let leader = cluster.replace_leader();
+    cluster.heal();
+    cluster.evaluate(leader, adds(1));
+    assert_eq!(cluster.outcome(request), Some(DONE));
+    // It leads again, and its evaluator ends the old batch while the next one waits.
+    cluster.advance(5 * SECOND);
+    let next = cluster.send_program(A);
+    assert_eq!(cluster.machine(A).batches.len(), 2);
+    cluster.evaluate(A, adds(1));
+    assert_eq!((cluster.outcome(next), cluster.counter(A)), (None, 1));
+}
+
+#[test]
+fn a_batch_that_cannot_be_proposed_is_evaluated_by_the_next_leader() {
+    let mut cluster = start(&[A, B, C], &[]);
+    let request = cluster.send_program(A);
+    // While it transfers its leadership, a leader appends nothing.
+    cluster.input(A, Input::Stopping);
+    cluster.evaluate(A, adds(1));
+    cluster.advance(SECOND);
+    assert_eq!(cluster.outcome(request), None);
+    let leader = cluster.leader().unwrap();
+    cluster.evaluate(leader, adds(1));
+    assert_eq!(cluster.outcome(request), Some(DONE));
+    assert_eq!(cluster.counter(leader), 1);
+}
+
+#[test]
+fn effects_that_fit_into_no_message_are_refused() {
+    let mut cluster = start(&[A], &[]);
+    let request = cluster.send_program(A);
+    let (value, context) = (Bytes::from(vec![0; 19 << 20]), None);
+    let writes = vec![Write::new(KEY, WriteOp::Put { value, context })];
+    cluster.evaluate(A, Evaluation { writes, ..reads(1) });
+    let refused = Outcome::Unavailable(Unavailable::Overloaded);
+    assert_eq!(cluster.outcome(request), Some(refused));
+    assert_eq!(cluster.value(A, "n"), None);
+}
+
+#[test]
+fn a_deposed_leader_answers_no_program_that_only_reads() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.cut(A, &[B, C]);
+    let request = cluster.send_program(A);
+    cluster.evaluate(A, reads(1));
+    let leader = cluster.replace_leader();
+    cluster.heal();
+    assert_eq!(cluster.outcome(request), None);
+    cluster.evaluate(leader, reads(1));
+    assert_eq!(cluster.outcome(request), Some(DONE));
+}
+
+#[test]
+fn batches_that_were_replaced_in_the_log_are_evaluated_again() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.cut(A, &[B, C]);
+    let requests = [adds(1), reads(1), adds(1)].map(|evaluation| {
+        let request = cluster.send_program(A);
+        cluster.evaluate(A, evaluation);
+        request
+    });
+    let leader = cluster.replace_leader();
+    cluster.heal();
+    assert_eq!(requests.map(|one| cluster.outcome(one)), [None, None, None]);
+    cluster.evaluate(leader, adds(1));
+    assert_eq!(cluster.outcome(requests[0]), Some(DONE));
+    assert_eq!(cluster.evaluate(leader, adds(2)).programs.len(), 2);
+    assert_eq!(
+        requests.map(|one| cluster.outcome(one)),
+        [DONE; 3].map(Some)
+    );
+    assert_eq!(cluster.counter(leader), 3);
+}
+
+#[test]
+fn a_batch_that_the_next_leader_commits_is_not_evaluated_again() {
+    let mut cluster = start(&[A, B, C], &[]);
+    let request = cluster.send_program(A);
+    // The followers get the entry, and the leader hears no more of them.
+    cluster.cuts.extend([(B, A), (C, A)]);
+    cluster.evaluate(A, adds(1));
+    let leader = cluster.replace_leader();
+    cluster.heal();
+    assert!(cluster.machine(leader).batches.is_empty());
+    assert_eq!(cluster.outcome(request), Some(DONE));
+    assert_eq!(cluster.counter(leader), 1);
+}
+
+#[test]
+fn a_leader_of_a_new_term_does_not_trust_its_cache() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.replace_leader();
+    cluster.heal();
+    // Otherwise a sweep would be its first batch.
+    cluster.pause_writer(A);
+    cluster.advance(5 * SECOND);
+    assert_eq!(cluster.leader(), Some(A));
+    cluster.send_program(A);
+    assert!(cluster.machine(A).batches.is_empty());
+    cluster.resume_writer(A);
+    assert_eq!(cluster.evaluate(A, reads(1)).changed, None);
+}
+
+#[test]
+fn a_batch_below_an_installed_snapshot_is_unknown() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.cut(A, &[B, C]);
+    let request = cluster.send_program(A);
+    cluster.evaluate(A, adds(1));
+    let leader = cluster.replace_leader();
+    for number in 0..20_u8 {
+        let (value, context) = (Bytes::from(vec![0; 1_000_000]), None);
+        let put = WriteOp::Put { value, context };
+        let writes = vec![Write::new(vec![number].into(), put)];
+        cluster.send_program(leader);
+        cluster.evaluate(leader, Evaluation { writes, ..reads(1) });
+    }
+    cluster.advance(300 * MILLISECOND);
+    cluster.heal();
+    cluster.advance(SECOND);
+    assert_eq!(cluster.outcome(request), Some(Outcome::Unknown));
+}
+
+#[test]
+fn a_proposed_program_that_times_out_is_unknown() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.pause_writer(A);
+    cluster.timeout = 100 * MILLISECOND;
+    let request = cluster.send_program(A);
+    cluster.evaluate(A, adds(1));
+    cluster.advance(200 * MILLISECOND);
+    assert_eq!(cluster.outcome(request), Some(Outcome::Unknown));
+    cluster.resume_writer(A);
+    assert_eq!(cluster.counter(A), 1);
+}
+
+#[test]
+fn a_queued_program_that_times_out_is_never_evaluated() {
+    let mut cluster = start(&[A], &[]);
+    cluster.timeout = 100 * MILLISECOND;
+    let (slow, queued) = (cluster.send_program(A), cluster.send_program(A));
+    cluster.advance(200 * MILLISECOND);
+    assert_eq!(cluster.outcome(queued), Some(FAILED));
+    cluster.evaluate(A, adds(1));
+    assert_eq!(cluster.outcome(slow), Some(DONE));
+    assert!(cluster.machine(A).batches.is_empty());
+}
+
+/// Its node has given it up, and its client asks again.
+#[test]
+fn a_program_that_waits_takes_nothing_after_its_deadline() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.timeout = 100 * MILLISECOND;
+    let request = cluster.send_taker(B);
+    cluster.advance(SECOND);
+    assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
+    cluster.evaluate(A, adds(1));
+    assert_eq!(cluster.counter(A), 0);
+}
+
+#[test]
+fn as_many_programs_are_woken_as_there_are_things_to_take() {
+    let mut cluster = start(&[A], &[]);
+    let requests = [Bytes::from("other"), KEY, KEY, KEY].map(|key| cluster.wait_for(key));
+    cluster.send_program(A);
+    let ready = vec![(KEY, 2)];
+    cluster.evaluate(A, Evaluation { ready, ..adds(1) });
+    let outcomes = requests.map(|request| cluster.outcome(request));
+    assert_eq!(outcomes, [None, Some(SEND_AGAIN), Some(SEND_AGAIN), None]);
+}
+
+#[test]
+fn a_change_of_another_region_wakes_programs_and_reaches_the_evaluator() {
+    let mut cluster = start(&[A], &[D]);
+    let request = cluster.wait_for(KEY);
+    cluster.send_program(D);
+    cluster.evaluate(D, adds(1));
+    assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
+    cluster.send_program(A);
+    let changed = cluster.evaluate(A, reads(1)).changed.unwrap();
+    assert!(changed.iter().any(|record| record.key == KEY));
+}
+
+#[test]
+fn a_program_waits_only_as_long_as_its_request_says() {
+    let mut cluster = start(&[A], &[]);
+    let request = cluster.wait_for(KEY);
+    cluster.advance(400 * MILLISECOND);
+    assert_eq!(cluster.outcome(request), None);
+    cluster.advance(200 * MILLISECOND);
+    assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
+}
+
+#[test]
+fn a_program_that_waits_follows_the_leader() {
+    let mut cluster = start(&[A, B, C], &[]);
+    let request = cluster.wait_for(KEY);
+    cluster.input(A, Input::Stopping);
+    cluster.advance(200 * MILLISECOND);
+    let leader = cluster.leader().unwrap();
+    cluster.evaluate(leader, adds(1));
+    assert_eq!(cluster.outcome(request), Some(DONE));
+}
+
+#[test]
+fn a_program_that_has_done_a_part_is_sent_again() {
+    let mut cluster = start(&[A], &[]);
+    let request = cluster.send_taker(A);
+    let results = vec![Evaluated::Continues];
+    cluster.evaluate(A, Evaluation { results, ..adds(1) });
+    assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
+    assert_eq!(cluster.counter(A), 1);
+}
+
+#[test]
+fn changes_of_other_regions_wait_while_a_batch_is_evaluated() {
+    let mut cluster = start(&[A], &[D]);
+    cluster.send_program(A);
+    cluster.send_program(D);
+    cluster.evaluate(D, adds(1));
+    assert_eq!(cluster.counter(A), 0);
+    cluster.evaluate(A, adds(1));
+    cluster.advance(100 * MILLISECOND);
+    assert_eq!(cluster.counter(A), 2);
+}
+
+#[test]
+fn a_batch_waits_until_changes_of_other_regions_are_applied() {
+    let mut cluster = start(&[A], &[D]);
+    cluster.pause_writer(A);
+    cluster.send_program(D);
+    cluster.evaluate(D, adds(1));
+    cluster.send_program(A);
+    assert!(cluster.machine(A).batches.is_empty());
+    cluster.resume_writer(A);
+    assert_eq!(cluster.machine(A).batches.len(), 1);
+}
+
+/// The command may give a key more time, so the other region must not delete it.
+#[test]
+fn no_status_overtakes_a_slow_script_with_a_slow_writer() {
+    let mut cluster = start(&[A], &[D]);
+    cluster.send_program(A);
+    cluster.advance(19 * SECOND);
+    cluster.pause_writer(A);
+    let limit = cluster.evaluate(A, adds(1)).now.0 + COMMAND_MICROS_MAX;
+    cluster.advance(29 * SECOND);
+    assert!(cluster.complete_as_of() < limit);
+    cluster.resume_writer(A);
+    cluster.advance(2 * SECOND);
+    assert!(cluster.complete_as_of() > limit);
+    assert_eq!(cluster.counter(D), 1);
+}
+
+#[test]
+fn no_status_overtakes_a_command_of_an_earlier_leader() {
+    let mut cluster = start(&[A, B, C], &[D]);
+    cluster.send_program(A);
+    cluster.cuts.extend([(B, A), (C, A)]);
+    let limit = cluster.evaluate(A, adds(1)).now.0 + COMMAND_MICROS_MAX;
+    cluster.stop(A);
+    cluster.cut(B, &[C]);
+    cluster.advance(COMMAND_MICROS_MAX + SECOND);
+    cluster.pause_writer(B);
+    cluster.pause_writer(C);
+    cluster.heal();
+    cluster.advance(3 * SECOND);
+    assert!(cluster.complete_as_of() < limit);
+    cluster.resume_writer(B);
+    cluster.resume_writer(C);
+    cluster.advance(2 * SECOND);
+    assert!(cluster.complete_as_of() > limit);
+    assert_eq!(cluster.counter(D), 1);
+}
