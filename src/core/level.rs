@@ -12,6 +12,9 @@ pub const LEVEL: u16 = 7;
 /// The level of the first release. It has no [`Feature`].
 pub const FIRST_LEVEL: u16 = 1;
 
+/// In place of a level, while a new node does not know that of its cluster. It applies no writes of clients meanwhile.
+pub const NO_LEVEL: u16 = 0;
+
 /// What nodes may use only from a certain level on.
 ///
 /// Rules by which commands are applied depend on the level of the partition (`State::level`). All else depends on that of the cluster.
@@ -39,6 +42,10 @@ pub enum Feature {
     SelectInTransaction,
     /// The rules by which a Redis key is created, deleted, expires and changes its type in several regions.
     KeyLife,
+    /// Nodes tell each other their level, so that a new cluster begins with the newest. This depends on the level of a connection.
+    Founding,
+    /// Times to live run by the leader's clock, even if timestamps are ahead of it after a clock error.
+    ExpiryByClock,
 }
 
 impl Feature {
@@ -50,7 +57,7 @@ impl Feature {
             Self::Redis | Self::PubSub => 4,
             Self::Feed => 5,
             Self::FeedKeyExpiry | Self::StreamOrigins | Self::SelectInTransaction => 6,
-            Self::KeyLife => 7,
+            Self::KeyLife | Self::Founding | Self::ExpiryByClock => 7,
         }
     }
 

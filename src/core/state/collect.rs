@@ -12,7 +12,9 @@ use crate::expired::{ExpiredPage, ExpiredQuery};
 use crate::part::{cleared_tags, stored_key};
 use crate::record::{Clear, Record};
 use crate::store::{ColumnFamily, Span, Store, StoreError, load};
-use crate::{Origin, Part, PartitionId, Read, RecordKey, RegionId, Timestamp, VersionVector, Wall};
+use crate::{
+    Feature, Origin, Part, PartitionId, Read, RecordKey, RegionId, Timestamp, VersionVector, Wall,
+};
 
 use super::garbage::names_in;
 use super::{StateMachine, entries, names};
@@ -94,7 +96,10 @@ impl StateMachine {
             let record = self.load(&key, store)?;
             // Without their clear, members that are not deleted yet would come back.
             let cleared = names::cleared(self.partition, &stored);
-            let left = if store.get(ColumnFamily::Meta, &cleared)?.is_some() {
+            let is_too_new = record
+                .as_ref()
+                .is_some_and(|it| self.is_too_new_to_expire(it));
+            let left = if is_too_new || store.get(ColumnFamily::Meta, &cleared)?.is_some() {
                 record
             } else {
                 record.and_then(|record| record.collect(&self.state.coverage))
@@ -122,6 +127,19 @@ impl StateMachine {
             }
         }
         self.garbage.update(self.partition, store)
+    }
+
+    /// Whether a version that was written after the last collection expires before its time. That time may be from clocks that
+    /// were far ahead, so the version may still be live. The next collection covers it.
+    fn is_too_new_to_expire(&self, record: &Record) -> bool {
+        let Record::Siblings(siblings) = record else {
+            return false;
+        };
+        let coverage = &self.state.coverage;
+        let at = Wall(coverage.collected_at.micros);
+        let mut expired = siblings.versions.iter().filter(|one| !one.is_live(at));
+        Feature::ExpiryByClock.is_in(self.state.level)
+            && expired.any(|version| !coverage.collected.covers(version.dot))
     }
 
     /// Deletes some members or fields of a cleared collection. Returns whether none are left.

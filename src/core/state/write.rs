@@ -25,6 +25,8 @@ use super::{ChangeLogEntry, Rules, StateMachine, entries, names};
 pub(super) struct Change<'a> {
     pub(super) key: &'a Bytes,
     timestamp: Timestamp,
+    /// Values that expire by this time are gone.
+    expired_until: Wall,
     dot: Dot,
     expires: Option<Wall>,
     rules: &'a Rules,
@@ -133,7 +135,7 @@ impl StateMachine {
         for write in writes {
             let (result, keys) = self.apply_write(
                 write,
-                rules,
+                (rules, clock),
                 Dot {
                     origin,
                     number: upto + 1,
@@ -161,7 +163,7 @@ impl StateMachine {
     fn apply_write(
         &mut self,
         write: &Write,
-        rules: &Rules,
+        (rules, clock): (&Rules, Timestamp),
         dot: Dot,
         store: &mut impl Store,
     ) -> Result<(Result<Written, Denied>, Vec<RecordKey>), StoreError> {
@@ -179,9 +181,17 @@ impl StateMachine {
             };
             return Ok((result, Vec::new()));
         }
+        let timestamp = self.state.closed_timestamp.max(write.after).next();
+        // After a clock error, timestamps stay ahead until the clock has caught up. Times to live run by the clock, as for reads.
+        let now = if Feature::ExpiryByClock.is_in(self.state.level) {
+            clock
+        } else {
+            timestamp
+        };
         let mut change = Change {
             key: &write.key,
-            timestamp: self.state.closed_timestamp.max(write.after).next(),
+            timestamp,
+            expired_until: Wall(now.micros),
             dot,
             expires: write.expires,
             rules,
@@ -203,7 +213,10 @@ impl StateMachine {
             counter,
         };
         if let (Some(name), Some(key)) = (name, write.idempotency) {
-            let expires = names::idempotency_expires(self.partition, key.expires, key.id);
+            // Responses are deleted by timestamps, so this one must be kept longer by what those are ahead.
+            let ahead = timestamp.micros.saturating_sub(now.micros);
+            let kept_until = Wall(key.expires.0.saturating_add(ahead));
+            let expires = names::idempotency_expires(self.partition, kept_until, key.id);
             self.garbage.add(expires, store);
             let response = Response {
                 written,
@@ -321,8 +334,8 @@ impl StateMachine {
         change.etag = stored.as_deref().map(etag_of);
         let now = change.now();
         let is_live = current.as_ref().is_some_and(|record| match record {
-            Record::Latest(version) => version.is_live(now),
-            Record::Siblings(siblings) => siblings.latest(now).is_some(),
+            Record::Latest(version) => version.is_live(change.expired_until),
+            Record::Siblings(siblings) => siblings.latest(change.expired_until).is_some(),
             Record::Counter(_) | Record::Clear(_) | Record::Conflict(_) => false,
         });
         let etag = change.etag.filter(|_| is_live);

@@ -2,6 +2,7 @@
 //! `tests/cluster` look for unknown ones.
 
 mod anti_entropy;
+mod clock_errors;
 mod deletes;
 mod feed;
 mod listings;
