@@ -108,7 +108,7 @@ impl<N: NodeHandle> Api<N> {
             }
             let page_request = RequestContext {
                 timeout: time_left,
-                consistency: Some(Consistency::Eventual),
+                consistency: Some(request.consistency.unwrap_or(Consistency::Eventual)),
                 ..request.clone()
             };
             let index = cursor.index;

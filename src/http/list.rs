@@ -71,8 +71,9 @@ impl ListParameters {
         request: &RequestContext<'_>,
         partitions: u16,
     ) -> Result<Self, Problem> {
-        if !matches!(request.consistency, None | Some(Consistency::Eventual)) {
-            let message = "listings always read at `eventual`: leave out Sterna-Consistency";
+        if request.consistency == Some(Consistency::AllRegions) {
+            let message =
+                "a listing reads one region: use `regional` or `eventual` as Sterna-Consistency";
             return Err(Problem::new(ErrorKind::BadLevel, message));
         }
         let mut query = ListingQuery {

@@ -9,6 +9,7 @@ use sterna_wire::parse_timestamp;
 
 use crate::http::{Client, keyspace_path};
 
+use super::listing::ListingArgs;
 use super::options::{NodeArgs, parse_name};
 use super::{CommandError, Exit, table};
 
@@ -33,6 +34,8 @@ Examples:
 pub struct ConflictsArgs {
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    listing: ListingArgs,
     /// Print JSON, one object in each line
     #[arg(long)]
     json: bool,
@@ -95,10 +98,12 @@ impl ConflictsArgs {
         mut action: impl FnMut(Conflict) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
         let path = keyspace_path("conflicts", &self.keyspace);
+        let mut listing = self.listing.listing(client);
         let mut cursor = None;
         loop {
-            let from = ("cursor", cursor.as_deref());
-            let page = client.page(&path, PAGE_CONFLICTS, from).await?.body;
+            let page = listing
+                .page(&path, PAGE_CONFLICTS, cursor.as_deref())
+                .await?;
             page.items.into_iter().try_for_each(&mut action)?;
             cursor = page.next;
             if cursor.is_none() {

@@ -9,6 +9,7 @@ use sterna_wire::json::Item;
 
 use crate::http::{keyspace_path, segment};
 
+use super::listing::ListingArgs;
 use super::options::{NodeArgs, parse_name};
 use super::{CommandError, Exit};
 
@@ -17,7 +18,7 @@ const PAGE_KEYS: usize = 1000;
 
 /// List the keys of a keyspace, in the order of their hashes.
 ///
-/// With --prefix, it still reads the whole keyspace. Reads with consistency level `eventual`. With --limit, the cursor for the next keys is the last line on the error
+/// With --prefix, it still reads the whole keyspace. With --limit, the cursor for the next keys is the last line on the error
 /// stream.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -32,6 +33,8 @@ Examples:
 pub struct LsArgs {
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    listing: ListingArgs,
     /// Keyspace
     #[arg(long, short = 'k', default_value = "default", value_name = "NAME")]
     keyspace: String,
@@ -74,14 +77,15 @@ enum Kind {
 
 impl LsArgs {
     pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
-        let client = self.node.client()?;
+        let mut listing = self.listing.listing(&self.node.client()?);
         let path = self.path()?;
         let mut cursor = self.cursor.clone();
         let mut left = self.limit.unwrap_or(usize::MAX);
         while left > 0 {
-            let from = ("cursor", cursor.as_deref());
             let limit = left.min(PAGE_KEYS);
-            let page = client.page::<Item>(&path, limit, from).await?.body;
+            let page = listing
+                .page::<Item>(&path, limit, cursor.as_deref())
+                .await?;
             for item in &page.items {
                 self.print(out, item)?;
             }

@@ -10,6 +10,7 @@ mod fake;
 mod kv;
 mod lab;
 mod link;
+mod listing;
 mod ls;
 mod map;
 mod options;

@@ -9,13 +9,13 @@ use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
-use sterna_core::Consistency;
 use sterna_wire::Blob;
 use sterna_wire::json::Item;
 use tokio::time::Instant;
 
-use crate::http::{Client, Error, Page, keyspace_path};
+use crate::http::{Error, Page, keyspace_path};
 
+use super::super::listing::{Listing, ListingArgs};
 use super::super::options::{NodeArgs, duration};
 use super::super::table::scaled;
 use super::super::{CommandError, Exit};
@@ -36,7 +36,8 @@ const SHOWN_MAX: usize = 20;
 /// NDJSON lines are {"key":…,"value":…}, with {"b64":…} for bytes that are not UTF-8. CSV and TSV have the columns key
 /// and value. With --records, only the values are written, as the import of whole records had them.
 ///
-/// Without --all, changes during the export may be missing. Counters, sets and maps are left out, and so are values with a
+/// The file has all that the region had acknowledged before the export began. Without --all, changes during
+/// the export may be missing. Counters, sets and maps are left out, and so are values with a
 /// time to live, such as locks. Of several concurrent values only the last written is exported.
 ///
 /// With --all, the file has everything that the keyspace had at the end of the export. Counters, members and fields have lines
@@ -59,6 +60,8 @@ Examples:
 pub struct ExportArgs {
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    listing: ListingArgs,
     /// Keyspace
     #[arg(long, short = 'k', default_value = "default", value_name = "NAME")]
     keyspace: String,
@@ -138,13 +141,13 @@ impl ExportArgs {
         // Fails at once if no node responds, while pages are tried again.
         let status = client.status().await?;
         let begin = progress.cursor.as_deref().unwrap_or(START);
-        // Other replicas may lack what was written just before.
-        let exact = client.clone().with_consistency(Some(Consistency::Regional));
-        let feed = || Feed::new((&exact, &status), &self.keyspace, begin, self.patience);
+        let mut listing = self.listing.listing(&client);
+        let client = client.with_consistency(Some(self.listing.consistency));
+        let feed = || Feed::new((&client, &status), &self.keyspace, begin, self.patience);
         let mut feed = self.all.then(feed).transpose()?;
         let bytes = progress.bytes;
         // Read the first page before an older file is overwritten.
-        let mut text = self.next(&client, &mut feed, &mut progress).await?;
+        let mut text = self.next(&mut listing, &mut feed, &mut progress).await?;
         let opened = (!is_output).then(|| open_at(&self.file, bytes));
         let mut file = opened.transpose()?;
         let bar = match &file {
@@ -173,7 +176,7 @@ impl ExportArgs {
                 break;
             }
             let next = tokio::select! {
-                text = self.next(&client, &mut feed, &mut progress) => text.map_err(|error| error.to_string()),
+                text = self.next(&mut listing, &mut feed, &mut progress) => text.map_err(|error| error.to_string()),
                 () = &mut interrupt => Err("interrupted".to_owned()),
             };
             let how = if has_checkpoint {
@@ -232,12 +235,12 @@ impl ExportArgs {
     /// Reads the next page, and returns it as text in the format of the file.
     async fn next(
         &self,
-        client: &Client,
+        listing: &mut Listing,
         feed: &mut Option<Feed>,
         progress: &mut Progress,
     ) -> Result<Vec<u8>, CommandError> {
         let Some(feed) = feed else {
-            return progress.add(&self.page(client, progress).await?);
+            return progress.add(&self.page(listing, progress).await?);
         };
         let page = feed.next().await?;
         let text = page.text().into_bytes();
@@ -248,13 +251,15 @@ impl ExportArgs {
     }
 
     /// Reads the next page of values. Tries again while that may help.
-    async fn page(&self, client: &Client, progress: &Progress) -> Result<Page<Item>, Error> {
+    async fn page(&self, listing: &mut Listing, progress: &Progress) -> Result<Page<Item>, Error> {
         let path = keyspace_path("kv", &self.keyspace) + "?values=true";
         let mut backoff = Backoff::new(self.patience);
         loop {
-            let cursor = ("cursor", progress.cursor.as_deref());
-            match client.page(&path, PAGE_ROWS, cursor).await {
-                Ok(reply) => return Ok(reply.body),
+            match listing
+                .page(&path, PAGE_ROWS, progress.cursor.as_deref())
+                .await
+            {
+                Ok(page) => return Ok(page),
                 Err(error) => backoff.pause(error).await?,
             }
         }

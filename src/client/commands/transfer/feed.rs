@@ -70,6 +70,7 @@ impl Feed {
         position: &str,
         patience: Duration,
     ) -> Result<Self, CommandError> {
+        check_feed_level(status)?;
         let mut clients = clients((client, status), keyspace)?;
         Ok(Self {
             client: clients.pop_front().unwrap_or_else(|| client.clone()),
@@ -142,6 +143,20 @@ impl Feed {
         let after = segment(self.position.as_bytes());
         let path = format!("{path}after={after}&limit={limit}{more}");
         Ok(self.client.get_json(&path).await?.body)
+    }
+}
+
+/// Refuses to read or write the change feed of a cluster whose level has none. The node would answer `unavailable`, and the
+/// request would be repeated in vain.
+pub(super) fn check_feed_level(status: &Status) -> Result<(), CommandError> {
+    // A node that is not ready may be about to learn a higher level.
+    match status.level.filter(|_| status.ready) {
+        Some(level) if !Feature::Feed.is_in(level) => Err(CommandError::usage(format!(
+            "this command needs the change feed of level {}, but the cluster has level {level}, so that nodes of earlier releases can \
+             take part. If all nodes run this release, type `sterna upgrade finish`",
+            Feature::Feed.level()
+        ))),
+        Some(_) | None => Ok(()),
     }
 }
 

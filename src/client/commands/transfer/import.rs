@@ -25,7 +25,7 @@ use super::super::table::scaled;
 use super::super::{CommandError, Exit};
 use super::backoff::interrupted;
 use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
-use super::feed::{find_keyspace, nearest};
+use super::feed::{check_feed_level, find_keyspace, nearest};
 use super::json::IF_PLAIN;
 use super::sender::{RecordError, Row, Sender};
 use super::source::{Layout, Record, Source};
@@ -147,6 +147,7 @@ impl ImportArgs {
         let sender = Sender {
             client: nearest((&client, &status), name)?,
             path: if self.layout.has_lines() {
+                check_feed_level(&status)?;
                 keyspace_path("changes", name)
             } else {
                 keyspace_path("batch", name) + "/put"

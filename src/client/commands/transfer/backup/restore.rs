@@ -16,7 +16,7 @@ use crate::http::{Client, keyspace_path};
 
 use super::super::super::options::{NodeArgs, duration};
 use super::super::super::{CommandError, Exit};
-use super::super::feed::{Feed, START, nearest};
+use super::super::feed::{Feed, START, check_feed_level, nearest};
 use super::super::sender::{RecordError, Row, Sender};
 use super::catalog::{Backups, Keyspace, chain, check_lines, is_name, lines, load};
 use super::survey::Survey;
@@ -79,6 +79,8 @@ impl RestoreArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let client = self.node.client()?;
         let status = client.status().await?;
+        // Before the backups are read, which may take long.
+        check_feed_level(&status)?;
         let (backups, start) = (load(&self.dir)?, Instant::now());
         let mut by_then = backups
             .iter()

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::super::tests::{LINES, Setup};
 
@@ -179,4 +180,25 @@ async fn a_backup_waits_for_other_regions_once() {
     setup.run("backup @backups").await;
     let levels = setup.fake.headers("sterna-consistency");
     assert_eq!(levels, ["all_regions", "regional"]);
+}
+
+#[tokio::test]
+async fn commands_that_need_the_feed_refuse_a_lower_level_at_once() {
+    let setup = backed_up().await;
+    fs::write(setup.dir.path().join("all.ndjson"), LINES).unwrap();
+    setup.fake.state().levels = Some((4, 7));
+    for line in [
+        "backup @backups",
+        "restore @backups",
+        "export @new.ndjson --all",
+        "import @all.ndjson",
+        "watch",
+    ] {
+        let ended = tokio::time::timeout(Duration::from_secs(10), setup.run(line)).await;
+        let output = ended.expect(line);
+        assert!(
+            output.contains("has level 4") && output.contains("`sterna upgrade finish`"),
+            "{line}: {output}"
+        );
+    }
 }
