@@ -15,7 +15,8 @@ use sterna::node::{Handle, MetadataChange, NotReady, Subscriber, stored_revision
 use sterna::placement::METADATA_KEY;
 use sterna_core::node::{METADATA, Publication, Topic, TopicKind};
 use sterna_core::{
-    Consistency, KeyspaceId, LEVEL, Operation, Outcome, Refusal, Unavailable, Write, WriteOp,
+    Consistency, FIRST_LEVEL, KeyspaceId, LEVEL, Operation, Outcome, Refusal, Unavailable, Write,
+    WriteOp,
 };
 use tokio::time::{Instant, interval, timeout};
 
@@ -212,7 +213,8 @@ async fn a_keyspace_of_another_region_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgrade_is_finished_only_when_all_nodes_are_there() {
-    let mut cluster = three("upgrade", "").await;
+    let text = topology("upgrade", &[("us", 1), ("eu", 1), ("ap", 1)], "", "");
+    let mut cluster = Cluster::start_at(&text, Some(FIRST_LEVEL)).await;
     let raise = async |cluster: &Cluster, epoch| {
         let level = LEVEL;
         let change = MetadataChange::Raise { epoch, level };
@@ -291,7 +293,8 @@ async fn received(subscriber: &Subscriber, count: usize) -> Vec<String> {
 async fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
     const COUNT: usize = 10_000;
     let regions = [("us", 3), ("eu", 2), ("ap", 1)];
-    let mut cluster = Cluster::start(&topology("pubsub", &regions, "", "")).await;
+    let mut cluster =
+        Cluster::start_at(&topology("pubsub", &regions, "", ""), Some(FIRST_LEVEL)).await;
     let names = ["us-1", "us-2", "us-3", "eu-1", "eu-2", "ap-1"];
     let topic = Topic {
         keyspace: KeyspaceId::of(KEYSPACE),

@@ -13,12 +13,18 @@ mod chaos;
 mod command;
 #[path = "cluster/src/history.rs"]
 mod history;
+#[path = "crash/levels.rs"]
+mod levels;
 #[path = "harness/lifecycle.rs"]
 mod lifecycle;
+#[path = "crash/listings.rs"]
+mod listings;
 #[path = "crash/lost_region.rs"]
 mod lost_region;
 #[path = "harness/process.rs"]
 mod process;
+#[path = "crash/redis_load.rs"]
+mod redis_load;
 #[path = "harness/topology.rs"]
 mod topology;
 #[path = "crash/upgrade.rs"]

@@ -249,6 +249,7 @@ impl NodeHandle for Arc<Fake> {
             complete_until: BTreeMap::from([(partition, Wall(1_764_000_000_123_456))]),
         };
         Arc::new(View {
+            lowest_level: None,
             partitions: 8,
             with_leader: 7,
             leading: 6,

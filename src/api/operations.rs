@@ -264,6 +264,7 @@ fn disk_shortage(reason: &NotReady) -> Option<&DiskShortage> {
         NotReady::Stopping
         | NotReady::Partitions { .. }
         | NotReady::Topology
+        | NotReady::Founding
         | NotReady::Overloaded { .. } => None,
     }
 }

@@ -59,6 +59,23 @@ pub(super) fn read_revision(data: &Path) -> Result<Option<Revision>, ServerError
     stored_revision(data).map_err(ServerError::file("read the topology in", data))
 }
 
+/// Says so if the cluster runs without some options of its file.
+pub(super) fn explain_deferred(
+    out: &mut dyn Write,
+    file: &str,
+    revision: &Revision,
+) -> io::Result<()> {
+    if revision.deferred_text.is_none() {
+        return Ok(());
+    }
+    writeln!(
+        out,
+        "the cluster has level {}, so that nodes can go back to an earlier release. Options in {file} that need a higher level, such \
+         as Redis keyspaces, take effect with `sterna upgrade finish`",
+        revision.level
+    )
+}
+
 /// Starts a node and its servers.
 pub(super) async fn start(
     region: &Region,

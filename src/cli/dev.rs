@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::try_join_all;
 use sterna_client::commands::{Exit, read_topology, stop_signal};
-use sterna_core::LEVEL;
+use sterna_core::{FIRST_LEVEL, LEVEL};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
@@ -24,7 +24,9 @@ use crate::storage::DataDir;
 
 use super::ServerError;
 use super::cert::now;
-use super::cluster::{NodeOptions, emulate_links, lock, read_revision, run, start};
+use super::cluster::{
+    NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start,
+};
 use super::file_limit::FileLimit;
 use super::live::watch;
 use super::web_pages::WebPages;
@@ -79,17 +81,20 @@ impl DevArgs {
     pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, ServerError> {
         let (name, text) =
             read_or_default(self.topology.as_deref(), Path::new(DEFAULT_TOPOLOGY.0))?;
-        let mut first = Revision::first(&name, &text)?;
+        let first = Revision::first(&name, &text)?;
         let cluster = first.topology()?.cluster;
         let default = || Path::new("data").join(&cluster);
         let data = self.data.clone().unwrap_or_else(default);
         let directory = lock(&data)?;
-        if !has_nodes(&data).map_err(ServerError::file("read", &data))? {
-            // No earlier release takes part in a new cluster.
-            first.level = LEVEL;
-        }
-        let revision = first.or_stored(newest(&data)?);
-        if revision.text != text {
+        let revision = match newest(&data)? {
+            // All nodes are in this process, so they need not ask each other whether the cluster is new.
+            None if !has_nodes(&data).map_err(ServerError::file("read", &data))? => {
+                first.with_level(LEVEL)
+            }
+            stored => first.or_stored(stored)?,
+        };
+        explain_deferred(out, &name, &revision)?;
+        if revision.epoch > 0 && revision.text != text {
             writeln!(
                 out,
                 "using the topology that the cluster has stored, which differs from {name}"
@@ -216,7 +221,7 @@ impl DevCluster {
                     node: node.name.clone(),
                 };
                 let data = lock(&self.data.path().join(&node.name))?;
-                if revision.epoch == 0 && revision.level > 1 {
+                if revision.epoch == 0 && revision.level > FIRST_LEVEL {
                     // Nobody else stores the level before the first change.
                     store_revision(data.path(), revision)
                         .map_err(ServerError::file("write to", data.path()))?;

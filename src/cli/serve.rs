@@ -14,13 +14,15 @@ use sterna_core::NodeId;
 use crate::api::{AuditLog, Connections};
 use crate::http::{AllowedHosts, HttpLimits, Options, Security};
 use crate::net::{HttpTls, Identity, small_buffers};
-use crate::node::{RunningNode, StartMode, store_revision, was_removed};
+use crate::node::{RunningNode, StartMode, has_no_level, store_revision, was_removed};
 use crate::placement::{self, Revision, Topology};
 use crate::storage::CacheSize;
 
 use super::ServerError;
 use super::cert::host_of;
-use super::cluster::{NodeOptions, emulate_links, lock, read_revision, run, start};
+use super::cluster::{
+    NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start,
+};
 use super::file_limit::FileLimit;
 use super::renewal::follow_certificates;
 use super::web_pages::WebPages;
@@ -246,8 +248,11 @@ fn open_revision(
     let revision = match read_revision(data)? {
         // The others know this node, and perhaps more, by the addresses of the first file.
         Some(stored) if stored.has_same_topology(&topology) => stored,
-        stored => first.or_stored(stored),
+        // The node stores the topology when it has learned the level.
+        None if has_no_level(data) => return Ok((topology, first)),
+        stored => first.or_stored(stored)?,
     };
+    explain_deferred(out, &file.display().to_string(), &revision)?;
     if revision.epoch == 0 {
         store_revision(data, &revision).map_err(ServerError::file("write to", data))?;
     } else if !revision.has_same_topology(&topology) {

@@ -119,7 +119,9 @@ pub(super) fn problem(error: &TopologyChangeError) -> Problem {
     let code: Code = match error {
         TopologyChangeError::Change(_) => Code::BadTopology,
         TopologyChangeError::Conflict { .. } | TopologyChangeError::Moving => Code::TopologyChanged,
-        TopologyChangeError::Unreachable { .. } => ErrorKind::Unavailable.into(),
+        TopologyChangeError::Unreachable { .. } | TopologyChangeError::Founding => {
+            ErrorKind::Unavailable.into()
+        }
         TopologyChangeError::Unknown => ErrorKind::UnknownOutcome.into(),
         TopologyChangeError::Damaged(_) => ErrorKind::Internal.into(),
     };

@@ -57,7 +57,10 @@ impl Lane {
     /// The lane of a message.
     pub fn of(message: &Message) -> Self {
         match message {
-            Message::Hello { .. } | Message::IsMember { .. } | Message::Removed(_) => Self::Control,
+            Message::Hello { .. }
+            | Message::IsMember { .. }
+            | Message::Removed(_)
+            | Message::Level(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
             Message::Request { .. } | Message::Response { .. } | Message::Goodbye { .. } => {
                 Self::Requests

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use sterna_core::node::{
-    ClockDifferences, DiskSpace, Input, Layout, METADATA, Node, Output, Present, Report, RequestId,
-    TICK,
+    ClockDifferences, DiskSpace, Input, Layout, METADATA, Message, Node, Output, Present, Report,
+    RequestId, TICK,
 };
 use sterna_core::{Duration, NodeId, Outcome, PartitionId, Time, Unavailable};
 use tokio::sync::{mpsc, oneshot};
@@ -171,10 +171,14 @@ impl EventLoop {
             Event::Store(input) => self.node.step(now, input),
             Event::Net(NetEvent::Connected { peer }) => {
                 self.pass_to_pubsub(NetEvent::Connected { peer });
+                self.shared
+                    .founding
+                    .on_connected(peer, &self.shared.network);
                 self.node.step(now, Input::Connected(peer));
             }
             Event::Net(NetEvent::Disconnected { peer }) => {
                 self.pass_to_pubsub(NetEvent::Disconnected { peer });
+                self.shared.founding.on_disconnected(peer);
                 self.node.step(now, Input::Disconnected(peer));
             }
             Event::Net(
@@ -192,7 +196,12 @@ impl EventLoop {
                 ..
             }) => {
                 for message in messages {
-                    self.node.step(now, Input::Message(from, message));
+                    if let Message::Level(report) = message {
+                        let shared = &self.shared;
+                        shared.founding.on_report(from, report, &shared.network);
+                    } else {
+                        self.node.step(now, Input::Message(from, message));
+                    }
                 }
                 drop(permit);
             }

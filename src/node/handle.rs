@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use sterna_core::Unavailable;
 use sterna_core::node::{Layout, View};
-use sterna_core::{Duration, LEVEL, NodeId, Operation, Outcome, PartitionId, Request, Time, Wall};
+use sterna_core::{
+    Duration, Feature, LEVEL, NodeId, Operation, Outcome, PartitionId, Request, Time, Wall,
+};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -16,6 +18,7 @@ use crate::placement::{Revision, Topology};
 use crate::storage::{ScrubStats, Store};
 
 use super::clock::Clock;
+use super::founding::Founding;
 use super::latency::{LatencyRecorder, LatencySummary};
 use super::pubsub::PubSub;
 use super::ready::{DiskShortage, NotReady};
@@ -43,6 +46,7 @@ pub(super) struct NodeState {
     /// See [`StartOptions::file`](super::StartOptions::file).
     pub(super) file: Arc<Topology>,
     pub(super) revision: watch::Sender<Arc<Revision>>,
+    pub(super) founding: Founding,
     pub(super) is_removed: watch::Sender<bool>,
     /// The cluster has a later topology that this node cannot use.
     pub(super) is_outdated: AtomicBool,
@@ -149,10 +153,14 @@ impl Handle {
         let is_write = request.operation.may_write();
         let (reply, answer) = oneshot::channel();
         let started_at = self.shared.clock.time();
+        let deadline = started_at.after(timeout);
+        if is_write {
+            self.shared.founding.on_write(deadline);
+        }
         let call = Call {
             request,
             started_at,
-            deadline: started_at.after(timeout),
+            deadline,
             reply,
             permit,
         };
@@ -379,11 +387,25 @@ impl Handle {
         let reasons = [
             is_stopping.then_some(NotReady::Stopping),
             (view.with_leader < view.partitions).then_some(partitions),
+            self.is_founding(&view).then_some(NotReady::Founding),
             DiskShortage::of(limits, self.disk_free()).map(NotReady::Disk),
             is_outdated.then_some(NotReady::Topology),
             self.is_full().then_some(overloaded),
         ];
         reasons.into_iter().flatten().collect()
+    }
+
+    /// Whether the node is asking for the level of the cluster, or a partition lacks the level with which that was founded.
+    fn is_founding(&self, view: &View) -> bool {
+        if self.shared.founding.is_asking(self.shared.clock.time()) {
+            return true;
+        }
+        let revision = self.revision();
+        revision.epoch == 0
+            && Feature::Founding.is_in(revision.level)
+            && view
+                .lowest_level
+                .is_some_and(|level| level < revision.level)
     }
 
     /// The digests of all partitions on this node, including everything that was applied before the call. Takes up to 0.2 s.

@@ -22,6 +22,7 @@ use crate::placement::{
 use crate::storage::file;
 
 use super::handle::Handle;
+use super::ready::NotReady;
 
 /// The node that made a change answers after it has read the change itself, or after this time.
 const ADOPT_MAX: Duration = Duration::from_secs(2);
@@ -91,6 +92,9 @@ pub enum TopologyChangeError {
         /// The home region.
         home: String,
     },
+    /// This node does not know the level of the cluster yet.
+    #[error("{}, and try again", NotReady::Founding)]
+    Founding,
     /// The write may have succeeded.
     #[error("the outcome is unknown: look at the topology, and try again")]
     Unknown,
@@ -109,6 +113,11 @@ pub fn stored_revision(data: &Path) -> io::Result<Option<Revision>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Whether a data directory has a stored topology; blocks.
+pub(super) fn has_stored_revision(data: &Path) -> bool {
+    data.join(FILE).exists()
 }
 
 /// Stores a topology for the next start; blocks.
@@ -176,7 +185,9 @@ impl Handle {
         let mut revision = Revision::parse(&entry.value)
             .map_err(|error| TopologyChangeError::Damaged(error.to_string()))?;
         // A forced change may come from a region that did not know the level. Levels never fall.
-        revision.level = revision.level.max(self.revision().level);
+        if self.shared.founding.has_level() {
+            revision.level = revision.level.max(self.revision().level);
+        }
         Ok(Some((revision, value.etag)))
     }
 
@@ -206,6 +217,15 @@ impl Handle {
         is_forced: bool,
     ) -> Result<Revision, TopologyChangeError> {
         let until = Instant::now() + TIMEOUT;
+        // The change stores the level.
+        let founding = &self.shared.founding;
+        founding.on_write(self.shared.clock.time().after(TIMEOUT));
+        while !founding.has_level() {
+            if Instant::now() >= until {
+                return Err(TopologyChangeError::Founding);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
         loop {
             let changed = self.try_change(change.clone(), by.clone(), is_forced).await;
             // Perhaps the home region has just started, or its leader is changing. Nothing has happened.

@@ -3,6 +3,7 @@
 mod clock;
 mod disk;
 mod event_loop;
+mod founding;
 mod handle;
 mod latency;
 mod metadata;
@@ -14,6 +15,7 @@ mod tasks;
 mod watch;
 
 pub use clock::Clock;
+pub use founding::has_no_level;
 pub use handle::{Handle, NodeStats, PartitionDigest};
 pub use latency::LatencySummary;
 pub use metadata::{MetadataChange, TopologyChangeError, store_revision, stored_revision};

@@ -19,6 +19,8 @@ pub enum NotReady {
         /// How many of them have a leader and a complete replica here.
         with_leader: usize,
     },
+    /// The node is new, and does not know the level of the cluster yet, or its partitions do not have it yet.
+    Founding,
     /// The disk is almost full.
     Disk(DiskShortage),
     /// The cluster has a topology that this node cannot use.
@@ -72,6 +74,9 @@ impl fmt::Display for NotReady {
                 f,
                 "{with_leader} of {all} partitions are available: a majority of the replicas in the region must be up, and a node \
                  with a new disk gets its data first"
+            ),
+            Self::Founding => f.write_str(
+                "the node is new, and is agreeing with the other nodes on the level of the cluster: start all of them",
             ),
             Self::Disk(shortage) => write!(f, "clients' writes are refused: {shortage}"),
             Self::Topology => f.write_str(

@@ -1,6 +1,7 @@
 //! Starts and stops a node.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,7 +10,7 @@ use arc_swap::ArcSwap;
 use quinn::AsyncUdpSocket;
 use sterna_core::node::{LOG_ENTRIES_MAX, Layout, Node, NodeConfig, UNAPPLIED_BYTES_MAX};
 use sterna_core::replicate::Settings;
-use sterna_core::{Duration, Limits, NodeId};
+use sterna_core::{Duration, Limits, NO_LEVEL, NodeId};
 use tokio::sync::{self, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +21,7 @@ use crate::storage::{CacheSize, DataDir, Error, Store, StoreOptions, WhenDamaged
 use super::clock::Clock;
 use super::disk;
 use super::event_loop::{EventLoop, LoopState};
+use super::founding::{Founding, mark_if_new, report_of};
 use super::handle::{Handle, NodeState};
 use super::latency::LatencyRecorder;
 use super::pubsub::{self, PubSub};
@@ -51,7 +53,7 @@ pub enum StartMode {
 pub struct StartOptions {
     /// The cluster, as it is described by `revision`, with moved ports.
     pub topology: Arc<Topology>,
-    /// The version of the topology.
+    /// The version of the topology. With an empty data directory, the node learns its level from the other nodes.
     pub revision: Revision,
     /// The topology file with which the process was started. It decides where this node listens. The other nodes may also be found
     /// there, if they are not where the cluster knows them.
@@ -86,6 +88,14 @@ pub enum StartError {
         /// The cause.
         error: Error,
     },
+    /// The data directory cannot be written.
+    #[error("write to {data}: {error}")]
+    Directory {
+        /// The data directory.
+        data: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
     /// The process is already stopping.
     #[error("the start was interrupted: the process is stopping")]
     Interrupted,
@@ -118,6 +128,7 @@ impl RunningNode {
             (options.revision.epoch, options.revision.level),
             options.node,
         );
+        let has_level = has_level(&options).await?;
         let store_options = StoreOptions {
             node: options.node,
             partitions: topology.partitions,
@@ -135,7 +146,10 @@ impl RunningNode {
         };
         let clock = Clock::new();
         let now = clock.now();
-        let (directory, node_layout) = (options.data.clone(), layout.clone());
+        let (directory, mut node_layout) = (options.data.clone(), layout.clone());
+        if !has_level {
+            node_layout.level = NO_LEVEL;
+        }
         let data = options.data.path().to_owned();
         let (events, store_events) = mpsc::channel(STORE_EVENTS_MAX);
         let recovers_without_quorum = options.mode == StartMode::WithoutQuorum;
@@ -185,9 +199,12 @@ impl RunningNode {
             Network::start(net_config, options.socket, options.identity, peers)?;
         let free = disk::free_bytes(data.clone()).await;
         network.set_removed(options.revision.removed.clone());
-        network.set_level(options.revision.level);
+        if has_level {
+            network.set_level(options.revision.level);
+        }
         let shared = Arc::new(NodeState {
             node: options.node,
+            founding: Founding::new(has_level.then(|| report_of(&options.revision))),
             is_removed: sync::watch::Sender::new(false),
             is_outdated: AtomicBool::new(false),
             revision: sync::watch::Sender::new(Arc::new(options.revision)),
@@ -277,6 +294,19 @@ impl RunningNode {
         _ = Tasks::blocking(move || shared.store.close()).await;
         drop(self.data);
     }
+}
+
+/// Whether the level in the options is that of the cluster. Otherwise the node is new, and must ask the others.
+async fn has_level(options: &StartOptions) -> Result<bool, StartError> {
+    if options.revision.epoch > 0 || options.mode == StartMode::ExportOnly {
+        return Ok(true);
+    }
+    let data = options.data.path().to_owned();
+    let marked = Tasks::blocking(move || {
+        mark_if_new(&data).map_err(|error| StartError::Directory { data, error })
+    });
+    let is_new = marked.await.ok_or(StartError::Interrupted)??;
+    Ok(!is_new)
 }
 
 /// Claims the store for this build when it has run for a while.

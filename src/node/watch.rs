@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use sterna_core::node::{Layout, METADATA, SettledReport};
 use sterna_core::{
-    Data, Duration, FieldValue, NodeId, Operation, Outcome, Part, PartitionId, ReadWhat, Token,
-    Write, WriteOp, codec,
+    Data, Duration, FIRST_LEVEL, FieldValue, NodeId, Operation, Outcome, Part, PartitionId,
+    ReadWhat, Token, Write, WriteOp, codec,
 };
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -18,13 +18,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::placement::{METADATA_KEY, Revision, Topology, layout};
 
+use super::founding::{Decision, report_of, store_level};
 use super::handle::Handle;
-use super::metadata::{MetadataChange, TIMEOUT, TopologyChangeError, request, store_revision};
+use super::metadata::{MetadataChange, TIMEOUT, TopologyChangeError, request};
 use super::start::peers;
 use super::tasks::Tasks;
 
 /// How often a node looks for a new topology.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
+/// How often a node without a level asks the others for theirs.
+const FOUND_EVERY: Duration = Duration::from_millis(100);
 /// An empty file that a removed node leaves in its data directory.
 const REMOVED_FILE: &str = "removed";
 /// How often a node that has lost contact asks whether it was removed.
@@ -92,25 +95,106 @@ pub(super) async fn watch(
         moved_at: None,
     };
     let mut asked_at = Instant::now();
-    while stop
-        .run_until_cancelled(handle.shared.clock.next_multiple_of(WATCH_EVERY))
-        .await
-        .is_some()
-    {
+    let founding = &handle.shared.founding;
+    loop {
+        let every = if founding.has_level() {
+            WATCH_EVERY
+        } else {
+            FOUND_EVERY
+        };
+        let tick = handle.shared.clock.next_multiple_of(every);
+        if stop.run_until_cancelled(tick).await.is_none() {
+            return;
+        }
         let mut is_removed = false;
         if asked_at.elapsed() >= ASK_EVERY {
             asked_at = Instant::now();
             is_removed = handle.shared.network.was_removed();
         }
-        if is_removed || !watch.follow().await {
+        let is_member = if founding.has_level() {
+            !is_removed && watch.follow().await
+        } else {
+            !is_removed && watch.learn_level().await
+        };
+        if !is_member {
             return handle.on_removed(watch.data).await;
         }
-        watch.announce().await;
-        watch.complete_change().await;
+        if let Some(level) = founding.missed_level() {
+            watch.use_level(handle.revision().with_level(level)).await;
+        }
+        if founding.has_level() {
+            watch.announce().await;
+            watch.complete_change().await;
+        }
     }
 }
 
 impl Watch {
+    /// Takes a step towards a level; see `founding.rs`. Returns whether this node is still in the topology.
+    async fn learn_level(&mut self) -> bool {
+        let handle = self.handle.clone();
+        let (shared, file) = (&handle.shared, Revision::clone(&handle.revision()));
+        let (now, view) = (shared.clock.time(), handle.view());
+        if view.with_leader == view.partitions {
+            shared.founding.on_available(now);
+        }
+        shared.founding.tell_all(&shared.network);
+        let (level, in_use) = match shared.founding.decide(&shared.network) {
+            Decision::Found(level) => (level, level),
+            Decision::Join(report) => (report.level, report.topology_level),
+            Decision::JoinEarlierRelease(known) => match handle.read_revision(None).await {
+                Ok(None) => (file.level.min(known), FIRST_LEVEL),
+                Ok(Some(_)) | Err(TopologyChangeError::Damaged(_)) => return self.follow().await,
+                Err(_) => return true,
+            },
+            Decision::Wait(absent) if shared.founding.must_give_up(now) => {
+                let topology = handle.topology();
+                let absent = absent.iter().filter_map(|node| topology.node(*node));
+                let absent: Vec<&str> = absent.map(|node| node.name.as_str()).collect();
+                tracing::warn!(
+                    level = file.level,
+                    absent = absent.join(", "),
+                    "the first write came while nodes are absent that may run an earlier release, so the cluster begins with a lower \
+                     level: when all nodes run, type `sterna upgrade finish`"
+                );
+                (file.level, file.level)
+            }
+            Decision::Wait(_) => return true,
+        };
+        // A file that is of no use at that level is replaced by the stored topology, if there is one.
+        let revision = file.clone().at_level(level, in_use);
+        self.use_level(revision.unwrap_or(Revision { level, ..file }))
+            .await;
+        true
+    }
+
+    /// Uses the first version of the topology with another level.
+    async fn use_level(&mut self, revision: Revision) {
+        let level = revision.level;
+        match self.handle.parse(&revision) {
+            Ok(topology) => {
+                if self.switch_to(revision, topology).await {
+                    tracing::info!(level, "the node has the level of the cluster");
+                }
+            }
+            Err(error) => tracing::error!(level, %error, "cannot use the level of the cluster"),
+        }
+    }
+
+    /// Stores a version of the topology, and then uses it. Returns whether it was stored.
+    async fn switch_to(&mut self, revision: Revision, topology: Topology) -> bool {
+        let (directory, copy) = (self.data.clone(), revision.clone());
+        let stored = Tasks::blocking(move || store_level(&directory, &copy)).await;
+        if let Some(Err(error)) = stored {
+            tracing::error!(%error, "cannot store the new topology, trying again");
+            return false;
+        }
+        let layout = self.handle.adopt(revision, topology);
+        self.has_moved = self.handle.has_moved();
+        _ = self.layouts.send(layout).await;
+        true
+    }
+
     /// Uses the newest topology. Returns whether this node is still in it.
     async fn follow(&mut self) -> bool {
         let handle = &self.handle;
@@ -154,17 +238,11 @@ impl Watch {
         if topology.node(handle.node()).is_none() {
             return false;
         }
-        let (directory, copy) = (self.data.clone(), revision.clone());
-        let stored = Tasks::blocking(move || store_revision(&directory, &copy)).await;
-        if let Some(Err(error)) = stored {
-            tracing::error!(%error, "cannot store the new topology, trying again");
+        if self.switch_to(revision, topology).await {
+            tracing::info!(epoch, "the cluster has a new topology");
+        } else {
             self.read_version = None;
-            return true;
         }
-        tracing::info!(epoch, "the cluster has a new topology");
-        let layout = handle.adopt(revision, topology);
-        self.has_moved = handle.has_moved();
-        _ = self.layouts.send(layout).await;
         true
     }
 
@@ -223,7 +301,11 @@ impl Watch {
 impl Handle {
     /// Starts to use a version of the topology. Returns the new layout.
     fn adopt(&self, revision: Revision, topology: Topology) -> Layout {
-        debug_assert!(revision.level >= self.revision().level, "levels never fall");
+        debug_assert!(
+            revision.level >= self.revision().level || !self.shared.founding.has_level(),
+            "levels never fall"
+        );
+        let report = report_of(&revision);
         let me = self.node();
         let layout = layout(&topology, (revision.epoch, revision.level), me);
         let shared = &self.shared;
@@ -235,6 +317,7 @@ impl Handle {
         shared.topology.store(Arc::new(topology));
         shared.layout.store(Arc::new(layout.clone()));
         shared.revision.send_replace(Arc::new(revision));
+        shared.founding.set_level(report, &shared.network);
         layout
     }
 

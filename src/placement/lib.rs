@@ -5,6 +5,7 @@ mod addresses;
 mod change;
 mod check;
 mod layout;
+mod levels;
 mod old_names;
 mod raw;
 mod replicas;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::{FIRST_LEVEL, Feature, LEVEL, NodeId, RegionId};
 
 use super::addresses::{keep_addresses, move_nodes};
+use super::levels::{level_of, without_options_above};
 use super::{AccessToken, NodeDescriptor, Topology, TopologyError, old_names};
 
 /// A dropped keyspace can be created again for this long. After an hour its data is deleted.
@@ -37,6 +38,9 @@ pub struct Revision {
     /// field.
     #[serde(default = "first_level", skip_serializing_if = "is_first_level")]
     pub level: u16,
+    /// The text of the node's file, if that has options of a higher level. `text` lacks them until the level is raised.
+    #[serde(skip)]
+    pub deferred_text: Option<String>,
 }
 
 fn first_level() -> u16 {
@@ -117,6 +121,7 @@ impl Revision {
             tokens: BTreeMap::new(),
             history: Vec::new(),
             level: topology.level(),
+            deferred_text: None,
         })
     }
 
@@ -142,14 +147,52 @@ impl Revision {
         }
     }
 
-    /// What a node starts with: the stored version, if the cluster was ever changed, or else the file.
-    #[must_use]
-    pub fn or_stored(self, stored: Option<Self>) -> Self {
+    /// What a node with data starts with: the stored version, if the cluster was ever changed, or else the file. The file never
+    /// raises the level. Only the first release stores no version.
+    ///
+    /// # Errors
+    /// See [`Self::at_level`].
+    pub fn or_stored(self, stored: Option<Self>) -> Result<Self, TopologyError> {
         match stored {
-            Some(stored) if stored.epoch > 0 => stored,
-            Some(Self { level, .. }) => Self { level, ..self },
-            None => self,
+            Some(stored) if stored.epoch > 0 => Ok(stored),
+            Some(stored) => self.at_level(stored.level, stored.topology_level()),
+            None => self.at_level(FIRST_LEVEL, FIRST_LEVEL),
         }
+    }
+
+    /// This first version, for a cluster that has `level`. Options that need a higher one are deferred, unless the cluster uses
+    /// them already: `in_use` is its [`Self::topology_level`].
+    ///
+    /// # Errors
+    /// The file is invalid without these options.
+    pub fn at_level(self, level: u16, in_use: u16) -> Result<Self, TopologyError> {
+        let allowed = level.max(in_use);
+        if self.topology_level() <= allowed {
+            return Ok(Self { level, ..self });
+        }
+        Ok(Self {
+            level,
+            text: without_options_above(allowed, &self.text)?,
+            deferred_text: self.deferred_text.or(Some(self.text)),
+            ..self
+        })
+    }
+
+    /// This version with a higher level, and with the options that have waited for it.
+    #[must_use]
+    pub fn with_level(&self, level: u16) -> Self {
+        let mut revision = self.clone();
+        revision.level = level;
+        let is_allowed = |text: &mut String| level_of(text) <= level;
+        if let Some(text) = revision.deferred_text.take_if(is_allowed) {
+            revision.text = text;
+        }
+        revision
+    }
+
+    /// The level that the options in the topology need.
+    pub fn topology_level(&self) -> u16 {
+        level_of(&self.text)
     }
 
     /// Whether a topology file describes the same, except for the addresses of nodes.
@@ -228,6 +271,7 @@ impl Revision {
             tokens: self.tokens.clone(),
             history: self.history.clone(),
             level: self.level,
+            deferred_text: None,
         };
         Ok(revision.with_entry(ChangeEntry { changes, ..entry }))
     }
@@ -341,8 +385,7 @@ impl Revision {
     pub fn raise(&self, level: u16, entry: ChangeEntry) -> Self {
         let revision = Self {
             epoch: self.epoch + 1,
-            level,
-            ..self.clone()
+            ..self.with_level(level)
         };
         revision.with_entry(ChangeEntry {
             changes: vec![format!(
@@ -449,6 +492,33 @@ mod tests {
             raised.change("test", &next, at(2), |_| true).unwrap().level,
             LEVEL
         );
+    }
+
+    #[test]
+    fn a_file_does_not_raise_the_level_of_data() {
+        let text = include_str!("../../regions/local.toml");
+        let text = format!("{text}\n[limits]\nchanges_kept_ms = 60000\n");
+        let file = Revision::first("f", &text).unwrap();
+        let started = file.clone().or_stored(None).unwrap();
+        assert_eq!((started.level, started.topology_level()), (1, 1));
+        let stored = serde_json::to_string(&started).unwrap();
+        assert!(!stored.contains("redis"), "{stored}");
+        let stored = Revision::parse(stored.as_bytes()).unwrap();
+        assert_eq!(file.clone().or_stored(Some(stored)).unwrap(), started);
+        assert_eq!(started.raise(LEVEL, at(1)).text, text);
+        let at_4 = file.at_level(4, 1).unwrap();
+        assert_eq!((at_4.level, at_4.topology_level()), (4, 4));
+    }
+
+    /// An earlier release used a Redis keyspace at any level. Without the keyspace, its data would be deleted.
+    #[test]
+    fn options_that_are_in_use_are_not_deferred() {
+        let file = Revision::first("f", include_str!("../../regions/local.toml")).unwrap();
+        let stored = Revision {
+            level: 1,
+            ..file.clone()
+        };
+        assert_eq!(file.or_stored(Some(stored.clone())).unwrap(), stored);
     }
 
     #[test]

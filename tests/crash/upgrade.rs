@@ -7,33 +7,84 @@ use std::process::Command;
 use std::time::Duration;
 
 use fastrand::Rng;
-use sterna_core::LEVEL;
+use sterna_core::{Feature, LEVEL};
 use tokio::task::JoinSet;
 
 use crate::chaos::{ChaosClient, MANY_NODES, Workload, finish};
 use crate::process::{ProcessCluster, words};
+use crate::redis_load::{RedisLoad, call};
 use crate::topology::{free_port, topology};
 use crate::wait::until;
 
-/// A program of commit 8fd2e43, which knows only level 1.
+/// A program of an earlier release: 8fd2e43, which knows only level 1, or 7a27bd0, which knows level 6.
 const OLD_PROGRAM: &str = "STERNA_OLD_BIN";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_of_level_1_opens() {
+/// The topology of the recorded data.
+fn level_1_topology() -> String {
     let (http, peer) = (free_port(), free_port());
-    let text = format!(
+    format!(
         "cluster = \"fixture\"\npartitions = 2\n\n[[region]]\nname = \"eu\"\n\n[[region.node]]\nid = \"eu-1\"\nzone = \"a\"\n\
          http = \"127.0.0.1:{http}\"\npeer = \"127.0.0.1:{peer}\"\n\n\
          [[keyspace]]\nname = \"default\"\nmerge = \"lww\"\nreplication = 1\n\n\
          [[keyspace]]\nname = \"carts\"\nmerge = \"siblings\"\nreplication = 1\n"
-    );
-    let mut cluster = ProcessCluster::new(&text);
+    )
+}
+
+/// A cluster with the recorded data.
+fn with_level_1_data(text: &str) -> ProcessCluster {
+    let cluster = ProcessCluster::new(text);
     let unpacked = Command::new("tar")
         .args(["-xzf", "tests/fixtures/level-1-data.tar.gz", "-C"])
         .arg(cluster.path(""))
         .status();
     assert!(unpacked.unwrap().success());
     fs::rename(cluster.path("data/eu-1"), cluster.path("data-eu-1")).unwrap();
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_with_a_redis_keyspace_does_not_finish_an_upgrade() {
+    for program in ["serve", "dev"] {
+        let mut cluster = with_level_1_data(&with_redis(&level_1_topology()));
+        let mut data = cluster.path("data-eu-1");
+        if program == "dev" {
+            fs::rename(&data, cluster.path("data/eu-1")).unwrap();
+            data = cluster.path("data/eu-1");
+        }
+        for is_last in [false, true] {
+            if program == "dev" {
+                let mut dev = cluster.command("eu-1", &["dev", "--plain", "--data", "data"]);
+                dev.args(["--topology", "topology.toml"]);
+                cluster.spawn("eu-1", dev);
+            } else {
+                cluster.start("eu-1");
+            }
+            cluster.ready("eu-1", 0).await;
+            assert_eq!(cluster.level("eu-1").await, 1, "{program}");
+            // The first release could read neither.
+            let stored = fs::read_to_string(data.join("topology.json")).unwrap_or_default();
+            assert!(
+                !stored.contains("level") && !stored.contains("redis"),
+                "{stored}"
+            );
+            let refused = call(&cluster, "eu-1", "SET k v").unwrap_err().to_string();
+            assert!(refused.contains("sterna upgrade finish"), "{refused}");
+            if !is_last {
+                assert!(cluster.terminate("eu-1").await.success());
+            }
+        }
+        cluster.succeed("eu-1", &["upgrade", "finish"]);
+        until("Redis clients are served", async || {
+            call(&cluster, "eu-1", "SET k v").is_ok()
+        })
+        .await;
+        assert!(cluster.succeed("eu-1", &["get", "text"]).contains("hello"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_level_1_opens() {
+    let mut cluster = with_level_1_data(&level_1_topology());
     // The first start may convert something.
     for _ in 0..2 {
         cluster.start("eu-1");
@@ -77,7 +128,7 @@ fn start_old(cluster: &mut ProcessCluster, node: &str, program: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_upgraded_node_by_node() {
     let Ok(program) = std::env::var(OLD_PROGRAM) else {
-        println!("left out: {OLD_PROGRAM} names no program of commit 8fd2e43");
+        println!("left out: {OLD_PROGRAM} names no program of an earlier release");
         return;
     };
     let _turn = MANY_NODES.lock().await;
@@ -144,4 +195,101 @@ async fn a_cluster_is_upgraded_node_by_node() {
         let damaged = cluster.path(&format!("data-{node}/store.damaged-1"));
         assert!(!damaged.exists(), "{node}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_with_redis_data_is_upgraded_under_load() {
+    let Some(program) = old_program_with_redis() else {
+        return;
+    };
+    let _turn = MANY_NODES.lock().await;
+    let text = with_redis(&topology("upgrade", &[("eu", 3), ("us", 3)], "", ""));
+    let mut cluster = ProcessCluster::new(&text);
+    let nodes = ["eu-1", "us-1", "eu-2", "us-2", "eu-3", "us-3"];
+    for node in nodes {
+        start_old(&mut cluster, node, &program);
+    }
+    cluster.ready_all(&nodes).await;
+    let mut finish = Command::new(&program);
+    finish.args(["upgrade", "finish", "--endpoint"]);
+    let finished = finish.arg(format!("http://{}", cluster.endpoint("eu-1")));
+    assert!(finished.output().unwrap().status.success());
+    let old_level = cluster.level("eu-1").await;
+    let load = RedisLoad::start(&cluster, &nodes);
+    for node in nodes {
+        load.wait_for_writes().await;
+        assert!(cluster.terminate(node).await.success());
+        cluster.start(node);
+        cluster.ready(node, nodes.len() - 1).await;
+        assert_eq!(cluster.level(node).await, old_level);
+    }
+    load.wait_for_writes().await;
+    cluster.succeed("eu-1", &["upgrade", "finish"]);
+    for node in nodes {
+        until("the level rises", async || {
+            cluster.level(node).await == LEVEL
+        })
+        .await;
+    }
+    load.wait_for_writes().await;
+    let written = load.stop();
+    written.check(&cluster, &["eu-1", "us-1"]).await;
+    // Now the replies come from the disks, and not from the caches of the leaders.
+    cluster.kill(&nodes);
+    cluster.start_all(&nodes).await;
+    written.check(&cluster, &["eu-1", "us-1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_nodes_take_the_level_of_nodes_of_an_earlier_release() {
+    let Some(program) = old_program_with_redis() else {
+        return;
+    };
+    let text = with_redis(&topology("mixed", &[("eu", 1), ("us", 2)], "", ""));
+    let mut cluster = ProcessCluster::new(&text);
+    let nodes = ["eu-1", "us-1", "us-2"];
+    // They found the cluster together, and the old node comes last.
+    cluster.start_all(&["eu-1"]).await;
+    cluster.start("us-1");
+    start_old(&mut cluster, "us-2", &program);
+    // Then a whole region joins with empty disks.
+    for _ in 0..2 {
+        cluster.ready_all(&nodes).await;
+        for node in nodes {
+            cluster.succeed(node, &["put", node, "v", "--consistency", "all_regions"]);
+            assert_eq!(cluster.level(node).await, Feature::Redis.level(), "{node}");
+        }
+        cluster.wipe("eu-1").await;
+        cluster.start("eu-1");
+    }
+    let listed = cluster.succeed("us-2", &["ls"]);
+    assert!(listed.contains("earlier release"), "{listed}");
+}
+
+/// The old program, if it is given and serves Redis clients.
+fn old_program_with_redis() -> Option<String> {
+    let program = std::env::var(OLD_PROGRAM).ok().filter(|program| {
+        let checked = Command::new(program)
+            .args(["topology", "check", "regions/single.toml"])
+            .output();
+        checked.unwrap().status.success()
+    });
+    if program.is_none() {
+        println!("left out: {OLD_PROGRAM} names no program that serves Redis clients");
+    }
+    program
+}
+
+/// A topology file with a Redis keyspace, and an address for Redis clients at each node.
+pub(crate) fn with_redis(text: &str) -> String {
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    for line in lines.iter_mut().filter(|line| line.starts_with("peer = ")) {
+        *line = format!("{line}\nredis = \"127.0.0.1:{}\"", free_port());
+    }
+    let replication = text.lines().find(|line| line.starts_with("replication = "));
+    format!(
+        "{}\n[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n{}\n",
+        lines.join("\n"),
+        replication.unwrap()
+    )
 }

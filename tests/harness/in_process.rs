@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use sterna::net::wan::Wan;
 use sterna::net::{Identity, PeerName, Pem, bind, make_ca, make_node};
-use sterna::node::{Handle, RunningNode, StartMode, StartOptions};
+use sterna::node::{Handle, RunningNode, StartMode, StartOptions, store_revision, stored_revision};
 use sterna::placement::{LinkShape, Revision, Topology};
 use sterna::storage::DataDir;
 use sterna_core::{
@@ -66,6 +66,11 @@ pub(crate) fn request(operation: Operation, consistency: Option<Consistency>) ->
 impl Cluster {
     /// Starts all nodes of a topology, and waits until they are ready.
     pub(crate) async fn start(text: &str) -> Self {
+        Self::start_at(text, None).await
+    }
+
+    /// Like [`Self::start`], as if an earlier release had founded the cluster with this level.
+    pub(crate) async fn start_at(text: &str, level: Option<u16>) -> Self {
         let topology = Arc::new(Topology::parse("test.toml", text).unwrap());
         let wan = Wan::new(7);
         let ids: Vec<NodeId> = topology.nodes().map(|node| node.id).collect();
@@ -89,6 +94,11 @@ impl Cluster {
             nodes: BTreeMap::new(),
         };
         for name in cluster.names() {
+            if let Some(level) = level {
+                let data = cluster.data_of(&name);
+                std::fs::create_dir(&data).unwrap();
+                store_revision(&data, &cluster.revision.with_level(level)).unwrap();
+            }
             cluster.start_node(&name).await;
         }
         cluster.ready().await;
@@ -124,11 +134,12 @@ impl Cluster {
         })
         .await;
         let udp = udp.unwrap();
+        let stored = stored_revision(&self.data_of(name)).unwrap();
         let options = StartOptions {
             cache: sterna::storage::CacheSize::MIN,
             mode: StartMode::Normal,
             topology: Arc::clone(&self.topology),
-            revision: self.revision.clone(),
+            revision: stored.unwrap_or_else(|| self.revision.clone()),
             file: Arc::clone(&self.topology),
             port_offset: 0,
             node: spec.id,

@@ -13,7 +13,7 @@ use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Token};
 pub struct Layout {
     /// Rises with each change of the layout.
     pub epoch: u64,
-    /// The cluster's level; see [`LEVEL`](crate::LEVEL).
+    /// The cluster's level; see [`LEVEL`](crate::LEVEL) and [`NO_LEVEL`](crate::NO_LEVEL).
     pub level: u16,
     /// This node.
     pub me: NodeId,

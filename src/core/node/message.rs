@@ -101,6 +101,19 @@ pub enum Message {
     Published(Publication),
     /// The numbers of the sender's subscribers that have changed, or that the receiver does not know yet. Since level 4.
     Subscribers(Vec<(Topic, u32)>),
+    /// The level of the sender. `None` if it is new, and asks for that of the receiver. Only between nodes that know level 7.
+    Level(Option<LevelReport>),
+}
+
+/// The level with which a node runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LevelReport {
+    /// The epoch of the node's topology.
+    pub epoch: u64,
+    /// The level of the cluster.
+    pub level: u16,
+    /// The level that the options in the node's topology need.
+    pub topology_level: u16,
 }
 
 /// Messages of consensus, for several partitions.

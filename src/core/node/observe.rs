@@ -20,7 +20,9 @@ impl Node {
         let own = self.replicas.values();
         let is_counted =
             |replica: &&Replica| !replica.is_leaving() && replica.partition().keyspace != METADATA;
-        view.partitions = own.filter(is_counted).count();
+        let own = own.filter(is_counted);
+        view.partitions = own.clone().count();
+        view.lowest_level = own.map(|replica| replica.applied().state.level).min();
         view.requests = self.requests.len();
         view.settled = self.services.settled.clone();
         let region = self.context.config.layout.region;

@@ -12,6 +12,8 @@ pub struct View {
     pub partitions: usize,
     /// Partitions that have a leader and a complete replica here.
     pub with_leader: usize,
+    /// The lowest level that a partition here has applied. `None` without partitions.
+    pub lowest_level: Option<u16>,
     /// Partitions that this node leads.
     pub leading: usize,
     /// Partitions led here whose replicas are not yet where the layout wants them.

@@ -237,10 +237,10 @@ impl Simulation {
                 }
                 "regions without stores"
             }
-            Fault::ChangeRelease if is_up && self.layout.level == 1 => {
+            Fault::ChangeRelease if is_up && self.layout.level < LEVEL => {
                 self.crash(id)?;
                 let goes_back = self.rng.u8(0..4) == 0;
-                self.machine(id)?.level = if goes_back { 1 } else { LEVEL };
+                self.machine(id)?.level = if goes_back { self.layout.level } else { LEVEL };
                 self.start_after(id, SECOND);
                 let mut present = self.machines.values();
                 if present.all(|one| one.level == LEVEL || self.regions.is_absent(one.region)) {

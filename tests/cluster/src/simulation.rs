@@ -98,10 +98,23 @@ pub(crate) fn run_seed(
     Ok(simulation.counts)
 }
 
+/// The level with which the cluster of a seed begins. Earlier releases have left clusters at 1, 4 and 6.
+fn first_level(seed: u64) -> u16 {
+    match seed % 6 {
+        0 => 4,
+        2 | 4 => 6,
+        3 => LEVEL,
+        _ => 1,
+    }
+}
+
 impl Simulation {
     fn new(seed: u64, is_traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let layout = draw_layout(&mut rng);
+        let layout = Layout {
+            level: first_level(seed),
+            ..draw_layout(&mut rng)
+        };
         let machines = layout.nodes.iter().map(|(&id, &region)| {
             let machine = Machine {
                 region,
@@ -113,7 +126,11 @@ impl Simulation {
                 disk: Disk::new(&mut rng),
                 lost: BTreeSet::new(),
                 set_aside: None,
-                level: if rng.u8(0..8) == 0 { 1 } else { LEVEL },
+                level: if rng.u8(0..8) == 0 {
+                    layout.level
+                } else {
+                    LEVEL
+                },
                 process: None,
                 skew: rng.i64(-100_000..=100_000),
                 clock_jump: (0, 0),
@@ -395,7 +412,10 @@ impl Simulation {
             return;
         }
         let stream = match message {
-            Message::Hello { .. } | Message::IsMember { .. } | Message::Removed(_) => 0,
+            Message::Hello { .. }
+            | Message::IsMember { .. }
+            | Message::Removed(_)
+            | Message::Level(_) => 0,
             Message::Consensus(_) => 1,
             Message::Request { .. } | Message::Response { .. } | Message::Goodbye { .. } => 2,
             Message::Region { .. } => 3,

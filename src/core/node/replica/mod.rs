@@ -3,6 +3,7 @@
 mod disk_order;
 mod evaluations;
 mod leaving;
+mod level;
 mod log_compaction;
 mod members;
 mod queries;
@@ -17,7 +18,7 @@ mod writes;
 use std::collections::BTreeMap;
 
 use sterna_consensus::{
-    Config, Error, LogIndex, LogWrite, Persist, Raft, ReplicaId, Saved, WriteId,
+    Config, Error, LogIndex, LogWrite, Persist, Raft, ReplicaId, Saved, Term, WriteId,
 };
 
 use crate::evaluation::BatchOutcome;
@@ -31,7 +32,7 @@ use crate::node::services::Turn;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Unavailable, Written};
 use crate::state::{Command, Rules, State};
-use crate::{LEVEL, NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use disk_order::{AfterSync, DiskOrder};
 use evaluations::Evaluations;
@@ -47,8 +48,6 @@ use snapshot_fetch::SnapshotFetch;
 pub(super) use snapshot_fetch::SnapshotPart;
 use writes::Writes;
 
-/// How often a leader tries to raise the level of a partition, in ticks.
-const RAISE_TICKS: u64 = 10;
 /// After a start, `eventual` reads wait so many ticks for a leader, who says which entries of the log are committed.
 const FIRST_LEADER_TICKS: u64 = 10;
 
@@ -94,6 +93,8 @@ pub(super) struct Replica {
     queries: Queries,
     /// The last timestamp that [`Replica::raise_closed_timestamp`] has proposed in this term.
     raised_to: Timestamp,
+    /// The last level that this replica has proposed, and in which term.
+    proposed_level: Option<(u16, Term)>,
     leaderless_since: Time,
     leaving: Leaving,
 }
@@ -122,6 +123,7 @@ impl Replica {
             region_waits: RegionWaits::new(partition),
             queries: Queries::new(partition),
             raised_to: Timestamp::ZERO,
+            proposed_level: None,
             leaderless_since: Time(0),
             leaving: Leaving::No,
         };
@@ -394,6 +396,9 @@ impl Replica {
             }
             Admission::Wait => return Some(pending),
         }
+        if pending.request.operation.may_write() && self.awaits_level(turn.context) {
+            return Some(pending);
+        }
         let may_be_reachable = |region| replicator.may_be_reachable(turn.present.time, region);
         if pending.is_write()
             && turn.context.config.layout.consistency(&pending.request) == Consistency::AllRegions
@@ -619,10 +624,13 @@ impl Replica {
         }
     }
 
-    /// Whether a command would change data that is being evaluated.
+    /// Whether a command would change data that is being evaluated, or the rules for it.
     pub(super) fn must_wait(&self, command: &Command) -> bool {
         self.evaluations.must_merges_wait()
-            && matches!(command, Command::Merge { .. } | Command::Repair { .. })
+            && matches!(
+                command,
+                Command::Merge { .. } | Command::Repair { .. } | Command::Raise { .. }
+            )
     }
 
     /// Answers the reads that ReadIndex has confirmed.
@@ -729,24 +737,6 @@ impl Replica {
         self.update_membership(turn);
         self.transfer_to_preferred_leader(turn);
         self.recover_without_quorum(turn);
-    }
-
-    /// Lets the rules of the cluster's level apply. First all nodes of the region must have stored the level, so that no older
-    /// release can start there and meet a command that it does not know.
-    fn raise_level(&mut self, context: &Context) {
-        let layout = &context.config.layout;
-        let level = layout.level.min(LEVEL);
-        let has_stored = |node| {
-            let neighbour = context.neighbours.get(&node);
-            neighbour.is_some_and(|neighbour| neighbour.epoch >= layout.epoch)
-        };
-        // A proposal may be lost.
-        let is_due = context.ticks.is_multiple_of(RAISE_TICKS)
-            && self.applied.state.level < level
-            && layout.neighbours().all(has_stored);
-        if is_due && self.is_leader() {
-            self.propose(&Command::Raise { level });
-        }
     }
 
     /// Answers the requests whose deadline has passed.

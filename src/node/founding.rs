@@ -1,0 +1,313 @@
+//! How a node with an empty data directory learns the level of its cluster.
+//!
+//! Such a node cannot tell whether it founds a cluster or joins one: the topology file is the same. So it begins without a level,
+//! accepts peers of any release, holds back the writes of clients, and asks the other nodes:
+//!
+//! - If one of them has a level, the node joins, and takes that level.
+//! - If one runs a release that cannot be asked, the node takes the level of the stored topology, or else that of its file.
+//! - If **all** nodes of the topology have no level, the cluster is new, and begins with the newest level that they all know.
+//!
+//! Nodes that are away may run an earlier release, or have data. While they are, the node becomes ready without a level. The first
+//! write then fixes the level of the file, which locks nobody out.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sterna_core::node::{LevelReport, Message};
+use sterna_core::{Duration, Feature, LEVEL, NodeId, Time};
+
+use crate::net::{Lane, Network};
+use crate::placement::Revision;
+use crate::storage::file;
+
+use super::metadata::{has_stored_revision, store_revision};
+
+/// How long a node whose partitions are available waits for absent nodes before it is ready without a level.
+const ABSENT_WAIT: Duration = Duration::from_secs(5);
+/// An empty file in the data directory of a node that has no level yet. It tells the node's store from one of the first release,
+/// which has no stored topology either.
+const MARKER_FILE: &str = "founding";
+
+/// Whether the node with this data directory has yet to learn the level of its cluster; blocks.
+pub fn has_no_level(data: &Path) -> bool {
+    let has = |name: &str| data.join(name).exists();
+    let has_store = has("store") || has("tail");
+    !has_stored_revision(data) && (has(MARKER_FILE) || !has_store)
+}
+
+/// Call this before the store is created. Returns [`has_no_level`], which then holds until [`store_level`]; blocks.
+pub(super) fn mark_if_new(data: &Path) -> io::Result<bool> {
+    let is_new = has_no_level(data);
+    if is_new {
+        file::replace(data, MARKER_FILE, &[])?;
+    }
+    Ok(is_new)
+}
+
+/// Stores a topology, and with it the level; blocks.
+pub(super) fn store_level(data: &Path, revision: &Revision) -> io::Result<()> {
+    store_revision(data, revision)?;
+    match std::fs::remove_file(data.join(MARKER_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// What a node without a level does next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Decision {
+    /// The cluster is new, and begins with this level.
+    Found(u16),
+    /// Another node has a level.
+    Join(LevelReport),
+    /// A node takes part that cannot be asked. It knows the levels up to this one.
+    JoinEarlierRelease(u16),
+    /// These nodes have not answered.
+    Wait(Vec<NodeId>),
+}
+
+/// The latest answers of the connected nodes. `None`: that node has no level.
+type Reports = BTreeMap<NodeId, Option<LevelReport>>;
+
+/// `peers` has all other nodes of the topology, and for the connected ones the highest level that both sides know.
+fn decide(peers: &BTreeMap<NodeId, Option<u16>>, reports: &Reports) -> Decision {
+    let with_level = reports.values().flatten();
+    if let Some(report) = with_level.max_by_key(|report| (report.epoch, report.level)) {
+        return Decision::Join(*report);
+    }
+    let known = peers.values().flatten().copied().fold(LEVEL, u16::min);
+    if !Feature::Founding.is_in(known) {
+        return Decision::JoinEarlierRelease(known);
+    }
+    let absent = peers.keys().filter(|node| !reports.contains_key(node));
+    let absent: Vec<NodeId> = absent.copied().collect();
+    if absent.is_empty() {
+        Decision::Found(known)
+    } else {
+        Decision::Wait(absent)
+    }
+}
+
+/// What a node knows about its own level and those of the others.
+#[derive(Debug)]
+pub(super) struct Founding {
+    /// Whether [`State::own`] is there. Requests check this without the lock.
+    has_level: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    own: Option<LevelReport>,
+    reports: Reports,
+    /// Since when all partitions of this node are available.
+    available_since: Option<Time>,
+    /// The latest deadline of the writes that wait for a level.
+    writes_wait_until: Time,
+}
+
+impl State {
+    fn has_waited(&self, now: Time) -> bool {
+        let since = self.available_since;
+        since.is_some_and(|since| now.since(since) >= ABSENT_WAIT)
+    }
+}
+
+impl Founding {
+    /// `own` is `None` for a node without a level.
+    pub(super) fn new(own: Option<LevelReport>) -> Self {
+        Self {
+            has_level: AtomicBool::new(own.is_some()),
+            state: Mutex::new(State {
+                own,
+                ..State::default()
+            }),
+        }
+    }
+
+    pub(super) fn has_level(&self) -> bool {
+        self.has_level.load(Ordering::Acquire)
+    }
+
+    /// Whether the node has no level, and still expects answers.
+    pub(super) fn is_asking(&self, now: Time) -> bool {
+        !self.has_level() && !self.lock().has_waited(now)
+    }
+
+    /// Whether the node has waited long enough for the absent nodes, and a write needs a level now.
+    pub(super) fn must_give_up(&self, now: Time) -> bool {
+        let state = self.lock();
+        state.has_waited(now) && now < state.writes_wait_until
+    }
+
+    /// What to do next, for a node without a level.
+    pub(super) fn decide(&self, network: &Network) -> Decision {
+        let peers = network.stats().into_iter();
+        let peers = peers.map(|peer| (peer.peer, peer.level)).collect();
+        decide(&peers, &self.lock().reports)
+    }
+
+    /// The level with which the cluster was founded, if this node has missed that: it gave up while it was cut off.
+    pub(super) fn missed_level(&self) -> Option<u16> {
+        let state = self.lock();
+        let own = state.own.filter(|own| own.epoch == 0)?;
+        let reports = state.reports.values().flatten();
+        // After the first change, the level comes with the stored topology.
+        let founded = reports
+            .filter(|report| report.epoch == 0)
+            .map(|it| it.level);
+        founded
+            .filter(|level| Feature::Founding.is_in(*level) && *level > own.level)
+            .max()
+    }
+
+    /// Sets the level of this node, and tells the others.
+    pub(super) fn set_level(&self, own: LevelReport, network: &Network) {
+        self.lock().own = Some(own);
+        self.has_level.store(true, Ordering::Release);
+        self.tell_all(network);
+    }
+
+    /// Tells all nodes the level of this one. If it has none, they answer with theirs.
+    pub(super) fn tell_all(&self, network: &Network) {
+        self.tell(network, |_| true);
+    }
+
+    pub(super) fn on_available(&self, now: Time) {
+        self.lock().available_since.get_or_insert(now);
+    }
+
+    pub(super) fn on_write(&self, deadline: Time) {
+        if !self.has_level() {
+            let mut state = self.lock();
+            state.writes_wait_until = state.writes_wait_until.max(deadline);
+        }
+    }
+
+    pub(super) fn on_connected(&self, peer: NodeId, network: &Network) {
+        self.tell(network, |node| node == peer);
+    }
+
+    pub(super) fn on_disconnected(&self, peer: NodeId) {
+        self.lock().reports.remove(&peer);
+    }
+
+    pub(super) fn on_report(&self, from: NodeId, report: Option<LevelReport>, network: &Network) {
+        self.lock().reports.insert(from, report);
+        if report.is_none() && self.has_level() {
+            self.tell(network, |node| node == from);
+        }
+    }
+
+    fn tell(&self, network: &Network, is_receiver: impl Fn(NodeId) -> bool) {
+        // The lock is held while sending, so that "no level" never follows a level.
+        let state = self.lock();
+        let message = Message::Level(state.own);
+        for peer in network.stats() {
+            if is_receiver(peer.peer) && peer.level >= Some(Feature::Founding.level()) {
+                network.send(peer.peer, Lane::of(&message), &message);
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What a node that uses this revision tells the others.
+pub(super) fn report_of(revision: &Revision) -> LevelReport {
+    LevelReport {
+        epoch: revision.epoch,
+        level: revision.level,
+        topology_level: revision.topology_level(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sterna_core::codec;
+
+    use super::*;
+
+    const A: NodeId = NodeId(1);
+    const B: NodeId = NodeId(2);
+
+    fn report(epoch: u64, level: u16) -> LevelReport {
+        LevelReport {
+            epoch,
+            level,
+            topology_level: 1,
+        }
+    }
+
+    #[test]
+    fn a_cluster_is_new_only_if_all_nodes_say_that_they_have_no_level() {
+        let new = Some(LEVEL);
+        for (b_knows, b_says, wanted) in [
+            (new, Some(None), Decision::Found(LEVEL)),
+            (new, None, Decision::Wait(vec![B])),
+            (None, None, Decision::Wait(vec![B])),
+            (Some(6), None, Decision::JoinEarlierRelease(6)),
+            (new, Some(Some(report(0, 4))), Decision::Join(report(0, 4))),
+        ] {
+            let peers = BTreeMap::from([(A, new), (B, b_knows)]);
+            let mut reports = BTreeMap::from([(A, None)]);
+            reports.extend(b_says.map(|report| (B, report)));
+            assert_eq!(decide(&peers, &reports), wanted);
+        }
+        let alone = decide(&BTreeMap::new(), &BTreeMap::new());
+        assert_eq!(alone, Decision::Found(LEVEL));
+    }
+
+    #[test]
+    fn only_a_write_that_still_waits_ends_the_wait_for_absent_nodes() {
+        let at = |seconds| Time(0).after(Duration::from_secs(seconds));
+        let founding = Founding::new(None);
+        founding.on_write(at(22));
+        assert!(founding.is_asking(at(20)) && !founding.must_give_up(at(20)));
+        founding.on_available(at(20));
+        assert!(founding.is_asking(at(21)) && !founding.must_give_up(at(21)));
+        assert!(!founding.is_asking(at(25)) && !founding.must_give_up(at(25)));
+        founding.on_write(at(40));
+        assert!(founding.must_give_up(at(35)));
+    }
+
+    #[test]
+    fn only_the_level_of_a_founding_spreads_to_nodes_that_have_one() {
+        for (own, other, wanted) in [
+            (report(0, 1), report(0, LEVEL), Some(LEVEL)),
+            (report(0, 1), report(0, 4), None),
+            (report(0, 4), report(1, LEVEL), None),
+            (report(1, 4), report(0, LEVEL), None),
+        ] {
+            let founding = Founding::new(Some(own));
+            founding.lock().reports.insert(A, Some(other));
+            assert_eq!(founding.missed_level(), wanted, "{own:?}, {other:?}");
+        }
+    }
+
+    #[test]
+    fn a_store_without_the_marker_is_of_an_earlier_release() {
+        let (new, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        assert!(mark_if_new(new.path()).unwrap());
+        for data in [new.path(), old.path()] {
+            std::fs::create_dir(data.join("store")).unwrap();
+        }
+        assert!(mark_if_new(new.path()).unwrap());
+        assert!(!mark_if_new(old.path()).unwrap());
+        let revision = Revision::first("f", include_str!("../../regions/single.toml"));
+        store_level(new.path(), &revision.unwrap()).unwrap();
+        assert!(!mark_if_new(new.path()).unwrap());
+    }
+
+    #[test]
+    fn the_bytes_of_a_report_never_change() {
+        let encode = |report| codec::encode(1, &Message::Level(report)).unwrap();
+        assert_eq!(encode(None), [1, 12, 0]);
+        assert_eq!(encode(Some(report(3, 7))), [1, 12, 1, 3, 7, 1]);
+    }
+}

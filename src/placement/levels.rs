@@ -1,0 +1,48 @@
+//! Options of a topology file that the level of a cluster does not allow yet. See [`Topology::level`].
+
+use sterna_core::{FIRST_LEVEL, Feature};
+use toml::{Table, Value};
+
+use super::{Topology, TopologyError};
+
+/// The level that a valid topology file needs.
+pub(super) fn level_of(text: &str) -> u16 {
+    Topology::parse("topology", text).map_or(FIRST_LEVEL, |topology| topology.level())
+}
+
+/// A valid topology file as the nodes of a level can read it. Its comments are lost.
+pub(super) fn without_options_above(level: u16, text: &str) -> Result<String, TopologyError> {
+    let error = |why: &str| TopologyError {
+        file: "topology".to_owned(),
+        line: 1,
+        message: format!(
+            "the cluster has level {level}, and cannot use this file without its newer options ({why}): start it with its earlier \
+             file, and type `sterna upgrade finish`"
+        ),
+    };
+    let parsed = text.trim_start_matches('\u{feff}').parse::<Table>();
+    let mut file = parsed.map_err(|cause| error(cause.message()))?;
+    if !Feature::Feed.is_in(level)
+        && let Some(Value::Table(limits)) = file.get_mut("limits")
+    {
+        limits.remove("changes_kept_ms");
+    }
+    if !Feature::Redis.is_in(level) {
+        for node in tables(&mut file, "region").flat_map(|region| tables(region, "node")) {
+            node.remove("redis");
+            node.remove("redis_listen");
+        }
+        if let Some(Value::Array(keyspaces)) = file.get_mut("keyspace") {
+            keyspaces.retain(|one| one.get("merge").and_then(Value::as_str) != Some("redis"));
+        }
+    }
+    let text = file.to_string();
+    Topology::parse("topology", &text).map_err(|cause| error(&cause.message))?;
+    Ok(text)
+}
+
+/// The tables of an array of tables.
+fn tables<'a>(parent: &'a mut Table, name: &str) -> impl Iterator<Item = &'a mut Table> + use<'a> {
+    let array = parent.get_mut(name).and_then(Value::as_array_mut);
+    array.into_iter().flatten().filter_map(Value::as_table_mut)
+}
