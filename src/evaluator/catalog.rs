@@ -17,7 +17,8 @@ pub struct CommandInfo {
     pub is_write: bool,
     /// Whether it needs no data.
     pub is_plain: bool,
-    /// The first argument that is a key, the last one (from the end if it is negative), and the distance between them.
+    /// Of the keys with fixed positions: the first, the last (from the end if it is negative), and the distance between them. [`keys`]
+    /// finds all.
     pub keys: (i32, i32, i32),
 }
 
@@ -26,9 +27,9 @@ impl CommandInfo {
         Self {
             name: command.name,
             arity: command.arity,
-            is_write: matches!(command.effect, Effect::Write | Effect::Remove),
+            is_write: command.is_write(),
             is_plain: command.effect == Effect::None,
-            keys: command.keys,
+            keys: command.keys.fixed(),
         }
     }
 }
@@ -41,6 +42,12 @@ pub fn commands() -> impl Iterator<Item = CommandInfo> {
 /// The command with this name, in small or capital letters.
 pub fn find(name: &[u8]) -> Option<CommandInfo> {
     commands::find(name).map(CommandInfo::new)
+}
+
+/// The keys that a command names. It begins with its name.
+pub fn keys(command: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+    let found = command.first().and_then(|name| commands::find(name));
+    found.into_iter().flat_map(|found| found.keys.of(command))
 }
 
 /// Reads the number of a database.

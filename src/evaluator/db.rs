@@ -154,18 +154,17 @@ impl<'a> Db<'a> {
     }
 
     /// Checks whether the client may use a key.
-    fn check_key(&self, key: &Bytes) -> Result<()> {
+    pub(crate) fn check_key(&self, key: &Bytes) -> Result<()> {
         if key.len() > self.key_bytes_max {
-            return Err(format!(
+            return Err(Error::refused(format!(
                 "ERR the key is too long: at most {} bytes",
                 self.key_bytes_max
-            )
-            .into());
+            )));
         }
         if let Some(prefix) = &self.access.prefix
             && !key.starts_with(prefix)
         {
-            return Err(Error::new("NOPERM this token may not use this key"));
+            return Err(Error::refused("NOPERM this token may not use this key"));
         }
         Ok(())
     }
@@ -215,7 +214,7 @@ impl<'a> Db<'a> {
             return Err(Error::WRONG_TYPE);
         }
         if needs_room && !object.may_grow() {
-            return Err(Error::new(
+            return Err(Error::refused(
                 "ERR the key takes more than 512 MiB of memory: divide it among several keys",
             ));
         }
@@ -261,7 +260,7 @@ impl<'a> Db<'a> {
     /// Checks the length of a value.
     pub(crate) fn check_length(&self, bytes: usize) -> Result<()> {
         if bytes > self.value_bytes_max {
-            return Err(Error::new(
+            return Err(Error::refused(
                 "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
             ));
         }
@@ -272,7 +271,9 @@ impl<'a> Db<'a> {
     pub(crate) fn check_name(&self, name: &Bytes) -> Result<()> {
         if name.len() > self.key_bytes_max {
             let most = self.key_bytes_max;
-            return Err(format!("ERR a member or field is too long: at most {most} bytes").into());
+            return Err(Error::refused(format!(
+                "ERR a member or field is too long: at most {most} bytes"
+            )));
         }
         Ok(())
     }
@@ -305,9 +306,9 @@ impl<'a> Db<'a> {
     }
 
     /// Only a token for all keys may use commands on all keys.
-    fn check_all_keys(&self) -> Result<()> {
+    pub(crate) fn check_all_keys(&self) -> Result<()> {
         if self.access.prefix.is_some() {
-            return Err(Error::new(
+            return Err(Error::refused(
                 "NOPERM this token may only use keys with a prefix, and no commands on all keys",
             ));
         }

@@ -11,11 +11,14 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 pub(crate) enum Error {
     /// The client gets this error: a word that programs know, such as `ERR`, and a text.
     Reply(Bytes),
+    /// The same, because of a limit or permission that Redis does not have. The command has changed nothing, and a transaction or script
+    /// that fails with it must not, either.
+    Refused(Bytes),
     /// There is nothing to take from these keys.
     Wait(Vec<Bytes>),
     /// The command has done a part of its work, and goes on when its client sends it again.
     Again,
-    /// The client gets this error, and nothing that its program has changed is written.
+    /// The client gets this error, and nothing that its command or transaction has changed is written.
     Stopped(Bytes),
     /// The data cannot be read.
     Store(StoreError),
@@ -35,6 +38,11 @@ impl Error {
     /// An error for the client.
     pub(crate) const fn new(text: &'static str) -> Self {
         Self::Reply(Bytes::from_static(text.as_bytes()))
+    }
+
+    /// See [`Error::Refused`].
+    pub(crate) fn refused(text: impl Into<Bytes>) -> Self {
+        Self::Refused(text.into())
     }
 
     /// A command was called with too few or too many arguments.

@@ -31,7 +31,9 @@ mod value;
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use sterna_core::evaluation::{Batch, BatchOutcome, Evaluate, Evaluated, Program};
+use sterna_core::evaluation::{
+    Batch, BatchOutcome, Evaluate, Evaluated, Program, RESTART_TIME_MAX, Step,
+};
 use sterna_core::{Duration, PartitionId, Read, StoreError, Time};
 
 use cache::Cache;
@@ -39,10 +41,11 @@ use db::Db;
 use error::Error;
 use scripts::Scripts;
 
-pub use catalog::{CommandInfo, check, commands, database, find};
+pub use catalog::{CommandInfo, check, commands, database, find, keys};
 pub use number::parse_integer;
 pub use parts::{PartView, client_key, entry_id_text, entry_origin, position_text};
 pub use reply::Reply;
+pub use scripts::{NO_SCRIPT, ScriptTexts, ScriptUse};
 
 /// A batch with effects of this size, in bytes, gets no further programs.
 const EFFECTS_BYTES_FULL: usize = 1 << 20;
@@ -96,37 +99,66 @@ impl Evaluate for Evaluator {
             None => cache.clear(),
         }
         cache.forget_applied(batch.applied);
-        // Programs that were stopped, with their replies. The batch is evaluated again without them, so they have changed nothing.
-        let mut stopped: BTreeMap<usize, Error> = BTreeMap::new();
-        let full_at = self.scripts.now().after(BATCH_TIME_FULL);
+        // The batch is evaluated again without what was stopped, so that has changed nothing.
+        let mut stopped = BTreeMap::new();
+        let began = self.scripts.now();
         loop {
             let mut db = Db::new(partition, &batch, (cache, &mut self.scripts), store);
-            match evaluate(&mut db, &batch, &stopped, full_at) {
+            let stop = match evaluate(&mut db, &batch, &stopped, began.after(BATCH_TIME_FULL)) {
                 Ok(results) => return Ok(BatchOutcome::Evaluated(db.finish(number, results))),
-                Err((_, Error::Store(error))) => return Err(error),
-                Err(_) if db.has_unapplied() => {
-                    // The store lacks changes of earlier batches, so what this one has changed cannot be read again.
-                    return Ok(BatchOutcome::Postponed);
+                Err(stop) => stop,
+            };
+            let text = match stop.error {
+                Error::Store(error) => return Err(error),
+                // The store lacks changes of earlier batches, so what this one has changed cannot be read again.
+                _ if db.has_unapplied() => return Ok(BatchOutcome::Postponed),
+                Error::Stopped(text) | Error::Refused(text) | Error::Reply(text) => text,
+                Error::Wait(_) | Error::Again => {
+                    Bytes::from_static(b"ERR a command cannot wait in a transaction")
                 }
-                Err((index, error)) => {
-                    db.abandon();
-                    stopped.insert(index, error);
-                }
+            };
+            db.abandon();
+            let has_time = self.scripts.now() < began.after(RESTART_TIME_MAX);
+            let program: &mut Stopped = stopped.entry(stop.program).or_default();
+            match stop.step.filter(|_| has_time) {
+                Some(step) => drop(program.steps.insert(step, text)),
+                None => program.all = Some(text),
             }
         }
     }
 }
 
-/// Evaluates the programs of a batch. Fails with the number of a program that must not have any effect.
+/// Something that must not have any effect, although it may have changed objects.
+struct Stop {
+    /// The number of the program in its batch.
+    program: usize,
+    /// The number of the step, unless the steps exceed a limit together.
+    step: Option<usize>,
+    error: Error,
+}
+
+/// The steps of a program that were stopped, with their errors.
+#[derive(Default)]
+struct Stopped {
+    steps: BTreeMap<usize, Bytes>,
+    /// The error for all other steps, if the program was stopped as a whole.
+    all: Option<Bytes>,
+}
+
+/// Evaluates the programs of a batch, without the steps that were stopped.
 fn evaluate(
     db: &mut Db<'_>,
     batch: &Batch,
-    stopped: &BTreeMap<usize, Error>,
+    stopped: &BTreeMap<usize, Stopped>,
     full_at: Time,
-) -> Result<Vec<Evaluated>, (usize, Error)> {
+) -> Result<Vec<Evaluated>, Stop> {
     let mut results = Vec::with_capacity(batch.programs.len());
     if let Some(until) = batch.sweep_until {
-        db.sweep(until).map_err(|error| (0, error))?;
+        db.sweep(until).map_err(|error| Stop {
+            program: 0,
+            step: None,
+            error,
+        })?;
     }
     // A program that was stopped gets its reply, however long that took.
     let last_stopped = stopped.last_key_value().map_or(0, |(index, _)| *index);
@@ -135,55 +167,64 @@ fn evaluate(
         if is_late || db.effects_bytes() > EFFECTS_BYTES_FULL {
             break;
         }
-        let result = match stopped.get(&index) {
-            Some(error) => Evaluated::Done(refuse(program, error)),
-            None => run(db, program).map_err(|error| (index, error))?,
-        };
-        results.push(result);
+        results.push(run(db, index, program, stopped.get(&index))?);
     }
     Ok(results)
 }
 
-fn run(db: &mut Db<'_>, program: &Program) -> Result<Evaluated, Error> {
+/// Evaluates the program that has this number in its batch.
+fn run(
+    db: &mut Db<'_>,
+    number: usize,
+    program: &Program,
+    stopped: Option<&Stopped>,
+) -> Result<Evaluated, Stop> {
+    let stop = |step, error| Stop {
+        program: number,
+        step,
+        error,
+    };
     let before = db.effects_bytes();
     let mut out = BytesMut::new();
     db.begin(program);
-    for step in &*program.steps {
-        db.select(step.database);
-        let reply = match &step.watched {
-            None => {
-                let command = step.commands.first().map_or(&[][..], Vec::as_slice);
-                match commands::call(db, command) {
-                    Err(Error::Wait(keys)) => return Ok(Evaluated::Waits(keys)),
-                    Err(Error::Again) => return Ok(Evaluated::Continues),
-                    Err(Error::Reply(text)) => Reply::Error(text),
-                    Err(error @ (Error::Stopped(_) | Error::Store(_))) => return Err(error),
-                    Ok(reply) => reply,
-                }
-            }
-            Some(watched) => commands::transaction(db, watched, &step.commands)?,
-        };
-        if reply.size() > REPLY_BYTES_MAX {
-            return Err(REPLY_TOO_LARGE);
+    for (index, step) in program.steps.iter().enumerate() {
+        let refusal =
+            stopped.and_then(|stopped| stopped.steps.get(&index).or(stopped.all.as_ref()));
+        if let Some(text) = refusal {
+            Reply::Error(text.clone()).encode(program.protocol, &mut out);
+            continue;
         }
+        let reply = match run_step(db, step) {
+            Ok(reply) => reply,
+            Err(Error::Reply(text) | Error::Refused(text)) => Reply::Error(text),
+            Err(Error::Wait(keys)) if step.watched.is_none() => return Ok(Evaluated::Waits(keys)),
+            Err(Error::Again) if step.watched.is_none() => return Ok(Evaluated::Continues),
+            Err(error) => return Err(stop(Some(index), error)),
+        };
         reply.encode(program.protocol, &mut out);
         if out.len() > REPLY_BYTES_MAX {
-            return Err(REPLY_TOO_LARGE);
+            return Err(stop(None, REPLY_TOO_LARGE));
         }
     }
     if db.effects_bytes() - before > EFFECTS_BYTES_MAX {
-        return Err(EFFECTS_TOO_LARGE);
+        return Err(stop(None, EFFECTS_TOO_LARGE));
     }
     Ok(Evaluated::Done(out.freeze()))
 }
 
-/// The reply to a program that was stopped: an error for each step.
-fn refuse(program: &Program, error: &Error) -> Bytes {
-    let mut out = BytesMut::new();
-    for _ in &*program.steps {
-        if let Error::Stopped(text) | Error::Reply(text) = error {
-            Reply::Error(text.clone()).encode(program.protocol, &mut out);
-        }
+/// Evaluates a command or a transaction.
+fn run_step(db: &mut Db<'_>, step: &Step) -> Result<Reply, Error> {
+    let before = db.effects_bytes();
+    db.select(step.database);
+    let reply = match &step.watched {
+        None => commands::call(db, step.commands.first().map_or(&[][..], Vec::as_slice))?,
+        Some(watched) => commands::transaction(db, watched, &step.commands)?,
+    };
+    if reply.size() > REPLY_BYTES_MAX {
+        return Err(REPLY_TOO_LARGE);
     }
-    out.freeze()
+    if db.effects_bytes() - before > EFFECTS_BYTES_MAX {
+        return Err(EFFECTS_TOO_LARGE);
+    }
+    Ok(reply)
 }

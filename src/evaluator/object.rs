@@ -58,7 +58,7 @@ impl Object {
             }
         })?;
         if is_too_large {
-            return Err(Error::new(
+            return Err(Error::refused(
                 "ERR the key takes more than 1 GiB of memory, which is too much to use it: divide it among several keys",
             ));
         }

@@ -4,29 +4,33 @@ use bytes::BytesMut;
 
 use super::bits::BITS_MAX;
 use super::strings::text;
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 use crate::reply::Reply;
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("bitfield", -2, Effect::Write, KEY, bitfield),
-    Command::new("bitfield_ro", -2, Effect::Read, KEY, |db, mut arguments| {
-        let key = arguments.next()?;
-        let steps = read_steps(arguments)?;
-        if steps.iter().any(|step| step.change != Change::None) {
-            return Err(Error::new(
-                "ERR BITFIELD_RO only supports the GET subcommand",
-            ));
-        }
-        let mut text = BytesMut::from(text(db, key)?);
-        let replies = steps.iter().map(|step| step.run(&mut text));
-        Ok(Reply::Array(replies.collect()))
-    }),
+    Command::new("bitfield", -2, Effect::Write, Keys::FIRST, bitfield),
+    Command::new(
+        "bitfield_ro",
+        -2,
+        Effect::Read,
+        Keys::FIRST,
+        |db, mut arguments| {
+            let key = arguments.next()?;
+            let steps = read_steps(arguments)?;
+            if steps.iter().any(|step| step.change != Change::None) {
+                return Err(Error::new(
+                    "ERR BITFIELD_RO only supports the GET subcommand",
+                ));
+            }
+            let mut text = BytesMut::from(text(db, key)?);
+            let replies = steps.iter().map(|step| step.run(&mut text));
+            Ok(Reply::Array(replies.collect()))
+        },
+    ),
 ];
 
 /// An integer within a string.

@@ -3,23 +3,22 @@
 use bytes::{Bytes, BytesMut};
 
 use super::strings::text;
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 use crate::reply::Reply;
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
 /// No string of Redis is longer than this, in bits.
 pub(super) const BITS_MAX: usize = 1 << 32;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("setbit", 4, Effect::Write, KEY, setbit),
-    Command::new("getbit", 3, Effect::Read, KEY, getbit),
-    Command::new("bitcount", -2, Effect::Read, KEY, bitcount),
-    Command::new("bitpos", -3, Effect::Read, KEY, bitpos),
-    Command::new("bitop", -4, Effect::Write, (2, -1, 1), bitop),
+    Command::new("setbit", 4, Effect::Write, Keys::FIRST, setbit),
+    Command::new("getbit", 3, Effect::Read, Keys::FIRST, getbit),
+    Command::new("bitcount", -2, Effect::Read, Keys::FIRST, bitcount),
+    Command::new("bitpos", -3, Effect::Read, Keys::FIRST, bitpos),
+    Command::new("bitop", -4, Effect::Write, Keys::ALL_BUT_FIRST, bitop),
 ];
 
 /// Reads the number of a bit. Returns the number of its byte, and the byte in which only this bit is set.

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::lists::{end, move_item, positive};
-use super::{Command, Effect, lists, sorted_sets};
+use super::{Command, Effect, Keys, lists, sorted_sets};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -14,61 +14,65 @@ use crate::number::parse_float;
 use crate::reply::Reply;
 use crate::sorted_set::Place;
 
-/// All arguments but the last one, which is the timeout.
-const KEYS: (i32, i32, i32) = (1, -2, 1);
-const SOURCE_AND_TARGET: (i32, i32, i32) = (1, 2, 1);
-/// The number of keys is an argument.
-const COUNTED_KEYS: (i32, i32, i32) = (0, 0, 0);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("blpop", -3, Effect::Remove, KEYS, |db, arguments| {
-        pop(db, arguments, |db, key| item(db, key, End::Left))
-    }),
-    Command::new("brpop", -3, Effect::Remove, KEYS, |db, arguments| {
-        pop(db, arguments, |db, key| item(db, key, End::Right))
-    }),
-    Command::new("bzpopmin", -3, Effect::Remove, KEYS, |db, arguments| {
-        pop(db, arguments, |db, key| member(db, key, End::Left))
-    }),
-    Command::new("bzpopmax", -3, Effect::Remove, KEYS, |db, arguments| {
-        pop(db, arguments, |db, key| member(db, key, End::Right))
-    }),
+    Command::new(
+        "blpop",
+        -3,
+        Effect::Remove,
+        Keys::ALL_BUT_LAST,
+        |db, arguments| pop(db, arguments, |db, key| item(db, key, End::Left)),
+    ),
+    Command::new(
+        "brpop",
+        -3,
+        Effect::Remove,
+        Keys::ALL_BUT_LAST,
+        |db, arguments| pop(db, arguments, |db, key| item(db, key, End::Right)),
+    ),
+    Command::new(
+        "bzpopmin",
+        -3,
+        Effect::Remove,
+        Keys::ALL_BUT_LAST,
+        |db, arguments| pop(db, arguments, |db, key| member(db, key, End::Left)),
+    ),
+    Command::new(
+        "bzpopmax",
+        -3,
+        Effect::Remove,
+        Keys::ALL_BUT_LAST,
+        |db, arguments| pop(db, arguments, |db, key| member(db, key, End::Right)),
+    ),
     Command::new(
         "lmpop",
         -4,
         Effect::Remove,
-        COUNTED_KEYS,
+        Keys::Counted(1),
         |db, arguments| pop_many(db, arguments, LISTS),
     ),
     Command::new(
         "zmpop",
         -4,
         Effect::Remove,
-        COUNTED_KEYS,
+        Keys::Counted(1),
         |db, arguments| pop_many(db, arguments, SORTED_SETS),
     ),
     Command::new(
         "blmpop",
         -5,
         Effect::Remove,
-        COUNTED_KEYS,
+        Keys::Counted(2),
         |db, arguments| wait_for_many(db, arguments, LISTS),
     ),
     Command::new(
         "bzmpop",
         -5,
         Effect::Remove,
-        COUNTED_KEYS,
+        Keys::Counted(2),
         |db, arguments| wait_for_many(db, arguments, SORTED_SETS),
     ),
-    Command::new(
-        "brpoplpush",
-        4,
-        Effect::Write,
-        SOURCE_AND_TARGET,
-        brpoplpush,
-    ),
-    Command::new("blmove", 6, Effect::Write, SOURCE_AND_TARGET, blmove),
+    Command::new("brpoplpush", 4, Effect::Write, Keys::FIRST_TWO, brpoplpush),
+    Command::new("blmove", 6, Effect::Write, Keys::FIRST_TWO, blmove),
 ];
 
 /// What was taken from a key, if it exists.

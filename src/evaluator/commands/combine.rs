@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::lists::positive;
 use super::ranges::store;
 use super::sorted_sets::members;
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -16,30 +16,50 @@ use crate::set::Set;
 use crate::sorted_set::{Place, SortedSet};
 use crate::value::Value;
 
-/// The number of keys is an argument.
-const COUNTED_KEYS: (i32, i32, i32) = (0, 0, 0);
-const TARGET: (i32, i32, i32) = (1, 1, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("zunion", -3, Effect::Read, COUNTED_KEYS, |db, arguments| {
-        reply(db, arguments, Operation::Union, "zunion")
-    }),
-    Command::new("zinter", -3, Effect::Read, COUNTED_KEYS, |db, arguments| {
-        reply(db, arguments, Operation::Intersection, "zinter")
-    }),
-    Command::new("zdiff", -3, Effect::Read, COUNTED_KEYS, |db, arguments| {
-        reply(db, arguments, Operation::Difference, "zdiff")
-    }),
-    Command::new("zunionstore", -4, Effect::Write, TARGET, |db, arguments| {
-        write(db, arguments, Operation::Union, "zunionstore")
-    }),
-    Command::new("zinterstore", -4, Effect::Write, TARGET, |db, arguments| {
-        write(db, arguments, Operation::Intersection, "zinterstore")
-    }),
-    Command::new("zdiffstore", -4, Effect::Write, TARGET, |db, arguments| {
-        write(db, arguments, Operation::Difference, "zdiffstore")
-    }),
-    Command::new("zintercard", -3, Effect::Read, COUNTED_KEYS, zintercard),
+    Command::new(
+        "zunion",
+        -3,
+        Effect::Read,
+        Keys::Counted(1),
+        |db, arguments| reply(db, arguments, Operation::Union, "zunion"),
+    ),
+    Command::new(
+        "zinter",
+        -3,
+        Effect::Read,
+        Keys::Counted(1),
+        |db, arguments| reply(db, arguments, Operation::Intersection, "zinter"),
+    ),
+    Command::new(
+        "zdiff",
+        -3,
+        Effect::Read,
+        Keys::Counted(1),
+        |db, arguments| reply(db, arguments, Operation::Difference, "zdiff"),
+    ),
+    Command::new(
+        "zunionstore",
+        -4,
+        Effect::Write,
+        Keys::TargetAndCounted,
+        |db, arguments| write(db, arguments, Operation::Union, "zunionstore"),
+    ),
+    Command::new(
+        "zinterstore",
+        -4,
+        Effect::Write,
+        Keys::TargetAndCounted,
+        |db, arguments| write(db, arguments, Operation::Intersection, "zinterstore"),
+    ),
+    Command::new(
+        "zdiffstore",
+        -4,
+        Effect::Write,
+        Keys::TargetAndCounted,
+        |db, arguments| write(db, arguments, Operation::Difference, "zdiffstore"),
+    ),
+    Command::new("zintercard", -3, Effect::Read, Keys::Counted(1), zintercard),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,6 +1,6 @@
 //! Commands that need no data.
 
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -11,26 +11,32 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "echo",
         arity: 2,
         effect: Effect::None,
-        keys: (0, 0, 0),
+        keys: Keys::None,
         run: |_, mut arguments| Ok(Reply::Bulk(arguments.next()?.clone())),
     },
     Command {
         name: "ping",
         arity: -1,
         effect: Effect::None,
-        keys: (0, 0, 0),
+        keys: Keys::None,
         run: ping,
     },
     // For transactions and scripts. Elsewhere the endpoint does it.
-    Command::new("select", 2, Effect::None, (0, 0, 0), |db, mut arguments| {
-        db.select(arguments.database()?);
-        Ok(Reply::OK)
-    }),
+    Command::new(
+        "select",
+        2,
+        Effect::None,
+        Keys::None,
+        |db, mut arguments| {
+            db.select(arguments.database()?);
+            Ok(Reply::OK)
+        },
+    ),
     Command {
         name: "time",
         arity: 1,
         effect: Effect::None,
-        keys: (0, 0, 0),
+        keys: Keys::None,
         run: time,
     },
 ];

@@ -2,41 +2,63 @@
 
 use bytes::Bytes;
 
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 use crate::reply::Reply;
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("expire", -3, Effect::Remove, KEY, |db, arguments| {
-        expire(db, arguments, Clock::EX, "expire")
-    }),
-    Command::new("pexpire", -3, Effect::Remove, KEY, |db, arguments| {
-        expire(db, arguments, Clock::PX, "pexpire")
-    }),
-    Command::new("expireat", -3, Effect::Remove, KEY, |db, arguments| {
-        expire(db, arguments, Clock::EXAT, "expireat")
-    }),
-    Command::new("pexpireat", -3, Effect::Remove, KEY, |db, arguments| {
-        expire(db, arguments, Clock::PXAT, "pexpireat")
-    }),
-    Command::new("ttl", 2, Effect::Read, KEY, |db, arguments| {
+    Command::new(
+        "expire",
+        -3,
+        Effect::Remove,
+        Keys::FIRST,
+        |db, arguments| expire(db, arguments, Clock::EX, "expire"),
+    ),
+    Command::new(
+        "pexpire",
+        -3,
+        Effect::Remove,
+        Keys::FIRST,
+        |db, arguments| expire(db, arguments, Clock::PX, "pexpire"),
+    ),
+    Command::new(
+        "expireat",
+        -3,
+        Effect::Remove,
+        Keys::FIRST,
+        |db, arguments| expire(db, arguments, Clock::EXAT, "expireat"),
+    ),
+    Command::new(
+        "pexpireat",
+        -3,
+        Effect::Remove,
+        Keys::FIRST,
+        |db, arguments| expire(db, arguments, Clock::PXAT, "pexpireat"),
+    ),
+    Command::new("ttl", 2, Effect::Read, Keys::FIRST, |db, arguments| {
         remaining(db, arguments, Clock::EX)
     }),
-    Command::new("pttl", 2, Effect::Read, KEY, |db, arguments| {
+    Command::new("pttl", 2, Effect::Read, Keys::FIRST, |db, arguments| {
         remaining(db, arguments, Clock::PX)
     }),
-    Command::new("expiretime", 2, Effect::Read, KEY, |db, arguments| {
-        remaining(db, arguments, Clock::EXAT)
-    }),
-    Command::new("pexpiretime", 2, Effect::Read, KEY, |db, arguments| {
-        remaining(db, arguments, Clock::PXAT)
-    }),
-    Command::new("persist", 2, Effect::Remove, KEY, persist),
+    Command::new(
+        "expiretime",
+        2,
+        Effect::Read,
+        Keys::FIRST,
+        |db, arguments| remaining(db, arguments, Clock::EXAT),
+    ),
+    Command::new(
+        "pexpiretime",
+        2,
+        Effect::Read,
+        Keys::FIRST,
+        |db, arguments| remaining(db, arguments, Clock::PXAT),
+    ),
+    Command::new("persist", 2, Effect::Remove, Keys::FIRST, persist),
 ];
 
 /// How a time is given.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -12,51 +12,61 @@ use crate::hash::Hash;
 use crate::long_double::LongDouble;
 use crate::reply::Reply;
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("hset", -4, Effect::Write, KEY, |db, arguments| {
+    Command::new("hset", -4, Effect::Write, Keys::FIRST, |db, arguments| {
         hset(db, arguments, "hset").map(Reply::count)
     }),
-    Command::new("hmset", -4, Effect::Write, KEY, |db, arguments| {
+    Command::new("hmset", -4, Effect::Write, Keys::FIRST, |db, arguments| {
         hset(db, arguments, "hmset").map(|_added| Reply::OK)
     }),
-    Command::new("hsetnx", 4, Effect::Write, KEY, hsetnx),
-    Command::new("hget", 3, Effect::Read, KEY, |db, mut arguments| {
+    Command::new("hsetnx", 4, Effect::Write, Keys::FIRST, hsetnx),
+    Command::new("hget", 3, Effect::Read, Keys::FIRST, |db, mut arguments| {
         let value = field(db, &mut arguments)?;
         Ok(Reply::bulk_or_null(value))
     }),
-    Command::new("hmget", -3, Effect::Read, KEY, hmget),
-    Command::new("hdel", -3, Effect::Remove, KEY, hdel),
-    Command::new("hexists", 3, Effect::Read, KEY, |db, mut arguments| {
-        let value = field(db, &mut arguments)?;
-        Ok(Reply::count(usize::from(value.is_some())))
-    }),
-    Command::new("hlen", 2, Effect::Read, KEY, |db, mut arguments| {
+    Command::new("hmget", -3, Effect::Read, Keys::FIRST, hmget),
+    Command::new("hdel", -3, Effect::Remove, Keys::FIRST, hdel),
+    Command::new(
+        "hexists",
+        3,
+        Effect::Read,
+        Keys::FIRST,
+        |db, mut arguments| {
+            let value = field(db, &mut arguments)?;
+            Ok(Reply::count(usize::from(value.is_some())))
+        },
+    ),
+    Command::new("hlen", 2, Effect::Read, Keys::FIRST, |db, mut arguments| {
         let hash = db.read::<Hash>(arguments.next()?)?;
         Ok(Reply::count(hash.map_or(0, Hash::len)))
     }),
-    Command::new("hstrlen", 3, Effect::Read, KEY, |db, mut arguments| {
-        let value = field(db, &mut arguments)?;
-        Ok(Reply::count(value.map_or(0, |value| value.len())))
-    }),
-    Command::new("hkeys", 2, Effect::Read, KEY, |db, arguments| {
+    Command::new(
+        "hstrlen",
+        3,
+        Effect::Read,
+        Keys::FIRST,
+        |db, mut arguments| {
+            let value = field(db, &mut arguments)?;
+            Ok(Reply::count(value.map_or(0, |value| value.len())))
+        },
+    ),
+    Command::new("hkeys", 2, Effect::Read, Keys::FIRST, |db, arguments| {
         let fields = fields(db, arguments)?.into_iter();
         Ok(Reply::bulks(fields.map(|(name, _)| name)))
     }),
-    Command::new("hvals", 2, Effect::Read, KEY, |db, arguments| {
+    Command::new("hvals", 2, Effect::Read, Keys::FIRST, |db, arguments| {
         let fields = fields(db, arguments)?.into_iter();
         Ok(Reply::bulks(fields.map(|(_, value)| value)))
     }),
-    Command::new("hgetall", 2, Effect::Read, KEY, |db, arguments| {
+    Command::new("hgetall", 2, Effect::Read, Keys::FIRST, |db, arguments| {
         let fields = fields(db, arguments)?.into_iter();
         let pairs = fields.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value)));
         Ok(Reply::Map(pairs.collect()))
     }),
-    Command::new("hincrby", 4, Effect::Write, KEY, hincrby),
-    Command::new("hincrbyfloat", 4, Effect::Write, KEY, hincrbyfloat),
-    Command::new("hrandfield", -2, Effect::Read, KEY, hrandfield),
-    Command::new("hscan", -3, Effect::Read, KEY, hscan),
+    Command::new("hincrby", 4, Effect::Write, Keys::FIRST, hincrby),
+    Command::new("hincrbyfloat", 4, Effect::Write, Keys::FIRST, hincrbyfloat),
+    Command::new("hrandfield", -2, Effect::Read, Keys::FIRST, hrandfield),
+    Command::new("hscan", -3, Effect::Read, Keys::FIRST, hscan),
 ];
 
 /// Reads a key and a field, and returns its value.

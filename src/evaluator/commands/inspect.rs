@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -10,11 +10,9 @@ use crate::number::parse_integer;
 use crate::reply::Reply;
 use crate::value::Value;
 
-const KEY: (i32, i32, i32) = (2, 2, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("object", -2, Effect::Read, KEY, object),
-    Command::new("memory", -2, Effect::Read, KEY, memory),
+    Command::new("object", -2, Effect::Read, Keys::SECOND, object),
+    Command::new("memory", -2, Effect::Read, Keys::SECOND, memory),
 ];
 
 const OBJECT_HELP: &[&str] = &[

@@ -3,31 +3,38 @@
 use bytes::Bytes;
 use sterna_core::state::KeyType;
 
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::reply::Reply;
 use crate::value::Value;
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
-const KEYS: (i32, i32, i32) = (1, -1, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("del", -2, Effect::Remove, KEYS, delete),
-    Command::new("unlink", -2, Effect::Remove, KEYS, delete),
-    Command::new("exists", -2, Effect::Read, KEYS, exists),
-    Command::new("touch", -2, Effect::Read, KEYS, exists),
-    Command::new("type", 2, Effect::Read, KEY, key_type),
-    Command::new("rename", 3, Effect::Write, (1, 2, 1), |db, arguments| {
-        rename(db, arguments, Target::Any).map(|_renamed| Reply::OK)
-    }),
-    Command::new("renamenx", 3, Effect::Write, (1, 2, 1), |db, arguments| {
-        let is_renamed = rename(db, arguments, Target::New)?;
-        Ok(Reply::count(usize::from(is_renamed)))
-    }),
-    Command::new("copy", -3, Effect::Write, (1, 2, 1), copy),
-    Command::new("move", 3, Effect::Write, KEY, move_key),
+    Command::new("del", -2, Effect::Remove, Keys::EACH, delete),
+    Command::new("unlink", -2, Effect::Remove, Keys::EACH, delete),
+    Command::new("exists", -2, Effect::Read, Keys::EACH, exists),
+    Command::new("touch", -2, Effect::Read, Keys::EACH, exists),
+    Command::new("type", 2, Effect::Read, Keys::FIRST, key_type),
+    Command::new(
+        "rename",
+        3,
+        Effect::Write,
+        Keys::FIRST_TWO,
+        |db, arguments| rename(db, arguments, Target::Any).map(|_renamed| Reply::OK),
+    ),
+    Command::new(
+        "renamenx",
+        3,
+        Effect::Write,
+        Keys::FIRST_TWO,
+        |db, arguments| {
+            let is_renamed = rename(db, arguments, Target::New)?;
+            Ok(Reply::count(usize::from(is_renamed)))
+        },
+    ),
+    Command::new("copy", -3, Effect::Write, Keys::FIRST_TWO, copy),
+    Command::new("move", 3, Effect::Write, Keys::FIRST, move_key),
 ];
 
 fn delete(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -12,7 +12,8 @@ use crate::value::{Kind as _, Text};
 /// The largest product of the two lengths. The table has four bytes for each.
 const CELLS_MAX: usize = 16 << 20;
 
-pub(super) const COMMANDS: &[Command] = &[Command::new("lcs", -3, Effect::Read, (1, 2, 1), lcs)];
+pub(super) const COMMANDS: &[Command] =
+    &[Command::new("lcs", -3, Effect::Read, Keys::FIRST_TWO, lcs)];
 
 /// For the beginnings of two strings, the lengths of their longest common subsequences.
 struct Table {

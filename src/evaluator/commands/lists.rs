@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -14,38 +14,35 @@ use crate::reply::Reply;
 
 use End::{Left, Right};
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
-const SOURCE_AND_TARGET: (i32, i32, i32) = (1, 2, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("lpush", -3, Effect::Write, KEY, |db, arguments| {
+    Command::new("lpush", -3, Effect::Write, Keys::FIRST, |db, arguments| {
         push(db, arguments, Left)
     }),
-    Command::new("rpush", -3, Effect::Write, KEY, |db, arguments| {
+    Command::new("rpush", -3, Effect::Write, Keys::FIRST, |db, arguments| {
         push(db, arguments, Right)
     }),
-    Command::new("lpushx", -3, Effect::Write, KEY, |db, arguments| {
+    Command::new("lpushx", -3, Effect::Write, Keys::FIRST, |db, arguments| {
         push_if_exists(db, arguments, Left)
     }),
-    Command::new("rpushx", -3, Effect::Write, KEY, |db, arguments| {
+    Command::new("rpushx", -3, Effect::Write, Keys::FIRST, |db, arguments| {
         push_if_exists(db, arguments, Right)
     }),
-    Command::new("lpop", -2, Effect::Remove, KEY, |db, arguments| {
+    Command::new("lpop", -2, Effect::Remove, Keys::FIRST, |db, arguments| {
         pop(db, arguments, Left, "lpop")
     }),
-    Command::new("rpop", -2, Effect::Remove, KEY, |db, arguments| {
+    Command::new("rpop", -2, Effect::Remove, Keys::FIRST, |db, arguments| {
         pop(db, arguments, Right, "rpop")
     }),
-    Command::new("llen", 2, Effect::Read, KEY, llen),
-    Command::new("lrange", 4, Effect::Read, KEY, lrange),
-    Command::new("lindex", 3, Effect::Read, KEY, lindex),
-    Command::new("lpos", -3, Effect::Read, KEY, lpos),
-    Command::new("lset", 4, Effect::Write, KEY, lset),
-    Command::new("linsert", 5, Effect::Write, KEY, linsert),
-    Command::new("lrem", 4, Effect::Remove, KEY, lrem),
-    Command::new("ltrim", 4, Effect::Remove, KEY, ltrim),
-    Command::new("rpoplpush", 3, Effect::Write, SOURCE_AND_TARGET, rpoplpush),
-    Command::new("lmove", 5, Effect::Write, SOURCE_AND_TARGET, lmove),
+    Command::new("llen", 2, Effect::Read, Keys::FIRST, llen),
+    Command::new("lrange", 4, Effect::Read, Keys::FIRST, lrange),
+    Command::new("lindex", 3, Effect::Read, Keys::FIRST, lindex),
+    Command::new("lpos", -3, Effect::Read, Keys::FIRST, lpos),
+    Command::new("lset", 4, Effect::Write, Keys::FIRST, lset),
+    Command::new("linsert", 5, Effect::Write, Keys::FIRST, linsert),
+    Command::new("lrem", 4, Effect::Remove, Keys::FIRST, lrem),
+    Command::new("ltrim", 4, Effect::Remove, Keys::FIRST, ltrim),
+    Command::new("rpoplpush", 3, Effect::Write, Keys::FIRST_TWO, rpoplpush),
+    Command::new("lmove", 5, Effect::Write, Keys::FIRST_TWO, lmove),
 ];
 
 fn push(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply> {
@@ -304,6 +301,8 @@ pub(super) fn move_item(
     let region = db.region;
     // First add it: a list that became empty in between would lose its expiry.
     db.write::<List>(target)?.push(to, item.clone(), region);
+    // A key that is too large to grow may shrink.
+    db.effect = Effect::Remove;
     take(db, source, from, 1)?;
     db.count_effects(item.len());
     Ok(Some(item))

@@ -8,6 +8,7 @@ mod connection;
 mod expiry;
 mod hashes;
 mod inspect;
+mod key_positions;
 mod keys;
 mod lcs;
 mod lists;
@@ -23,6 +24,8 @@ mod sorted_sets;
 mod streams;
 mod strings;
 mod subcommands;
+#[cfg(test)]
+mod tests;
 mod transactions;
 
 use std::collections::{BTreeMap, HashMap};
@@ -35,6 +38,7 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::reply::Reply;
 
+pub(crate) use key_positions::Keys;
 pub(crate) use subcommands::{accepts, form};
 pub(crate) use transactions::transaction;
 
@@ -45,8 +49,7 @@ pub(crate) struct Command {
     /// The number of arguments with the name. If it is negative: at least so many.
     pub(crate) arity: i32,
     pub(crate) effect: Effect,
-    /// The first argument that is a key, the last one (from the end if it is negative), and the distance between them.
-    pub(crate) keys: (i32, i32, i32),
+    pub(crate) keys: Keys,
     /// Evaluates it. The arguments come without the name.
     pub(crate) run: fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>,
 }
@@ -57,7 +60,7 @@ impl Command {
         name: &'static str,
         arity: i32,
         effect: Effect,
-        keys: (i32, i32, i32),
+        keys: Keys,
         run: fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>,
     ) -> Self {
         Self {
@@ -67,6 +70,11 @@ impl Command {
             keys,
             run,
         }
+    }
+
+    /// Whether it may change data. A script may do so through other commands.
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(self.effect, Effect::Write | Effect::Remove)
     }
 }
 
@@ -168,25 +176,35 @@ pub(crate) fn known(command: &[Bytes]) -> Result<&'static Command> {
     }
 }
 
-/// The same, and checks whether the client may call it now.
-pub(crate) fn check(db: &Db<'_>, command: &[Bytes]) -> Result<&'static Command> {
-    let found = known(command)?;
-    let is_write = matches!(found.effect, Effect::Write | Effect::Remove);
-    if is_write && db.access.is_read_only || found.effect == Effect::Read && db.access.is_write_only
+/// Checks whether the client may call a command now, and with these keys, as far as that does not depend on the data.
+fn admit(db: &Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
+    if found.is_write() && db.access.is_read_only
+        || found.effect == Effect::Read && db.access.is_write_only
     {
-        return Err(format!("NOPERM this token may not run '{}'", found.name).into());
+        return Err(Error::refused(format!(
+            "NOPERM this token may not run '{}'",
+            found.name
+        )));
     }
     if found.effect == Effect::Write && db.is_space_low {
-        return Err(Error::new(
+        return Err(Error::refused(
             "OOM the disk of the leader is nearly full: delete something, or add disk space",
         ));
     }
-    Ok(found)
+    if found.keys == Keys::Keyspace {
+        return db.check_all_keys();
+    }
+    // A script need not use the keys that it declares. Each command that it calls is checked.
+    if found.effect == Effect::None {
+        return Ok(());
+    }
+    found.keys.of(command).try_for_each(|key| db.check_key(key))
 }
 
 /// Evaluates a command, which begins with its name.
 pub(crate) fn call(db: &mut Db<'_>, command: &[Bytes]) -> Result<Reply> {
-    let found = check(db, command)?;
+    let found = known(command)?;
+    admit(db, found, command)?;
     let mut arguments = command.get(1..).unwrap_or_default();
     let mut copies: Vec<Bytes> = Vec::new();
     if found.effect == Effect::Write {
@@ -198,19 +216,11 @@ pub(crate) fn call(db: &mut Db<'_>, command: &[Bytes]) -> Result<Reply> {
     db.effect = found.effect;
     let reply = (found.run)(db, Arguments::new(arguments));
     db.settle();
-    reply
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_commands_are_found() {
-        for command in all() {
-            let name = command.name.to_ascii_uppercase();
-            assert!(find(name.as_bytes()).is_some(), "{name}");
+    match reply {
+        // Only the data could show this, such as a key that is too large to load. The command may have changed another key before.
+        Err(Error::Refused(text)) if found.is_write() && found.keys.of(command).count() > 1 => {
+            Err(Error::Stopped(text))
         }
-        assert!(find(&[b'x'; 100]).is_none());
+        reply => reply,
     }
 }

@@ -2,7 +2,7 @@
 
 use sterna_core::RegionId;
 
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::entry_id::EntryId;
@@ -14,7 +14,7 @@ use crate::reply::Reply;
 use crate::stream::{History, Stream, UNKNOWN_ORIGIN};
 
 pub(super) const COMMANDS: &[Command] =
-    &[Command::new("place", -4, Effect::Write, (1, 1, 1), place)];
+    &[Command::new("place", -4, Effect::Write, Keys::FIRST, place)];
 
 /// `PLACE key ITEM position [value]` or `PLACE key [ORIGIN region] ENTRY id field value …`. Without a value, removes what is there.
 fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

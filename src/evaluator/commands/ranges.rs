@@ -5,8 +5,8 @@ use std::ops::Range;
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::lists::indexes;
-use super::sorted_sets::{KEY, members, removal_bytes};
-use super::{Command, Effect};
+use super::sorted_sets::{members, removal_bytes};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -16,52 +16,82 @@ use crate::sorted_set::{Place, SortedSet};
 use crate::value::Kind as _;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("zrange", -4, Effect::Read, KEY, |db, arguments| {
+    Command::new("zrange", -4, Effect::Read, Keys::FIRST, |db, arguments| {
         zrange(db, arguments, Form::ANY)
     }),
-    Command::new("zrevrange", -4, Effect::Read, KEY, |db, arguments| {
-        zrange(db, arguments, Form::new(By::Rank, Direction::Down))
-    }),
-    Command::new("zrangebyscore", -4, Effect::Read, KEY, |db, arguments| {
-        zrange(db, arguments, Form::new(By::Score, Direction::Up))
-    }),
+    Command::new(
+        "zrevrange",
+        -4,
+        Effect::Read,
+        Keys::FIRST,
+        |db, arguments| zrange(db, arguments, Form::new(By::Rank, Direction::Down)),
+    ),
+    Command::new(
+        "zrangebyscore",
+        -4,
+        Effect::Read,
+        Keys::FIRST,
+        |db, arguments| zrange(db, arguments, Form::new(By::Score, Direction::Up)),
+    ),
     Command::new(
         "zrevrangebyscore",
         -4,
         Effect::Read,
-        KEY,
+        Keys::FIRST,
         |db, arguments| zrange(db, arguments, Form::new(By::Score, Direction::Down)),
     ),
-    Command::new("zrangebylex", -4, Effect::Read, KEY, |db, arguments| {
-        zrange(db, arguments, Form::new(By::Name, Direction::Up))
-    }),
-    Command::new("zrevrangebylex", -4, Effect::Read, KEY, |db, arguments| {
-        zrange(db, arguments, Form::new(By::Name, Direction::Down))
-    }),
-    Command::new("zrangestore", -5, Effect::Write, (1, 2, 1), zrangestore),
-    Command::new("zcount", 4, Effect::Read, KEY, |db, arguments| {
+    Command::new(
+        "zrangebylex",
+        -4,
+        Effect::Read,
+        Keys::FIRST,
+        |db, arguments| zrange(db, arguments, Form::new(By::Name, Direction::Up)),
+    ),
+    Command::new(
+        "zrevrangebylex",
+        -4,
+        Effect::Read,
+        Keys::FIRST,
+        |db, arguments| zrange(db, arguments, Form::new(By::Name, Direction::Down)),
+    ),
+    Command::new(
+        "zrangestore",
+        -5,
+        Effect::Write,
+        Keys::FIRST_TWO,
+        zrangestore,
+    ),
+    Command::new("zcount", 4, Effect::Read, Keys::FIRST, |db, arguments| {
         count(db, arguments, By::Score)
     }),
-    Command::new("zlexcount", 4, Effect::Read, KEY, |db, arguments| {
-        count(db, arguments, By::Name)
-    }),
+    Command::new(
+        "zlexcount",
+        4,
+        Effect::Read,
+        Keys::FIRST,
+        |db, arguments| count(db, arguments, By::Name),
+    ),
     Command::new(
         "zremrangebyrank",
         4,
         Effect::Remove,
-        KEY,
+        Keys::FIRST,
         |db, arguments| remove(db, arguments, By::Rank),
     ),
     Command::new(
         "zremrangebyscore",
         4,
         Effect::Remove,
-        KEY,
+        Keys::FIRST,
         |db, arguments| remove(db, arguments, By::Score),
     ),
-    Command::new("zremrangebylex", 4, Effect::Remove, KEY, |db, arguments| {
-        remove(db, arguments, By::Name)
-    }),
+    Command::new(
+        "zremrangebylex",
+        4,
+        Effect::Remove,
+        Keys::FIRST,
+        |db, arguments| remove(db, arguments, By::Name),
+    ),
 ];
 
 /// What the ends of a range are.

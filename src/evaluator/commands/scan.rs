@@ -4,14 +4,13 @@ use bytes::Bytes;
 use sterna_core::Token;
 
 use super::keys::type_name;
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::{Databases, Db, Waiting};
 use crate::error::{Error, Result};
 use crate::patterns;
 use crate::reply::Reply;
 
-const NO_KEYS: (i32, i32, i32) = (0, 0, 0);
 /// The number of keys that are listed at a time.
 const PAGE: usize = 10_000;
 /// `RANDOMKEY` chooses one of so many neighbours.
@@ -26,16 +25,24 @@ const CURSOR_SHIFT: u32 = 12;
 const WHOLE_MAX: usize = 512;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("scan", -2, Effect::Read, NO_KEYS, scan),
-    Command::new("keys", 2, Effect::Read, NO_KEYS, keys),
-    Command::new("randomkey", 1, Effect::Read, NO_KEYS, randomkey),
-    Command::new("dbsize", 1, Effect::Read, NO_KEYS, dbsize),
-    Command::new("flushdb", -1, Effect::Remove, NO_KEYS, |db, arguments| {
-        flush(db, arguments, Databases::Current)
-    }),
-    Command::new("flushall", -1, Effect::Remove, NO_KEYS, |db, arguments| {
-        flush(db, arguments, Databases::All)
-    }),
+    Command::new("scan", -2, Effect::Read, Keys::Keyspace, scan),
+    Command::new("keys", 2, Effect::Read, Keys::Keyspace, keys),
+    Command::new("randomkey", 1, Effect::Read, Keys::Keyspace, randomkey),
+    Command::new("dbsize", 1, Effect::Read, Keys::Keyspace, dbsize),
+    Command::new(
+        "flushdb",
+        -1,
+        Effect::Remove,
+        Keys::Keyspace,
+        |db, arguments| flush(db, arguments, Databases::Current),
+    ),
+    Command::new(
+        "flushall",
+        -1,
+        Effect::Remove,
+        Keys::Keyspace,
+        |db, arguments| flush(db, arguments, Databases::All),
+    ),
 ];
 
 /// The options of a scan.

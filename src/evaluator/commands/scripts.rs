@@ -1,12 +1,16 @@
 //! `EVAL` and `SCRIPT`.
 
-use super::{Command, Effect};
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 use crate::reply::Reply;
-use crate::scripts::{Call, Script, run};
+use crate::scripts::{Call, NO_SCRIPT, Script, ScriptUse, run};
 
 pub(super) const COMMANDS: &[Command] = &[
     eval_command("eval", |db, arguments| eval(db, arguments, false)),
@@ -17,7 +21,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "script",
         arity: -2,
         effect: Effect::None,
-        keys: (0, 0, 0),
+        keys: Keys::None,
         run: script,
     },
 ];
@@ -32,6 +36,8 @@ const HELP: &[&str] = &[
     "    There is never anything to kill: scripts that run too long are stopped.",
     "LOAD <script>",
     "    Remembers a script, without running it.",
+    "SHOW <sha1>",
+    "    Returns the text of a script.",
     "HELP",
     "    Prints this help.",
 ];
@@ -45,7 +51,7 @@ const fn eval_command(
         name,
         arity: -3,
         effect: Effect::None,
-        keys: (0, 0, 0),
+        keys: Keys::Counted(2),
         run,
     }
 }
@@ -64,9 +70,30 @@ fn evalsha(db: &mut Db<'_>, mut arguments: Arguments<'_>, is_read_only: bool) ->
     if sha.len() == 40 {
         read_call(arguments, is_read_only)?;
     }
-    let unknown = Error::new("NOSCRIPT No matching script. Please use EVAL.");
-    let script: Script = script.ok_or(unknown)?;
+    let script: Script = script.ok_or(Error::new(NO_SCRIPT))?;
     run(db, &script, &read_call(arguments, is_read_only)?)
+}
+
+/// Refuses a transaction that would run an unknown script. Redis does its other commands, but it does not forget scripts as we may.
+pub(super) fn check_known(db: &mut Db<'_>, commands: &[Vec<Bytes>]) -> Result<()> {
+    let mut loaded = BTreeSet::new();
+    for used in commands.iter().filter_map(|command| ScriptUse::of(command)) {
+        match used {
+            ScriptUse::Load(text) | ScriptUse::Eval(text) => {
+                loaded.insert(db.scripts.texts.sha(text));
+            }
+            ScriptUse::Run(sha) => {
+                let is_loaded = loaded.contains(sha.to_ascii_lowercase().as_slice());
+                if !is_loaded && db.scripts.find(sha).is_none() {
+                    return Err(Error::refused(format!(
+                        "{NO_SCRIPT} The transaction was discarded."
+                    )));
+                }
+            }
+            ScriptUse::Exists(_) | ScriptUse::Flush => {}
+        }
+    }
+    Ok(())
 }
 
 /// Reads the number of keys, the keys and the arguments.
@@ -110,6 +137,10 @@ fn script(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             }
             db.scripts.clear();
             Ok(Reply::OK)
+        }
+        b"show" => {
+            let text = db.scripts.texts.text(arguments.next()?);
+            text.map(Reply::Bulk).ok_or(Error::new(NO_SCRIPT))
         }
         b"kill" => Err(Error::new("NOTBUSY No scripts in execution right now.")),
         _ => {

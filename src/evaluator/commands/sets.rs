@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -15,51 +15,78 @@ use crate::reply::Reply;
 use crate::set::Set;
 use crate::value::Kind as _;
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
-const KEYS: (i32, i32, i32) = (1, -1, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("sadd", -3, Effect::Write, KEY, sadd),
-    Command::new("srem", -3, Effect::Remove, KEY, srem),
-    Command::new("scard", 2, Effect::Read, KEY, |db, mut arguments| {
-        let set = db.read::<Set>(arguments.next()?)?;
-        Ok(Reply::count(set.map_or(0, Set::len)))
-    }),
-    Command::new("smembers", 2, Effect::Read, KEY, smembers),
-    Command::new("sismember", 3, Effect::Read, KEY, |db, mut arguments| {
-        let set = db.read::<Set>(arguments.next()?)?;
-        Ok(is_member(set, arguments.next()?))
-    }),
-    Command::new("smismember", -3, Effect::Read, KEY, |db, mut arguments| {
-        let set = db.read::<Set>(arguments.next()?)?;
-        let members = arguments.rest().iter();
-        Ok(Reply::Array(
-            members.map(|member| is_member(set, member)).collect(),
-        ))
-    }),
-    Command::new("spop", -2, Effect::Remove, KEY, spop),
-    Command::new("srandmember", -2, Effect::Read, KEY, srandmember),
-    Command::new("smove", 4, Effect::Write, (1, 2, 1), smove),
-    Command::new("sinter", -2, Effect::Read, KEYS, |db, arguments| {
+    Command::new("sadd", -3, Effect::Write, Keys::FIRST, sadd),
+    Command::new("srem", -3, Effect::Remove, Keys::FIRST, srem),
+    Command::new(
+        "scard",
+        2,
+        Effect::Read,
+        Keys::FIRST,
+        |db, mut arguments| {
+            let set = db.read::<Set>(arguments.next()?)?;
+            Ok(Reply::count(set.map_or(0, Set::len)))
+        },
+    ),
+    Command::new("smembers", 2, Effect::Read, Keys::FIRST, smembers),
+    Command::new(
+        "sismember",
+        3,
+        Effect::Read,
+        Keys::FIRST,
+        |db, mut arguments| {
+            let set = db.read::<Set>(arguments.next()?)?;
+            Ok(is_member(set, arguments.next()?))
+        },
+    ),
+    Command::new(
+        "smismember",
+        -3,
+        Effect::Read,
+        Keys::FIRST,
+        |db, mut arguments| {
+            let set = db.read::<Set>(arguments.next()?)?;
+            let members = arguments.rest().iter();
+            Ok(Reply::Array(
+                members.map(|member| is_member(set, member)).collect(),
+            ))
+        },
+    ),
+    Command::new("spop", -2, Effect::Remove, Keys::FIRST, spop),
+    Command::new("srandmember", -2, Effect::Read, Keys::FIRST, srandmember),
+    Command::new("smove", 4, Effect::Write, Keys::FIRST_TWO, smove),
+    Command::new("sinter", -2, Effect::Read, Keys::EACH, |db, arguments| {
         combine(db, Operation::Intersection, arguments.rest()).map(members)
     }),
-    Command::new("sunion", -2, Effect::Read, KEYS, |db, arguments| {
+    Command::new("sunion", -2, Effect::Read, Keys::EACH, |db, arguments| {
         combine(db, Operation::Union, arguments.rest()).map(members)
     }),
-    Command::new("sdiff", -2, Effect::Read, KEYS, |db, arguments| {
+    Command::new("sdiff", -2, Effect::Read, Keys::EACH, |db, arguments| {
         combine(db, Operation::Difference, arguments.rest()).map(members)
     }),
-    Command::new("sinterstore", -3, Effect::Write, KEYS, |db, arguments| {
-        store(db, Operation::Intersection, arguments)
-    }),
-    Command::new("sunionstore", -3, Effect::Write, KEYS, |db, arguments| {
-        store(db, Operation::Union, arguments)
-    }),
-    Command::new("sdiffstore", -3, Effect::Write, KEYS, |db, arguments| {
-        store(db, Operation::Difference, arguments)
-    }),
-    Command::new("sintercard", -3, Effect::Read, (0, 0, 0), sintercard),
-    Command::new("sscan", -3, Effect::Read, KEY, sscan),
+    Command::new(
+        "sinterstore",
+        -3,
+        Effect::Write,
+        Keys::EACH,
+        |db, arguments| store(db, Operation::Intersection, arguments),
+    ),
+    Command::new(
+        "sunionstore",
+        -3,
+        Effect::Write,
+        Keys::EACH,
+        |db, arguments| store(db, Operation::Union, arguments),
+    ),
+    Command::new(
+        "sdiffstore",
+        -3,
+        Effect::Write,
+        Keys::EACH,
+        |db, arguments| store(db, Operation::Difference, arguments),
+    ),
+    Command::new("sintercard", -3, Effect::Read, Keys::Counted(1), sintercard),
+    Command::new("sscan", -3, Effect::Read, Keys::FIRST, sscan),
 ];
 
 fn is_member(set: Option<&Set>, member: &Bytes) -> Reply {
@@ -162,6 +189,8 @@ fn smove(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if is_there && from != to {
         // This can fail, so it comes first.
         db.write::<Set>(to)?.add(member);
+        // A key that is too large to grow may shrink.
+        db.effect = Effect::Remove;
         db.write::<Set>(from)?.remove(member);
     }
     Ok(Reply::count(usize::from(is_there)))

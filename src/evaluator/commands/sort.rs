@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -15,19 +15,23 @@ use crate::reply::{Reply, SIZE_MIN};
 use crate::value::{Kind as _, Text, Value};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("sort", -2, Effect::Write, KEY, sort),
-    Command::new("sort_ro", -2, Effect::Read, KEY, |db, mut arguments| {
-        let key = arguments.next()?;
-        let options = Options::read(arguments)?;
-        if options.target.is_some() {
-            return Err(Error::SYNTAX);
-        }
-        let sorted = sorted(db, key, &options)?;
-        Ok(Reply::Array(output(db, sorted, &options)?))
-    }),
+    Command::new("sort", -2, Effect::Write, Keys::Sort, sort),
+    Command::new(
+        "sort_ro",
+        -2,
+        Effect::Read,
+        Keys::FIRST,
+        |db, mut arguments| {
+            let key = arguments.next()?;
+            let options = Options::read(arguments)?;
+            if options.target.is_some() {
+                return Err(Error::SYNTAX);
+            }
+            let sorted = sorted(db, key, &options)?;
+            Ok(Reply::Array(output(db, sorted, &options)?))
+        },
+    ),
 ];
 
 #[derive(Default)]
@@ -68,6 +72,13 @@ impl<'a> Options<'a> {
         }
         Ok(options)
     }
+}
+
+/// The key to which this `SORT` command writes.
+pub(super) fn target(command: &[Bytes]) -> Option<&Bytes> {
+    Options::read(Arguments::new(command.get(2..)?))
+        .ok()?
+        .target
 }
 
 /// What a pattern such as `weight_*` or `user_*->age` means for an element.

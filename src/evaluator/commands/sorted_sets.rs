@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::lists::positive;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -16,34 +16,40 @@ use crate::number::format_float;
 use crate::reply::Reply;
 use crate::sorted_set::{Place, SortedSet};
 
-pub(super) const KEY: (i32, i32, i32) = (1, 1, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("zadd", -4, Effect::Write, KEY, |db, arguments| {
+    Command::new("zadd", -4, Effect::Write, Keys::FIRST, |db, arguments| {
         zadd(db, arguments, [false; 6])
     }),
-    Command::new("zincrby", 4, Effect::Write, KEY, |db, arguments| {
+    Command::new("zincrby", 4, Effect::Write, Keys::FIRST, |db, arguments| {
         // It is a `ZADD` with the option `INCR`.
         zadd(db, arguments, [false, false, false, false, false, true])
     }),
-    Command::new("zrem", -3, Effect::Remove, KEY, zrem),
-    Command::new("zcard", 2, Effect::Read, KEY, zcard),
-    Command::new("zscore", 3, Effect::Read, KEY, zscore),
-    Command::new("zmscore", -3, Effect::Read, KEY, zmscore),
-    Command::new("zrank", 3, Effect::Read, KEY, |db, arguments| {
+    Command::new("zrem", -3, Effect::Remove, Keys::FIRST, zrem),
+    Command::new("zcard", 2, Effect::Read, Keys::FIRST, zcard),
+    Command::new("zscore", 3, Effect::Read, Keys::FIRST, zscore),
+    Command::new("zmscore", -3, Effect::Read, Keys::FIRST, zmscore),
+    Command::new("zrank", 3, Effect::Read, Keys::FIRST, |db, arguments| {
         rank(db, arguments, End::Left)
     }),
-    Command::new("zrevrank", 3, Effect::Read, KEY, |db, arguments| {
+    Command::new("zrevrank", 3, Effect::Read, Keys::FIRST, |db, arguments| {
         rank(db, arguments, End::Right)
     }),
-    Command::new("zpopmin", -2, Effect::Remove, KEY, |db, arguments| {
-        pop(db, arguments, End::Left)
-    }),
-    Command::new("zpopmax", -2, Effect::Remove, KEY, |db, arguments| {
-        pop(db, arguments, End::Right)
-    }),
-    Command::new("zrandmember", -2, Effect::Read, KEY, zrandmember),
-    Command::new("zscan", -3, Effect::Read, KEY, zscan),
+    Command::new(
+        "zpopmin",
+        -2,
+        Effect::Remove,
+        Keys::FIRST,
+        |db, arguments| pop(db, arguments, End::Left),
+    ),
+    Command::new(
+        "zpopmax",
+        -2,
+        Effect::Remove,
+        Keys::FIRST,
+        |db, arguments| pop(db, arguments, End::Right),
+    ),
+    Command::new("zrandmember", -2, Effect::Read, Keys::FIRST, zrandmember),
+    Command::new("zscan", -3, Effect::Read, Keys::FIRST, zscan),
 ];
 
 /// Members, with their scores if wanted.

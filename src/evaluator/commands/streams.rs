@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::inspect::help;
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::entry_id::EntryId;
@@ -11,24 +11,24 @@ use crate::error::{Error, Result};
 use crate::reply::Reply;
 use crate::stream::{History, Kept, Stream, Trim, fields};
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
-/// The keys come after `STREAMS`.
-const MARKED_KEYS: (i32, i32, i32) = (0, 0, 0);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("xadd", -5, Effect::Write, KEY, xadd),
-    Command::new("xlen", 2, Effect::Read, KEY, xlen),
-    Command::new("xrange", -4, Effect::Read, KEY, |db, arguments| {
+    Command::new("xadd", -5, Effect::Write, Keys::FIRST, xadd),
+    Command::new("xlen", 2, Effect::Read, Keys::FIRST, xlen),
+    Command::new("xrange", -4, Effect::Read, Keys::FIRST, |db, arguments| {
         range(db, arguments, Order::Rising)
     }),
-    Command::new("xrevrange", -4, Effect::Read, KEY, |db, arguments| {
-        range(db, arguments, Order::Falling)
-    }),
-    Command::new("xdel", -3, Effect::Remove, KEY, xdel),
-    Command::new("xtrim", -4, Effect::Remove, KEY, xtrim),
-    Command::new("xread", -4, Effect::Read, MARKED_KEYS, xread),
-    Command::new("xsetid", -3, Effect::Write, KEY, xsetid),
-    Command::new("xinfo", -2, Effect::Read, (2, 2, 1), xinfo),
+    Command::new(
+        "xrevrange",
+        -4,
+        Effect::Read,
+        Keys::FIRST,
+        |db, arguments| range(db, arguments, Order::Falling),
+    ),
+    Command::new("xdel", -3, Effect::Remove, Keys::FIRST, xdel),
+    Command::new("xtrim", -4, Effect::Remove, Keys::FIRST, xtrim),
+    Command::new("xread", -4, Effect::Read, Keys::Streams, xread),
+    Command::new("xsetid", -3, Effect::Write, Keys::FIRST, xsetid),
+    Command::new("xinfo", -2, Effect::Read, Keys::SECOND, xinfo),
 ];
 
 const XINFO_HELP: &[&str] = &[

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::expiry::Clock;
-use super::{Command, Effect};
+use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -11,44 +11,58 @@ use crate::long_double::LongDouble;
 use crate::reply::Reply;
 use crate::value::{Kind as _, Text};
 
-const KEY: (i32, i32, i32) = (1, 1, 1);
-
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("get", 2, Effect::Read, KEY, |db, mut arguments| {
+    Command::new("get", 2, Effect::Read, Keys::FIRST, |db, mut arguments| {
         get(db, arguments.next()?)
     }),
-    Command::new("set", -3, Effect::Write, KEY, set),
-    Command::new("setnx", 3, Effect::Write, KEY, setnx),
-    Command::new("setex", 4, Effect::Write, KEY, |db, arguments| {
+    Command::new("set", -3, Effect::Write, Keys::FIRST, set),
+    Command::new("setnx", 3, Effect::Write, Keys::FIRST, setnx),
+    Command::new("setex", 4, Effect::Write, Keys::FIRST, |db, arguments| {
         set_for(db, arguments, Clock::EX, "setex")
     }),
-    Command::new("psetex", 4, Effect::Write, KEY, |db, arguments| {
+    Command::new("psetex", 4, Effect::Write, Keys::FIRST, |db, arguments| {
         set_for(db, arguments, Clock::PX, "psetex")
     }),
-    Command::new("getset", 3, Effect::Write, KEY, getset),
-    Command::new("getdel", 2, Effect::Remove, KEY, getdel),
-    Command::new("getex", -2, Effect::Remove, KEY, getex),
-    Command::new("mget", -2, Effect::Read, (1, -1, 1), mget),
-    Command::new("mset", -3, Effect::Write, (1, -1, 2), mset),
-    Command::new("msetnx", -3, Effect::Write, (1, -1, 2), msetnx),
-    Command::new("incr", 2, Effect::Write, KEY, |db, mut arguments| {
-        add(db, arguments.next()?, 1)
-    }),
-    Command::new("decr", 2, Effect::Write, KEY, |db, mut arguments| {
-        add(db, arguments.next()?, -1)
-    }),
-    Command::new("incrby", 3, Effect::Write, KEY, |db, mut arguments| {
-        add(db, arguments.next()?, arguments.integer()?)
-    }),
-    Command::new("decrby", 3, Effect::Write, KEY, decrby),
-    Command::new("incrbyfloat", 3, Effect::Write, KEY, incrbyfloat),
-    Command::new("append", 3, Effect::Write, KEY, append),
-    Command::new("strlen", 2, Effect::Read, KEY, |db, mut arguments| {
-        Ok(Reply::count(text(db, arguments.next()?)?.len()))
-    }),
-    Command::new("getrange", 4, Effect::Read, KEY, getrange),
-    Command::new("substr", 4, Effect::Read, KEY, getrange),
-    Command::new("setrange", 4, Effect::Write, KEY, setrange),
+    Command::new("getset", 3, Effect::Write, Keys::FIRST, getset),
+    Command::new("getdel", 2, Effect::Remove, Keys::FIRST, getdel),
+    Command::new("getex", -2, Effect::Remove, Keys::FIRST, getex),
+    Command::new("mget", -2, Effect::Read, Keys::EACH, mget),
+    Command::new("mset", -3, Effect::Write, Keys::PAIRS, mset),
+    Command::new("msetnx", -3, Effect::Write, Keys::PAIRS, msetnx),
+    Command::new(
+        "incr",
+        2,
+        Effect::Write,
+        Keys::FIRST,
+        |db, mut arguments| add(db, arguments.next()?, 1),
+    ),
+    Command::new(
+        "decr",
+        2,
+        Effect::Write,
+        Keys::FIRST,
+        |db, mut arguments| add(db, arguments.next()?, -1),
+    ),
+    Command::new(
+        "incrby",
+        3,
+        Effect::Write,
+        Keys::FIRST,
+        |db, mut arguments| add(db, arguments.next()?, arguments.integer()?),
+    ),
+    Command::new("decrby", 3, Effect::Write, Keys::FIRST, decrby),
+    Command::new("incrbyfloat", 3, Effect::Write, Keys::FIRST, incrbyfloat),
+    Command::new("append", 3, Effect::Write, Keys::FIRST, append),
+    Command::new(
+        "strlen",
+        2,
+        Effect::Read,
+        Keys::FIRST,
+        |db, mut arguments| Ok(Reply::count(text(db, arguments.next()?)?.len())),
+    ),
+    Command::new("getrange", 4, Effect::Read, Keys::FIRST, getrange),
+    Command::new("substr", 4, Effect::Read, Keys::FIRST, getrange),
+    Command::new("setrange", 4, Effect::Write, Keys::FIRST, setrange),
 ];
 
 /// A string, which is empty if the key does not exist.

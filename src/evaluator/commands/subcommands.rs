@@ -27,6 +27,7 @@ const SUBCOMMANDS: &[(&str, &[(&str, i32)])] = &[
             ("help", 2),
             ("kill", 2),
             ("load", 3),
+            ("show", 3),
         ],
     ),
     ("xinfo", &[("help", 2), ("stream", -3)]),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Command, Effect, call};
+use super::{Command, Effect, Keys, admit, call, known, scripts};
 use crate::arguments::Arguments;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
@@ -10,9 +10,9 @@ use crate::reply::Reply;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("watch", -2, Effect::Read, (1, -1, 1), watch),
+    Command::new("watch", -2, Effect::Read, Keys::EACH, watch),
     // In a transaction it has no effect, and elsewhere the endpoint does it.
-    Command::new("unwatch", 1, Effect::None, (0, 0, 0), |_, _| Ok(Reply::OK)),
+    Command::new("unwatch", 1, Effect::None, Keys::None, |_, _| Ok(Reply::OK)),
 ];
 
 /// Replies with the versions of the keys. The endpoint keeps them for [`transaction`].
@@ -24,8 +24,8 @@ fn watch(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::Array(versions.collect::<Result<_>>()?))
 }
 
-/// Evaluates the commands, unless a watched key has changed. Before each of these stands a byte with the number of its database. An
-/// error of one command does not undo the others.
+/// Evaluates the commands, unless a watched key has changed. Before each of these stands a byte with the number of its database. As
+/// in Redis, an error of one command does not undo the others. But if one is refused, none has an effect.
 pub(crate) fn transaction(
     db: &mut Db<'_>,
     watched: &[(Bytes, u64)],
@@ -43,12 +43,24 @@ pub(crate) fn transaction(
             return Ok(Reply::NullArray);
         }
     }
+    // To undo commands is dear, so most refusals are found first.
+    for command in commands {
+        if let Ok(found) = known(command)
+            && let Err(Error::Refused(text)) = admit(db, found, command)
+        {
+            return Err(Error::Refused(aborted(&text)));
+        }
+    }
+    scripts::check_known(db, commands)?;
     let waiting = std::mem::replace(&mut db.waiting, Waiting::Never);
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for command in commands {
         let reply = match call(db, command) {
             Ok(reply) => reply,
             Err(Error::Reply(text)) => Reply::Error(text),
+            Err(Error::Refused(text) | Error::Stopped(text)) => {
+                return Err(Error::Stopped(aborted(&text)));
+            }
             Err(error) => return Err(error),
         };
         bytes += reply.size();
@@ -59,4 +71,11 @@ pub(crate) fn transaction(
     }
     db.waiting = waiting;
     Ok(Reply::Array(replies))
+}
+
+/// The reply to `EXEC` if a command was refused with this error.
+fn aborted(reason: &[u8]) -> Bytes {
+    [b"EXECABORT Transaction discarded because of: ", reason]
+        .concat()
+        .into()
 }

@@ -13,9 +13,10 @@ use super::memory::without_limit;
 use super::meter::Meter;
 use super::sha1;
 use crate::EFFECTS_TOO_LARGE;
-use crate::commands::{self, Effect};
+use crate::commands;
 use crate::db::Db;
 use crate::error::Error;
+use crate::reply::Reply;
 
 /// Commands that scripts cannot call.
 const FORBIDDEN: [&str; 13] = [
@@ -43,9 +44,27 @@ pub(super) struct Caller<'a, 'db> {
     pub(super) is_read_only: bool,
     /// The script must not change more than this, counted with what the batch has changed before.
     pub(super) effects_bytes_max: usize,
+    /// Whether a command that writes or publishes was done.
+    pub(super) has_written: bool,
+    /// The error of the last command that was refused.
+    pub(super) refusal: Option<Bytes>,
 }
 
 impl Caller<'_, '_> {
+    /// The result of a script that has ended with this reply. If that is the error of a refused command, the script has no effect.
+    pub(super) fn result(&self, reply: Reply) -> Result<Reply, Error> {
+        match (reply, &self.refusal) {
+            (Reply::Error(text), Some(refusal)) if text.starts_with(refusal) => {
+                Err(if self.has_written {
+                    Error::Stopped(text)
+                } else {
+                    Error::Refused(text)
+                })
+            }
+            (reply, _) => Ok(reply),
+        }
+    }
+
     /// `redis.call`.
     pub(super) fn call(&mut self, lua: &Lua, arguments: &MultiValue) -> mlua::Result<Value> {
         let command = read_command(lua, arguments)?;
@@ -62,8 +81,8 @@ impl Caller<'_, '_> {
         if FORBIDDEN.contains(&found.name) {
             return Err(refuse("ERR This Redis command is not allowed from script"));
         }
-        let is_write = matches!(found.effect, Effect::Write | Effect::Remove);
-        if self.is_read_only && (is_write || found.name == "publish") {
+        let is_write = found.is_write() || found.name == "publish";
+        if self.is_read_only && is_write {
             return Err(refuse(
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
@@ -72,6 +91,10 @@ impl Caller<'_, '_> {
         let reply = match commands::call(self.db, &command) {
             Ok(reply) => reply,
             Err(Error::Reply(text)) => return Err(Raised::Reply(text).into()),
+            Err(Error::Refused(text)) => {
+                self.refusal = Some(text.clone());
+                return Err(Raised::Reply(text).into());
+            }
             Err(Error::Wait(_) | Error::Again) => {
                 let text = format!(
                     "ERR '{}' has too much to do for a script: nothing was written; call it without one",
@@ -83,6 +106,7 @@ impl Caller<'_, '_> {
                 return Err(self.guard.stop(error));
             }
         };
+        self.has_written |= is_write;
         if self.db.effects_bytes() > self.effects_bytes_max {
             return Err(self.guard.stop(EFFECTS_TOO_LARGE));
         }

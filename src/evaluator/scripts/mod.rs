@@ -22,6 +22,7 @@ mod sandbox;
 mod search;
 #[cfg(test)]
 mod tests;
+mod texts;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,13 +40,14 @@ use crate::error::{Error, Result};
 use sandbox::Sandbox;
 
 pub(crate) use run::{Call, run};
+pub use texts::{NO_SCRIPT, ScriptTexts, ScriptUse};
 
 /// The most memory that the known scripts take, as text, in bytes. Each half is forgotten as a whole.
 const SCRIPTS_BYTES_MAX: usize = 8 << 20;
 /// A script may run for so long, because one instruction can copy megabytes. Redis answers `BUSY` after the same time.
 const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The known scripts. They are forgotten after a restart, and when there are too many: clients then send them again.
+/// The known scripts. They are forgotten after a restart, and when there are too many: nodes or clients then send them again.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
     clock: Option<Clock>,
@@ -56,6 +58,7 @@ pub(crate) struct Scripts {
     recent_bytes: usize,
     /// They are forgotten when `recent` is full.
     older: HashMap<Bytes, Script, Xxh3DefaultBuilder>,
+    pub(crate) texts: ScriptTexts,
 }
 
 /// A compiled script.
@@ -114,7 +117,7 @@ impl Scripts {
 
     /// Compiles a script, if it is not known.
     pub(crate) fn load(&mut self, text: &[u8]) -> Result<Script> {
-        let sha = sha1(text);
+        let sha = self.texts.add(text);
         if let Some(script) = self.find(&sha) {
             return Ok(script);
         }
@@ -134,7 +137,7 @@ impl Scripts {
             ))
         })?;
         let script = Script {
-            sha: sha.into(),
+            sha,
             function: Arc::new(function),
             text_bytes: text.len(),
             may_write,

@@ -37,19 +37,27 @@ pub(crate) fn run(db: &mut Db<'_>, script: &Script, call: &Call<'_>) -> Result<R
     sandbox.json.reset();
     let (protocol, database) = (db.protocol, db.database());
     let waiting = std::mem::replace(&mut db.waiting, Waiting::Never);
-    let result = run_in(&sandbox, db, script, call);
+    let mut caller = Caller {
+        effects_bytes_max: db.effects_bytes() + EFFECTS_BYTES_MAX,
+        db,
+        guard,
+        is_read_only: call.is_read_only || script.may_write == Some(false),
+        has_written: false,
+        refusal: None,
+    };
+    let result = run_in(&sandbox, &mut caller, script, call).map(|reply| caller.result(reply));
     (db.protocol, db.waiting) = (protocol, waiting);
     db.select(database);
     sandbox.clean();
     if let Some(reason) = guard.take_reason() {
         return Err(reason);
     }
-    result.map_err(|error| format!("ERR Error running script {}, {error}", script.name()).into())
+    result.map_err(|error| format!("ERR Error running script {}, {error}", script.name()))?
 }
 
 fn run_in(
     sandbox: &Arc<Sandbox>,
-    db: &mut Db<'_>,
+    caller: &mut Caller<'_, '_>,
     script: &Script,
     call: &Call<'_>,
 ) -> mlua::Result<Reply> {
@@ -57,12 +65,6 @@ fn run_in(
     let strings = |values: &[Bytes]| lua.create_sequence_from(values.iter().map(LuaString::wrap));
     sandbox.globals.raw_set("KEYS", strings(call.keys)?)?;
     sandbox.globals.raw_set("ARGV", strings(call.arguments)?)?;
-    let mut caller = Caller {
-        effects_bytes_max: db.effects_bytes() + EFFECTS_BYTES_MAX,
-        db,
-        guard,
-        is_read_only: call.is_read_only || script.may_write == Some(false),
-    };
     let (is_ok, value): (bool, Value) = lua.scope(|scope| {
         let function = scope.create_function_mut(|lua, arguments| caller.call(lua, &arguments))?;
         sandbox.redis.raw_set("call", function)?;

@@ -176,6 +176,10 @@ impl<'a> Generator<'a> {
         let Some(&syntax) = self.rng.choice(syntaxes) else {
             return Vec::new();
         };
+        // With an unknown script, Sterna discards a transaction, and Redis does its other commands.
+        if is_queueing && syntax.name() == ["EVALSHA"] {
+            return Vec::new();
+        }
         let command = self.command(syntax);
         let key = command.words.get(1).cloned();
         let is_pop = command.rule == Rule::Pop;

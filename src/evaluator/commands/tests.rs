@@ -1,0 +1,259 @@
+//! The table of commands, and what a refusal leaves behind.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, Step};
+use sterna_core::{KeyspaceId, Memory, PartitionId, RegionId, Wall};
+
+use super::{Keys, all, find};
+use crate::{Evaluator, keys};
+
+/// The longest key, member and value.
+const BYTES_MAX: usize = 40;
+
+/// Creates the keys of the samples.
+const SETUP: &str = "mset k:a 1 k:b 2|hset k:h f 1|sadd k:s m|sadd k:t m n|zadd k:z 1 m|zadd k:y 1 m 2 n|rpush k:l 1 2|rpush k:m 3|\
+    xadd k:x 1-1 f v|xadd k:w 1-1 f v|script load return(1)";
+
+/// A valid call of each command. Keys begin with `k:`. `V` stands for a value, member or field whose length has a limit.
+const SAMPLES: &str = "append k:a V|bitcount k:a|bitfield k:a set u8 0 1|bitfield_ro k:a get u8 0|bitop or k:n k:a k:b|bitpos k:a 1|\
+    blmove k:l k:m left left 0|blmpop 0 2 k:l k:m left|blpop k:l k:m 0|brpop k:l k:m 0|brpoplpush k:l k:m 0|bzmpop 0 2 k:z k:y min|\
+    bzpopmax k:z k:y 0|bzpopmin k:z k:y 0|copy k:a k:n|dbsize|decr k:a|decrby k:a 1|del k:a k:b|echo a|\
+    eval redis.call('del',KEYS[1])redis.call('set',KEYS[2],ARGV[1]) 2 k:a k:b V|eval_ro redis.call('get',KEYS[1]) 1 k:a|\
+    evalsha SHA 0|evalsha_ro SHA 0|exists k:a k:b|expire k:a 9|expireat k:a 9|expiretime k:a|flushall|flushdb|get k:a|getbit k:a 0|\
+    getdel k:a|getex k:a ex 9|getrange k:a 0 1|getset k:a V|hdel k:h f|hexists k:h f|hget k:h f|hgetall k:h|hincrby k:h V 1|\
+    hincrbyfloat k:h V 1|hkeys k:h|hlen k:h|hmget k:h f|hmset k:h g 1 V 1|hrandfield k:h|hscan k:h 0|hset k:h g 1 V 1|hsetnx k:h V 1|\
+    hstrlen k:h f|hvals k:h|incr k:a|incrby k:a 1|incrbyfloat k:a 1|keys *|lcs k:a k:b|lindex k:l 0|linsert k:l before 1 V|llen k:l|\
+    lmove k:l k:m left left|lmpop 2 k:l k:m left|lpop k:l|lpos k:l 1|lpush k:l 1 V|lpushx k:l 1 V|lrange k:l 0 1|lrem k:l 0 1|\
+    lset k:l 0 V|ltrim k:l 0 0|memory usage k:a|mget k:a k:b|move k:a 1|mset k:a V k:b V|msetnx k:n V k:o V|object encoding k:a|\
+    persist k:a|pexpire k:a 9|pexpireat k:a 9|pexpiretime k:a|ping|place k:x entry 2-1 f V|psetex k:a 9 V|pttl k:a|publish c m|randomkey|\
+    rename k:a k:n|renamenx k:a k:n|rpop k:l|rpoplpush k:l k:m|rpush k:l 1 V|rpushx k:l 1 V|sadd k:s n V|scan 0|scard k:s|\
+    script exists a|sdiff k:t k:s|sdiffstore k:n k:t k:s|select 1|set k:a V ex 9|setbit k:a 0 1|setex k:a 9 V|setnx k:n V|\
+    setrange k:a 0 V|sinter k:s k:t|sintercard 2 k:s k:t limit 1|sinterstore k:n k:s k:t|sismember k:s m|smembers k:s|\
+    smismember k:s m|smove k:t k:s n|sort k:l limit 0 1 store k:n|sort_ro k:l|spop k:s|srandmember k:s|srem k:s m|sscan k:s 0|\
+    strlen k:a|substr k:a 0 1|sunion k:s k:t|sunionstore k:n k:s k:t|time|touch k:a k:b|ttl k:a|type k:a|unlink k:a k:b|unwatch|\
+    watch k:a k:b|xadd k:x maxlen 1 * f V|xdel k:x 1-1|xinfo stream k:x|xlen k:x|xrange k:x - +|xread count 1 streams k:x k:w 0 0|\
+    xrevrange k:x + -|xsetid k:x 2-1|xtrim k:x maxlen 0|zadd k:z 1 n 2 V|zcard k:z|zcount k:z 0 1|zdiff 2 k:y k:z|\
+    zdiffstore k:n 2 k:y k:z|zincrby k:z 1 V|zinter 2 k:y k:z|zintercard 2 k:y k:z|zinterstore k:n 2 k:y k:z weights 1 2|\
+    zlexcount k:z - +|zmpop 2 k:z k:y min|zmscore k:z m|zpopmax k:z|zpopmin k:z|zrandmember k:z|zrange k:z 0 1|zrangebylex k:z - +|\
+    zrangebyscore k:z 0 1|zrangestore k:n k:z 0 1|zrank k:z m|zrem k:z m|zremrangebylex k:z - +|zremrangebyrank k:z 0 1|\
+    zremrangebyscore k:z 0 1|zrevrange k:z 0 1|zrevrangebylex k:z + -|zrevrangebyscore k:z 1 0|zrevrank k:z m|zscan k:z 0|\
+    zscore k:z m|zunion 2 k:y k:z|zunionstore k:n 2 k:y k:z";
+
+type Command = Vec<Bytes>;
+
+fn commands(text: &str) -> Vec<Command> {
+    let word = |word: &str| match word {
+        "SHA" => crate::ScriptTexts::default().add(b"return(1)"),
+        word => Bytes::from(word.to_owned()),
+    };
+    let command = |text: &str| text.split(' ').map(word).collect();
+    text.split('|').map(command).collect()
+}
+
+fn alone(command: Command) -> Step {
+    Step {
+        database: 0,
+        watched: None,
+        commands: vec![command],
+    }
+}
+
+fn pipeline(text: &str) -> Vec<Step> {
+    commands(text).into_iter().map(alone).collect()
+}
+
+fn transaction(commands: Vec<Command>) -> Step {
+    Step {
+        database: 0,
+        watched: Some(Vec::new()),
+        commands,
+    }
+}
+
+fn with_prefix() -> Access {
+    Access {
+        prefix: Some("k:".into()),
+        ..Access::default()
+    }
+}
+
+fn batch(access: &Access, steps: Vec<Step>) -> Batch {
+    let program = |access: &Access, steps: Vec<Step>| Program {
+        protocol: 2,
+        access: access.clone(),
+        may_wait: false,
+        steps: steps.into(),
+    };
+    Batch {
+        region: RegionId(1),
+        programs: vec![
+            program(&Access::default(), pipeline(SETUP)),
+            program(access, steps),
+        ],
+        now: Wall(1_000_000),
+        changed: None,
+        applied: 0,
+        sweep_until: None,
+        is_space_low: false,
+        key_bytes_max: BYTES_MAX,
+        value_bytes_max: BYTES_MAX,
+    }
+}
+
+/// Returns the replies of the last program, and all effects.
+fn evaluate(batch: Batch) -> (String, Evaluation) {
+    let partition = PartitionId {
+        keyspace: KeyspaceId(1),
+        index: PartitionId::ONLY,
+    };
+    let outcome = Evaluator::default().evaluate(partition, 1, batch, &Memory::default());
+    let mut effects = outcome.unwrap().evaluation().unwrap();
+    let Some(Evaluated::Done(replies)) = std::mem::take(&mut effects.results).pop() else {
+        panic!("a program has no replies");
+    };
+    (
+        String::from_utf8_lossy(&replies).replace("\r\n", "|"),
+        effects,
+    )
+}
+
+/// Checks that a step gets this error and changes nothing, and that its neighbours in a pipeline are done.
+fn check_refused(access: &Access, step: Step, error: &str) {
+    let mut steps = pipeline("incr k:before|incr k:after");
+    let (_, expected) = evaluate(batch(access, steps.clone()));
+    let shown = format!("{step:?}");
+    steps.insert(1, step);
+    let (replies, effects) = evaluate(batch(access, steps));
+    let is_refused = replies.starts_with(&format!(":1|-{error}")) && replies.ends_with("|:1|");
+    assert!(is_refused, "{shown}: {replies}");
+    assert_eq!(effects, expected, "{shown}");
+}
+
+/// The same for a command: alone, in a transaction, and in a script.
+fn check_refused_everywhere(access: &Access, command: &Command, error: &str) {
+    check_refused(access, alone(command.clone()), error);
+    let mut queued = commands("incr k:first|publish c m");
+    queued.push(command.clone());
+    let aborted = format!("EXECABORT Transaction discarded because of: {error}");
+    check_refused(access, transaction(queued), &aborted);
+    let mut script =
+        commands("eval redis.call('incr','k:first')redis.call(unpack(ARGV)) 0").remove(0);
+    script.extend_from_slice(command);
+    let (reply, _) = evaluate(batch(access, vec![alone(script.clone())]));
+    if !reply.contains("not allowed from script") {
+        check_refused(access, alone(script), error);
+    }
+}
+
+/// Copies of the samples in which one argument that begins with `start` is replaced.
+fn variants(start: &str, by: &str) -> Vec<Command> {
+    let mut variants = Vec::new();
+    for sample in commands(SAMPLES) {
+        for at in (1..sample.len()).filter(|at| sample[*at].starts_with(start.as_bytes())) {
+            let mut variant = sample.clone();
+            variant[at] = Bytes::from(by.to_owned());
+            variants.push(variant);
+        }
+    }
+    variants
+}
+
+#[test]
+fn all_commands_are_found() {
+    for command in all() {
+        let name = command.name.to_ascii_uppercase();
+        assert!(find(name.as_bytes()).is_some(), "{name}");
+    }
+    assert!(find(&[b'x'; 100]).is_none());
+}
+
+#[test]
+fn the_table_finds_the_keys_of_every_command() {
+    let samples = commands(SAMPLES);
+    let sampled: BTreeSet<&[u8]> = samples.iter().map(|sample| &*sample[0]).collect();
+    assert_eq!(
+        sampled,
+        all().map(|command| command.name.as_bytes()).collect()
+    );
+    for sample in &samples {
+        let named = sample.iter().filter(|word| word.starts_with(b"k:"));
+        assert!(keys(sample).eq(named), "{sample:?}");
+        let (reply, _) = evaluate(batch(&Access::default(), vec![alone(sample.clone())]));
+        assert!(!reply.starts_with('-'), "{sample:?}: {reply}");
+    }
+}
+
+#[test]
+fn a_command_with_a_long_key_changes_nothing() {
+    for command in variants("k:", &"k".repeat(BYTES_MAX + 1)) {
+        check_refused_everywhere(&Access::default(), &command, "ERR the key is too long");
+    }
+}
+
+#[test]
+fn a_command_with_a_long_value_or_member_changes_nothing() {
+    for command in variants("V", &"v".repeat(BYTES_MAX + 1)) {
+        check_refused_everywhere(&Access::default(), &command, "ERR");
+    }
+}
+
+#[test]
+fn a_command_with_a_key_outside_the_prefix_changes_nothing() {
+    let mut refused = variants("k:", "bank:a");
+    let samples = commands(SAMPLES).into_iter();
+    refused.extend(samples.filter(|sample| find(&sample[0]).unwrap().keys == Keys::Keyspace));
+    refused.extend(commands("sort k:l by bank:* store k:n"));
+    for command in refused {
+        check_refused_everywhere(&with_prefix(), &command, "NOPERM");
+    }
+}
+
+#[test]
+fn a_full_disk_refuses_a_transaction_or_script_as_a_whole() {
+    let script = pipeline("eval redis.call('publish','c','m')redis.call('incr','k:a') 0").remove(0);
+    for step in [transaction(commands("publish c m|incr k:a")), script] {
+        let mut batch = batch(&Access::default(), vec![step]);
+        batch.programs.remove(0);
+        batch.is_space_low = true;
+        let (reply, effects) = evaluate(batch);
+        assert!(reply.starts_with('-') && reply.contains("OOM"), "{reply}");
+        assert_eq!(effects, Evaluation::default());
+    }
+}
+
+#[test]
+fn a_script_may_catch_a_refusal_and_declare_keys_that_it_does_not_use() {
+    let steps =
+        pipeline("eval redis.pcall('get',KEYS[1])return(redis.call('incr','k:a')) 1 bank:a");
+    assert_eq!(evaluate(batch(&with_prefix(), steps)).0, ":2|");
+}
+
+#[test]
+fn the_neighbours_of_a_stopped_script_are_done() {
+    let script = "eval redis.call('incr','k:a')string.rep('x',1e9) 0";
+    check_refused(
+        &Access::default(),
+        pipeline(script).remove(0),
+        "ERR the script",
+    );
+}
+
+#[test]
+fn a_transaction_with_an_unknown_script_does_not_begin() {
+    let unknown = format!("incr k:a|evalsha {} 0", "0".repeat(40));
+    check_refused(
+        &Access::default(),
+        transaction(commands(&unknown)),
+        "NOSCRIPT",
+    );
+    let steps = vec![
+        pipeline("script flush").remove(0),
+        transaction(commands("eval return(1) 0|evalsha SHA 0")),
+    ];
+    assert_eq!(
+        evaluate(batch(&Access::default(), steps)).0,
+        "+OK|*2|:1|:1|"
+    );
+}

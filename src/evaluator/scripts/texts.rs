@@ -1,0 +1,133 @@
+//! The texts of scripts, and the commands that concern them. The leader keeps them, and so does each node for its own clients.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::Xxh3DefaultBuilder;
+
+use super::{SCRIPTS_BYTES_MAX, sha1};
+
+/// The error for a script that is not known.
+pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+/// A longer text is not kept, in bytes.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+/// What a script takes besides its text, in bytes.
+const ENTRY_BYTES: usize = 256;
+
+/// What a command does with scripts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ScriptUse<'a> {
+    /// It makes this text known.
+    Load(&'a Bytes),
+    /// It runs this text, which also makes it known.
+    Eval(&'a Bytes),
+    /// It runs the script with this SHA-1.
+    Run(&'a Bytes),
+    /// It asks whether the scripts with these SHA-1 are known.
+    Exists(&'a [Bytes]),
+    /// It forgets all scripts.
+    Flush,
+}
+
+impl<'a> ScriptUse<'a> {
+    /// That of a command, which begins with its name.
+    pub fn of(command: &'a [Bytes]) -> Option<Self> {
+        let [name, first, rest @ ..] = command else {
+            return None;
+        };
+        let is = |word: &Bytes, wanted: &str| word.eq_ignore_ascii_case(wanted.as_bytes());
+        if is(name, "eval") || is(name, "eval_ro") {
+            return Some(Self::Eval(first));
+        }
+        if is(name, "evalsha") || is(name, "evalsha_ro") {
+            return Some(Self::Run(first));
+        }
+        match rest {
+            _ if !is(name, "script") => None,
+            [text] if is(first, "load") => Some(Self::Load(text)),
+            _ if is(first, "exists") => Some(Self::Exists(rest)),
+            [] if is(first, "flush") => Some(Self::Flush),
+            [how] if is(first, "flush") && (is(how, "sync") || is(how, "async")) => {
+                Some(Self::Flush)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The texts that were used last, up to 8 MiB. Each half is forgotten as a whole.
+#[derive(Debug, Default)]
+pub struct ScriptTexts {
+    recent: Half,
+    older: Half,
+}
+
+#[derive(Debug, Default)]
+struct Half {
+    texts: HashMap<Bytes, Bytes, Xxh3DefaultBuilder>,
+    /// To look a text up takes much less time than to compute its SHA-1.
+    shas: HashMap<Bytes, Bytes, Xxh3DefaultBuilder>,
+    bytes: usize,
+}
+
+impl ScriptTexts {
+    /// Keeps a text, and returns its SHA-1.
+    pub fn add(&mut self, text: &[u8]) -> Bytes {
+        if let Some(sha) = self.recent.shas.get(text) {
+            return sha.clone();
+        }
+        let sha = self.sha(text);
+        if text.len() <= TEXT_BYTES_MAX {
+            // The text may be a part of a large buffer.
+            self.keep(sha.clone(), Bytes::copy_from_slice(text));
+        }
+        sha
+    }
+
+    /// The text with this SHA-1, in small or capital letters.
+    pub fn text(&mut self, sha: &[u8]) -> Option<Bytes> {
+        let sha = sha.to_ascii_lowercase();
+        if let Some(text) = self.recent.texts.get(sha.as_slice()) {
+            return Some(text.clone());
+        }
+        let text = self.older.texts.get(sha.as_slice())?.clone();
+        self.keep(sha.into(), text.clone());
+        Some(text)
+    }
+
+    /// The SHA-1 of any text.
+    pub(crate) fn sha(&self, text: &[u8]) -> Bytes {
+        let known = self.recent.shas.get(text);
+        let known = known.or_else(|| self.older.shas.get(text));
+        known.cloned().unwrap_or_else(|| sha1(text).into())
+    }
+
+    fn keep(&mut self, sha: Bytes, text: Bytes) {
+        let bytes = text.len() + ENTRY_BYTES;
+        if self.recent.bytes + bytes > SCRIPTS_BYTES_MAX / 2 {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.bytes += bytes;
+        self.recent.texts.insert(sha.clone(), text.clone());
+        self.recent.shas.insert(text, sha);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_that_are_not_used_make_room() {
+        let mut texts = ScriptTexts::default();
+        let (used, unused) = (texts.add(b"return 1"), texts.add(b"return 2"));
+        for byte in 0..10 {
+            texts.add(&vec![byte; TEXT_BYTES_MAX]);
+            assert!(texts.text(&used).is_some());
+            assert!(texts.recent.bytes + texts.older.bytes <= SCRIPTS_BYTES_MAX);
+        }
+        assert_eq!(texts.text(&unused), None);
+        let long = texts.add(&vec![0; TEXT_BYTES_MAX + 1]);
+        assert_eq!(texts.text(&long), None);
+    }
+}
