@@ -33,6 +33,8 @@ pub(super) enum Special {
     Select(u8),
     /// It may wait until there is something to take. `None`: without a limit.
     Block(Option<Duration>),
+    /// It deletes all keys, page by page.
+    Flush,
 }
 
 /// See the module.
@@ -45,6 +47,8 @@ pub(super) struct Batch {
     bytes: usize,
     pub(super) special: Special,
     pub(super) next: Next,
+    /// One of its commands has published a message from this node.
+    pub(super) has_published: bool,
     /// The client wants no replies.
     pub(super) is_silent: bool,
     /// What it gets all the same: that its subscriptions have changed.

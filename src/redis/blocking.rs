@@ -15,6 +15,8 @@ pub(super) enum Patience {
     None,
     Limited(Duration),
     Endless,
+    /// It waits for nothing, but deletes page by page until it is finished.
+    Flush,
 }
 
 /// How long this command may wait. `name` is in small letters.
@@ -31,8 +33,7 @@ pub(super) fn patience(name: &[u8], command: &[Bytes]) -> Patience {
             let found = options.any(is_block);
             (options.next().filter(|_| found), 0.001)
         }
-        // They delete page by page.
-        b"flushdb" | b"flushall" => return Patience::Endless,
+        b"flushdb" | b"flushall" => return Patience::Flush,
         _ => return Patience::None,
     };
     let timeout = timeout.and_then(|text| std::str::from_utf8(text).ok()?.parse::<f64>().ok());

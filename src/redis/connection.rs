@@ -3,32 +3,27 @@
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
-use sterna_core::evaluation::{Program, ProgramOutcome};
-use sterna_core::{Session as Seen, WhenBehind};
 use sterna_evaluator::find;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{
-    Api, Caller, Client, Error, ErrorKind, Need, NodeHandle, OptionNames, RequestContext,
-    RequestOptions,
-};
+use crate::api::{Api, Client, NodeHandle};
 use crate::node::Subscriber;
 
 use super::RedisServer;
 use super::batch::{Batch, Next, Special};
-use super::blocking;
+use super::calls::{is_passing, may_write};
 use super::clients::Registration;
 use super::memory::Memory;
 use super::own;
 use super::reply::{encoded, ends_with_array, error, error_text};
-use super::request::{Parser, ProtocolError};
+use super::request::{COMMAND_BYTES_MAX, Parser, ProtocolError};
 use super::session::{Session, Silence, lowercase};
 use super::subscribe::messages;
 
@@ -40,32 +35,23 @@ const BUFFER_BYTES_FULL: usize = 1 << 20;
 const REPLY_BYTES_FREE: usize = 4 << 10;
 /// The longest pause within a command, and the time to log in.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// Jedis, whose timeout is the shortest, waits for two seconds. It must get an error before, or it closes the connection.
-const TIMEOUT: Duration = Duration::from_millis(1900);
-/// The leader lets a program wait for at most two seconds, so that the connection can look whether its client is still there.
-const WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long a program waits for a node that has too much to do.
-const OVERLOADED_MAX: Duration = Duration::from_secs(10);
-const OVERLOADED_PAUSE: Duration = Duration::from_millis(20);
-
-const OPTION_NAMES: OptionNames = OptionNames {
-    session: "a session",
-    staleness_max: "a limit of the staleness",
-    regional: "`consistency = \"regional\"` for the keyspace",
-    context: "context",
-    idempotency_key: "idempotency key",
-};
 
 /// See the module.
 pub(super) struct Connection<'a, N: NodeHandle, S> {
-    server: &'a RedisServer<N>,
+    pub(super) server: &'a RedisServer<N>,
     stream: S,
     buffer: BytesMut,
     parser: Parser,
     /// A command that must begin the next batch.
     held: Option<Vec<Bytes>>,
-    session: Session,
+    pub(super) session: Session,
     memory: Memory,
+    /// Whether a command of this connection may have had an effect.
+    pub(super) has_written: bool,
+    /// The client has closed the connection, or only its own direction: that looks the same.
+    pub(super) has_left: bool,
+    /// Since when the commands that have arrived together wait in vain for a leader.
+    pub(super) unserved_since: Option<Instant>,
     _registration: Registration<'a>,
 }
 
@@ -90,6 +76,9 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             held: None,
             session: Session::new(Arc::clone(&registration.record), client),
             memory: Memory::default(),
+            has_written: false,
+            has_left: false,
+            unserved_since: None,
             _registration: registration,
         }
     }
@@ -111,6 +100,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
             let mut batch = self.collect(&api);
             if batch.is_empty() {
+                self.unserved_since = None;
                 if !self.next(&api, close).await? {
                     return Ok(());
                 }
@@ -118,7 +108,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
             let (is_last, is_silent) = (batch.next == Next::Close, batch.is_silent);
             let pushes = batch.pushes.split().freeze();
-            let replies = self.evaluate(batch, &api, close).await?;
+            let replies = self.evaluate(batch, &api, close).await;
             let replies = if is_silent { pushes } else { replies };
             // What is too much for the budget is written, too: the commands were done.
             let is_counted = replies.len() > REPLY_BYTES_FREE;
@@ -183,7 +173,15 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             self.stream.flush().await
         };
         let Some(subscriber) = &self.session.subscriber else {
-            return Ok(written.await?);
+            use io::ErrorKind::{BrokenPipe, ConnectionReset};
+            return match written.await {
+                // What it has sent is done all the same.
+                Err(why) if [BrokenPipe, ConnectionReset].contains(&why.kind()) => {
+                    self.has_left = true;
+                    Ok(())
+                }
+                written => Ok(written?),
+            };
         };
         tokio::select! {
             written = written => Ok(written?),
@@ -241,10 +239,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 _ => break,
             }
         }
-        let subscriptions = self.session.subscriber.as_ref();
-        let bytes = subscriptions.map_or(0, Subscriber::bytes);
-        let bytes = bytes + self.buffer.len() + self.session.bytes();
-        if self.memory.hold(&api.budget, bytes).await.is_err() {
+        if self.count_memory(api).await.is_err() {
             let text =
                 "ERR the node has no memory for this command: try again later, or use another node";
             let reply = encoded(&error(text), self.session.protocol);
@@ -254,32 +249,61 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         Ok(true)
     }
 
+    async fn count_memory(&mut self, api: &Api<N>) -> Result<(), ()> {
+        let subscriptions = self.session.subscriber.as_ref();
+        let bytes = subscriptions.map_or(0, Subscriber::bytes);
+        let bytes = bytes + self.buffer.len() + self.session.bytes();
+        self.memory.hold(&api.budget, bytes).await
+    }
+
+    /// Reads while a command waits. Returns when the client has left, or has sent so much that nobody would notice that.
+    pub(super) async fn read_ahead(&mut self, api: &Api<N>) {
+        while !self.has_left
+            && self.buffer.len() < COMMAND_BYTES_MAX
+            && self.count_memory(api).await.is_ok()
+        {
+            self.buffer.reserve(BUFFER_BYTES_IDLE);
+            let read = self.stream.read_buf(&mut self.buffer).await;
+            self.has_left = !matches!(read, Ok(1..));
+        }
+    }
+
+    /// Whether the client may get an error after which libraries repeat a whole pipeline. Nobody sees where a pipeline begins, so no
+    /// earlier command may have had an effect. And no later one may follow.
+    pub(super) fn may_repeat(&self) -> bool {
+        let has_more = !self.buffer.is_empty() || self.held.is_some();
+        !self.has_written && !has_more && !self.session.is_in_transaction()
+    }
+
     /// Has the steps of a batch done, and returns all replies.
     async fn evaluate(
         &mut self,
         mut batch: Batch,
         api: &Api<N>,
         close: &CancellationToken,
-    ) -> Result<Bytes, Gone> {
+    ) -> Bytes {
+        self.has_written |= batch.has_published;
         let steps = std::mem::take(&mut batch.steps);
         let count = steps.len();
         let commands = u64::try_from(count).unwrap_or(0);
         self.server.commands.fetch_add(commands, Ordering::Relaxed);
         if count == 0 {
-            return Ok(batch.join(Bytes::new()));
+            return batch.join(Bytes::new());
         }
-        let program = self.session.program(steps);
-        let sent = program.clone();
         let special = std::mem::take(&mut batch.special);
+        let program = self.session.program(steps);
+        let is_first_write = !self.has_written && may_write(&program);
         let done = match special {
-            Special::Block(timeout) => self.block(program, timeout, api, close).await?,
+            Special::Block(timeout) => self.block(program, timeout, api, close).await,
+            Special::Flush => self.flush(program, api, close).await,
             Special::Nothing | Special::Watch(_) | Special::Select(_) => {
-                call(&self.session, program, api).await
+                self.call(program, api, close).await
             }
         };
+        self.has_written |= is_first_write && !done.as_ref().is_err_and(is_passing);
         let mut replies = done.unwrap_or_else(|why| {
-            let text = if why.kind == ErrorKind::UnknownOutcome && !may_write(&sent) {
-                "TRYAGAIN nobody answered in time: read again".to_owned()
+            let text = if is_passing(&why) && !self.may_repeat() {
+                format!("ERR {}", why.message)
             } else {
                 error_text(&why)
             };
@@ -291,148 +315,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             Special::Select(database) if ends_with_array(&replies) => {
                 self.session.database = database;
             }
-            Special::Nothing | Special::Select(_) | Special::Block(_) => {}
+            Special::Nothing | Special::Select(_) | Special::Block(_) | Special::Flush => {}
         }
-        Ok(batch.join(replies))
+        batch.join(replies)
     }
-
-    /// Sends a program until it has found something to take or its timeout has passed.
-    async fn block(
-        &mut self,
-        mut program: Program,
-        timeout: Option<Duration>,
-        api: &Api<N>,
-        close: &CancellationToken,
-    ) -> Result<Result<Bytes, Error>, Gone> {
-        let began = Instant::now();
-        let last_ids = blocking::last_ids(&program);
-        if !last_ids.is_empty() {
-            match call(&self.session, blocking::query(&program, &last_ids), api).await {
-                Ok(replies) => blocking::replace(&mut program, &last_ids, replies),
-                Err(why) => return Ok(Err(why)),
-            }
-        }
-        loop {
-            let left = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
-            let wait = left.unwrap_or(WAIT_MAX).min(WAIT_MAX);
-            if wait.is_zero() || close.is_cancelled() {
-                return Ok(call(&self.session, program, api).await);
-            }
-            program.may_wait = true;
-            let waited = self.wait(program.clone(), wait, api).await?;
-            program.may_wait = false;
-            match waited {
-                Ok(ProgramOutcome::Replies(reply)) => return Ok(Ok(reply)),
-                Ok(ProgramOutcome::SendAgain) => {}
-                // Nothing was taken.
-                Err(why)
-                    if [ErrorKind::Unavailable, ErrorKind::Overloaded].contains(&why.kind)
-                        && left.is_none_or(|left| left > OVERLOADED_PAUSE) =>
-                {
-                    tokio::time::sleep(OVERLOADED_PAUSE).await;
-                }
-                Err(why) => return Ok(Err(why)),
-            }
-        }
-    }
-
-    /// Sends a program that may wait, and watches whether its client leaves.
-    async fn wait(
-        &mut self,
-        program: Program,
-        wait: Duration,
-        api: &Api<N>,
-    ) -> Result<Result<ProgramOutcome, Error>, Gone> {
-        let caller = self.session.caller.clone();
-        let request = match request(api, &caller, wait) {
-            Ok(request) => request,
-            Err(why) => return Ok(Err(why)),
-        };
-        let _blocked = Blocked::new(&self.server.blocked);
-        let call = api.evaluate(program, &request);
-        tokio::pin!(call);
-        loop {
-            self.buffer.reserve(BUFFER_BYTES_IDLE);
-            let has_room = self.buffer.len() < BUFFER_BYTES_IDLE;
-            tokio::select! {
-                biased;
-                done = &mut call => return Ok(done),
-                count = self.stream.read_buf(&mut self.buffer), if has_room => {
-                    if count? == 0 {
-                        return Err(Gone);
-                    }
-                }
-            }
-        }
-    }
-}
-
-/// Sends a program that does not wait.
-async fn call<N: NodeHandle>(
-    session: &Session,
-    program: Program,
-    api: &Api<N>,
-) -> Result<Bytes, Error> {
-    let began = Instant::now();
-    let request = request(api, &session.caller, Duration::ZERO)?;
-    loop {
-        let done = match api.rates.count_request(&session.caller) {
-            Ok(()) => api.evaluate(program.clone(), &request).await,
-            Err(why) => Err(why),
-        };
-        match done {
-            Ok(reply) => {
-                let reply = reply.replies().ok_or_else(Error::wrong_answer)?;
-                let bytes = u64::try_from(program.size() + reply.len()).unwrap_or(u64::MAX);
-                api.rates.count_bytes(&session.caller, bytes);
-                return Ok(reply);
-            }
-            Err(why) if why.kind == ErrorKind::Overloaded && began.elapsed() < OVERLOADED_MAX => {
-                tokio::time::sleep(OVERLOADED_PAUSE).await;
-            }
-            Err(why) => return Err(why),
-        }
-    }
-}
-
-/// The request for a program that may wait for so long.
-fn request<'a, N: NodeHandle>(
-    api: &'a Api<N>,
-    caller: &'a Caller,
-    wait: Duration,
-) -> Result<RequestContext<'a>, Error> {
-    let options = RequestOptions {
-        consistency: None,
-        timeout: Some(TIMEOUT + wait),
-        session: Seen::default(),
-        staleness_max: None,
-        wait: Some(wait),
-        when_behind: WhenBehind::Refuse,
-        names: &OPTION_NAMES,
-    };
-    let keyspace = api.program_keyspace(caller)?;
-    api.request(caller, Need::Known, keyspace, options)
-}
-
-/// Counts a client that waits, until it is dropped.
-struct Blocked<'a>(&'a AtomicUsize);
-
-impl<'a> Blocked<'a> {
-    fn new(count: &'a AtomicUsize) -> Self {
-        count.fetch_add(1, Ordering::Relaxed);
-        Self(count)
-    }
-}
-
-impl Drop for Blocked<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// Whether a program has more than commands that only read.
-fn may_write(program: &Program) -> bool {
-    let commands = program.steps.iter().flat_map(|step| &step.commands);
-    let mut names = commands.filter_map(|command| command.first());
-    names.any(|name| find(name).is_none_or(|found| found.is_write || found.is_plain))
 }

@@ -1,11 +1,12 @@
 //! The endpoint for Redis clients.
 //!
 //! A connection takes all complete commands out of its buffer and sends them to the leader of the data as one program
-//! ([`sterna_core::evaluation`]). While that is under way, it reads nothing. Commands that concern the connection or the node are done
+//! ([`sterna_core::evaluation`]). It reads ahead only while that waits. Commands that concern the connection or the node are done
 //! here. Everything that a client can make it hold has a limit: connections, bytes in flight, arguments, and half commands.
 
 mod batch;
 mod blocking;
+mod calls;
 mod client_command;
 mod clients;
 mod command_info;

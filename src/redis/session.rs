@@ -101,6 +101,10 @@ impl Session {
         matches!(self.caller, Caller::Stranger(_))
     }
 
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+
     pub(super) fn user(&self) -> &str {
         self.caller.name().unwrap_or("default")
     }
@@ -174,6 +178,7 @@ impl Session {
                     }
                     _ => {
                         let reply = self.run_own(name, &command, server, api);
+                        batch.has_published |= name.ends_with(b"publish");
                         if batch.is_silent && name.ends_with(b"subscribe") {
                             batch.pushes.extend_from_slice(&reply);
                         }
@@ -192,6 +197,7 @@ impl Session {
         } else {
             match patience(name, &command) {
                 Patience::None => {}
+                Patience::Flush => batch.special = Special::Flush,
                 Patience::Endless => batch.special = Special::Block(None),
                 Patience::Limited(timeout) => batch.special = Special::Block(Some(timeout)),
             }

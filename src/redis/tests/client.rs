@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sterna_core::Limits;
@@ -51,6 +52,21 @@ impl Server {
         }
     }
 
+    /// Lets calls wait from now on, until [`Self::release`].
+    pub(super) fn hold(&self) {
+        self.fake.is_blocked.store(true, Ordering::SeqCst);
+    }
+
+    /// Waits until a call is held.
+    pub(super) async fn held(&self) {
+        self.fake.entered.acquire().await.unwrap().forget();
+    }
+
+    pub(super) fn release(&self) {
+        self.fake.is_blocked.store(false, Ordering::SeqCst);
+        self.fake.gate.add_permits(1);
+    }
+
     pub(super) async fn client(&self) -> Client {
         Client {
             stream: TcpStream::connect(self.address).await.unwrap(),
@@ -71,6 +87,11 @@ pub(super) fn command(words: &str) -> String {
         .iter()
         .map(|word| format!("${}\r\n{word}\r\n", word.len()));
     format!("*{}\r\n{}", words.len(), arguments.collect::<String>())
+}
+
+/// The bytes of commands, between which stands `|`.
+pub(super) fn pipeline(commands: &str) -> String {
+    commands.split('|').map(command).collect()
 }
 
 impl Client {

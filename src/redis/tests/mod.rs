@@ -2,7 +2,9 @@
 
 mod access;
 mod client;
+mod leaving;
 mod limits;
 mod manual;
 mod pipelines;
 mod protocol;
+mod repetition;

@@ -112,21 +112,20 @@ async fn a_command_that_waits_is_sent_again_until_its_timeout() {
 #[tokio::test]
 async fn errors_say_whether_the_command_may_take_effect() {
     let server = Server::start().await;
-    let mut client = server.client().await;
     for (outcome, word) in [
         (Outcome::Unknown, "-UNKNOWN "),
         (Outcome::Unavailable(Unavailable::NoLeader), "-LOADING "),
         (Outcome::NotYet, "-TRYAGAIN "),
     ] {
         server.fake.script(outcome);
-        let reply = client.call("INCR a").await;
+        let reply = server.client().await.call("INCR a").await;
         assert!(reply.starts_with(word), "{reply}");
     }
     // While the node has too much to do, the command waits.
     server
         .fake
         .script(Outcome::Unavailable(Unavailable::Overloaded));
-    assert_eq!(client.call("INCR a").await, ":1|");
+    assert_eq!(server.client().await.call("INCR a").await, ":1|");
 }
 
 #[tokio::test]

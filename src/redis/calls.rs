@@ -1,0 +1,231 @@
+//! Sends the programs of a connection to the leader: again and again while they wait, or while nobody serves them.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use sterna_core::evaluation::{Program, ProgramOutcome};
+use sterna_core::{Session as Seen, WhenBehind};
+use sterna_evaluator::{Reply, find};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::api::{
+    Api, Caller, Error, ErrorKind, Need, NodeHandle, OptionNames, RequestContext, RequestOptions,
+};
+
+use super::blocking;
+use super::connection::Connection;
+use super::reply::encoded;
+
+/// Jedis, whose timeout is the shortest, waits for two seconds. It must get an error before, or it closes the connection.
+const TIMEOUT: Duration = Duration::from_millis(1900);
+/// The leader lets a program wait for at most two seconds, so that the connection can look whether its client is still there.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a program waits for a node that has too much to do.
+const OVERLOADED_MAX: Duration = Duration::from_secs(10);
+/// How long a program waits to be served if its client must not repeat it.
+const UNSERVED_MAX: Duration = Duration::from_secs(30);
+/// The time between two attempts, in which the rest of a pipeline can arrive.
+const PAUSE: Duration = Duration::from_millis(20);
+
+const OPTION_NAMES: OptionNames = OptionNames {
+    session: "a session",
+    staleness_max: "a limit of the staleness",
+    regional: "`consistency = \"regional\"` for the keyspace",
+    context: "context",
+    idempotency_key: "idempotency key",
+};
+
+impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
+    /// Has a program done that does not wait.
+    pub(super) async fn call(
+        &mut self,
+        program: Program,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Bytes, Error> {
+        let done = self.persist(&program, Duration::ZERO, api, close).await?;
+        done.replies().ok_or_else(Error::wrong_answer)
+    }
+
+    /// Sends a flush until it has deleted its last page, also if its client leaves.
+    pub(super) async fn flush(
+        &mut self,
+        mut program: Program,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Bytes, Error> {
+        program.may_wait = true;
+        let mut has_begun = false;
+        loop {
+            match self.persist(&program, WAIT_MAX, api, close).await {
+                Ok(ProgramOutcome::Replies(reply)) => return Ok(reply),
+                Ok(ProgramOutcome::SendAgain) => (has_begun, self.has_written) = (true, true),
+                Err(why) if has_begun && is_passing(&why) => {
+                    return Err(Error::new(ErrorKind::UnknownOutcome, why.message));
+                }
+                Err(why) => return Err(why),
+            }
+        }
+    }
+
+    /// Sends a program until it has found something to take, its timeout has passed, or its client has left.
+    pub(super) async fn block(
+        &mut self,
+        mut program: Program,
+        timeout: Option<Duration>,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Bytes, Error> {
+        let began = Instant::now();
+        let last_ids = blocking::last_ids(&program);
+        if !last_ids.is_empty() {
+            let query = blocking::query(&program, &last_ids);
+            let replies = self.call(query, api, close).await?;
+            blocking::replace(&mut program, &last_ids, replies);
+        }
+        let caller = self.session.caller.clone();
+        let mut is_there = !self.has_left;
+        while is_there {
+            let left = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
+            let wait = left.unwrap_or(WAIT_MAX).min(WAIT_MAX);
+            program.may_wait = !wait.is_zero() && !close.is_cancelled();
+            if !program.may_wait {
+                let done = send(&program, Duration::ZERO, &caller, api).await?;
+                return done.replies().ok_or_else(Error::wrong_answer);
+            }
+            let _blocked = Blocked::new(&self.server.blocked);
+            let call = send(&program, wait, &caller, api);
+            tokio::pin!(call);
+            let waited = tokio::select! {
+                biased;
+                () = self.read_ahead(api) => {
+                    is_there = false;
+                    // It may have taken something.
+                    call.await
+                }
+                waited = &mut call => waited,
+            };
+            match waited {
+                Ok(ProgramOutcome::Replies(reply)) => return Ok(reply),
+                Ok(ProgramOutcome::SendAgain) => {}
+                Err(why) if is_passing(&why) => is_there &= self.pause(api).await,
+                Err(why) => return Err(why),
+            }
+        }
+        Ok(encoded(&Reply::NullArray, self.session.protocol))
+    }
+
+    /// Sends a program until it is served, or it is better to tell its client that it was not.
+    async fn persist(
+        &mut self,
+        program: &Program,
+        wait: Duration,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<ProgramOutcome, Error> {
+        let began = Instant::now();
+        loop {
+            let why = match send(program, wait, &self.session.caller, api).await {
+                Err(why) if is_passing(&why) => why,
+                done => {
+                    self.unserved_since = None;
+                    return done;
+                }
+            };
+            self.pause(api).await;
+            let patience = if !self.may_repeat() {
+                UNSERVED_MAX
+            } else if why.kind == ErrorKind::Overloaded {
+                OVERLOADED_MAX
+            } else {
+                Duration::ZERO
+            };
+            let since = self.unserved_since.get_or_insert(began);
+            if since.elapsed() >= patience || close.is_cancelled() {
+                return Err(why);
+            }
+        }
+    }
+
+    /// Reads ahead between two attempts. Returns whether the client is known to be there.
+    async fn pause(&mut self, api: &Api<N>) -> bool {
+        let end = Instant::now() + PAUSE;
+        let is_there = timeout_at(end, self.read_ahead(api)).await.is_err();
+        sleep_until(end).await;
+        is_there
+    }
+}
+
+/// Sends a program once.
+async fn send<N: NodeHandle>(
+    program: &Program,
+    wait: Duration,
+    caller: &Caller,
+    api: &Api<N>,
+) -> Result<ProgramOutcome, Error> {
+    let request = request(api, caller, wait)?;
+    api.rates.count_request(caller)?;
+    let done = api.evaluate(program.clone(), &request).await;
+    if let Ok(ProgramOutcome::Replies(reply)) = &done {
+        let bytes = u64::try_from(program.size() + reply.len()).unwrap_or(u64::MAX);
+        api.rates.count_bytes(caller, bytes);
+    }
+    done.map_err(|why| {
+        if why.kind == ErrorKind::UnknownOutcome && !may_write(program) {
+            Error::new(ErrorKind::NotYet, "nobody answered in time: read again")
+        } else {
+            why
+        }
+    })
+}
+
+/// Whether nothing was done, and another attempt may succeed.
+pub(super) fn is_passing(why: &Error) -> bool {
+    use ErrorKind::{NotYet, Overloaded, Unavailable};
+    [Unavailable, Overloaded, NotYet].contains(&why.kind)
+}
+
+/// The request for a program that may wait for so long.
+fn request<'a, N: NodeHandle>(
+    api: &'a Api<N>,
+    caller: &'a Caller,
+    wait: Duration,
+) -> Result<RequestContext<'a>, Error> {
+    let options = RequestOptions {
+        consistency: None,
+        timeout: Some(TIMEOUT + wait),
+        session: Seen::default(),
+        staleness_max: None,
+        wait: Some(wait),
+        when_behind: WhenBehind::Refuse,
+        names: &OPTION_NAMES,
+    };
+    let keyspace = api.program_keyspace(caller)?;
+    api.request(caller, Need::Known, keyspace, options)
+}
+
+/// Counts a client that waits, until it is dropped.
+struct Blocked<'a>(&'a AtomicUsize);
+
+impl<'a> Blocked<'a> {
+    fn new(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Blocked<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Whether a program has more than commands that only read.
+pub(super) fn may_write(program: &Program) -> bool {
+    let commands = program.steps.iter().flat_map(|step| &step.commands);
+    let mut names = commands.filter_map(|command| command.first());
+    names.any(|name| find(name).is_none_or(|found| found.is_write || found.is_plain))
+}
