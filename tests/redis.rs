@@ -18,6 +18,7 @@ use std::net::TcpStream;
 use std::ops::Range;
 
 use process::ProcessCluster;
+use sterna_evaluator::ScriptTexts;
 use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, RedisServer, Servers};
 use topology::{free_port, topology};
 
@@ -35,6 +36,58 @@ async fn start() -> (ProcessCluster, String) {
     cluster.start_all(&["us-1"]).await;
     cluster.succeed("us-1", &["upgrade", "finish"]);
     (cluster, address)
+}
+
+/// Sends commands, between which stands `|`, and returns the lines of their replies in the same way.
+fn call(client: &mut BufReader<TcpStream>, commands: &str) -> String {
+    let sent = format!("{commands}|ECHO end|").replace('|', "\r\n");
+    client.get_mut().write_all(sent.as_bytes()).unwrap();
+    let mut replies = String::new();
+    while !replies.ends_with("$3\r\nend\r\n") {
+        assert_ne!(client.read_line(&mut replies).unwrap(), 0, "{replies}");
+    }
+    replies.replace("$3\r\nend\r\n", "").replace("\r\n", "|")
+}
+
+#[tokio::test]
+async fn scripts_stay_known_to_a_connection_when_the_leader_changes() {
+    let nodes = ["us-1", "us-2", "us-3"];
+    let addresses = nodes.map(|_| format!("127.0.0.1:{}", free_port()));
+    let text = topology("redis", &[("us", 3)], "", KEYSPACE);
+    let mut lines = addresses.iter().map(|one| format!("redis = \"{one}\"\n"));
+    let parts = text.split_inclusive('\n').map(|line| {
+        let added = line.starts_with("peer = ").then(|| lines.next().unwrap());
+        added.unwrap_or_default() + line
+    });
+    let mut cluster = ProcessCluster::new(&parts.collect::<String>());
+    cluster.start_all(&nodes).await;
+    cluster.succeed("us-1", &["upgrade", "finish"]);
+    let connect = |at: usize| BufReader::new(TcpStream::connect(&addresses[at]).unwrap());
+    let [loaded, run, foreign] = ["return(1)", "return(2)", "return(3)"]
+        .map(|text| ScriptTexts::default().add(text.as_bytes()));
+    let [loaded, run, foreign] = [&loaded, &run, &foreign].map(|sha| str::from_utf8(sha).unwrap());
+    // At most one of these two nodes leads.
+    for at in 0..2 {
+        let mut client = connect(at);
+        call(&mut client, "SCRIPT FLUSH");
+        call(&mut connect(2), "SCRIPT LOAD return(3)");
+        let first = format!("SCRIPT LOAD return(1)|EVAL return(2) 0|EVALSHA {foreign} 0");
+        assert_eq!(call(&mut client, &first), format!("$40|{loaded}|:2|:3|"));
+        let others = [nodes[1 - at], nodes[2]];
+        cluster.kill(&others);
+        for node in others {
+            cluster.start(node);
+        }
+        cluster.ready_all(&nodes).await;
+        // Whoever leads now forgets the scripts, too.
+        assert_eq!(call(&mut connect(2), "SCRIPT FLUSH"), "+OK|");
+        let all = format!("MULTI|EVALSHA {loaded} 0|EVALSHA {run} 0|EVALSHA {foreign} 0|EXEC");
+        assert!(call(&mut client, &all).ends_with("*3|:1|:2|:3|"));
+        let exists = format!("SCRIPT EXISTS {loaded}");
+        let flush = format!("{exists}|SCRIPT FLUSH|{exists}");
+        assert_eq!(call(&mut client, &flush), "*1|:1|+OK|*1|:0|");
+        assert_eq!(call(&mut client, &exists), "*1|:0|");
+    }
 }
 
 /// Without limits, each of these would overflow a stack.

@@ -42,12 +42,14 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     /// Has a program done that does not wait.
     pub(super) async fn call(
         &mut self,
-        program: Program,
+        mut program: Program,
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Bytes, Error> {
+        let added = self.server.scripts.add_steps(&mut program);
         let done = self.persist(&program, Duration::ZERO, api, close).await?;
-        done.replies().ok_or_else(Error::wrong_answer)
+        let replies = done.replies().ok_or_else(Error::wrong_answer)?;
+        Ok(self.server.scripts.take_replies(added, replies))
     }
 
     /// Sends a flush until it has deleted its last page, also if its client leaves.

@@ -17,6 +17,7 @@ mod memory;
 mod own;
 mod reply;
 mod request;
+mod scripts;
 mod session;
 mod settings;
 mod subscribe;
@@ -40,6 +41,7 @@ use crate::net::HttpTls;
 
 use clients::Clients;
 use connection::Connection;
+use scripts::Scripts;
 use settings::Settings;
 
 /// Settings of the endpoint.
@@ -69,6 +71,7 @@ pub(crate) async fn serve<N: NodeHandle>(
     let server = RedisServer {
         current: ArcSwap::from_pointee(api),
         clients: Clients::default(),
+        scripts: Scripts::default(),
         settings: Settings::default(),
         started: Instant::now(),
         commands: AtomicU64::new(0),
@@ -82,6 +85,7 @@ pub(crate) async fn serve<N: NodeHandle>(
 struct RedisServer<N> {
     current: ArcSwap<Api<N>>,
     clients: Clients,
+    scripts: Scripts,
     settings: Settings,
     started: Instant,
     /// Commands so far.

@@ -96,7 +96,7 @@ impl ScriptTexts {
     }
 
     /// The SHA-1 of any text.
-    pub(crate) fn sha(&self, text: &[u8]) -> Bytes {
+    pub fn sha(&self, text: &[u8]) -> Bytes {
         let known = self.recent.shas.get(text);
         let known = known.or_else(|| self.older.shas.get(text));
         known.cloned().unwrap_or_else(|| sha1(text).into())

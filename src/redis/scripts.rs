@@ -1,0 +1,133 @@
+//! The scripts of this node's clients. A new leader knows none, so they are loaded again before the commands that need them.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use sterna_core::evaluation::{Program, Step};
+use sterna_evaluator::{ScriptTexts, ScriptUse};
+
+use super::reply::length;
+use super::request::COMMAND_BYTES_MAX;
+
+/// The most scripts of a program that are loaded again or learnt.
+const SCRIPTS_MAX: usize = 256;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Scripts(Mutex<ScriptTexts>);
+
+/// The steps that were added to a program.
+#[derive(Debug, Default)]
+pub(super) struct Added {
+    /// So many stand before the client's, and load scripts.
+    loads: usize,
+    /// The number of the client's steps.
+    steps: usize,
+    /// For each of those after them, which ask for a script: its text, if the client has sent that.
+    questions: Vec<Option<Bytes>>,
+    has_flush: bool,
+}
+
+impl Scripts {
+    /// Adds steps that load the scripts which this node has, and that ask the leader for the others.
+    pub(super) fn add_steps(&self, program: &mut Program) -> Added {
+        let commands = program.steps.iter().flat_map(|step| &step.commands);
+        let mut uses = commands.filter_map(|one| ScriptUse::of(one)).peekable();
+        let mut added = Added::default();
+        if uses.peek().is_none() {
+            return added;
+        }
+        let mut texts = self.texts();
+        let mut room = COMMAND_BYTES_MAX.saturating_sub(program.size());
+        let (mut before, mut after, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for used in uses {
+            let computed;
+            let (shas, sent) = match used {
+                ScriptUse::Load(text) | ScriptUse::Eval(text) => {
+                    computed = [texts.sha(text)];
+                    (&computed[..], Some(text))
+                }
+                ScriptUse::Run(sha) => (std::slice::from_ref(sha), None),
+                ScriptUse::Exists(shas) => (shas, None),
+                ScriptUse::Flush => {
+                    added.has_flush = true;
+                    seen.clear();
+                    continue;
+                }
+            };
+            for sha in shas {
+                if before.len() + after.len() >= SCRIPTS_MAX || !seen.insert(sha.clone()) {
+                    continue;
+                }
+                match texts.text(sha).filter(|_| !added.has_flush) {
+                    Some(text) if sent.is_none() && text.len() <= room => {
+                        room -= text.len();
+                        before.push(step("LOAD", text));
+                    }
+                    Some(_) => {}
+                    // Leaders of earlier releases answer `SHOW` with an error.
+                    None => {
+                        after.push(step(sent.map_or("SHOW", |_| "EXISTS"), sha.clone()));
+                        added.questions.push(sent.cloned());
+                    }
+                }
+            }
+        }
+        drop(texts);
+        (added.loads, added.steps) = (before.len(), program.steps.len());
+        if before.len() + after.len() > 0 {
+            before.extend_from_slice(&program.steps);
+            before.append(&mut after);
+            program.steps = Arc::from(before);
+        }
+        added
+    }
+
+    /// Learns from the replies to the added steps, and returns the others.
+    pub(super) fn take_replies(&self, added: Added, mut replies: Bytes) -> Bytes {
+        if added.has_flush {
+            *self.texts() = ScriptTexts::default();
+        }
+        take(&mut replies, added.loads);
+        if added.questions.is_empty() {
+            return replies;
+        }
+        let own = take(&mut replies, added.steps);
+        for sent in added.questions {
+            let reply = take(&mut replies, 1);
+            let text = match &sent {
+                Some(text) => reply.ends_with(b":1\r\n").then_some(&text[..]),
+                None => bulk(&reply),
+            };
+            if let Some(text) = text {
+                self.texts().add(text);
+            }
+        }
+        own
+    }
+
+    fn texts(&self) -> MutexGuard<'_, ScriptTexts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn step(subcommand: &'static str, argument: Bytes) -> Step {
+    Step {
+        database: 0,
+        watched: None,
+        commands: vec![vec!["SCRIPT".into(), subcommand.into(), argument]],
+    }
+}
+
+/// Takes the first replies.
+fn take(replies: &mut Bytes, count: usize) -> Bytes {
+    let end = (0..count).try_fold(0, |at, _| Some(at + length(replies.get(at..)?)?));
+    replies.split_to(end.unwrap_or(replies.len()))
+}
+
+/// The string in a reply, if it is one.
+fn bulk(reply: &[u8]) -> Option<&[u8]> {
+    let rest = reply.strip_prefix(b"$")?.strip_suffix(b"\r\n")?;
+    rest.splitn(2, |byte| *byte == b'\n').nth(1)
+}
