@@ -90,4 +90,34 @@ pub(crate) const RULES: &[Rule] = &[
         "raft.change_membership(voters, joining)",
         "raft.change_membership(voters.union(&joining).copied().collect(), BTreeSet::new())",
     ),
+    rule(
+        "a batch of programs is answered by its own log entry",
+        "node/replica/evaluations.rs",
+        "running.position) != Some(position) {",
+        "running.position).is_none() {",
+    ),
+    rule(
+        "a batch without effects is answered when a majority has confirmed its leader",
+        "node/replica/evaluations.rs",
+        "ReadState::Waiting if !first.programs.is_empty() => return,",
+        "ReadState::Waiting if false => return,",
+    ),
+    rule(
+        "a batch begins when the evaluator can know the whole log",
+        "node/replica/evaluations.rs",
+        "let is_current = store_has_log || cache_has_log;",
+        "let is_current = store_has_log || cache_has_log || raft.last().term == raft.term();",
+    ),
+    rule(
+        "the evaluator reads again what other regions have changed",
+        "node/replica/evaluations.rs",
+        "changed.extend_from_slice(records);",
+        "changed.clear();",
+    ),
+    rule(
+        "a program whose effects are proposed may take effect after its deadline",
+        "node/replica/evaluations.rs",
+        "late.reply_unknown(outputs);",
+        "late.fail(Unavailable::NoLeader, outputs);",
+    ),
 ];
