@@ -63,8 +63,8 @@ pub(crate) const RULES: &[Rule] = &[
     rule(
         "each write has a later timestamp than the one before",
         "state/write.rs",
-        "timestamp: self.state.closed_timestamp.max(write.after).next(),",
-        "timestamp: self.state.closed_timestamp.max(write.after),",
+        "self.state.closed_timestamp.max(write.after).next();",
+        "self.state.closed_timestamp.max(write.after);",
     ),
     rule(
         "a write happens only if its condition holds",
