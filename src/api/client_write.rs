@@ -53,7 +53,8 @@ impl ClientWrite {
             | WriteOp::Add(_)
             | WriteOp::ResetCounter
             | WriteOp::Clear(_)
-            | WriteOp::Change(_) => None,
+            | WriteOp::Change(_)
+            | WriteOp::Update(_) => None,
         };
         Write {
             expires: ttl.map(after),
@@ -67,7 +68,7 @@ impl ClientWrite {
 /// Identifies the client's key for this key and its data type only.
 fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
     let data_type = match op {
-        WriteOp::Put { .. } | WriteOp::Delete { .. } | WriteOp::Change(_) => 0,
+        WriteOp::Put { .. } | WriteOp::Delete { .. } | WriteOp::Change(_) | WriteOp::Update(_) => 0,
         WriteOp::Add(_) | WriteOp::ResetCounter => 1,
         WriteOp::ChangeSet { .. } | WriteOp::Clear(Collection::Set) => 2,
         WriteOp::ChangeMap { .. } | WriteOp::Clear(Collection::Map) => 3,
@@ -82,7 +83,7 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
 /// The label in metrics.
 pub(super) fn write_label(op: &WriteOp) -> Op {
     match op {
-        WriteOp::Put { .. } | WriteOp::Change(_) => Op::Put,
+        WriteOp::Put { .. } | WriteOp::Change(_) | WriteOp::Update(_) => Op::Put,
         WriteOp::Delete { .. } => Op::Delete,
         WriteOp::Add(_) | WriteOp::ResetCounter => Op::CounterWrite,
         WriteOp::ChangeSet { .. } | WriteOp::Clear(Collection::Set) => Op::SetWrite,

@@ -34,7 +34,8 @@ impl WriteKind {
             | WriteOp::ResetCounter
             | WriteOp::ChangeSet { .. }
             | WriteOp::Clear(_)
-            | WriteOp::Change(_) => false,
+            | WriteOp::Change(_)
+            | WriteOp::Update(_) => false,
         };
         match (adds, write.condition) {
             (true, _) if write.idempotency.is_some() => Self::AddOnce,

@@ -36,7 +36,8 @@ pub(super) fn check_parts(limits: &Limits, op: &WriteOp) -> Result<(), Error> {
         | WriteOp::Add(_)
         | WriteOp::ResetCounter
         | WriteOp::Clear(_)
-        | WriteOp::Change(_) => Ok(()),
+        | WriteOp::Change(_)
+        | WriteOp::Update(_) => Ok(()),
     }
 }
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Duration, RecordKey, RegionId, StoreError, Wall, Write};
+use crate::state::{KeyTime, Sweepable};
+use crate::{Duration, RecordKey, RegionId, StoreError, Write};
 
 /// A status that a region sends at some time covers all commands that were evaluated this long before, in microseconds.
 ///
@@ -101,14 +102,16 @@ pub struct Batch {
     pub region: RegionId,
     /// The programs, in order.
     pub programs: Vec<Program>,
+    /// The level of the partition.
+    pub level: u16,
     /// The time for all of them.
-    pub now: Wall,
+    pub time: KeyTime,
     /// What other regions have changed since the last batch of this partition. `None`: anything may have changed.
     pub changed: Option<Vec<RecordKey>>,
     /// The store has the effects of the batches up to this number. Only the evaluator knows later ones.
     pub applied: u64,
-    /// Delete keys that had expired by then.
-    pub sweep_until: Option<Wall>,
+    /// Delete these expired keys.
+    pub sweep: Option<Sweepable>,
     /// Only accept what frees disk space.
     pub is_space_low: bool,
     /// The longest key or member, in bytes.

@@ -31,7 +31,9 @@ pub use ids::{KeyspaceId, NodeId, PartitionId, RegionId, Token};
 pub use level::{FIRST_LEVEL, Feature, LEVEL, NO_LEVEL};
 pub use limits::Limits;
 pub use part::{Collection, Part, RecordKey};
-pub use record::{Clear, Conflict, Record, Reset, Siblings, Sum, Version, counter_value, merge};
+pub use record::{
+    Clear, Conflict, Expired, Record, Reset, Siblings, Sum, Version, counter_value, merge,
+};
 pub use request::{
     Condition, Consistency, Data, Denied, Etag, IdempotencyKey, Operation, Outcome, ReadWhat,
     Refusal, Request, Seen, Session, Unavailable, WhenBehind, Write, WriteOp, Written,

@@ -75,6 +75,11 @@ impl RecordKey {
         Self { key, part }
     }
 
+    /// In change logs and in the feed of a `redis` keyspace, this stands for all parts of a key.
+    pub(crate) fn whole(key: Bytes) -> Self {
+        Self::new(key, Part::Clear(Collection::Map))
+    }
+
     /// Its approximate size, in bytes.
     pub fn size(&self) -> usize {
         let part = match &self.part {

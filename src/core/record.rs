@@ -21,6 +21,8 @@ pub struct Version {
     pub dot: Dot,
     /// The timestamp of the last version from another region that the writer's region has replaced. If
     /// this version wins over one whose timestamp is greater than `replaced`, the two were concurrent.
+    ///
+    /// [`Siblings`] have no use for that. In `redis` keyspaces they keep their [mark](crate::state::KeyView) here.
     pub replaced: Timestamp,
     /// From this time on, the version counts as a tombstone.
     pub expires: Option<Wall>,
@@ -34,14 +36,20 @@ impl Version {
         self.value.is_some() && self.expires.is_none_or(|expires| expires > now)
     }
 
+    /// The [mark](crate::state::KeyView) of a member, field, score or item in a `redis` keyspace.
+    pub(crate) fn mark(&self) -> Timestamp {
+        self.replaced
+    }
+
     /// The greatest rank wins.
-    fn rank(&self) -> (Timestamp, Dot) {
+    pub(crate) fn rank(&self) -> (Timestamp, Dot) {
         (self.timestamp, self.dot)
     }
 }
 
 /// A stored record.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(from = "form::Read")]
 pub enum Record {
     /// The value of a key in an `lww` keyspace: the last writer wins.
     Latest(Version),
@@ -53,6 +61,18 @@ pub enum Record {
     Clear(Clear),
     /// A version that lost to a concurrent one.
     Conflict(Conflict),
+    /// The tombstone of the value or the expiry of a Redis key, after its deadline. Since level 7.
+    Expired(Expired),
+}
+
+/// A tombstone that wins over one version and whatever that wins over, but over nothing later: another region may have written the
+/// key again, however late this tombstone is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Expired {
+    /// The timestamp and change of that version.
+    pub of: (Timestamp, Dot),
+    /// The change that wrote the tombstone. It is collected when all regions have this one.
+    pub dot: Dot,
 }
 
 /// Concurrent versions: a dotted version vector set (Almeida et al., "Scalable and Accurate Causality Tracking for Eventually
@@ -143,6 +163,9 @@ pub struct Sum {
     pub total: i64,
     /// The last reset.
     pub reset: Option<Reset>,
+    /// In `redis` keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset. Since level 7.
+    #[serde(skip)]
+    pub mark: Timestamp,
 }
 
 /// A reset of a counter. It subtracts from each [`Sum`] the total that it has seen. Concurrent additions stay.
@@ -165,6 +188,15 @@ impl Sum {
     /// Whether the last reset has seen all additions.
     pub fn is_reset(&self) -> bool {
         self.reset.is_some_and(|reset| reset.last == self.last)
+    }
+
+    /// Subtracts all additions so far.
+    pub(crate) fn reset_by(&mut self, by: Dot) {
+        self.reset = Some(Reset {
+            last: self.last,
+            total: self.total,
+            by,
+        });
     }
 
     fn last_dot(&self) -> Dot {
@@ -296,21 +328,24 @@ fn merge_sums(ours: Vec<Sum>, mut theirs: Vec<Sum>, us: &Coverage, them: &Covera
 impl Record {
     /// The change that wrote the record, except for siblings and counters.
     fn dot(&self) -> Dot {
-        self.rank().1
+        self.rank().2
     }
 
     fn has_no_value(&self) -> bool {
         matches!(self, Self::Latest(version) if version.value.is_none())
     }
 
-    fn rank(&self) -> (Timestamp, Dot) {
-        match self {
+    /// The version that it has or removes, whether it removes it, and the change that wrote it. The greatest rank wins.
+    fn rank(&self) -> ((Timestamp, Dot), bool, Dot) {
+        let (timestamp, dot) = match self {
+            Self::Expired(expired) => return (expired.of, true, expired.dot),
             Self::Latest(version) => version.rank(),
             Self::Clear(clear) => (Timestamp::ZERO, clear.dot),
             Self::Conflict(conflict) => (Timestamp::ZERO, conflict.dot),
             // These merge by other rules.
             Self::Siblings(_) | Self::Counter(_) => (Timestamp::ZERO, Dot::NONE),
-        }
+        };
+        ((timestamp, dot), false, dot)
     }
 
     /// Its approximate size, in bytes.
@@ -325,6 +360,7 @@ impl Record {
             Self::Counter(sums) => sums.len() * 64,
             Self::Clear(clear) => (clear.upto.len() + clear.ahead.len()) * 16,
             Self::Conflict(conflict) => of_version(&conflict.loser) + 32,
+            Self::Expired(_) => 48,
         }
     }
 
@@ -366,6 +402,7 @@ impl Record {
                 let is_garbage = conflict.expires <= now && at.collected.covers(conflict.dot);
                 (!is_garbage).then_some(Self::Conflict(conflict))
             }
+            Self::Expired(expired) => (!at.collected.covers(expired.dot)).then_some(self),
         }
     }
 
@@ -381,7 +418,11 @@ impl Record {
                 siblings.remove_expired(now);
                 Self::Siblings(siblings)
             }
-            Self::Latest(_) | Self::Counter(_) | Self::Clear(_) | Self::Conflict(_) => self,
+            Self::Latest(_)
+            | Self::Counter(_)
+            | Self::Clear(_)
+            | Self::Conflict(_)
+            | Self::Expired(_) => self,
         }
     }
 
@@ -399,7 +440,7 @@ impl Record {
             Self::Siblings(siblings) if !siblings.removed.is_empty() => Some(written),
             Self::Siblings(siblings) => siblings.versions.iter().filter_map(of_version).min(),
             Self::Counter(sums) => sums.iter().any(Sum::is_reset).then_some(written),
-            Self::Clear(_) => Some(written),
+            Self::Clear(_) | Self::Expired(_) => Some(written),
             Self::Conflict(conflict) => Some(conflict.expires),
         }
     }
@@ -431,11 +472,78 @@ impl Record {
             }
             Self::Counter(sums) => {
                 for sum in sums {
-                    version(Timestamp::ZERO, sum.last_dot());
+                    version(sum.mark, sum.last_dot());
                 }
             }
             Self::Clear(clear) => version(Timestamp::ZERO, clear.dot),
             Self::Conflict(conflict) => version(conflict.loser.timestamp, conflict.dot),
+            Self::Expired(expired) => version(expired.of.0, expired.dot),
+        }
+    }
+}
+
+/// The stored and sent form of a [`Record`]. Sums without marks have the form of earlier levels.
+mod form {
+    use serde::{Deserialize, Serialize, Serializer};
+
+    use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version};
+    use crate::Timestamp;
+
+    #[derive(Deserialize)]
+    pub(super) enum Read {
+        Latest(Version),
+        Siblings(Siblings),
+        Counter(Vec<Sum>),
+        Clear(Clear),
+        Conflict(Conflict),
+        Expired(Expired),
+        MarkedCounter(Vec<(Sum, Timestamp)>),
+    }
+
+    #[derive(Serialize)]
+    enum Written<'a> {
+        Latest(&'a Version),
+        Siblings(&'a Siblings),
+        Counter(&'a [Sum]),
+        Clear(&'a Clear),
+        Conflict(&'a Conflict),
+        Expired(&'a Expired),
+        MarkedCounter(Vec<(&'a Sum, Timestamp)>),
+    }
+
+    impl From<Read> for Record {
+        fn from(read: Read) -> Self {
+            match read {
+                Read::Latest(version) => Self::Latest(version),
+                Read::Siblings(siblings) => Self::Siblings(siblings),
+                Read::Counter(sums) => Self::Counter(sums),
+                Read::Clear(clear) => Self::Clear(clear),
+                Read::Conflict(conflict) => Self::Conflict(conflict),
+                Read::Expired(expired) => Self::Expired(expired),
+                Read::MarkedCounter(sums) => {
+                    let sums = sums.into_iter().map(|(sum, mark)| Sum { mark, ..sum });
+                    Self::Counter(sums.collect())
+                }
+            }
+        }
+    }
+
+    impl Serialize for Record {
+        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            let written = match self {
+                Self::Latest(version) => Written::Latest(version),
+                Self::Siblings(siblings) => Written::Siblings(siblings),
+                Self::Counter(sums) if sums.iter().all(|sum| sum.mark == Timestamp::ZERO) => {
+                    Written::Counter(sums)
+                }
+                Self::Counter(sums) => {
+                    Written::MarkedCounter(sums.iter().map(|sum| (sum, sum.mark)).collect())
+                }
+                Self::Clear(clear) => Written::Clear(clear),
+                Self::Conflict(conflict) => Written::Conflict(conflict),
+                Self::Expired(expired) => Written::Expired(expired),
+            };
+            written.serialize(to)
         }
     }
 }

@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::compare::{Comparison, DigestData, DigestRequest, DigestResponse};
+use crate::evaluation::COMMAND_MICROS_MAX;
 use crate::expired::{ExpiredPage, ExpiredQuery, ExpiredValues};
-use crate::state::{ChangePage, Command, PageQuery, Rules, State};
+use crate::state::{ChangePage, Command, PageQuery, Rules, State, Sweepable};
 use crate::{
     Coverage, Dot, Duration, Feature, Origin, RegionId, Time, Timestamp, VersionVector, Wall,
 };
@@ -105,6 +106,8 @@ pub struct Local<'a> {
     pub root: u128,
     /// When the first record can be garbage-collected. `None` if none can.
     pub garbage_at: Option<Wall>,
+    /// See [`StateMachine::first_deadline`](crate::StateMachine::first_deadline).
+    pub first_deadline: Option<Wall>,
 }
 
 /// What a leader reports to the leaders of other regions.
@@ -597,6 +600,26 @@ impl Replicator {
         self.peers.get(&region).map_or(Wall(0), |peer| peer.as_of)
     }
 
+    /// The Redis keys that can be deleted, if there may be any: all regions have everything that any of them wrote before their
+    /// deadlines, so none has given such a key more time. A region may apply a command long after it has evaluated it.
+    pub fn sweepable(&self, now: Wall, local: &Local<'_>) -> Option<Sweepable> {
+        let coverage = &local.state.coverage;
+        let (until, stable) = if self.peers.is_empty() {
+            (now.0, &coverage.applied)
+        } else {
+            let collected_at = coverage.collected_at.micros;
+            (
+                collected_at.saturating_sub(COMMAND_MICROS_MAX),
+                &coverage.collected,
+            )
+        };
+        let deadlines = local.first_deadline?..=Wall(until).min(now);
+        (!deadlines.is_empty()).then(|| Sweepable {
+            deadlines,
+            stable: stable.clone(),
+        })
+    }
+
     /// Whether all other regions have all changes that this one has made.
     pub fn has_handed_over(&self, state: &State) -> bool {
         let own = state.coverage.applied.iter();
@@ -860,12 +883,18 @@ impl Replicator {
 
     /// Collects garbage in two steps, if there is any; see `state/collect.rs`.
     fn collect(&mut self, moment: Moment, local: &Local<'_>, effects: &mut Vec<Effect>) {
-        let Some(garbage_at) = local.garbage_at else {
-            return;
-        };
         let own = &local.state.coverage;
-        let is_garbage = |at: Timestamp| garbage_at.0 <= at.micros;
-        if is_garbage(own.collected_at) {
+        let garbage_at = local.garbage_at.unwrap_or(Wall(u64::MAX));
+        // Expired keys wait for a collection, too.
+        let deadline = local.first_deadline.unwrap_or(Wall(u64::MAX));
+        let due_at = garbage_at
+            .0
+            .min(deadline.0.saturating_add(COMMAND_MICROS_MAX));
+        if due_at == u64::MAX {
+            return;
+        }
+        let is_garbage = |at: Timestamp| due_at <= at.micros;
+        if garbage_at.0 <= own.collected_at.micros {
             // One sweep at a time, and with pauses, because each reads hundreds of records.
             let is_paused = moment.time.since(self.swept_at) < SWEEP_EVERY;
             if !is_paused && self.sweep_proposed_after != Some(local.state.last_applied.index) {
@@ -907,6 +936,7 @@ impl Replicator {
             any_has.join(&coverage.applied);
             // Adopt the collection of another region, unless its clock is ahead: values would expire too early.
             if is_garbage(coverage.collected_at)
+                && coverage.collected_at > own.collected_at
                 && coverage.collected_at.micros <= self.timestamp_limit(moment)
             {
                 let (collected, at) = (coverage.collected.clone(), coverage.collected_at);

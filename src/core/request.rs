@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::evaluation::{Program, ProgramOutcome};
 use crate::state::{
-    FeedAnswer, FeedQuery, FieldValue, KeyChange, KeyPage, KeyQuery, ListPage, ListQuery,
-    LiveValue, MembersPage, Value,
+    FeedAnswer, FeedQuery, FieldValue, KeyChange, KeyPage, KeyQuery, KeyUpdate, ListPage,
+    ListQuery, LiveValue, MembersPage, Value,
 };
 use crate::{
     Collection, Conflict, Dot, Duration, KeyspaceId, Part, RegionId, Timestamp, VersionVector, Wall,
@@ -375,8 +375,10 @@ pub enum WriteOp {
     },
     /// Removes all members or fields.
     Clear(Collection),
-    /// The effect of programs. Since level 4.
+    /// Changes parts of a key. Since level 4. Up to level 6, it is the effect of programs.
     Change(Box<KeyChange>),
+    /// The effect of programs. Since level 7.
+    Update(Box<KeyUpdate>),
 }
 
 impl WriteOp {
@@ -392,6 +394,7 @@ impl WriteOp {
                 pairs.chain(counters).sum::<usize>() + all(remove)
             }
             Self::Change(change) => change.size(),
+            Self::Update(update) => update.parts.size(),
             Self::Delete { .. } | Self::Add(_) | Self::ResetCounter | Self::Clear(_) => 0,
         }
     }
@@ -402,6 +405,7 @@ impl WriteOp {
             Self::ChangeSet { add, remove } => add.len() + remove.len(),
             Self::ChangeMap { put, add, remove } => put.len() + add.len() + remove.len(),
             Self::Change(change) => change.parts(),
+            Self::Update(update) => update.parts.parts(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Add(_)
@@ -417,6 +421,7 @@ impl WriteOp {
             Self::ChangeSet { add, .. } => add.is_empty(),
             Self::ChangeMap { put, add, .. } => put.is_empty() && add.is_empty(),
             Self::Change(change) => change.put.is_empty() && change.add.is_empty(),
+            Self::Update(update) => update.parts.put.is_empty() && update.parts.add.is_empty(),
             Self::Put { .. } | Self::Add(_) => false,
         }
     }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
-use sterna_core::state::key_part;
-use sterna_core::{KeyspaceId, Part, Read, RecordKey, StoreError};
+use sterna_core::state::{KeyTime, KeyView};
+use sterna_core::{KeyspaceId, Read, RecordKey, StoreError};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
 use crate::error;
@@ -31,6 +31,8 @@ pub(crate) struct Cache {
     index: KeyIndex,
     pub(crate) flushes: Flushes,
     last_version: u64,
+    /// The time of the last batch.
+    time: KeyTime,
 }
 
 impl Cache {
@@ -41,6 +43,12 @@ impl Cache {
         self.unapplied.clear();
         self.index = KeyIndex::default();
         self.flushes = Flushes::default();
+    }
+
+    /// Begins a batch. Returns false if the clock was set back: then keys may have expired here and not in the store, or only there.
+    pub(crate) fn advance(&mut self, time: KeyTime) -> bool {
+        let before = std::mem::replace(&mut self.time, time);
+        time.now >= before.now && time.closed <= time.now.max(before.closed)
     }
 
     /// The store has the changes of the batches up to this number.
@@ -72,7 +80,7 @@ impl Cache {
                 None => {
                     let unapplied = self.unapplied.values().flatten();
                     let mut object = if self.index.may_have(keyspace, key, unapplied, store)? {
-                        Object::load(keyspace, key, store)?
+                        Object::load(&KeyView::open(keyspace, key, self.time, store)?, store)?
                     } else {
                         Object::default()
                     };
@@ -196,8 +204,11 @@ impl Cache {
             let Some(object) = known.or_else(|| self.older.get_mut(&record.key)) else {
                 continue;
             };
-            let is_current = !matches!(record.part, Part::Clear(_) | Part::Conflict(_))
-                && object.refresh(&record.part, key_part(keyspace, record, store)?);
+            object.expire(self.time.now.0 / 1000);
+            let is_current = object.can_refresh(&record.part) && {
+                let view = KeyView::open(keyspace, &record.key, self.time, store)?;
+                object.refresh(&record.part, view.part(record.part.clone(), store)?)
+            };
             if is_current {
                 self.last_version += 1;
                 object.version = self.last_version;
@@ -218,7 +229,7 @@ fn next_version(last: &mut u64, now: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use sterna_core::evaluation::{Access, Batch, Evaluate as _, Program, Step};
-    use sterna_core::{Memory, PartitionId, RegionId, Wall};
+    use sterna_core::{LEVEL, Memory, PartitionId, RegionId};
 
     use super::*;
     use crate::Evaluator;
@@ -244,10 +255,11 @@ mod tests {
                 may_wait: false,
                 steps: [step].into(),
             }],
-            now: Wall(1),
+            level: LEVEL,
+            time: KeyTime::default(),
             changed: None,
             applied: 0,
-            sweep_until: None,
+            sweep: None,
             is_space_low: false,
             key_bytes_max: 100,
             value_bytes_max: 100,

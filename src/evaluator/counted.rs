@@ -7,7 +7,7 @@ use sterna_core::{KeyChange, Part};
 
 use crate::number::parse_integer;
 
-/// Beyond this, a number is written as a text, so that the sum of all regions fits into 64 bits.
+/// If the additions to a text reach this, the result is written as a text, so that the sum of all regions fits into 64 bits.
 const COUNTER_MAX: u64 = 1 << 59;
 
 /// A text, and what was added to it since it was written.
@@ -53,11 +53,14 @@ impl Counted {
 
     /// Its value as an integer, if it is one.
     pub(crate) fn integer(&self) -> Option<i64> {
-        let base = match &self.text {
-            Some(text) => parse_integer(text)?,
-            None => 0,
-        };
-        Some(base.saturating_add(self.added.unwrap_or(0)))
+        Some(self.written()?.saturating_add(self.added.unwrap_or(0)))
+    }
+
+    /// The same without the additions.
+    fn written(&self) -> Option<i64> {
+        self.text
+            .as_ref()
+            .map_or(Some(0), |text| parse_integer(text))
     }
 
     pub(crate) fn set(&mut self, text: Bytes) {
@@ -73,7 +76,12 @@ impl Counted {
         let sum = self.integer()?.checked_add(delta)?;
         let added = self.added.unwrap_or(0).checked_add(delta);
         let is_small = |number: i64| number.unsigned_abs() < COUNTER_MAX;
-        match added.filter(|added| is_small(*added) && is_small(sum) && is_small(delta)) {
+        // Additions of several regions together may have passed the greatest integer, which then shows.
+        let is_exact = self
+            .written()?
+            .checked_add(self.added.unwrap_or(0))
+            .is_some();
+        match added.filter(|added| is_small(*added) && is_small(delta) && is_exact) {
             Some(added) => {
                 self.added = Some(added);
                 self.delta = Some(self.delta.unwrap_or(0) + delta);

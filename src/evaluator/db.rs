@@ -4,12 +4,15 @@ use std::collections::BTreeSet;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program};
-use sterna_core::state::{KeyName, KeyType, deadlines, key_names};
-use sterna_core::{Deletion, KeyChange, PartitionId, Read, RegionId, Token, Wall, Write, WriteOp};
+use sterna_core::state::{
+    Keep, KeyName, KeyTime, KeyType, KeyUpdate, KeyView, Sweepable, Ttl, expired_keys, key_names,
+};
+use sterna_core::{Feature, KeyChange, PartitionId, Read, RegionId, Token, Write};
 
 use crate::cache::Cache;
 use crate::commands::Effect;
 use crate::error::{Error, Result};
+use crate::list::Author;
 use crate::object::Object;
 use crate::reply::Reply;
 use crate::scripts::Scripts;
@@ -21,6 +24,8 @@ pub(crate) const DATABASE_MARK: &[u8] = b"\0db";
 pub(crate) const DATABASES: u8 = 16;
 /// The most expired keys that one batch deletes.
 const SWEEP_MAX: usize = 1_000;
+/// After it has read so many expired parts, a batch deletes no further keys.
+const SWEEP_PARTS_FULL: usize = 50_000;
 
 /// Which databases a command means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,15 +52,18 @@ pub(crate) struct Db<'a> {
     pub(crate) scripts: &'a mut Scripts,
     /// The time of the batch, in milliseconds since 1970.
     pub(crate) now: u64,
+    time: KeyTime,
+    level: u16,
     pub(crate) region: RegionId,
+    pub(crate) author: Author,
     pub(crate) rng: fastrand::Rng,
     pub(crate) is_space_low: bool,
     pub(crate) key_bytes_max: usize,
     pub(crate) value_bytes_max: usize,
     /// Keys that the current command may have changed, as they are stored.
     touched: Vec<Bytes>,
-    /// Expired keys that are deleted.
-    swept: Vec<Bytes>,
+    /// The deletions of expired keys.
+    swept: Vec<Write>,
     effects_bytes: usize,
     published: Vec<(Bytes, Bytes)>,
     database: u8,
@@ -71,7 +79,7 @@ pub(crate) struct Db<'a> {
 impl<'a> Db<'a> {
     pub(crate) fn new(
         partition: PartitionId,
-        batch: &Batch,
+        (number, batch): (u64, &Batch),
         (cache, scripts): (&'a mut Cache, &'a mut Scripts),
         store: &'a dyn Read,
     ) -> Self {
@@ -80,9 +88,12 @@ impl<'a> Db<'a> {
             store,
             cache,
             scripts,
-            now: batch.now.0 / 1000,
+            now: batch.time.now.0 / 1000,
+            time: batch.time,
+            level: batch.level,
             region: batch.region,
-            rng: fastrand::Rng::with_seed(batch.now.0),
+            author: Author::new(batch.region, batch.time.now, number),
+            rng: fastrand::Rng::with_seed(batch.time.now.0),
             is_space_low: batch.is_space_low,
             key_bytes_max: batch.key_bytes_max,
             value_bytes_max: batch.value_bytes_max,
@@ -231,8 +242,8 @@ impl<'a> Db<'a> {
 
     /// A copy of the value of a key, for [`Db::replace`].
     pub(crate) fn copy(&mut self, key: &Bytes) -> Result<Option<Value>> {
-        let region = self.region;
-        Ok(self.value(key)?.map(|value| value.copy(region)))
+        let author = self.author;
+        Ok(self.value(key)?.map(|value| value.copy(author)))
     }
 
     /// Replaces the value of a key, whatever type it had, by one that was made with this batch. It does not expire.
@@ -320,7 +331,7 @@ impl<'a> Db<'a> {
         self.check_all_keys()?;
         let database = (databases == Databases::Current).then_some(self.database);
         let flush = self.cache.flushes.resume(database);
-        let found = key_names(self.partition, 1, (flush.next, most), self.store)?;
+        let found = key_names(self.partition, 1, (flush.next, most), self.time, self.store)?;
         let next = next_page(&found, most);
         if let Some(next) = next {
             self.cache.flushes.pause(database, next);
@@ -345,14 +356,13 @@ impl<'a> Db<'a> {
         most: usize,
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
         self.check_all_keys()?;
-        let found = key_names(self.partition, 1, (from, most), self.store)?;
+        let found = key_names(self.partition, 1, (from, most), self.time, self.store)?;
         let next = next_page(&found, most);
         let is_in_page = |token: Token| token >= from && next.is_none_or(|next| token < next);
         let changed: BTreeSet<Bytes> = self.cache.unapplied().cloned().collect();
         let mut names: Vec<KeyName> = Vec::new();
         for name in found {
-            let has_expired = name.expires.is_some_and(|at| at.0 / 1000 <= self.now);
-            if !changed.contains(&name.key) && !has_expired {
+            if !changed.contains(&name.key) && name.key_type.is_some() {
                 names.extend(self.unstored(&name.key).map(|key| KeyName { key, ..name }));
             }
         }
@@ -363,12 +373,11 @@ impl<'a> Db<'a> {
             if is_in_page(token)
                 && let Some(value) = self.value(&key)?
             {
-                let key_type = value.key_type();
+                let key_type = Some(value.key_type());
                 names.push(KeyName {
                     token,
                     key,
                     key_type,
-                    expires: None,
                 });
             }
         }
@@ -402,18 +411,35 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// Deletes keys that had expired by then. Must be called before any program has changed something.
-    pub(crate) fn sweep(&mut self, until: Wall) -> Result<()> {
-        let due = deadlines(self.partition, (Wall(0), until), SWEEP_MAX, self.store)?;
+    /// Removes what has expired of some keys, and their expiries. Must be called before any program has changed something.
+    pub(crate) fn sweep(&mut self, sweepable: &Sweepable) -> Result<()> {
+        let due = expired_keys(self.partition, sweepable, SWEEP_MAX, self.store)?;
         if due.is_empty() {
             return Ok(());
         }
         // Perhaps these no longer expire.
         let unapplied: BTreeSet<Bytes> = self.cache.unapplied().cloned().collect();
-        let due = due.into_iter().map(|(_, key)| key);
-        for key in due.filter(|key| !unapplied.contains(key)) {
+        let mut parts = 0;
+        for key in due.into_iter().filter(|key| !unapplied.contains(key)) {
+            let view = KeyView::open(self.partition.keyspace, &key, self.time, self.store)?;
+            let found = view.first(self.store)?;
+            if view.has_passed() && found.key_type.is_some() && !Feature::KeyLife.is_in(self.level)
+            {
+                // A region with a higher level has written it again, and will sweep it. This one could only delete all of it.
+                continue;
+            }
+            let update = KeyUpdate {
+                time: self.time,
+                keep: found.key_type.map_or(Keep::Nothing, Keep::Only),
+                ttl: Ttl::Swept,
+                parts: KeyChange::default(),
+            };
             self.cache.forget(&key);
-            self.swept.push(key);
+            self.swept.push(update.into_write(key, self.level));
+            parts += found.hidden;
+            if parts >= SWEEP_PARTS_FULL {
+                break;
+            }
         }
         Ok(())
     }
@@ -433,28 +459,15 @@ impl<'a> Db<'a> {
 
     /// Ends the batch.
     pub(crate) fn finish(self, number: u64, results: Vec<Evaluated>) -> Evaluation {
-        let write = |key: &Bytes, change| {
-            let op = WriteOp::Change(Box::new(change));
-            Write::new(key.clone(), op)
-        };
-        let expired = |key: &Bytes| {
-            let delete = Some(Deletion::Expired);
-            let change = KeyChange {
-                delete,
-                ..KeyChange::default()
-            };
-            write(key, change)
-        };
-        let mut writes: Vec<Write> = self.swept.iter().map(expired).collect();
+        let mut writes = self.swept;
+        let swept = writes.iter().map(|write| write.key.clone()).collect();
         let mut ready = Vec::new();
-        self.cache.end_batch(number, self.swept, |key, object| {
-            let change = object.take_change();
+        self.cache.end_batch(number, swept, |key, object| {
+            let update = object.take_update(self.time, self.level);
             let takeable = object.value().and_then(Value::takeable);
             ready.extend(takeable.map(|count| (key.clone(), count)));
-            let is_changed = !change.is_empty();
-            if is_changed {
-                writes.push(write(key, change));
-            }
+            let is_changed = update.is_some();
+            writes.extend(update.map(|update| update.into_write(key.clone(), self.level)));
             is_changed
         });
         Evaluation {

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part, RegionId};
+use sterna_core::{KeyChange, Part};
 
 use crate::counted::Counted;
 use crate::hash_ordered::HashOrdered;
+use crate::list::Author;
 use crate::value::{Kind, Value};
 
 /// The fields of a hash.
@@ -165,7 +166,7 @@ impl Kind for Hash {
         }
     }
 
-    fn copy(&self, _: RegionId) -> Self {
+    fn copy(&self, _: Author) -> Self {
         let mut copy = Self::default();
         for (name, text) in self.iter() {
             copy.set(name, text);

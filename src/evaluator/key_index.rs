@@ -1,8 +1,12 @@
 //! Which keys the store may have. Otherwise it would have to search all its tables to find out that a key is new.
 
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
 use bytes::Bytes;
 use sterna_core::state::key_tokens;
 use sterna_core::{KeyspaceId, Read, StoreError, Token};
+use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
 /// The tokens are divided into `1 << RANGE_BITS` equal ranges.
 const RANGE_BITS: u32 = 12;
@@ -10,25 +14,16 @@ const RANGE_BITS: u32 = 12;
 const RECORDS_MAX: usize = 512;
 
 /// The keys in a range of tokens.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 enum Listed {
-    /// They are listed when one of them is needed.
-    #[default]
-    NotYet,
     /// The tokens of all keys that have records, and perhaps of some that had, in order.
     All(Vec<Token>),
     TooMany,
 }
 
-/// See the module.
-#[derive(Debug)]
-pub(crate) struct KeyIndex(Vec<Listed>);
-
-impl Default for KeyIndex {
-    fn default() -> Self {
-        Self(vec![Listed::NotYet; 1 << RANGE_BITS])
-    }
-}
+/// See the module. A range is listed when one of its keys is needed.
+#[derive(Debug, Default)]
+pub(crate) struct KeyIndex(HashMap<usize, Listed, Xxh3DefaultBuilder>);
 
 fn range_of(token: Token) -> usize {
     usize::try_from(token.0 >> (u64::BITS - RANGE_BITS)).unwrap_or(usize::MAX)
@@ -44,13 +39,10 @@ impl KeyIndex {
         store: &dyn Read,
     ) -> Result<bool, StoreError> {
         let token = Token::of(key);
-        let Some(listed) = self.0.get_mut(range_of(token)) else {
-            return Ok(true);
-        };
-        if matches!(listed, Listed::NotYet) {
+        if let Entry::Vacant(unlisted) = self.0.entry(range_of(token)) {
             let others = u64::MAX >> RANGE_BITS;
             let ends = (Token(token.0 & !others), Token(token.0 | others));
-            *listed = match key_tokens(keyspace, ends, RECORDS_MAX, store)? {
+            let listed = match key_tokens(keyspace, ends, RECORDS_MAX, store)? {
                 None => Listed::TooMany,
                 Some(mut tokens) => {
                     let unapplied = unapplied.map(|key| Token::of(key));
@@ -59,25 +51,25 @@ impl KeyIndex {
                     Listed::All(tokens)
                 }
             };
+            unlisted.insert(listed);
         }
-        Ok(match listed {
-            Listed::All(tokens) => tokens.binary_search(&token).is_ok(),
-            Listed::NotYet | Listed::TooMany => true,
+        Ok(match self.0.get(&range_of(token)) {
+            Some(Listed::All(tokens)) => tokens.binary_search(&token).is_ok(),
+            Some(Listed::TooMany) | None => true,
         })
     }
 
     /// A key was written.
     pub(crate) fn add(&mut self, key: &[u8]) {
         let token = Token::of(key);
-        if let Some(listed) = self.0.get_mut(range_of(token))
-            && let Listed::All(tokens) = listed
+        if let Some(Listed::All(tokens)) = self.0.get_mut(&range_of(token))
             && let Err(position) = tokens.binary_search(&token)
         {
             if tokens.len() < 2 * RECORDS_MAX {
                 tokens.insert(position, token);
             } else {
                 // Many of them may be deleted.
-                *listed = Listed::NotYet;
+                self.0.remove(&range_of(token));
             }
         }
     }

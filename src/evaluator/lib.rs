@@ -1,7 +1,7 @@
 //! Evaluates Redis commands on the state of a partition, without I/O.
 //!
 //! [`Evaluator`] keeps the objects that were used last in memory. Commands read and change these. In the end, what has changed becomes
-//! one [`KeyChange`](sterna_core::KeyChange) for each key, which the partition's leader writes to its log.
+//! one [`KeyUpdate`](sterna_core::state::KeyUpdate) for each key, which the partition's leader writes to its log.
 
 mod arguments;
 mod cache;
@@ -15,6 +15,7 @@ mod flushes;
 mod hash;
 mod hash_ordered;
 mod key_index;
+mod lines;
 mod list;
 mod long_double;
 mod number;
@@ -42,8 +43,8 @@ use error::Error;
 use scripts::Scripts;
 
 pub use catalog::{CommandInfo, check, commands, database, find, keys};
+pub use lines::{commands_of, line_of};
 pub use number::parse_integer;
-pub use parts::{PartView, client_key, entry_id_text, entry_origin, position_text};
 pub use reply::Reply;
 pub use scripts::{NO_SCRIPT, ScriptTexts, ScriptUse};
 
@@ -94,7 +95,9 @@ impl Evaluate for Evaluator {
         store: &dyn Read,
     ) -> Result<BatchOutcome, StoreError> {
         let cache = self.caches.entry(partition).or_default();
+        let is_in_time = cache.advance(batch.time);
         match batch.changed.take() {
+            Some(_) if !is_in_time => return Ok(BatchOutcome::Postponed),
             Some(changed) => cache.refresh(partition.keyspace, &changed, store)?,
             None => cache.clear(),
         }
@@ -103,7 +106,12 @@ impl Evaluate for Evaluator {
         let mut stopped = BTreeMap::new();
         let began = self.scripts.now();
         loop {
-            let mut db = Db::new(partition, &batch, (cache, &mut self.scripts), store);
+            let mut db = Db::new(
+                partition,
+                (number, &batch),
+                (cache, &mut self.scripts),
+                store,
+            );
             let stop = match evaluate(&mut db, &batch, &stopped, began.after(BATCH_TIME_FULL)) {
                 Ok(results) => return Ok(BatchOutcome::Evaluated(db.finish(number, results))),
                 Err(stop) => stop,
@@ -153,8 +161,8 @@ fn evaluate(
     full_at: Time,
 ) -> Result<Vec<Evaluated>, Stop> {
     let mut results = Vec::with_capacity(batch.programs.len());
-    if let Some(until) = batch.sweep_until {
-        db.sweep(until).map_err(|error| Stop {
+    if let Some(sweepable) = &batch.sweep {
+        db.sweep(sweepable).map_err(|error| Stop {
             program: 0,
             step: None,
             error,

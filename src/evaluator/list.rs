@@ -1,14 +1,14 @@
 //! Lists.
 //!
-//! Each item has a position, which is the name of its record. Positions sort like bytes, and contain the region that has made them, so
-//! that regions never use the same one.
+//! Each item has a position, which is the name of its record. Positions sort like bytes. None is used twice: otherwise a region
+//! that changes an old item could replace the new one at its position.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part, RegionId};
+use sterna_core::{KeyChange, Part, RegionId, Wall};
 
 use crate::value::{Kind, Value};
 
@@ -36,6 +36,22 @@ pub(crate) enum End {
     Right,
 }
 
+/// The batch that inserts an item. It is the last step of the item's position.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Author {
+    region: RegionId,
+    /// Another one for each batch of the region. Later ones are greater, unless the clock was set back.
+    batch: u64,
+}
+
+impl Author {
+    pub(crate) fn new(region: RegionId, now: Wall, batch: u64) -> Self {
+        // Many batches have the same millisecond, and the next leader numbers its batches anew.
+        let batch = (now.0 / 1000) << 20 | batch & 0xf_ffff;
+        Self { region, batch }
+    }
+}
+
 /// The number in a step.
 fn number(step: &[u8]) -> u64 {
     step.first_chunk()
@@ -45,9 +61,9 @@ fn number(step: &[u8]) -> u64 {
 /// A position between two others. They are empty at the ends of the list.
 ///
 /// Many insertions in a row at the same place do not make it longer: they count up or down.
-fn between(before: &[u8], after: &[u8], region: RegionId) -> Bytes {
+fn between(before: &[u8], after: &[u8], author: Author) -> Bytes {
     let (mut left, mut right) = (before.chunks(STEP_BYTES), after.chunks(STEP_BYTES));
-    let mut position = BytesMut::with_capacity(before.len() + STEP_BYTES);
+    let mut position = BytesMut::with_capacity(before.len() + 2 * STEP_BYTES);
     let number = loop {
         match (left.next(), right.next()) {
             (Some(step), Some(other)) if step == other => position.put_slice(step),
@@ -62,13 +78,15 @@ fn between(before: &[u8], after: &[u8], region: RegionId) -> Bytes {
         }
     };
     position.put_u64(number);
-    position.put_u32(region.0);
+    position.put_u32(author.region.0);
+    position.put_u64(author.batch);
+    position.put_u32(author.region.0);
     position.freeze()
 }
 
 impl List {
     /// The usual length of a position.
-    pub(crate) const POSITION_BYTES: usize = STEP_BYTES;
+    pub(crate) const POSITION_BYTES: usize = 2 * STEP_BYTES;
 
     pub(crate) fn len(&self) -> usize {
         self.items.len()
@@ -97,12 +115,12 @@ impl List {
         last.map(|(_, value)| value)
     }
 
-    pub(crate) fn push(&mut self, end: End, value: Bytes, region: RegionId) {
+    pub(crate) fn push(&mut self, end: End, value: Bytes, author: Author) {
         let index = match end {
             End::Left => 0,
             End::Right => self.len(),
         };
-        self.insert(index, value, region);
+        self.insert(index, value, author);
     }
 
     pub(crate) fn pop(&mut self, end: End) -> Option<Bytes> {
@@ -150,7 +168,7 @@ impl List {
     }
 
     /// Inserts an item before the one with this index, or at the end.
-    pub(crate) fn insert(&mut self, index: usize, value: Bytes, region: RegionId) {
+    pub(crate) fn insert(&mut self, index: usize, value: Bytes, author: Author) {
         let position = |index: Option<usize>| {
             let item = index.and_then(|index| self.items.get(index));
             item.map_or(&[][..], |(position, _)| position)
@@ -158,7 +176,7 @@ impl List {
         let position = between(
             position(index.checked_sub(1)),
             position(Some(index)),
-            region,
+            author,
         );
         self.bytes += value.len() + ITEM_BYTES;
         self.edits += 1;
@@ -244,10 +262,10 @@ impl Kind for List {
         }
     }
 
-    fn copy(&self, region: RegionId) -> Self {
+    fn copy(&self, author: Author) -> Self {
         let mut copy = Self::default();
         for value in self.iter() {
-            copy.push(End::Right, value.clone(), region);
+            copy.push(End::Right, value.clone(), author);
         }
         copy
     }
@@ -259,7 +277,7 @@ mod tests {
 
     #[test]
     fn there_is_always_room_between_two_positions() {
-        let region = RegionId(0);
+        let author = Author::new(RegionId(0), Wall(1_000), 1);
         let mut rng = fastrand::Rng::with_seed(1);
         let mut list = List::default();
         for number in 0..2_000 {
@@ -268,7 +286,7 @@ mod tests {
             } else {
                 rng.usize(0..=list.len().min(3))
             };
-            list.insert(index, Bytes::from(number.to_string()), region);
+            list.insert(index, Bytes::from(number.to_string()), author);
         }
         let positions: Vec<&Bytes> = list.items.iter().map(|(position, _)| position).collect();
         assert!(positions.is_sorted_by(|a, b| a < b));
@@ -280,16 +298,16 @@ mod tests {
 
     #[test]
     fn positions_stay_short_when_items_are_inserted_in_order() {
-        let region = RegionId(0);
+        let author = Author::new(RegionId(0), Wall(1_000), 1);
         let mut list = List::default();
         for value in ["a", "z"] {
-            list.push(End::Right, Bytes::from(value), region);
+            list.push(End::Right, Bytes::from(value), author);
         }
         for _ in 0..1_000 {
-            list.insert(list.len() - 1, Bytes::from("before z"), region);
-            list.insert(1, Bytes::from("after a"), region);
+            list.insert(list.len() - 1, Bytes::from("before z"), author);
+            list.insert(1, Bytes::from("after a"), author);
         }
         let longest = list.items.iter().map(|(position, _)| position.len()).max();
-        assert_eq!(longest, Some(2 * STEP_BYTES));
+        assert_eq!(longest, Some(4 * STEP_BYTES));
     }
 }

@@ -2,9 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
-use sterna_core::state::{KeyType, PartValue, expiry, key_parts};
-use sterna_core::{Deletion, KeyChange, KeyspaceId, Part, Read};
+use sterna_core::state::{Keep, KeyTime, KeyType, KeyUpdate, KeyView, PartShown, Ttl};
+use sterna_core::{Feature, KeyChange, Part, Read};
 
 use crate::error::{Error, Result};
 use crate::value::Value;
@@ -19,6 +18,7 @@ const EXPIRED: u64 = 1 << 62;
 
 /// See the module. Also exists for a key that does not.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Object {
     /// It may be empty after its last part was removed. Then the key does not exist.
     value: Option<Value>,
@@ -26,9 +26,12 @@ pub(crate) struct Object {
     expires: Option<u64>,
     /// Another one after each change.
     pub(crate) version: u64,
-    /// The store has parts that must be deleted with the next change.
-    deletion: Option<Deletion>,
-    is_expiry_changed: bool,
+    /// What the next update keeps of what the store has.
+    keep: Keep,
+    /// Whether the store may have a deadline, even if the key shows none.
+    has_stored_expiry: bool,
+    /// Whether it was deleted, or has another expiry, since the last update.
+    is_changed: bool,
     /// [`Value::edits`] when the version was given.
     seen_edits: u64,
     /// The size that the cache has counted.
@@ -38,19 +41,12 @@ pub(crate) struct Object {
 }
 
 impl Object {
-    pub(crate) fn load(keyspace: KeyspaceId, key: &Bytes, store: &dyn Read) -> Result<Self> {
-        let mut object = Self::default();
-        let mut is_too_large = false;
-        key_parts(keyspace, key, store, &mut |part, value| {
-            if let Some(key_type) = KeyType::of(&part) {
-                let known = object.value.get_or_insert_with(|| Value::new(key_type));
-                if known.key_type() == key_type {
-                    known.load(&part, Some(value));
-                    is_too_large |= known.size() > OBJECT_BYTES_MAX;
-                }
-            } else {
-                object.load_expiry(&part, Some(value));
-            }
+    pub(crate) fn load(view: &KeyView, store: &dyn Read) -> Result<Self> {
+        let (mut value, mut is_too_large) = (None, false);
+        let found = view.parts(store, &mut |key_type, part, stored| {
+            let value = value.get_or_insert_with(|| Value::new(key_type));
+            value.load(&part, Some(stored));
+            is_too_large = value.size() > OBJECT_BYTES_MAX;
             if is_too_large {
                 ControlFlow::Break(())
             } else {
@@ -62,56 +58,55 @@ impl Object {
                 "ERR the key takes more than 1 GiB of memory, which is too much to use it: divide it among several keys",
             ));
         }
-        Ok(object)
+        Ok(Self {
+            expires: view.deadline().filter(|_| value.is_some()),
+            value,
+            keep: match found.key_type {
+                _ if found.hidden == 0 => Keep::All,
+                Some(key_type) => Keep::Only(key_type),
+                None => Keep::Nothing,
+            },
+            has_stored_expiry: view.has_stored_expiry(),
+            ..Self::default()
+        })
     }
 
     /// A key of which everything that the store has must be deleted.
     pub(crate) fn deleted(version: u64) -> Self {
         Self {
             version,
-            deletion: Some(Deletion::Wanted),
+            keep: Keep::Nothing,
+            has_stored_expiry: true,
+            is_changed: true,
             ..Self::default()
         }
     }
 
-    fn load_expiry(&mut self, part: &Part, value: Option<PartValue>) {
-        if *part == Part::Expiry {
-            self.expires = match value {
-                Some(PartValue::Bytes(value)) => expiry(&value).map(|at| at.0 / 1000),
-                Some(PartValue::Number(_)) | None => None,
-            };
-        }
+    /// Whether a change of this part leaves the type and the expiry as they are, so that [`Object::refresh`] may take it over.
+    pub(crate) fn can_refresh(&self, part: &Part) -> bool {
+        // Whether an expiry counts depends on when the value was written.
+        let is_own = |value: &Value| KeyType::of(part) == Some(value.key_type());
+        *part != Part::Value && self.value().is_some_and(is_own)
     }
 
     /// Takes over a part that another region has changed. Returns false if the object must be loaded again.
-    pub(crate) fn refresh(&mut self, part: &Part, value: Option<PartValue>) -> bool {
-        if self.deletion.is_some() {
-            return false;
-        }
-        // Whether an expiry counts depends on when the value was written.
-        let key_type = KeyType::of(part).filter(|_| !matches!(part, Part::Value | Part::Expiry));
-        let Some(key_type) = key_type else {
+    pub(crate) fn refresh(&mut self, part: &Part, shown: PartShown) -> bool {
+        let Some(value) = &mut self.value else {
             return false;
         };
-        match &mut self.value {
-            Some(known) if known.key_type() == key_type => {
-                known.load(part, value);
-                !known.is_empty()
-            }
-            Some(_) | None => false,
+        value.load(part, shown.value);
+        if shown.has_expired {
+            self.keep = Keep::Only(value.key_type());
         }
+        !value.is_empty()
     }
 
-    /// Hides what has expired. The next change deletes it.
+    /// Hides what has expired. The next update removes it.
     pub(crate) fn expire(&mut self, now: u64) {
         if self.expires.is_some_and(|expires| expires <= now) {
-            *self = Self {
-                deletion: Some(self.deletion.unwrap_or(Deletion::Expired)),
-                version: self.version ^ EXPIRED,
-                counted_bytes: self.counted_bytes,
-                is_in_batch: self.is_in_batch,
-                ..Self::default()
-            };
+            (self.value, self.expires, self.keep) = (None, None, Keep::Nothing);
+            self.version ^= EXPIRED;
+            self.seen_edits = 0;
         }
     }
 
@@ -145,9 +140,9 @@ impl Object {
     pub(crate) fn delete(&mut self) -> bool {
         let is_there = self.value().is_some();
         if self.value.take().is_some() {
-            self.deletion = Some(Deletion::Wanted);
+            self.keep = Keep::Nothing;
             self.expires = None;
-            self.is_expiry_changed = false;
+            self.is_changed = true;
             self.seen_edits = u64::MAX;
         }
         is_there
@@ -160,7 +155,7 @@ impl Object {
     pub(crate) fn set_expires(&mut self, expires: Option<u64>) {
         if self.expires != expires {
             self.expires = expires;
-            self.is_expiry_changed = true;
+            self.is_changed = true;
             self.seen_edits = u64::MAX;
         }
     }
@@ -186,35 +181,41 @@ impl Object {
         self.value.as_ref().map_or(0, Value::size) + 200
     }
 
-    /// What has changed since the last call.
-    pub(crate) fn take_change(&mut self) -> KeyChange {
-        let mut change = KeyChange::default();
+    /// What has changed since the last call, for a partition of this level. `None` if nothing has: then what is hidden stays, too.
+    pub(crate) fn take_update(&mut self, time: KeyTime, level: u16) -> Option<KeyUpdate> {
+        let mut parts = KeyChange::default();
         if let Some(value) = &mut self.value {
-            value.take_change(&mut change);
+            value.take_change(&mut parts);
         }
         if self.value().is_none() {
-            self.value = None;
-            self.seen_edits = 0;
-            if self.expires.take().is_some() {
-                self.is_expiry_changed = true;
+            (self.value, self.expires, self.seen_edits) = (None, None, 0);
+            if self.keep != Keep::All {
+                self.keep = Keep::Nothing;
             }
         }
-        // An expiry must not be older than the text that it is meant for, nor hide what is new.
-        let is_rewritten = change.put.iter().any(|(part, _)| *part == Part::Value);
-        let is_hidden = self.deletion == Some(Deletion::Expired) && self.value.is_some();
-        if std::mem::take(&mut self.is_expiry_changed)
-            || is_rewritten && self.expires.is_some()
-            || is_hidden
-        {
-            match self.expires {
-                Some(at) => {
-                    let at = Bytes::copy_from_slice(&at.to_be_bytes());
-                    change.put.push((Part::Expiry, at));
-                }
-                None => change.remove.push(Part::Expiry),
-            }
+        let is_changed = std::mem::take(&mut self.is_changed);
+        if !is_changed && parts.is_empty() {
+            return None;
         }
-        change.delete = self.deletion.take();
-        change
+        // A value that is later than the expiry would cancel it.
+        let has_value = parts.put.iter().any(|(part, _)| *part == Part::Value);
+        let ttl = match self.expires {
+            Some(deadline) if is_changed || has_value => Ttl::Until(deadline),
+            Some(_) => Ttl::Same,
+            None if self.value.is_some() && self.has_stored_expiry => Ttl::None,
+            None => Ttl::Untouched,
+        };
+        self.has_stored_expiry |= self.expires.is_some();
+        let keep = self.keep;
+        // At earlier levels, only a deletion removes what is hidden.
+        if keep == Keep::Nothing || Feature::KeyLife.is_in(level) {
+            self.keep = Keep::All;
+        }
+        Some(KeyUpdate {
+            time,
+            keep,
+            ttl,
+            parts,
+        })
     }
 }

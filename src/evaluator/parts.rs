@@ -1,4 +1,4 @@
-//! What clients see of single parts of a key, for the change feed, and the command with which they come back.
+//! What clients see of single parts of a key, for the change feed.
 
 use bytes::{Bytes, BytesMut};
 use sterna_core::state::{PartValue, STREAM_POSITION_BYTES};
@@ -14,7 +14,7 @@ use crate::value::Kind as _;
 
 /// A part of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum PartView {
+pub(crate) enum PartView {
     /// The text of a string, a field or an item.
     Text(Bytes),
     /// A member of a set is there.
@@ -27,7 +27,7 @@ pub enum PartView {
 
 impl PartView {
     /// `written` is what the part has, and `added` the sum of its counter. `None` if clients do not see it.
-    pub fn new(part: &Part, written: Option<Bytes>, added: Option<i128>) -> Option<Self> {
+    pub(crate) fn new(part: &Part, written: Option<Bytes>, added: Option<i128>) -> Option<Self> {
         match part {
             Part::Value | Part::Field(_) => {
                 let mut text = Counted::default();
@@ -73,19 +73,19 @@ fn entry_id(position: &Bytes) -> Option<EntryId> {
 }
 
 /// The id of an entry as a text, if this is its position, and not that of an item in a list.
-pub fn entry_id_text(position: &Bytes) -> Option<String> {
+pub(crate) fn entry_id_text(position: &Bytes) -> Option<String> {
     entry_id(position).map(|id| id.to_string())
 }
 
 /// The region that has made the entry at this position. It tells entries with the same id apart.
-pub fn entry_origin(position: &Bytes) -> Option<RegionId> {
+pub(crate) fn entry_origin(position: &Bytes) -> Option<RegionId> {
     let is_entry = entry_id(position).is_some_and(|id| id != EntryId::ZERO);
     let (_, region) = stream::place(position).filter(|_| is_entry)?;
     Some(region)
 }
 
 /// The number of the database, and the key in it, from a stored key.
-pub fn client_key(stored: &Bytes) -> (u8, Bytes) {
+pub(crate) fn client_key(stored: &Bytes) -> (u8, Bytes) {
     match stored.strip_prefix(DATABASE_MARK) {
         Some([database, ..]) => (*database, stored.slice(DATABASE_MARK.len() + 1..)),
         Some(_) | None => (0, stored.clone()),
@@ -93,7 +93,7 @@ pub fn client_key(stored: &Bytes) -> (u8, Bytes) {
 }
 
 /// The position of an item in a list as a text. Positions sort like these texts.
-pub fn position_text(position: &[u8]) -> String {
+pub(crate) fn position_text(position: &[u8]) -> String {
     position.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part, RegionId};
+use sterna_core::{KeyChange, Part};
 
 use crate::hash_ordered::HashOrdered;
+use crate::list::Author;
 use crate::value::{Kind, Value};
 
 /// What a member costs in memory beside its name, in bytes.
@@ -123,7 +124,7 @@ impl Kind for Set {
         }
     }
 
-    fn copy(&self, _: RegionId) -> Self {
+    fn copy(&self, _: Author) -> Self {
         let mut copy = Self::default();
         for member in self.iter() {
             copy.add(member);

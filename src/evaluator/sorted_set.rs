@@ -6,10 +6,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part, RegionId};
+use sterna_core::{KeyChange, Part};
 
 use crate::hash_ordered::HashOrdered;
-use crate::list::End;
+use crate::list::{Author, End};
 use crate::value::{Kind, Value};
 
 /// What a member costs in memory beside twice its name, in bytes.
@@ -291,7 +291,7 @@ impl Kind for SortedSet {
         }
     }
 
-    fn copy(&self, _: RegionId) -> Self {
+    fn copy(&self, _: Author) -> Self {
         let mut copy = Self::default();
         for Place(score, member) in &self.order {
             copy.set(member, *score);

@@ -12,6 +12,7 @@ use sterna_core::state::{KeyType, PartValue, STREAM_POSITION_BYTES};
 use sterna_core::{KeyChange, Part, RegionId};
 
 use crate::entry_id::EntryId;
+use crate::list::Author;
 use crate::value::{Kind, Value};
 
 /// What an entry costs in memory beside its value, in bytes.
@@ -385,7 +386,7 @@ impl Kind for Stream {
     }
 
     /// The entries keep their ids, and so their places.
-    fn copy(&self, _: RegionId) -> Self {
+    fn copy(&self, _: Author) -> Self {
         Self {
             changed: self.entries.keys().copied().collect(),
             is_history_changed: self.history != History::default(),

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part, RegionId};
+use sterna_core::{KeyChange, Part};
 
 use crate::counted::Counted;
 use crate::hash::Hash;
-use crate::list::List;
+use crate::list::{Author, List};
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
 use crate::stream::Stream;
@@ -37,7 +37,7 @@ pub(crate) trait Kind: Default {
     fn take_change(&mut self, change: &mut KeyChange);
 
     /// A copy for another key, in which everything is new.
-    fn copy(&self, region: RegionId) -> Self;
+    fn copy(&self, author: Author) -> Self;
 }
 
 /// The value of a key.
@@ -109,8 +109,8 @@ impl Value {
     }
 
     /// A copy for another key, in which everything is new.
-    pub(crate) fn copy(&self, region: RegionId) -> Self {
-        each!(self, inner => inner.copy(region).into_value())
+    pub(crate) fn copy(&self, author: Author) -> Self {
+        each!(self, inner => inner.copy(author).into_value())
     }
 
     /// How many waiting programs it could serve.
@@ -202,7 +202,7 @@ impl Kind for Text {
         self.value.take_change(Part::Value, Part::Counter, change);
     }
 
-    fn copy(&self, _: RegionId) -> Self {
+    fn copy(&self, _: Author) -> Self {
         let mut copy = Self::default();
         copy.set(self.get());
         copy

@@ -1,8 +1,11 @@
 //! The form in which data leaves a cluster and comes back: exports, backups and the change feed have it.
 
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
-use crate::Blob;
+use serde::{Deserialize, Serialize};
+use sterna_core::Wall;
+
+use crate::{Blob, Utc};
 
 /// What one part of a key has now. Lines that are written in their order, once or several times, lead to the same data.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -57,6 +60,18 @@ pub struct Line {
 }
 
 impl Line {
+    /// When what it has expires.
+    ///
+    /// # Errors
+    /// `expires` is no time.
+    pub fn expiry(&self) -> Result<Option<Wall>, LineError> {
+        let parse = |text: &String| match text.parse() {
+            Ok(Utc(at)) => Ok(at),
+            Err(_) => Err(LineError::Time(text.clone())),
+        };
+        self.expires.as_ref().map(parse).transpose()
+    }
+
     /// Whether it only says when a key of Redis clients expires, or that it no longer does.
     pub fn is_expiry(&self) -> bool {
         let has_data = self.value.is_some()
@@ -65,6 +80,68 @@ impl Line {
             || self.member.is_some()
             || self.entry.is_some();
         self.deleted == Some(Deleted::Expiry) || self.expires.is_some() && !has_data
+    }
+}
+
+/// Why a [`Line`] cannot be written.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum LineError {
+    /// It has too little, or parts that do not belong together.
+    #[error(
+        "the line does not say what its key has: it needs a value, siblings, a counter, a member, or what is deleted"
+    )]
+    Unclear,
+    /// `expires` has this text.
+    #[error("`{0}` is no time: write it like 2026-12-24T10:00:00.000Z")]
+    Time(String),
+    /// There is no such database.
+    #[error("databases have numbers up to 15")]
+    Database,
+}
+
+/// The lines that only say when a key of Redis clients expires. Whoever writes old lines must know of them in advance: a line whose
+/// time has passed deletes its key, although a later line may give the key more time.
+#[derive(Debug, Default)]
+pub struct Renewals {
+    lines: u64,
+    /// For each key with its database, the number of the last such line.
+    last: BTreeMap<(Option<u8>, Blob), u64>,
+}
+
+/// What to write of a line; see [`Renewals`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Renewed {
+    /// The line as it is.
+    Same,
+    /// This one, which does not expire.
+    WithoutExpiry(Box<Line>),
+    /// Nothing.
+    Skipped,
+}
+
+impl Renewals {
+    /// Takes the next line.
+    pub fn add(&mut self, line: &Line) {
+        self.lines += 1;
+        if line.is_expiry() {
+            self.last
+                .insert((line.database, line.key.clone()), self.lines);
+        }
+    }
+
+    /// What to write of the line with this number, after all were added. Numbers begin with 1.
+    pub fn renewed(&self, number: u64, line: &Line) -> Renewed {
+        let last = self.last.get(&(line.database, line.key.clone()));
+        if line.expires.is_none() || last.is_none_or(|last| number >= *last) {
+            Renewed::Same
+        } else if line.is_expiry() {
+            Renewed::Skipped
+        } else {
+            Renewed::WithoutExpiry(Box::new(Line {
+                expires: None,
+                ..line.clone()
+            }))
+        }
     }
 }
 

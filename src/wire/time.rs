@@ -36,7 +36,8 @@ impl FromStr for Utc {
             let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
             let numbers = |text: &str, separator| {
                 let numbers = text.split(separator).map(|digits| {
-                    let is_number = (2..=4).contains(&digits.len());
+                    // Redis keys may expire after the year 9999.
+                    let is_number = (2..=6).contains(&digits.len());
                     digits.parse::<u64>().ok().filter(|_| is_number)
                 });
                 <[u64; 3]>::try_from(numbers.collect::<Option<Vec<_>>>()?).ok()
@@ -51,7 +52,9 @@ impl FromStr for Utc {
                 return None;
             }
             let seconds = days * DAY_SECONDS + hour * 3600 + minute * 60 + second;
-            Some(Self(Wall(seconds * 1_000_000 + micros)))
+            Some(Self(Wall(
+                seconds.checked_mul(1_000_000)?.checked_add(micros)?,
+            )))
         };
         parse().ok_or(InvalidTime)
     }

@@ -1,73 +1,30 @@
 //! Items of the feed as lines.
 
-use sterna_core::{LiveValue, Part, RecordKey, Shown, Wall};
-use sterna_evaluator::{PartView, client_key, entry_id_text, entry_origin, position_text};
+use sterna_core::{Collection, LiveValue, Part, RecordKey, Shown, Wall};
 use sterna_wire::line::{Deleted, Line};
 use sterna_wire::{Blob, Utc};
 
 use crate::api::region_name;
 use crate::placement::Topology;
 
-/// The line for what a part of a key has. `None` if clients do not see it. `has_objects`: in a keyspace for Redis clients.
-pub(super) fn of(
-    topology: &Topology,
-    has_objects: bool,
-    key: &RecordKey,
-    shown: Shown,
-) -> Option<Line> {
+/// The line for what a part of a key has, in a keyspace that is not for Redis clients. `None` if clients do not see it.
+pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<Line> {
     let mut line = Line {
         key: Blob(key.key.clone()),
         ..Line::default()
     };
-    if has_objects {
-        let (database, name) = client_key(&key.key);
-        line.key = Blob(name);
-        line.database = Some(database).filter(|database| *database > 0);
-    }
-    let name = |name: &bytes::Bytes| Some(Blob(name.clone()));
-    match &key.part {
-        Part::Field(field) | Part::FieldCounter(field) => line.field = name(field),
-        Part::Member(member) | Part::Score(member) => line.member = name(member),
-        Part::Item(position) => match entry_id_text(position) {
-            Some(id) => {
-                line.id = Some(id);
-                line.origin = entry_origin(position).map(|region| region.0);
-            }
-            None => line.at = Some(position_text(position)),
-        },
-        Part::Value
-        | Part::Clear(_)
-        | Part::Counter
-        | Part::Conflict(_)
-        | Part::Expiry
-        | Part::AddedScore(_) => {}
+    if let Part::Field(field) | Part::FieldCounter(field) = &key.part {
+        line.field = Some(Blob(field.clone()));
+    } else if let Part::Member(member) = &key.part {
+        line.member = Some(Blob(member.clone()));
     }
     match shown {
-        Shown::Nothing => line.deleted = Some(deleted(&key.part, has_objects)?),
+        Shown::Nothing => line.deleted = Some(deleted(&key.part)?),
         Shown::Counter(sum) => line.counter = Some(sum),
         Shown::Values(values) => set_values(&mut line, topology, &key.part, &values),
-        Shown::Object { expires, .. } if key.part == Part::Expiry => line.expires = time(expires),
-        Shown::Object {
-            written,
-            added,
-            expires,
-        } => {
-            line.expires = time(expires);
-            match PartView::new(&key.part, written, added)? {
-                PartView::Text(text) => line.value = Some(Blob(text)),
-                PartView::Member => {}
-                PartView::Score(score) => line.score = Some(score),
-                PartView::Entry(entry) => {
-                    line.entry = Some(entry.into_iter().map(Blob).collect());
-                }
-            }
-        }
+        Shown::Object { .. } => return None,
     }
     Some(line)
-}
-
-fn time(expires: Option<Wall>) -> Option<String> {
-    expires.map(|at| Utc(at).to_string())
 }
 
 fn set_values(line: &mut Line, topology: &Topology, part: &Part, values: &[LiveValue]) {
@@ -76,7 +33,8 @@ fn set_values(line: &mut Line, topology: &Topology, part: &Part, values: &[LiveV
     line.region = Some(region_name(topology, latest.region).to_owned());
     // As long as one of them is there, the line counts.
     let expires: Option<Vec<Wall>> = values.iter().map(|value| value.expires).collect();
-    line.expires = time(expires.and_then(|expires| expires.into_iter().max()));
+    let expires = expires.and_then(|expires| expires.into_iter().max());
+    line.expires = expires.map(|at| Utc(at).to_string());
     let texts = values.iter().map(|value| Blob(value.value.clone()));
     if values.len() > 1 {
         line.siblings = Some(texts.collect());
@@ -85,17 +43,15 @@ fn set_values(line: &mut Line, topology: &Topology, part: &Part, values: &[LiveV
     }
 }
 
-fn deleted(part: &Part, has_objects: bool) -> Option<Deleted> {
+fn deleted(part: &Part) -> Option<Deleted> {
     Some(match part {
-        Part::Clear(_) if has_objects => Deleted::Key,
-        Part::Clear(sterna_core::Collection::Set) => Deleted::Set,
-        Part::Clear(sterna_core::Collection::Map) => Deleted::Map,
+        Part::Clear(Collection::Set) => Deleted::Set,
+        Part::Clear(Collection::Map) => Deleted::Map,
         Part::Value | Part::Field(_) => Deleted::Value,
         Part::Counter | Part::FieldCounter(_) => Deleted::Counter,
-        Part::Member(_) | Part::Score(_) => Deleted::Member,
-        Part::Item(position) if entry_id_text(position).is_some() => Deleted::Entry,
-        Part::Item(_) => Deleted::Item,
-        Part::Expiry => Deleted::Expiry,
-        Part::Conflict(_) | Part::AddedScore(_) => return None,
+        Part::Member(_) => Deleted::Member,
+        Part::Conflict(_) | Part::Expiry | Part::AddedScore(_) | Part::Score(_) | Part::Item(_) => {
+            return None;
+        }
     })
 }

@@ -271,8 +271,13 @@ impl<N: NodeHandle> Api<N> {
             .map(|(key, shown)| key.size() + shown.size());
         page.bytes += sizes.sum::<usize>();
         let items = answer.items.into_iter();
-        let lines =
-            items.filter_map(|(key, shown)| line::of(&self.topology, has_objects, &key, shown));
+        let lines = items.filter_map(|(key, shown)| {
+            if has_objects {
+                sterna_evaluator::line_of(&key, shown)
+            } else {
+                line::of(&self.topology, &key, shown)
+            }
+        });
         page.lines.extend(lines);
         if let Some(had) = position.partitions.get_mut(index) {
             *had = answer.next;

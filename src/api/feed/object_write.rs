@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use sterna_core::Consistency;
 use sterna_core::evaluation::{Program, Step};
-use sterna_wire::Blob;
-use sterna_wire::line::{Deleted, Line};
+use sterna_evaluator::commands_of;
 
 use crate::api::error::{Error, ErrorKind};
 use crate::api::node_handle::NodeHandle;
@@ -14,12 +13,10 @@ use crate::api::objects::Answer;
 use crate::api::operations::Api;
 use crate::api::request::RequestContext;
 
-use super::write::{IndexedLine, expiry, unclear};
+use super::write::IndexedLine;
 
 /// A program gets no further lines after so many commands, or bytes.
 const COMMANDS_FULL: usize = 500;
-/// Clients can select so many databases.
-const DATABASES: u8 = 16;
 /// See [`COMMANDS_FULL`].
 const BYTES_FULL: usize = 2 << 20;
 
@@ -32,11 +29,12 @@ impl<N: NodeHandle> Api<N> {
     ) -> BTreeMap<usize, Result<(), Error>> {
         let mut outcomes = BTreeMap::new();
         let (mut steps, mut owners, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let now = self.node.now();
         for (index, line) in &lines {
             let commands = request
                 .caller
                 .check_key(&line.key.0)
-                .and_then(|()| commands(line));
+                .and_then(|()| Ok(commands_of(line, now)?));
             let commands = match commands {
                 Ok(commands) => commands,
                 Err(error) => {
@@ -116,81 +114,4 @@ impl<N: NodeHandle> Api<N> {
             }
         }
     }
-}
-
-/// The commands that write a line.
-fn commands(line: &Line) -> Result<Vec<Vec<Bytes>>, Error> {
-    let key = &line.key.0;
-    if line.database.is_some_and(|database| database >= DATABASES) {
-        return Err(Error::new(
-            ErrorKind::Unsupported,
-            "databases have numbers up to 15",
-        ));
-    }
-    let command = |name: &'static str, arguments: &[&Bytes]| {
-        let arguments = arguments.iter().copied().cloned();
-        let start = [Bytes::from_static(name.as_bytes()), key.clone()];
-        start.into_iter().chain(arguments).collect::<Vec<Bytes>>()
-    };
-    let text = |text: &Option<String>| text.clone().map(Bytes::from);
-    let item = Bytes::from_static(b"ITEM");
-    let (member, field) = (line.member.as_ref(), line.field.as_ref());
-    let (at, id) = (text(&line.at), text(&line.id));
-    let place_entry = |id: &Bytes, fields: &[Blob]| {
-        let origin = line
-            .origin
-            .map(|origin| ["ORIGIN".into(), origin.to_string().into()]);
-        let mut command = command("PLACE", &[]);
-        command.extend(origin.into_iter().flatten());
-        command.extend(["ENTRY".into(), id.clone()]);
-        command.extend(fields.iter().map(|Blob(text)| text.clone()));
-        command
-    };
-    if let Some(deleted) = line.deleted {
-        return Ok(match (deleted, member, field) {
-            (Deleted::Member, Some(Blob(member)), _) => {
-                vec![command("SREM", &[member]), command("ZREM", &[member])]
-            }
-            (Deleted::Value | Deleted::Counter, _, Some(Blob(field))) => {
-                vec![command("HDEL", &[field])]
-            }
-            // It deletes only strings.
-            (Deleted::Value | Deleted::Counter, _, None) => vec![command("GETDEL", &[])],
-            (Deleted::Item, ..) => {
-                vec![command("PLACE", &[&item, &at.ok_or_else(unclear)?])]
-            }
-            (Deleted::Entry, ..) => vec![place_entry(&id.ok_or_else(unclear)?, &[])],
-            (Deleted::Expiry, ..) => vec![command("PERSIST", &[])],
-            (Deleted::Key | Deleted::Set | Deleted::Map, ..) => vec![command("DEL", &[])],
-            (Deleted::Member, None, _) => return Err(unclear()),
-        });
-    }
-    let counter = line.counter.map(|sum| Bytes::from(sum.to_string()));
-    let value = line.value.as_ref().map(|Blob(value)| value.clone());
-    let sibling = line.siblings.as_ref().and_then(|siblings| siblings.first());
-    let value = value
-        .or(counter)
-        .or(sibling.map(|Blob(value)| value.clone()));
-    let expires = expiry(line)?.map(|at| Bytes::from((at.0 / 1000).to_string()));
-    let mut commands = match (&value, member, field) {
-        (Some(value), None, None) => match &at {
-            Some(at) => vec![command("PLACE", &[&item, at, value])],
-            None => vec![command("SET", &[value])],
-        },
-        (Some(value), None, Some(Blob(field))) => vec![command("HSET", &[field, value])],
-        (None, Some(Blob(member)), None) => match text(&line.score) {
-            Some(score) => vec![command("ZADD", &[&score, member])],
-            None => vec![command("SADD", &[member])],
-        },
-        (None, None, None) => match (&line.entry, &id) {
-            (Some(fields), Some(id)) => vec![place_entry(id, fields)],
-            _ if expires.is_some() => Vec::new(),
-            _ => return Err(unclear()),
-        },
-        _ => return Err(unclear()),
-    };
-    if let Some(expires) = &expires {
-        commands.push(command("PEXPIREAT", &[expires]));
-    }
-    Ok(commands)
 }

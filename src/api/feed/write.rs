@@ -6,10 +6,10 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::{
     Collection, Consistency, Data, Feature, KeyChange, Operation, Outcome, Part, ReadWhat,
-    VersionVector, Wall, Write, WriteOp,
+    VersionVector, Write, WriteOp,
 };
-use sterna_wire::line::{Deleted, Line};
-use sterna_wire::{Blob, Utc};
+use sterna_wire::Blob;
+use sterna_wire::line::{Deleted, Line, LineError};
 
 use crate::api::client_write::write_label;
 use crate::api::error::{Error, ErrorKind};
@@ -29,39 +29,39 @@ impl<N: NodeHandle> Api<N> {
     /// Writes lines: those of the same key in their order, others concurrently. Returns the outcomes in the order of the lines.
     pub(crate) async fn write_lines(
         &self,
-        lines: Vec<Line>,
+        mut lines: Vec<Line>,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
         self.check_feed_level()?;
+        if request.keyspace.merge == MergePolicy::Redis {
+            if !Feature::StreamOrigins.is_in(self.node.revision().level) {
+                lines.iter_mut().for_each(|line| line.origin = None);
+            }
+            let lines = lines.into_iter().enumerate().collect();
+            let outcomes = self.write_object_lines(lines, request).await;
+            return Ok(outcomes.into_values().collect());
+        }
         let mut outcomes: BTreeMap<usize, Result<(), Error>> = BTreeMap::new();
         let now = self.node.now();
         let mut keys: BTreeMap<Blob, Vec<IndexedLine>> = BTreeMap::new();
-        let knows_origins = Feature::StreamOrigins.is_in(self.node.revision().level);
-        for (index, mut line) in lines.into_iter().enumerate() {
-            line.origin = line.origin.filter(|_| knows_origins);
-            match expiry(&line) {
+        for (index, line) in lines.into_iter().enumerate() {
+            let line = match line.expiry() {
                 // What was there before must go, too.
-                Ok(Some(at)) if at <= now => {
-                    let deletion = expired(line, request.keyspace.merge);
-                    let lines = keys.entry(deletion.key.clone()).or_default();
-                    lines.push((index, deletion));
+                Ok(Some(at)) if at <= now => expired(line),
+                Ok(_) => line,
+                Err(error) => {
+                    outcomes.insert(index, Err(error.into()));
+                    continue;
                 }
-                Ok(_) => keys
-                    .entry(line.key.clone())
-                    .or_default()
-                    .push((index, line)),
-                Err(error) => drop(outcomes.insert(index, Err(error))),
-            }
+            };
+            keys.entry(line.key.clone())
+                .or_default()
+                .push((index, line));
         }
-        if request.keyspace.merge == MergePolicy::Redis {
-            let lines = keys.into_values().flatten().collect();
-            outcomes.extend(self.write_object_lines(lines, request).await);
-        } else {
-            let keys = stream::iter(keys.into_values());
-            let written = keys.map(|lines| self.write_key_lines(lines, request));
-            let written: Vec<_> = written.buffer_unordered(CONCURRENT_KEYS).collect().await;
-            outcomes.extend(written.into_iter().flatten());
-        }
+        let keys = stream::iter(keys.into_values());
+        let written = keys.map(|lines| self.write_key_lines(lines, request));
+        let written: Vec<_> = written.buffer_unordered(CONCURRENT_KEYS).collect().await;
+        outcomes.extend(written.into_iter().flatten());
         Ok(outcomes.into_values().collect())
     }
 
@@ -177,7 +177,7 @@ impl<N: NodeHandle> Api<N> {
         check_parts(&self.topology.limits, &op)?;
         let label = write_label(&op);
         let write = Write {
-            expires: expiry(line)?,
+            expires: line.expiry()?,
             ..Write::new(line.key.0.clone(), op)
         };
         let operation = Operation::Write(Box::new(write));
@@ -244,7 +244,7 @@ impl<'a> Content<'a> {
                 ..
             } => Self::Field,
             Line { field: Some(_), .. } if deletes(Deleted::Value) => Self::Field,
-            Line { field: Some(_), .. } => return Err(unclear()),
+            Line { field: Some(_), .. } => return Err(LineError::Unclear.into()),
             Line {
                 member: Some(_),
                 deleted: None | Some(Deleted::Member),
@@ -262,16 +262,15 @@ impl<'a> Content<'a> {
             _ if deletes(Deleted::Value) => Self::Value,
             _ if deletes(Deleted::Set) => Self::Collection(Collection::Set),
             _ if deletes(Deleted::Map) => Self::Collection(Collection::Map),
-            _ => return Err(unclear()),
+            _ => return Err(LineError::Unclear.into()),
         })
     }
 }
 
-pub(super) fn unclear() -> Error {
-    Error::new(
-        ErrorKind::Unsupported,
-        "the line does not say what its key has: it needs a value, siblings, a counter, a member, or what is deleted",
-    )
+impl From<LineError> for Error {
+    fn from(error: LineError) -> Self {
+        Self::new(ErrorKind::Unsupported, error.to_string())
+    }
 }
 
 /// Whether two lines of a key, one after the other, can be written together.
@@ -296,10 +295,8 @@ fn set_counter(counter: Part, sum: i128) -> Result<WriteOp, Error> {
 }
 
 /// The deletion of what a line has, which has expired.
-fn expired(line: Line, merge: MergePolicy) -> Line {
-    let deleted = if merge == MergePolicy::Redis {
-        Deleted::Key
-    } else if line.member.is_some() {
+fn expired(line: Line) -> Line {
+    let deleted = if line.member.is_some() {
         Deleted::Member
     } else {
         Deleted::Value
@@ -309,16 +306,4 @@ fn expired(line: Line, merge: MergePolicy) -> Line {
         deleted: Some(deleted),
         ..line
     }
-}
-
-/// When what a line has expires.
-pub(super) fn expiry(line: &Line) -> Result<Option<Wall>, Error> {
-    let Some(text) = &line.expires else {
-        return Ok(None);
-    };
-    let time: Result<Utc, _> = text.parse();
-    time.map(|Utc(at)| Some(at)).map_err(|_invalid| {
-        let message = format!("`{text}` is no time: write it like 2026-12-24T10:00:00.000Z");
-        Error::new(ErrorKind::Unsupported, message)
-    })
 }

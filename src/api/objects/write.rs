@@ -193,7 +193,7 @@ fn command(write: ClientWrite) -> Result<Command, Error> {
             let changes = add.chain(put).chain(twice("HDEL", remove));
             script(CHANGE, changes.collect())
         }
-        (WriteOp::Change(_), _) => return Err(Error::wrong_answer()),
+        (WriteOp::Change(_) | WriteOp::Update(_), _) => return Err(Error::wrong_answer()),
     })
 }
 

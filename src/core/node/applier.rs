@@ -7,6 +7,7 @@ use std::sync::Arc;
 use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
 
 use crate::codec::{self, CodingError};
+use crate::replicate::Local;
 use crate::state::{Command, Reply, State, StateMachine};
 use crate::store::{ColumnFamily, Disk, Read, Store, StoreError};
 use crate::{PartitionId, Wall};
@@ -77,6 +78,8 @@ pub struct Applied {
     pub root: u128,
     /// See [`StateMachine::garbage_at`].
     pub garbage_at: Option<Wall>,
+    /// See [`StateMachine::first_deadline`].
+    pub first_deadline: Option<Wall>,
     /// The result of each command.
     pub replies: Vec<(Position, Reply)>,
 }
@@ -89,7 +92,18 @@ impl Applied {
             state: Arc::new(State::empty()),
             root: 0,
             garbage_at: None,
+            first_deadline: None,
             replies: Vec::new(),
+        }
+    }
+
+    /// What the replication between regions needs of it.
+    pub(super) fn local(&self) -> Local<'_> {
+        Local {
+            state: &self.state,
+            root: self.root,
+            garbage_at: self.garbage_at,
+            first_deadline: self.first_deadline,
         }
     }
 
@@ -99,6 +113,7 @@ impl Applied {
             state: Arc::new(machine.state().clone()),
             root: machine.digest().root(),
             garbage_at: machine.garbage_at(),
+            first_deadline: machine.first_deadline(),
             replies,
         }
     }

@@ -69,7 +69,8 @@ impl Node {
             | WriteOp::Add(_)
             | WriteOp::ResetCounter
             | WriteOp::Clear(_)
-            | WriteOp::Change(_) => (true, true),
+            | WriteOp::Change(_)
+            | WriteOp::Update(_) => (true, true),
         };
         if !names_fit || !is_name(&write.key) {
             return Err(Refusal::KeySize);

@@ -15,7 +15,7 @@ use crate::request::Etag;
 use crate::store::{ColumnFamily, StoreError, decode_value, load};
 use crate::{Collection, Dot, Part, PartitionId, Read, RecordKey, VersionVector, Wall};
 
-use super::key_parts::{KeyType, PartValue, expiry, key_part, key_parts};
+use super::key_view::{KeyTime, KeyType, KeyView, PartValue, wall};
 use super::merge::partition_span;
 use super::read::{
     FieldValue, LiveValue, clear_of, fields, members, visible_counter, visible_part, visible_value,
@@ -161,6 +161,7 @@ pub fn feed(
         prefix: query.prefix,
         expiry,
         now,
+        closed: Wall(state.closed_timestamp.micros),
         store,
         items: Vec::new(),
         seen: BTreeSet::new(),
@@ -168,6 +169,7 @@ pub fn feed(
         repeated: (0, 0),
         clear: None,
         object: None,
+        plain: BTreeSet::new(),
     };
     // The scan gets at least half of the page, so that it ends however much changes.
     let share = if scan.is_some() { 2 } else { 1 };
@@ -222,19 +224,44 @@ fn shown_part(part: Part) -> Part {
 }
 
 /// What all parts of a key in a `redis` keyspace have in common.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Debug)]
 struct Object {
+    view: KeyView,
     /// `None` if the key does not exist.
     key_type: Option<KeyType>,
-    expires: Option<Wall>,
-    /// Regions have written several types at the same time. Only one is visible.
-    is_mixed: bool,
-    /// It has at least [`TYPED_PARTS`] parts, or [`LARGE_BYTES`] of values.
+    /// It has at least [`LARGE_PARTS`] parts, or [`LARGE_BYTES`] of values.
     is_large: bool,
 }
 
-/// So many parts of a key are looked at to find out whether it has several types.
-const TYPED_PARTS: usize = 16;
+impl Object {
+    fn load(view: KeyView, store: &impl Read) -> Result<Self, StoreError> {
+        let (mut count, mut bytes, mut is_large) = (0, 0, false);
+        let found = view.parts(store, &mut |_, _, value| {
+            count += 1;
+            if let PartValue::Bytes(value) = value {
+                bytes += value.len();
+            }
+            is_large = count >= LARGE_PARTS || bytes >= LARGE_BYTES;
+            if is_large {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+        Ok(Self {
+            view,
+            key_type: found.key_type,
+            is_large,
+        })
+    }
+
+    fn expires(&self) -> Option<Wall> {
+        self.view.deadline().map(wall)
+    }
+}
+
+/// See [`Object::is_large`].
+const LARGE_PARTS: usize = 16;
 /// See [`Object::is_large`].
 const LARGE_BYTES: usize = 4 << 10;
 
@@ -244,6 +271,8 @@ struct Page<'a, S> {
     prefix: Bytes,
     expiry: FeedExpiry,
     now: Wall,
+    /// See [`KeyTime::closed`].
+    closed: Wall,
     store: &'a S,
     items: Vec<(RecordKey, Shown)>,
     seen: BTreeSet<RecordKey>,
@@ -255,6 +284,8 @@ struct Page<'a, S> {
     clear: Option<((Bytes, Collection), Option<Clear>)>,
     /// The last key in a `redis` keyspace.
     object: Option<(Bytes, Object)>,
+    /// The keys in a `redis` keyspace of which it is known that they hide nothing.
+    plain: BTreeSet<Bytes>,
 }
 
 impl<S: Read> Page<'_, S> {
@@ -397,7 +428,8 @@ impl<S: Read> Page<'_, S> {
                     Record::Latest(_)
                     | Record::Siblings(_)
                     | Record::Clear(_)
-                    | Record::Conflict(_) => None,
+                    | Record::Conflict(_)
+                    | Record::Expired(_) => None,
                 };
                 return Ok(sum.map_or(Shown::Nothing, Shown::Counter));
             }
@@ -428,88 +460,77 @@ impl<S: Read> Page<'_, S> {
         if let Some((known, object)) = &self.object
             && known == key
         {
-            return Ok(*object);
+            return Ok(object.clone());
         }
-        let keyspace = self.partition.keyspace;
-        let mut object = Object::default();
-        let (mut time, mut count, mut bytes) = (None, 0, 0);
-        key_parts(keyspace, key, self.store, &mut |part, value| {
-            let key_type = KeyType::of(&part);
-            object.is_mixed |=
-                object.key_type.is_some() && key_type.is_some() && object.key_type != key_type;
-            object.key_type = object.key_type.or(key_type);
-            if let PartValue::Bytes(value) = &value {
-                bytes += value.len();
-            }
-            if part == Part::Expiry {
-                time = Some(value);
-            }
-            count += 1;
-            if object.is_mixed || count >= TYPED_PARTS {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
-        })?;
-        object.is_large = count >= TYPED_PARTS || bytes >= LARGE_BYTES;
-        // Only the expiry of a string may be outdated. It comes soon after the string.
-        if object.key_type != Some(KeyType::String) {
-            time = key_part(
-                keyspace,
-                &RecordKey::new(key.clone(), Part::Expiry),
-                self.store,
-            )?;
+        let (now, closed) = (self.now, self.closed);
+        let view = KeyView::open(
+            self.partition.keyspace,
+            key,
+            KeyTime { now, closed },
+            self.store,
+        )?;
+        let mut object = Object::load(view, self.store)?;
+        if object.key_type.is_none() && object.view.has_passed() && self.expiry == FeedExpiry::Key {
+            // Another region may still give it more time. Then the reader must have its parts.
+            object = Object::load(object.view.before_deadline(), self.store)?;
         }
-        if let Some(PartValue::Bytes(time)) = time {
-            object.expires = expiry(&time);
-        }
-        // Another region may still give it more time. Then a reader must have its parts, or get them again.
-        let has_expired = object.expires.is_some_and(|expires| expires <= self.now);
-        if has_expired && self.expiry == FeedExpiry::Part {
-            object = Object::default();
-        }
-        self.object = Some((key.clone(), object));
+        self.object = Some((key.clone(), object.clone()));
         Ok(object)
     }
 
     fn add_object_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
-        let object = self.object(&changed.key)?;
-        let key_type = KeyType::of(&changed.part);
-        // If it has expired already, the key is deleted as a whole.
-        if changed.part == Part::Expiry && object.key_type.is_some() {
-            return self.add_expiry(changed, object);
-        }
-        let is_other = object.key_type.is_some() && object.key_type != key_type;
-        if key_type.is_none() || is_other || object.is_mixed {
-            // The key was deleted as a whole, or a type is hidden or was hidden until now.
-            let whole = RecordKey::new(changed.key, Part::Clear(Collection::Map));
-            if self.seen.contains(&whole) {
-                return Ok(());
-            }
-            let key = whole.key.clone();
-            self.add(whole, Shown::Nothing);
-            return self.add_object(&key, object);
-        }
-        let part = shown_part(changed.part);
-        let key = RecordKey::new(changed.key, part);
-        if object.key_type.is_none() {
-            self.add(key, Shown::Nothing);
+        let whole = RecordKey::whole(changed.key.clone());
+        if self.seen.contains(&whole) {
             return Ok(());
+        }
+        let object = &self.object(&changed.key)?;
+        let key_type = KeyType::of(&changed.part);
+        let key = RecordKey::new(changed.key, shown_part(changed.part));
+        if object.key_type.is_none() {
+            self.add(if key_type.is_some() { key } else { whole }, Shown::Nothing);
+            return Ok(());
+        }
+        let is_other = key.part != Part::Expiry && key_type != object.key_type;
+        if is_other || self.has_hidden(&key.key, object)? {
+            // The key was deleted as a whole, or the reader may have parts that are hidden now, or lack some that were.
+            self.add(whole, Shown::Nothing);
+            return self.add_object(&key.key, object);
+        }
+        if key.part == Part::Expiry {
+            return self.add_expiry(key, object);
+        }
+        if object.view.has_passed() {
+            // It was written again after its deadline.
+            self.add(
+                RecordKey::new(key.key.clone(), Part::Expiry),
+                Shown::Nothing,
+            );
         }
         self.add_object_part(key, object)
     }
 
+    fn has_hidden(&mut self, key: &Bytes, object: &Object) -> Result<bool, StoreError> {
+        if self.plain.contains(key) {
+            return Ok(false);
+        }
+        let has_hidden = object.view.has_hidden(object.key_type, self.store)?;
+        if !has_hidden {
+            self.plain.insert(key.clone());
+        }
+        Ok(has_hidden)
+    }
+
     /// Adds that an existing key expires at another time, or no longer.
-    fn add_expiry(&mut self, changed: RecordKey, object: Object) -> Result<(), StoreError> {
+    fn add_expiry(&mut self, changed: RecordKey, object: &Object) -> Result<(), StoreError> {
         let key = changed.key.clone();
         let has_parts = self.expiry == FeedExpiry::Part || !object.is_large;
-        if object.expires.is_none() {
+        if object.expires().is_none() {
             self.add(changed, Shown::Nothing);
         } else if !has_parts {
             let shown = Shown::Object {
                 written: None,
                 added: None,
-                expires: object.expires,
+                expires: object.expires(),
             };
             self.add(changed, shown);
         }
@@ -525,26 +546,21 @@ impl<S: Read> Page<'_, S> {
     }
 
     /// Adds everything that a key in a `redis` keyspace has.
-    fn add_object(&mut self, key: &Bytes, object: Object) -> Result<(), StoreError> {
+    fn add_object(&mut self, key: &Bytes, object: &Object) -> Result<(), StoreError> {
         let (mut parts, mut bytes) = (Vec::new(), self.bytes);
-        key_parts(
-            self.partition.keyspace,
-            key,
-            self.store,
-            &mut |part, value| {
-                if let PartValue::Bytes(value) = value {
-                    bytes += value.len();
-                }
-                let part = RecordKey::new(key.clone(), shown_part(part));
-                bytes += part.size();
-                parts.push(part);
-                if bytes > PAGE_BYTES_MAX {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            },
-        )?;
+        object.view.parts(self.store, &mut |_, part, value| {
+            if let PartValue::Bytes(value) = value {
+                bytes += value.len();
+            }
+            let part = RecordKey::new(key.clone(), shown_part(part));
+            bytes += part.size();
+            parts.push(part);
+            if bytes > PAGE_BYTES_MAX {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
         if bytes > PAGE_BYTES_MAX {
             // The reader must start again.
             self.bytes = bytes;
@@ -557,29 +573,25 @@ impl<S: Read> Page<'_, S> {
     }
 
     /// Adds what a part of an existing key in a `redis` keyspace has now.
-    fn add_object_part(&mut self, key: RecordKey, object: Object) -> Result<(), StoreError> {
+    fn add_object_part(&mut self, key: RecordKey, object: &Object) -> Result<(), StoreError> {
         if object.key_type != KeyType::of(&key.part) || self.seen.contains(&key) {
             return Ok(());
         }
-        let keyspace = self.partition.keyspace;
-        let written = match key_part(keyspace, &key, self.store)? {
+        let written = match object.view.part(key.part.clone(), self.store)?.value {
             Some(PartValue::Bytes(written)) => Some(written),
             Some(PartValue::Number(_)) | None => None,
         };
         let added = match register_and_counter(&key.part) {
-            Some((_, counter)) => {
-                let counter = RecordKey::new(key.key.clone(), counter);
-                match key_part(keyspace, &counter, self.store)? {
-                    Some(PartValue::Number(added)) => Some(added),
-                    Some(PartValue::Bytes(_)) | None => None,
-                }
-            }
+            Some((_, counter)) => match object.view.part(counter, self.store)?.value {
+                Some(PartValue::Number(added)) => Some(added),
+                Some(PartValue::Bytes(_)) | None => None,
+            },
             None => None,
         };
         let shown = if written.is_none() && added.is_none() {
             Shown::Nothing
         } else {
-            let expires = object.expires;
+            let expires = object.expires();
             Shown::Object {
                 written,
                 added,
@@ -634,14 +646,13 @@ impl<S: Read> Page<'_, S> {
         let Some(key_type) = KeyType::of(&key.part) else {
             return Ok(());
         };
-        let object = self.object(&key.key)?;
+        let object = &self.object(&key.key)?;
         // Of a register and its counter, the first in the order of the scan stands for both.
         let earlier =
             register_and_counter(&key.part).map(|(register, counter)| register.min(counter));
         let earlier = earlier.filter(|earlier| *earlier != key.part);
-        let earlier = earlier.map(|part| RecordKey::new(key.key.clone(), part));
         let is_repeated = match earlier {
-            Some(earlier) => key_part(self.partition.keyspace, &earlier, self.store)?.is_some(),
+            Some(earlier) => object.view.part(earlier, self.store)?.value.is_some(),
             None => false,
         };
         if object.key_type != Some(key_type) || is_repeated {

@@ -1,6 +1,4 @@
-//! Applies what evaluated programs change about a key; see [`crate::evaluation`].
-
-use std::ops::ControlFlow;
+//! Changes parts of a key. Up to level 6, this is also how Redis keys are deleted; since then, see [`super::key_update`].
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,11 +9,12 @@ use crate::store::{ColumnFamily, Span, Store, StoreError};
 use crate::{Collection, Part, RecordKey, Timestamp, Wall};
 
 use super::StateMachine;
-use super::key_parts::expiry;
+use super::garbage::names_in;
+use super::key_view::expiry;
 use super::write::Change;
 
 /// A key with at most so many records is deleted record by record.
-const FEW: usize = 8;
+pub(super) const FEW: usize = 8;
 /// The expiry of a deleted key is kept for so long, in microseconds. Until then, other regions may not have deleted the key, and who
 /// writes it again must know.
 const EXPIRY_KEPT: u64 = 20 * 60 * 1_000_000;
@@ -117,16 +116,7 @@ impl StateMachine {
         if deletion == Deletion::Expired && self.is_expiry_outdated(change, store)? {
             return self.remove_part(Part::Expiry, deletion, change, store);
         }
-        let mut parts = Vec::new();
-        let span = Span::prefix(&stored_key(self.partition.keyspace, change.key));
-        store.range(ColumnFamily::Records, &span, &mut |name, _| {
-            parts.extend(RecordKey::of_stored(name).map(|key| key.part));
-            if parts.len() <= FEW {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        })?;
+        let mut parts = self.first_parts(change.key, FEW + 1, store)?;
         if parts.len() > FEW {
             self.clear(Collection::Set, change, store)?;
             self.clear(Collection::Map, change, store)?;
@@ -136,6 +126,19 @@ impl StateMachine {
             self.remove_part(part, deletion, change, store)?;
         }
         Ok(())
+    }
+
+    /// The first parts of a key that have records, at most `most`.
+    pub(super) fn first_parts(
+        &self,
+        key: &[u8],
+        most: usize,
+        store: &impl Store,
+    ) -> Result<Vec<Part>, StoreError> {
+        let span = Span::prefix(&stored_key(self.partition.keyspace, key));
+        let names = names_in(ColumnFamily::Records, &span, most, store)?;
+        let keys = names.iter().filter_map(|name| RecordKey::of_stored(name));
+        Ok(keys.map(|key| key.part).collect())
     }
 
     /// Whether the value was written after the expiry, by a region that had not seen it.
@@ -190,7 +193,7 @@ impl StateMachine {
     }
 
     /// Sets or deletes a value of which the last one wins.
-    fn write_latest(
+    pub(super) fn write_latest(
         &mut self,
         part: Part,
         value: Option<&Bytes>,
@@ -198,14 +201,14 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let key = change.part(part);
-        let before = match self.load(&key, store)? {
-            Some(Record::Latest(before)) => Some(before),
-            Some(_) | None => None,
+        let (has_value, replaced) = match self.load(&key, store)? {
+            Some(Record::Latest(before)) => (before.value.is_some(), change.replaced(&before)),
+            Some(Record::Expired(before)) => (false, before.of.0),
+            Some(_) | None => (false, Timestamp::ZERO),
         };
-        if value.is_none() && before.as_ref().is_none_or(|before| before.value.is_none()) {
+        if value.is_none() && !has_value {
             return Ok(());
         }
-        let replaced = before.map_or(Timestamp::ZERO, |before| change.replaced(&before));
         let record = Record::Latest(change.version(replaced, value.cloned()));
         self.put(key, Some(&record), change, store)
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::DIGEST_LEAVES;
@@ -14,6 +15,7 @@ use crate::{
     RegionId, Wall,
 };
 
+use super::key_view::{KeyTime, KeyView, expiry, latest};
 use super::{ChangeLogEntry, ChangePage, Reply, Rules, State, StateMachine, entries, names};
 
 /// The size of the largest page that is sent, in bytes.
@@ -66,6 +68,7 @@ impl StateMachine {
             });
         }
         let mut lost = BTreeMap::new();
+        let passed = self.passed_expiries(records, store)?;
         for (key, theirs) in records {
             self.merge_record(key, theirs.clone(), sender, rules, &mut lost, store)?;
         }
@@ -75,6 +78,7 @@ impl StateMachine {
             keys: records.iter().map(|(key, _)| key.clone()).collect(),
         };
         self.append_change(*origin, &entry, *upto, store);
+        self.log_for_readers(self.revived(&passed, store)?, store);
         if let Some(until) = complete_until {
             let known = self.state.complete_until.entry(origin.region).or_default();
             *known = (*until).max(*known);
@@ -109,6 +113,7 @@ impl StateMachine {
         let (mut repaired, mut changed_keys) = (0, Vec::new());
         let mut lost = BTreeMap::new();
         let applied = self.state.coverage.applied.clone();
+        let passed = self.passed_expiries(records, store)?;
         let has_all = applied.includes(&sender.applied);
         for (key, theirs) in records {
             let changed =
@@ -128,18 +133,67 @@ impl StateMachine {
             }
             repaired += usize::from(changed && is_known);
         }
-        if let Some(origin) = self.state.origin
-            && !changed_keys.is_empty()
-            && Feature::Feed.is_in(self.state.level)
-        {
-            // Readers of the change feed have the changes, but not what they should have led to.
-            let after = self.state.coverage.applied.get(origin);
-            let keys = changed_keys;
-            self.append_change(origin, &ChangeLogEntry { after, keys }, after + 1, store);
-        }
+        // Readers of the change feed have the changes, but not what they should have led to.
+        changed_keys.extend(self.revived(&passed, store)?);
+        self.log_for_readers(changed_keys, store);
         self.state.coverage.raise_latest(sender.latest.clone());
         self.collect(&sender.collected, sender.collected_at);
         Ok(repaired)
+    }
+
+    /// Makes the change feed send these records again, in all regions.
+    fn log_for_readers(&mut self, keys: Vec<RecordKey>, store: &mut impl Store) {
+        if let Some(origin) = self.state.origin
+            && !keys.is_empty()
+            && Feature::Feed.is_in(self.state.level)
+        {
+            let after = self.state.coverage.applied.get(origin);
+            self.append_change(origin, &ChangeLogEntry { after, keys }, after + 1, store);
+        }
+    }
+
+    /// The expiries that have passed here, and that these records renew or remove.
+    fn passed_expiries(
+        &self,
+        records: &[(RecordKey, Option<Record>)],
+        store: &impl Read,
+    ) -> Result<Vec<(Bytes, Version)>, StoreError> {
+        let closed = Wall(self.state.closed_timestamp.micros);
+        let mut passed = Vec::new();
+        for (RecordKey { key, part }, theirs) in records {
+            if let (Part::Expiry, Some(Record::Latest(theirs))) = (part, theirs)
+                && Feature::KeyLife.is_in(self.state.level)
+                && let Some(ours) = latest(self.partition.keyspace, key, Part::Expiry, store)?
+                && ours.rank() < theirs.rank()
+                && let Some(deadline) = ours.value.as_deref().and_then(expiry)
+                && deadline <= closed
+            {
+                passed.push((key.clone(), ours));
+            }
+        }
+        Ok(passed)
+    }
+
+    /// Names the keys as a whole that still have parts which these expiries have hidden. The change feed may have left them out.
+    fn revived(
+        &self,
+        passed: &[(Bytes, Version)],
+        store: &impl Read,
+    ) -> Result<Vec<RecordKey>, StoreError> {
+        let closed = Wall(self.state.closed_timestamp.micros);
+        let time = KeyTime {
+            now: closed,
+            closed,
+        };
+        let mut revived = Vec::new();
+        for (key, expiry) in passed {
+            let view =
+                KeyView::with_expiry(self.partition.keyspace, key, Some(expiry), time, store)?;
+            if view.has_passed() && view.has_hidden(view.first(store)?.key_type, store)? {
+                revived.push(RecordKey::whole(key.clone()));
+            }
+        }
+        Ok(revived)
     }
 
     /// Anti-entropy is complete: this region has all changes that the other one had when the comparison began.
@@ -180,7 +234,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
         if let (Part::Expiry, Some(Record::Latest(expiry))) = (&key.part, &mut theirs) {
-            // The sender has deleted the expired key. This region may have parts of it that the sender has never seen, and deletes it
+            // Up to level 6: the sender has deleted the expired key. This region may have parts of it that the sender has never seen, and deletes it
             // by itself.
             expiry.expires = None;
         }

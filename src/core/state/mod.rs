@@ -8,7 +8,9 @@ mod command;
 mod feed;
 mod garbage;
 mod key_change;
-mod key_parts;
+mod key_names;
+mod key_update;
+mod key_view;
 mod list;
 mod merge;
 mod names;
@@ -38,15 +40,16 @@ use crate::{
 
 use collect::SweptMembers;
 use garbage::GarbageIndexes;
-use key_parts::stored_expiry;
+use key_names::{first_deadline, stored_expiry};
 
 pub use collect::expired_values;
 pub use command::{ChangePage, Command, Reply, Rules};
 pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
 pub use key_change::{Deletion, KeyChange};
-pub use key_parts::{
-    KeyName, KeyType, PartValue, STREAM_POSITION_BYTES, deadlines, expiry, key_names, key_part,
-    key_parts, key_tokens,
+pub use key_names::{KeyName, Sweepable, expired_keys, key_names, key_tokens};
+pub use key_update::{Keep, KeyUpdate, Ttl};
+pub use key_view::{
+    Contents, KeyTime, KeyType, KeyView, PartShown, PartValue, STREAM_POSITION_BYTES, expiry,
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use merge::{LeafRecords, PageQuery, leaf_records, read_record};
@@ -136,6 +139,7 @@ pub struct StateMachine {
     changed_leaves: BTreeSet<u16>,
     garbage: GarbageIndexes,
     swept: Option<SweptMembers>,
+    first_deadline: Option<Wall>,
 }
 
 impl StateMachine {
@@ -153,6 +157,7 @@ impl StateMachine {
             changed_leaves: BTreeSet::new(),
             garbage: GarbageIndexes::load(partition, store)?,
             swept: None,
+            first_deadline: first_deadline(partition, Wall(0), store)?,
         })
     }
 
@@ -160,6 +165,11 @@ impl StateMachine {
     /// is no garbage.
     pub fn garbage_at(&self) -> Option<Wall> {
         self.garbage.due_at(self.state.responses_until())
+    }
+
+    /// No Redis key has an earlier deadline. `None` if none has any. Each collection finds the first one again.
+    pub fn first_deadline(&self) -> Option<Wall> {
+        self.first_deadline
     }
 
     /// The state, except the records.
@@ -211,6 +221,9 @@ impl StateMachine {
             }
             Command::Collect { collected, at } => {
                 self.collect(collected, *at);
+                if let Some(from) = self.first_deadline {
+                    self.first_deadline = first_deadline(self.partition, from, store)?;
+                }
                 Reply::Done
             }
             Command::Sweep => {
@@ -300,15 +313,14 @@ impl StateMachine {
             .add(leaf, hash(&after).wrapping_sub(hash(&before)));
         self.changed_leaves.insert(leaf);
         if key.part == Part::Expiry {
-            let deadline = |stored: &Option<Bytes>| {
-                let at = stored_expiry(&name, stored.as_ref())?;
-                Some(names::deadline(self.partition, at, &key.key))
-            };
-            if let Some(entry) = deadline(&before) {
+            if let Some(at) = stored_expiry(&name, before.as_ref()) {
+                let entry = names::deadline(self.partition, at, &key.key);
                 store.set(ColumnFamily::Meta, entry, None);
             }
-            if let Some(entry) = deadline(&after) {
+            if let Some(at) = stored_expiry(&name, after.as_ref()) {
+                let entry = names::deadline(self.partition, at, &key.key);
                 store.set(ColumnFamily::Meta, entry, Some(Bytes::new()));
+                self.first_deadline = Some(self.first_deadline.map_or(at, |first| first.min(at)));
             }
         }
         if let Some(at) = garbage_at {

@@ -96,7 +96,7 @@ pub(super) fn visible_value(record: &Record, etag: Etag, now: Wall) -> Value {
             value.live.extend(live.into_iter().map(entry));
             value.context = Some(siblings.context());
         }
-        Record::Counter(_) | Record::Clear(_) | Record::Conflict(_) => {}
+        Record::Counter(_) | Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => {}
     }
     value
 }
@@ -176,7 +176,7 @@ pub(super) fn visible_part(
     match record {
         Record::Counter(sums) => visible_counter(sums).map(FieldValue::Counter),
         Record::Siblings(_) => live(record, clear, now).map(FieldValue::Value),
-        Record::Latest(_) | Record::Clear(_) | Record::Conflict(_) => None,
+        Record::Latest(_) | Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => None,
     }
 }
 

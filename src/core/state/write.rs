@@ -7,7 +7,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::part::{cleared_tags, stored_key};
-use crate::record::{Clear, Record, Reset, Siblings, Sum, Version, counter_value};
+use crate::record::{Clear, Record, Siblings, Sum, Version, counter_value};
 use crate::request::{Condition, Denied, Etag, Write, WriteOp, Written};
 use crate::store::{
     ColumnFamily, Span, Store, StoreError, decode_value, decode_version, encode_value,
@@ -24,10 +24,12 @@ use super::{ChangeLogEntry, Rules, StateMachine, entries, names};
 /// A write that is being applied.
 pub(super) struct Change<'a> {
     pub(super) key: &'a Bytes,
-    timestamp: Timestamp,
+    pub(super) timestamp: Timestamp,
+    /// The [mark](super::KeyView) of the members, fields, scores, items and additions. Zero if they need none.
+    pub(super) mark: Timestamp,
     /// Values that expire by this time are gone.
     expired_until: Wall,
-    dot: Dot,
+    pub(super) dot: Dot,
     expires: Option<Wall>,
     rules: &'a Rules,
     changed_keys: Vec<RecordKey>,
@@ -191,6 +193,7 @@ impl StateMachine {
         let mut change = Change {
             key: &write.key,
             timestamp,
+            mark: Timestamp::ZERO,
             expired_until: Wall(now.micros),
             dot,
             expires: write.expires,
@@ -300,6 +303,10 @@ impl StateMachine {
                 self.change_key(wanted, change, store)?;
                 Ok(None)
             }
+            WriteOp::Update(update) => {
+                self.update_key(update, change, store)?;
+                Ok(None)
+            }
         })
     }
 
@@ -336,7 +343,9 @@ impl StateMachine {
         let is_live = current.as_ref().is_some_and(|record| match record {
             Record::Latest(version) => version.is_live(change.expired_until),
             Record::Siblings(siblings) => siblings.latest(change.expired_until).is_some(),
-            Record::Counter(_) | Record::Clear(_) | Record::Conflict(_) => false,
+            Record::Counter(_) | Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => {
+                false
+            }
         });
         let etag = change.etag.filter(|_| is_live);
         let is_met = match write.condition {
@@ -441,7 +450,7 @@ impl StateMachine {
         let seen = siblings.context();
         siblings.remove(&seen, change.dot);
         match value {
-            Some(value) => siblings.add(change.version(Timestamp::ZERO, Some(value))),
+            Some(value) => siblings.add(change.version(change.mark, Some(value))),
             None if !is_there => return Ok(()),
             None => {}
         }
@@ -465,6 +474,7 @@ impl StateMachine {
                     last: 0,
                     total: 0,
                     reset: None,
+                    mark: Timestamp::ZERO,
                 });
                 sums.sort_unstable_by_key(|sum| sum.began);
                 sums.iter().position(|sum| sum.began == dot)?
@@ -500,14 +510,23 @@ impl StateMachine {
         let mut sums = self.sums(&key, store)?;
         if let Some(sum) = Self::own_sum(&mut sums, change.dot) {
             match sum.total.checked_add(delta) {
-                Some(total) => (sum.total, sum.last) = (total, change.dot.number),
-                // The sum was reset, so a new one can begin.
-                None if sum.is_reset() => {
+                Some(total) => {
+                    let since_reset = if sum.is_reset() {
+                        Timestamp::ZERO
+                    } else {
+                        sum.mark
+                    };
+                    sum.mark = since_reset.max(change.mark);
+                    (sum.total, sum.last) = (total, change.dot.number);
+                }
+                // The sum was reset, so a new one can begin. An addition with a mark cannot be denied: its client has the reply.
+                None if sum.is_reset() || change.mark != Timestamp::ZERO => {
                     sums.push(Sum {
                         began: change.dot,
                         last: change.dot.number,
                         total: delta,
                         reset: None,
+                        mark: change.mark,
                     });
                     sums.sort_unstable_by_key(|sum| sum.began);
                 }
@@ -531,11 +550,7 @@ impl StateMachine {
             return Ok(());
         }
         for sum in &mut sums {
-            sum.reset = Some(Reset {
-                last: sum.last,
-                total: sum.total,
-                by: change.dot,
-            });
+            sum.reset_by(change.dot);
         }
         self.put(key, Some(&Record::Counter(sums)), change, store)
     }
@@ -576,7 +591,10 @@ impl StateMachine {
                         Record::Counter(_) => {
                             counters.extend(RecordKey::of_stored(name).map(|key| key.part));
                         }
-                        Record::Latest(_) | Record::Clear(_) | Record::Conflict(_) => {}
+                        Record::Latest(_)
+                        | Record::Clear(_)
+                        | Record::Conflict(_)
+                        | Record::Expired(_) => {}
                     }
                     // Read all members only if some may have changes that arrived early.
                     if has_ahead || matches!(record, Record::Counter(_)) {
@@ -593,8 +611,19 @@ impl StateMachine {
         if is_empty {
             return Ok(());
         }
+        self.put_clear(collection, applied, ahead, change, store)
+    }
+
+    /// Writes a clear of these changes, and of what the last one covers.
+    pub(super) fn put_clear(
+        &mut self,
+        collection: Collection,
+        mut upto: VersionVector,
+        mut ahead: BTreeSet<Dot>,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
         let key = change.part(Part::Clear(collection));
-        let mut upto = applied;
         if let Some(Record::Clear(before)) = self.load(&key, store)? {
             upto.join(&before.upto);
             ahead.extend(before.ahead);

@@ -366,6 +366,7 @@ impl Cluster {
             state: region.machine.state(),
             root: region.machine.digest().root(),
             garbage_at: region.machine.garbage_at(),
+            first_deadline: region.machine.first_deadline(),
         };
         region.replicator.on_state(now, &local, &mut effects);
         self.run_effects(id, effects);

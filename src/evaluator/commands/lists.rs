@@ -50,10 +50,10 @@ fn push(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply
     for value in arguments.rest() {
         db.check_length(value.len())?;
     }
-    let region = db.region;
+    let author = db.author;
     let list = db.write::<List>(key)?;
     for value in arguments.rest() {
-        list.push(end, value.clone(), region);
+        list.push(end, value.clone(), author);
     }
     Ok(Reply::count(list.len()))
 }
@@ -223,14 +223,14 @@ fn linsert(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     };
     let (pivot, value) = (arguments.next()?, arguments.next()?);
     db.check_length(value.len())?;
-    let region = db.region;
+    let author = db.author;
     let Some(list) = db.edit::<List>(key)? else {
         return Ok(Reply::ZERO);
     };
     let Some(index) = find(list, pivot, (Left, usize::MAX)).next() else {
         return Ok(Reply::Integer(-1));
     };
-    list.insert(index + distance, value.clone(), region);
+    list.insert(index + distance, value.clone(), author);
     Ok(Reply::count(list.len()))
 }
 
@@ -298,9 +298,9 @@ pub(super) fn move_item(
         return Ok(None);
     };
     let item = item.clone();
-    let region = db.region;
+    let author = db.author;
     // First add it: a list that became empty in between would lose its expiry.
-    db.write::<List>(target)?.push(to, item.clone(), region);
+    db.write::<List>(target)?.push(to, item.clone(), author);
     // A key that is too large to grow may shrink.
     db.effect = Effect::Remove;
     take(db, source, from, 1)?;

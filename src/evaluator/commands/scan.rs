@@ -118,8 +118,8 @@ fn scan(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (names, next) = db.names(Token(from), options.count)?;
     let names = names.into_iter().filter(|name| {
         let wanted = options.key_type;
-        let has_type = wanted
-            .is_none_or(|wanted| wanted.eq_ignore_ascii_case(type_name(name.key_type).as_bytes()));
+        let found = name.key_type.map_or("none", type_name);
+        let has_type = wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(found.as_bytes()));
         has_type && options.fits(&name.key)
     });
     let names = names.map(|name| Reply::Bulk(name.key)).collect();

@@ -232,7 +232,7 @@ fn sort(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         } else {
             Bytes::new()
         };
-        list.push(End::Right, value, db.region);
+        list.push(End::Right, value, db.author);
     }
     db.replace(target, list.into_value())?;
     Ok(Reply::count(count))

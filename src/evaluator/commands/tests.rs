@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, Step};
+use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, Memory, PartitionId, RegionId, Wall};
 
 use super::{Keys, all, find};
@@ -92,10 +93,14 @@ fn batch(access: &Access, steps: Vec<Step>) -> Batch {
             program(&Access::default(), pipeline(SETUP)),
             program(access, steps),
         ],
-        now: Wall(1_000_000),
+        level: sterna_core::LEVEL,
+        time: KeyTime {
+            now: Wall(1_000_000),
+            closed: Wall(0),
+        },
         changed: None,
         applied: 0,
-        sweep_until: None,
+        sweep: None,
         is_space_low: false,
         key_bytes_max: BYTES_MAX,
         value_bytes_max: BYTES_MAX,

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, Step};
-use sterna_core::{KeyspaceId, Memory, PartitionId, RegionId, Time, Wall};
+use sterna_core::state::KeyTime;
+use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time};
 
 use crate::Evaluator;
 
@@ -30,10 +31,11 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
     let batch = Batch {
         region: RegionId(1),
         programs: programs.collect(),
-        now: Wall(1_000_000),
+        level: LEVEL,
+        time: KeyTime::default(),
         changed: None,
         applied: 0,
-        sweep_until: None,
+        sweep: None,
         is_space_low: false,
         key_bytes_max: 1000,
         value_bytes_max: 1 << 26,

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Program, Step};
+use sterna_core::state::{KeyTime, Sweepable};
 use sterna_core::{
     Command, KeyspaceId, LEVEL, Memory, Origin, PageQuery, PartitionId, RecordKey, RegionId, Reply,
     Rules, StateMachine, Timestamp, Wall,
@@ -75,11 +76,18 @@ impl Region {
         let batch = Batch {
             region: self.origin.region,
             programs,
-            now: Wall(now),
+            level: LEVEL,
+            time: KeyTime {
+                now: Wall(now),
+                closed: Wall(0),
+            },
             changed: self.changed.replace(Vec::new()),
             // The previous batch was applied at once.
             applied: 1,
-            sweep_until: sweep.then_some(Wall(now)),
+            sweep: sweep.then(|| Sweepable {
+                deadlines: Wall(0)..=Wall(now),
+                stable: self.machine.state().coverage.applied.clone(),
+            }),
             is_space_low: false,
             key_bytes_max: 100,
             value_bytes_max: 100,
@@ -234,8 +242,9 @@ fn check(row: [&str; 4], forgets: bool) -> Vec<String> {
     errors.extend(regions.run(after, (true, true)));
     // That expired keys are deleted shows nowhere.
     regions.now += 1_000;
-    regions.a.evaluate(regions.now, Vec::new(), true);
-    regions.b.evaluate(regions.now, Vec::new(), true);
+    for region in [&mut regions.a, &mut regions.b] {
+        region.evaluate(regions.now, Vec::new(), true);
+    }
     regions.exchange();
     let last = after.rsplit(';').next().unwrap_or_default();
     errors.extend(regions.run(last, (true, true)));

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_core::{Dot, Timestamp, VersionVector};
 
-/// `Err` says why a run failed.
-pub(crate) type SimResult<T = ()> = Result<T, String>;
+use crate::network::SimResult;
 
 /// The type of a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

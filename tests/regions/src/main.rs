@@ -2,18 +2,28 @@
 //! `--help` says more.
 
 mod history;
+mod keys;
+mod mutants;
+mod network;
 mod reader;
 mod simulation;
+#[path = "../../consensus/src/without_rules.rs"]
+mod without_rules;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use simulation::Output;
+use clap::{Parser, ValueEnum};
+use network::Output;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Runs the replication of one partition between two to four regions. Messages are lost, repeated and reordered, links
 /// are cut, clocks differ, leaders change, logs are trimmed, and in some runs a region loses its majority and is
 /// recovered from an old state. When all faults have ended, all regions must be equal and match the history of
 /// acknowledged writes.
+///
+/// Each seed runs twice: with writes of HTTP clients, and with commands of Redis clients.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 struct Arguments {
@@ -29,6 +39,19 @@ struct Arguments {
     /// Print the log of the first region and its digest, for `tests/fixtures`. Use it with one seed.
     #[arg(long)]
     record: bool,
+    /// Run only the clients of this protocol.
+    #[arg(long, value_enum)]
+    only: Option<Protocol>,
+    /// Remove one rule for the life of Redis keys at a time from a copy of the source, and count the seeds that fail
+    /// without it. With NAME, only rules whose name contains it.
+    #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
+    without_rules: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Protocol {
+    Http,
+    Redis,
 }
 
 #[expect(clippy::print_stdout, reason = "a command line tool")]
@@ -38,7 +61,12 @@ fn main() -> ExitCode {
         from,
         trace,
         record,
+        only,
+        without_rules,
     } = Arguments::parse();
+    if let Some(name) = without_rules {
+        return without_rules::run(&name, seeds);
+    }
     let output = match (trace, record) {
         (_, true) => Output::Log,
         (true, false) => Output::Events,
@@ -46,7 +74,12 @@ fn main() -> ExitCode {
     };
     let mut failed = 0;
     for seed in from..from + seeds {
-        if let Err(why) = simulation::run_seed(seed, output) {
+        let result = match only {
+            Some(Protocol::Http) => simulation::run_seed(seed, output),
+            Some(Protocol::Redis) => keys::run_seed(seed, output),
+            None => keys::run_seed(seed, output).and_then(|()| simulation::run_seed(seed, output)),
+        };
+        if let Err(why) = result {
             failed += 1;
             if failed <= 10 {
                 println!("seed {seed}: {why}");

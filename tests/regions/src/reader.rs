@@ -10,7 +10,7 @@ use sterna_core::{
     PartitionId, RecordKey, Shown, Wall,
 };
 
-use crate::history::SimResult;
+use crate::network::SimResult;
 
 /// See the module.
 pub(crate) struct Reader {

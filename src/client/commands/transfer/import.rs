@@ -299,13 +299,13 @@ impl ImportArgs {
     /// What to send for a record, or why it is refused.
     fn item(&self, key: Bytes, value: Bytes, limits: Limits) -> Result<String, String> {
         let (key_bytes, value_bytes) = (key.len(), value.len());
-        if key_bytes == 0 {
-            return Err("the key is empty".to_owned());
-        }
         if self.layout.has_lines() {
             let text = String::from_utf8_lossy(&value).into_owned();
             let line: Result<Line, _> = serde_json::from_str(&text);
             return line.map(|_| text).map_err(|error| error.to_string());
+        }
+        if key_bytes == 0 {
+            return Err("the key is empty".to_owned());
         }
         if key_bytes > limits.key_bytes_max || value_bytes > limits.value_bytes_max {
             let (key, value) = (limits.key_bytes_max, limits.value_bytes_max);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::json;
 use sterna_wire::Blob;
 use sterna_wire::json::ErrorDetails;
 
@@ -108,7 +109,7 @@ impl Sender {
                         };
                         if let Some(ErrorDetails { code, message }) = result.error {
                             if Outcome::of_code(&code) == Outcome::Refused {
-                                refused.push((*line, message));
+                                refused.push((*line, format!("key {}: {message}", json!(key))));
                                 return false;
                             }
                             failed_keys.insert(key.clone());

@@ -17,9 +17,9 @@ use crate::node::event::{DiskSpace, Output};
 use crate::node::pending::Pending;
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
-use crate::replicate::Replicator;
+use crate::replicate::{Local, Replicator};
 use crate::request::{Operation, Outcome, Unavailable};
-use crate::state::{Command, Reply, Rules, State};
+use crate::state::{Command, KeyTime, Reply, Rules};
 use crate::{Duration, PartitionId, RecordKey, Time, Wall};
 
 /// The most programs in a batch. While one batch is written, the next can be evaluated.
@@ -158,10 +158,11 @@ impl Evaluations {
     pub(super) fn begin(
         &mut self,
         raft: &mut Raft,
-        applied: &State,
+        local: &Local<'_>,
         replicator: &Replicator,
         turn: &mut Turn<'_>,
     ) {
+        let applied = local.state;
         let now = turn.present.time;
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
         let has_work = !self.queue.is_empty() || is_sweep_due;
@@ -186,7 +187,8 @@ impl Evaluations {
         let count = queued.take_while(fits).count();
         let programs: Vec<Pending> = self.queue.drain(..count).collect();
         self.merges = 0;
-        let wall = Wall(turn.timestamp().micros.max(applied.closed_timestamp.micros));
+        let max_offset = turn.context.config.layout.limits.max_offset;
+        let time = KeyTime::new(turn.timestamp(), applied, max_offset);
         if is_sweep_due {
             self.swept_at = now;
         }
@@ -196,10 +198,13 @@ impl Evaluations {
         let batch = Batch {
             region: layout.region,
             programs: programs.iter().filter_map(program).cloned().collect(),
-            now: wall,
+            level: applied.level,
+            time,
             changed,
             applied: self.applied,
-            sweep_until: is_sweep_due.then(|| sweep_until(wall, applied, replicator)),
+            sweep: replicator
+                .sweepable(time.now, local)
+                .filter(|_| is_sweep_due),
             is_space_low: turn.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
             value_bytes_max: layout.limits.value_bytes_max,
@@ -207,7 +212,7 @@ impl Evaluations {
         let number = turn.services.next_number();
         self.running.push_back(Running {
             number,
-            now: wall,
+            now: time.now,
             programs: programs.into_iter().map(Some).collect(),
             read,
             evaluation: None,
@@ -427,23 +432,6 @@ impl Evaluations {
             }
         }
     }
-}
-
-/// Keys that had expired by then can be deleted: all regions have sent what they wrote before, so none has given a key more time.
-fn sweep_until(now: Wall, applied: &State, replicator: &Replicator) -> Wall {
-    let received = replicator.regions().map(|region| {
-        let by_pages = applied
-            .complete_until
-            .get(region)
-            .map_or(0, |until| until.micros);
-        // A region without writes sends no pages.
-        let by_status = replicator
-            .as_of(*region)
-            .0
-            .saturating_sub(COMMAND_MICROS_MAX);
-        Wall(by_pages.max(by_status))
-    });
-    received.fold(now, Wall::min)
 }
 
 fn program(pending: &Pending) -> Option<&Program> {

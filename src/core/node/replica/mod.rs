@@ -611,7 +611,7 @@ impl Replica {
         if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
             self.evaluations.answer_confirmed(raft, turn);
             self.evaluations
-                .begin(raft, &self.applied.state, replicator, turn);
+                .begin(raft, &self.applied.local(), replicator, turn);
         }
     }
 

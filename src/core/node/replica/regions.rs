@@ -12,7 +12,7 @@ use crate::node::message::Message;
 use crate::node::pending::Pending;
 use crate::node::query::{Query, QueryAnswer};
 use crate::node::services::Turn;
-use crate::replicate::{Effect, Local, Moment, RegionMessage, Replicator};
+use crate::replicate::{Effect, Moment, RegionMessage, Replicator};
 use crate::request::{Outcome, Unavailable, WhenBehind};
 use crate::state::{Command, Reply};
 use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector};
@@ -123,11 +123,7 @@ impl Replica {
         if self.evaluations.is_overdue(moment.median) {
             return;
         }
-        let local = Local {
-            state: &self.applied.state,
-            root: self.applied.root,
-            garbage_at: self.applied.garbage_at,
-        };
+        let local = self.applied.local();
         let mut effects = Vec::new();
         replicator.on_state(moment, &local, &mut effects);
         self.region_leaders

@@ -459,7 +459,7 @@ fn no_status_overtakes_a_slow_script_with_a_slow_writer() {
     cluster.send_program(A);
     cluster.advance(19 * SECOND);
     cluster.pause_writer(A);
-    let limit = cluster.evaluate(A, adds(1)).now.0 + COMMAND_MICROS_MAX;
+    let limit = cluster.evaluate(A, adds(1)).time.now.0 + COMMAND_MICROS_MAX;
     cluster.advance(29 * SECOND);
     assert!(cluster.complete_as_of() < limit);
     cluster.resume_writer(A);
@@ -473,7 +473,7 @@ fn no_status_overtakes_a_command_of_an_earlier_leader() {
     let mut cluster = start(&[A, B, C], &[D]);
     cluster.send_program(A);
     cluster.cuts.extend([(B, A), (C, A)]);
-    let limit = cluster.evaluate(A, adds(1)).now.0 + COMMAND_MICROS_MAX;
+    let limit = cluster.evaluate(A, adds(1)).time.now.0 + COMMAND_MICROS_MAX;
     cluster.stop(A);
     cluster.cut(B, &[C]);
     cluster.advance(COMMAND_MICROS_MAX + SECOND);

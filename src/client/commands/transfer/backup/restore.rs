@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use sterna_core::Consistency;
 use sterna_wire::json::{Limits, Status};
-use sterna_wire::line::{Deleted, Line};
+use sterna_wire::line::{Deleted, Line, Renewed};
 use tokio::time::Instant;
 
 use crate::http::{Client, keyspace_path};
@@ -205,7 +205,7 @@ impl RestoreArgs {
         let mut survey = Survey::default();
         for (folder, part) in &job.chain {
             let folder = self.dir.join(folder);
-            let checked = check_lines(folder.clone(), part, bar, |line| survey.add(line));
+            let checked = check_lines(folder.clone(), part, bar, |line| survey.add(&line));
             checked.map_err(CommandError::file("read", &folder))?;
         }
         for (name, found, most) in [
@@ -274,16 +274,13 @@ impl RestoreArgs {
             while !job.sender.is_full(rows.len(), bytes)
                 && let Some(line) = all.next()
             {
-                let (mut item, mut line) = line.map_err(CommandError::file("read", &self.dir))?;
+                let (item, line) = line.map_err(CommandError::file("read", &self.dir))?;
                 count += 1;
-                // If that time has passed, the line would delete the key.
-                if survey.is_expiry_replaced(count, &line) {
-                    if line.is_expiry() {
-                        continue;
-                    }
-                    line.expires = None;
-                    item = json!(line).to_string();
-                }
+                let item = match survey.renewals.renewed(count, &line) {
+                    Renewed::Same => item,
+                    Renewed::WithoutExpiry(line) => json!(line).to_string(),
+                    Renewed::Skipped => continue,
+                };
                 bytes += item.len();
                 rows.push(Row {
                     line: count,

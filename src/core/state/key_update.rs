@@ -1,0 +1,253 @@
+//! Applies what programs change about a Redis key; see [`crate::evaluation`], and `docs/replication.md` for the rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::record::{Expired, Record};
+use crate::store::{ColumnFamily, Store, StoreError};
+use crate::{Collection, Dot, Feature, Origin, Part, RecordKey, Timestamp, Write, WriteOp};
+
+use super::key_change::{Deletion, FEW, KeyChange};
+use super::key_view::{Clears, KeyTime, KeyType, KeyView, latest};
+use super::merge::read_record;
+use super::write::Change;
+use super::{StateMachine, entries};
+
+/// What programs change about a key: first what they do not keep, then its time to live, then its parts. Since level 7.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KeyUpdate {
+    /// When they saw the key. What was visible then is not hidden, however late this is applied.
+    pub time: KeyTime,
+    /// What stays of what the store has.
+    pub keep: Keep,
+    /// The time to live afterwards.
+    pub ttl: Ttl,
+    /// The changed parts, without a deletion.
+    pub parts: KeyChange,
+}
+
+/// What stays of a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Keep {
+    /// Everything, because nothing is hidden.
+    #[default]
+    All,
+    /// The parts of this type that have not expired.
+    Only(KeyType),
+    /// No part.
+    Nothing,
+}
+
+/// The time to live of a key after an update.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Ttl {
+    /// The expiry stays as it is: the store has none, or the key is deleted. What other regions add meanwhile must still expire.
+    Untouched,
+    /// The key has none: a deadline that is still ahead is removed. One that has passed stays, to hide what other regions have added.
+    None,
+    /// The one that it has.
+    Same,
+    /// Until this time, in milliseconds since 1970.
+    Until(u64),
+    /// The deadline has passed, and no region can still write what it must hide: it is removed.
+    Swept,
+}
+
+impl KeyUpdate {
+    /// The write for a partition of this level. The form of earlier levels cannot remove only what is hidden, and has no marks.
+    pub fn into_write(self, key: Bytes, level: u16) -> Write {
+        if Feature::KeyLife.is_in(level) {
+            let after = Timestamp {
+                micros: self.time.now.0,
+                logical: 0,
+            };
+            let write = Write::new(key, WriteOp::Update(Box::new(self)));
+            return Write { after, ..write };
+        }
+        let mut change = self.parts;
+        change.delete = (self.keep == Keep::Nothing).then_some(Deletion::Wanted);
+        match self.ttl {
+            Ttl::Untouched | Ttl::Same => {}
+            Ttl::None => change.remove.push(Part::Expiry),
+            Ttl::Until(deadline) => change.put.push((Part::Expiry, encoded(deadline))),
+            Ttl::Swept => change.delete = Some(Deletion::Expired),
+        }
+        Write::new(key, WriteOp::Change(Box::new(change)))
+    }
+}
+
+fn encoded(deadline: u64) -> Bytes {
+    Bytes::copy_from_slice(&deadline.to_be_bytes())
+}
+
+impl StateMachine {
+    pub(super) fn update_key(
+        &mut self,
+        update: &KeyUpdate,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let (keyspace, key) = (self.partition.keyspace, change.key);
+        match update.keep {
+            Keep::All => {}
+            Keep::Only(kept) => self.keep_only(Some(kept), update.time, change, store)?,
+            Keep::Nothing => self.keep_only(None, update.time, change, store)?,
+        }
+        change.mark = change.timestamp;
+        match update.ttl {
+            Ttl::Untouched => {}
+            Ttl::None => {
+                let view = KeyView::open(keyspace, key, update.time, store)?;
+                if view.deadline().is_some() {
+                    self.write_latest(Part::Expiry, None, change, store)?;
+                }
+            }
+            Ttl::Same => {
+                let expiry = latest(keyspace, key, Part::Expiry, store)?;
+                change.mark = expiry.map_or(change.timestamp, |expiry| expiry.timestamp);
+            }
+            Ttl::Until(deadline) => {
+                self.write_latest(Part::Expiry, Some(&encoded(deadline)), change, store)?;
+            }
+            Ttl::Swept => self.remove_expired(Part::Expiry, change, store)?,
+        }
+        self.change_key(&update.parts, change, store)
+    }
+
+    /// Removes all parts except those of one type that have not expired.
+    fn keep_only(
+        &mut self,
+        kept: Option<KeyType>,
+        time: KeyTime,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let view = KeyView::open(self.partition.keyspace, change.key, time, store)?;
+        let mut parts = self.first_parts(change.key, FEW + 1, store)?;
+        if parts.len() > FEW {
+            let spared = kept.and_then(KeyType::collection);
+            for collection in [Collection::Set, Collection::Map] {
+                if Some(collection) != spared {
+                    self.clear(collection, change, store)?;
+                }
+            }
+            parts = vec![Part::Value, Part::Counter];
+            if let Some(kept) = kept.filter(|_| spared.is_some()) {
+                self.clear_before_visible(kept, &view, change, store)?;
+                view.records(&view.span(), Clears::default(), store, |of, part, shown| {
+                    if shown.has_expired || of != kept {
+                        parts.push(part);
+                    }
+                    ControlFlow::Continue(())
+                })?;
+            }
+        }
+        for part in parts {
+            let Some(key_type) = KeyType::of(&part) else {
+                continue;
+            };
+            let is_removed = |mark| Some(key_type) != kept || view.has_expired(mark);
+            if part != Part::Value {
+                self.remove_marked(part, is_removed, change, store)?;
+            } else if view.has_passed() {
+                self.remove_expired(part, change, store)?;
+            } else if Some(key_type) != kept {
+                self.write_latest(part, None, change, store)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Clears the changes of each origin before the first one that is visible, if many parts are hidden. A key may have millions.
+    fn clear_before_visible(
+        &mut self,
+        kept: KeyType,
+        view: &KeyView,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let applied = self.state.coverage.applied.iter();
+        let mut upto: BTreeMap<Origin, u64> = applied.map(|dot| (dot.origin, dot.number)).collect();
+        let (mut clears, mut hidden) = (Clears::default(), 0);
+        entries(
+            store,
+            ColumnFamily::Records,
+            &view.span(),
+            |name, record| {
+                let live =
+                    RecordKey::of_stored(name).and_then(|key| clears.live(&key.part, record));
+                if let Some((of, Record::Siblings(siblings))) = live {
+                    for version in siblings.versions {
+                        if of != kept || view.has_expired(version.mark()) {
+                            hidden += 1;
+                        } else if let Some(last) = upto.get_mut(&version.dot.origin) {
+                            *last = version.dot.number.saturating_sub(1).min(*last);
+                        }
+                    }
+                }
+                ControlFlow::Continue(())
+            },
+        )?;
+        let Some(collection) = kept.collection().filter(|_| hidden > FEW) else {
+            return Ok(());
+        };
+        let upto = upto
+            .into_iter()
+            .map(|(origin, number)| Dot { origin, number });
+        self.put_clear(collection, upto.collect(), BTreeSet::new(), change, store)
+    }
+
+    /// Removes the versions or sums of a part that have certain marks.
+    fn remove_marked(
+        &mut self,
+        part: Part,
+        is_removed: impl Fn(Timestamp) -> bool,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let key = change.part(part);
+        let mut record = read_record(self.partition.keyspace, &key, store)?;
+        let mut is_changed = false;
+        if let Some(Record::Siblings(siblings)) = &mut record {
+            let versions = &mut siblings.versions;
+            for version in versions.extract_if(.., |version| is_removed(version.mark())) {
+                siblings.removed.add(version.dot);
+                siblings.removed.add(change.dot);
+                is_changed = true;
+            }
+        } else if let Some(Record::Counter(sums)) = &mut record {
+            for sum in sums
+                .iter_mut()
+                .filter(|sum| !sum.is_reset() && is_removed(sum.mark))
+            {
+                sum.reset_by(change.dot);
+                is_changed = true;
+            }
+        }
+        if is_changed {
+            self.put(key, record.as_ref(), change, store)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the value or the expiry, but nothing that another region has written later.
+    fn remove_expired(
+        &mut self,
+        part: Part,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let Some(version) = latest(self.partition.keyspace, change.key, part.clone(), store)?
+        else {
+            return Ok(());
+        };
+        let tombstone = Record::Expired(Expired {
+            of: version.rank(),
+            dot: change.dot,
+        });
+        self.put(change.part(part), Some(&tombstone), change, store)
+    }
+}

@@ -1,0 +1,412 @@
+//! What a key of a `redis` keyspace shows. Commands, `SCAN`, the change feed and the removal of what is hidden all ask [`KeyView`].
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::part::stored_key;
+use crate::record::{Clear, Record, Sum, Version};
+use crate::store::{ColumnFamily, Span, StoreError, load};
+use crate::{Collection, Duration, KeyspaceId, Part, Read, RecordKey, Timestamp, Wall};
+
+use super::merge::read_record;
+use super::{State, entries};
+
+/// The value of a part of a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PartValue {
+    /// A value, field, member, score or item.
+    Bytes(Bytes),
+    /// A counter.
+    Number(i128),
+}
+
+/// The type of a key. If regions have written several types, it is the first of these.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum KeyType {
+    /// A value, a counter, or both.
+    String,
+    /// Fields.
+    Hash,
+    /// Members.
+    Set,
+    /// Members with scores.
+    SortedSet,
+    /// Entries with ids.
+    Stream,
+    /// Items with positions.
+    List,
+}
+
+/// The length of the positions in a stream: an id with 16 bytes, and the region that has given it. Those in a list have a multiple of 12
+/// bytes.
+pub const STREAM_POSITION_BYTES: usize = 20;
+
+impl KeyType {
+    /// The collection whose clear removes its parts. A string has none.
+    pub(super) fn collection(self) -> Option<Collection> {
+        match self {
+            Self::String => None,
+            Self::Set => Some(Collection::Set),
+            Self::Hash | Self::SortedSet | Self::Stream | Self::List => Some(Collection::Map),
+        }
+    }
+
+    /// The type that a part belongs to. `None` if it belongs to none.
+    pub fn of(part: &Part) -> Option<Self> {
+        match part {
+            Part::Value | Part::Counter => Some(Self::String),
+            Part::FieldCounter(_) | Part::Field(_) => Some(Self::Hash),
+            Part::Member(_) => Some(Self::Set),
+            Part::AddedScore(_) | Part::Score(_) => Some(Self::SortedSet),
+            Part::Item(position) if position.len() == STREAM_POSITION_BYTES => Some(Self::Stream),
+            Part::Item(_) => Some(Self::List),
+            Part::Clear(_) | Part::Conflict(_) | Part::Expiry => None,
+        }
+    }
+}
+
+/// The time by which deadlines are judged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct KeyTime {
+    /// The present time.
+    pub now: Wall,
+    /// The closed timestamp of the partition. It is later than `now` only after clocks were far ahead.
+    pub closed: Wall,
+}
+
+impl KeyTime {
+    /// The time on a leader. It is not behind any write, unless clocks were far ahead: then it would stand still.
+    pub fn new(clock: Timestamp, state: &State, max_offset: Duration) -> Self {
+        let closed = state.closed_timestamp.micros;
+        let ahead = Duration::from_micros(closed.saturating_sub(clock.micros));
+        let now = if ahead <= max_offset {
+            clock.micros.max(closed)
+        } else {
+            clock.micros
+        };
+        Self {
+            now: Wall(now),
+            closed: Wall(closed),
+        }
+    }
+
+    /// Whether a deadline has passed that was set with this timestamp. One that timestamps have crossed stays passed when the clock is
+    /// set back, because the key may have been written again since.
+    fn has_passed(self, deadline: Wall, set_at: Timestamp) -> bool {
+        deadline <= self.now || set_at.micros < deadline.0 && deadline <= self.closed
+    }
+}
+
+/// The expiry of a key, unless a later value has cancelled it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Expiry {
+    /// The deadline, in milliseconds since 1970.
+    millis: u64,
+    set_at: Timestamp,
+    has_passed: bool,
+}
+
+/// Decides which parts of a key are visible at some time.
+///
+/// Each member, field, score, item and sum has a *mark*: the timestamp of the expiry if the key had a time to live after the write, or
+/// else that of the write. A deadline that has passed hides all parts except those whose writers did not expect it: their marks are
+/// later than the expiry, and not before the deadline. These have no time to live. Of the rest, the first type is visible.
+#[derive(Clone, Debug)]
+pub struct KeyView {
+    keyspace: KeyspaceId,
+    key: Bytes,
+    expiry: Option<Expiry>,
+    has_stored_expiry: bool,
+}
+
+/// What a record shows.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PartShown {
+    /// What has not expired.
+    pub value: Option<PartValue>,
+    /// Whether it has anything that has expired.
+    pub has_expired: bool,
+}
+
+/// What [`KeyView::parts`] has found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Contents {
+    /// `None` if the key does not exist.
+    pub key_type: Option<KeyType>,
+    /// How many parts it has passed over that have expired, or are of another type.
+    pub hidden: usize,
+}
+
+/// The clears of a key. Their records come before those that they cover.
+#[derive(Default)]
+pub(super) struct Clears {
+    set: Option<Clear>,
+    map: Option<Clear>,
+}
+
+impl Clears {
+    /// The type of a record and what is left of it, if it has a value or a sum. Remembers clears.
+    pub(super) fn live(&mut self, part: &Part, record: Record) -> Option<(KeyType, Record)> {
+        let Some(key_type) = KeyType::of(part) else {
+            match (part, record) {
+                (Part::Clear(Collection::Set), Record::Clear(clear)) => self.set = Some(clear),
+                (Part::Clear(Collection::Map), Record::Clear(clear)) => self.map = Some(clear),
+                _ => {}
+            }
+            return None;
+        };
+        let clear = if key_type == KeyType::Set {
+            &self.set
+        } else {
+            &self.map
+        };
+        let record = match clear {
+            Some(clear) => record.without_cleared(clear)?,
+            None => record,
+        };
+        let is_live = match &record {
+            Record::Latest(version) => version.value.is_some(),
+            Record::Siblings(siblings) => !siblings.versions.is_empty(),
+            Record::Counter(sums) => sums.iter().any(|sum| !sum.is_reset()),
+            Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => false,
+        };
+        is_live.then_some((key_type, record))
+    }
+}
+
+impl KeyView {
+    /// Reads the expiry of a key.
+    pub fn open(
+        keyspace: KeyspaceId,
+        key: &Bytes,
+        time: KeyTime,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        let stored = latest(keyspace, key, Part::Expiry, store)?;
+        Self::with_expiry(keyspace, key, stored.as_ref(), time, store)
+    }
+
+    /// The view of a key if it had this expiry.
+    pub(super) fn with_expiry(
+        keyspace: KeyspaceId,
+        key: &Bytes,
+        stored: Option<&Version>,
+        time: KeyTime,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        let mut view = Self {
+            keyspace,
+            key: key.clone(),
+            expiry: None,
+            has_stored_expiry: stored.is_some(),
+        };
+        if let Some(stored) = stored
+            && let Some(millis) = stored.value.as_deref().and_then(millis)
+        {
+            let value = latest(keyspace, key, Part::Value, store)?;
+            let is_cancelled = value.is_some_and(|value| value.rank() > stored.rank());
+            view.expiry = (!is_cancelled).then(|| Expiry {
+                millis,
+                set_at: stored.timestamp,
+                has_passed: time.has_passed(wall(millis), stored.timestamp),
+            });
+        }
+        Ok(view)
+    }
+
+    /// When the key expires, in milliseconds since 1970, if that is still ahead.
+    pub fn deadline(&self) -> Option<u64> {
+        let ahead = self.expiry.filter(|expiry| !expiry.has_passed);
+        ahead.map(|expiry| expiry.millis)
+    }
+
+    /// Whether the key has a deadline that has passed.
+    pub fn has_passed(&self) -> bool {
+        self.expiry.is_some_and(|expiry| expiry.has_passed)
+    }
+
+    /// Whether the store has a deadline for the key: ahead, passed or cancelled.
+    pub fn has_stored_expiry(&self) -> bool {
+        self.has_stored_expiry
+    }
+
+    /// The view as if the deadline were still ahead.
+    pub(super) fn before_deadline(mut self) -> Self {
+        if let Some(expiry) = &mut self.expiry {
+            expiry.has_passed = false;
+        }
+        self
+    }
+
+    /// Whether something with this mark has expired.
+    pub(super) fn has_expired(&self, mark: Timestamp) -> bool {
+        self.expiry.is_some_and(|expiry| {
+            let is_unexpected = mark > expiry.set_at && mark.micros >= wall(expiry.millis).0;
+            expiry.has_passed && !is_unexpected
+        })
+    }
+
+    /// What a record shows, from which everything was removed that a clear covers.
+    pub(super) fn show(&self, record: Record) -> PartShown {
+        let mut has_expired = false;
+        let mut is_visible = |mark| {
+            has_expired |= self.has_expired(mark);
+            !self.has_expired(mark)
+        };
+        let value = match record {
+            // A value needs no mark: a later one cancels the expiry.
+            Record::Latest(version) => {
+                let value = version.value.filter(|_| is_visible(Timestamp::ZERO));
+                value.map(PartValue::Bytes)
+            }
+            Record::Siblings(siblings) => {
+                let versions = siblings.versions.into_iter();
+                let visible = versions.filter(|version| is_visible(version.mark()));
+                let latest = visible.max_by_key(Version::rank);
+                latest.and_then(|version| version.value.map(PartValue::Bytes))
+            }
+            Record::Counter(sums) => {
+                let visible = sums
+                    .iter()
+                    .filter(|sum| !sum.is_reset() && is_visible(sum.mark));
+                let values = visible.map(Sum::value);
+                values.reduce(|a, b| a + b).map(PartValue::Number)
+            }
+            Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => None,
+        };
+        PartShown { value, has_expired }
+    }
+
+    /// What one part shows, whichever type is visible.
+    pub fn part(&self, part: Part, store: &(impl Read + ?Sized)) -> Result<PartShown, StoreError> {
+        let record = read_record(
+            self.keyspace,
+            &RecordKey::new(self.key.clone(), part),
+            store,
+        )?;
+        Ok(record.map(|record| self.show(record)).unwrap_or_default())
+    }
+
+    /// Visits the visible parts, until the visitor breaks.
+    pub fn parts(
+        &self,
+        store: &(impl Read + ?Sized),
+        visit: &mut dyn FnMut(KeyType, Part, PartValue) -> ControlFlow<()>,
+    ) -> Result<Contents, StoreError> {
+        let mut found = Contents::default();
+        self.records(
+            &self.span(),
+            Clears::default(),
+            store,
+            |key_type, part, shown| {
+                found.hidden += usize::from(shown.has_expired);
+                let Some(value) = shown.value else {
+                    return ControlFlow::Continue(());
+                };
+                if *found.key_type.get_or_insert(key_type) == key_type {
+                    return visit(key_type, part, value);
+                }
+                found.hidden += 1;
+                ControlFlow::Continue(())
+            },
+        )?;
+        Ok(found)
+    }
+
+    /// Finds the visible type.
+    pub fn first(&self, store: &(impl Read + ?Sized)) -> Result<Contents, StoreError> {
+        self.parts(store, &mut |_, _, _| ControlFlow::Break(()))
+    }
+
+    /// Whether anything is hidden beside this type. Until the deadline has passed, it need not read the parts of that type.
+    pub(super) fn has_hidden(
+        &self,
+        visible: Option<KeyType>,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
+        let (mut span, mut clears) = (self.span(), Clears::default());
+        if let Some(visible) = visible.filter(|_| !self.has_passed()) {
+            let next = match visible {
+                KeyType::String => Part::FieldCounter(Bytes::new()),
+                KeyType::Hash => Part::Member(Bytes::new()),
+                KeyType::Set => Part::AddedScore(Bytes::new()),
+                KeyType::SortedSet => Part::Item(Bytes::new()),
+                // Positions in lists are about 2^63, and ids are times.
+                KeyType::Stream => Part::Item(Bytes::from_static(&[0x40])),
+                KeyType::List => return Ok(false),
+            };
+            span = span.starting_at(&self.name(next));
+            for part in [Collection::Set, Collection::Map].map(Part::Clear) {
+                if let Some(clear) = load(store, ColumnFamily::Records, &self.name(part.clone()))? {
+                    clears.live(&part, clear);
+                }
+            }
+        }
+        let mut has_hidden = false;
+        self.records(&span, clears, store, |key_type, _, shown| {
+            has_hidden = shown.has_expired || Some(key_type) != visible;
+            if has_hidden {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+        Ok(has_hidden)
+    }
+
+    /// Visits all records that have a value or a sum, also hidden ones.
+    pub(super) fn records(
+        &self,
+        span: &Span,
+        mut clears: Clears,
+        store: &(impl Read + ?Sized),
+        mut visit: impl FnMut(KeyType, Part, PartShown) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        entries(store, ColumnFamily::Records, span, |name, record| {
+            if let Some(RecordKey { part, .. }) = RecordKey::of_stored(name)
+                && let Some((key_type, record)) = clears.live(&part, record)
+            {
+                return visit(key_type, part, self.show(record));
+            }
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// The names of all records of the key.
+    pub(super) fn span(&self) -> Span {
+        Span::prefix(&stored_key(self.keyspace, &self.key))
+    }
+
+    fn name(&self, part: Part) -> Vec<u8> {
+        RecordKey::new(self.key.clone(), part).stored(self.keyspace)
+    }
+}
+
+/// The value or the expiry of a key, unless it is deleted.
+pub(super) fn latest(
+    keyspace: KeyspaceId,
+    key: &Bytes,
+    part: Part,
+    store: &(impl Read + ?Sized),
+) -> Result<Option<Version>, StoreError> {
+    let name = RecordKey::new(key.clone(), part).stored(keyspace);
+    Ok(match load(store, ColumnFamily::Records, &name)? {
+        Some(Record::Latest(version)) if version.value.is_some() => Some(version),
+        Some(_) | None => None,
+    })
+}
+
+/// The time in the value of [`Part::Expiry`].
+pub fn expiry(value: &[u8]) -> Option<Wall> {
+    millis(value).map(wall)
+}
+
+fn millis(value: &[u8]) -> Option<u64> {
+    value.try_into().ok().map(u64::from_be_bytes)
+}
+
+pub(super) fn wall(millis: u64) -> Wall {
+    Wall(millis.saturating_mul(1000))
+}

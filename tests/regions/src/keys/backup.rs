@@ -1,0 +1,113 @@
+//! A backup: lines of the change feed, which are restored to an empty region.
+
+use fastrand::Rng;
+use sterna_consensus::Position;
+use sterna_core::evaluation::Batch;
+use sterna_core::state::{KeyTime, feed};
+use sterna_core::{
+    Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, LEVEL, Memory, Origin, RegionId,
+    StateMachine, Timestamp, Wall,
+};
+use sterna_evaluator::{Evaluator, commands_of, line_of};
+use sterna_wire::line::{Line, Renewals, Renewed};
+
+use crate::network::{SimResult, rules, text};
+
+use super::client::{self, Kind, PARTITION};
+use super::view::View;
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Backup {
+    expiry: FeedExpiry,
+    position: FeedPosition,
+    lines: Vec<Line>,
+}
+
+impl Backup {
+    pub(super) fn new(expiry: FeedExpiry) -> Self {
+        Self {
+            expiry,
+            position: FeedPosition::START,
+            lines: Vec::new(),
+        }
+    }
+
+    /// Reads a page, if the region has what was read before. Returns whether the backup is current.
+    pub(super) fn read(&mut self, store: &Memory, now: Wall, rng: &mut Rng) -> SimResult<bool> {
+        let query = FeedQuery {
+            position: self.position.clone(),
+            prefix: bytes::Bytes::new(),
+            most: rng.usize(1..60),
+            bytes_max: 10_000,
+            visits_max: rng.usize(1..60),
+        };
+        match feed(PARTITION, 1, (query, self.expiry), now, store).map_err(text)? {
+            FeedAnswer::Page(page) => {
+                let items = page.items.into_iter();
+                let lines = items.filter_map(|(key, shown)| line_of(&key, shown));
+                self.lines.extend(lines);
+                self.position = page.next;
+                return Ok(page.is_current);
+            }
+            FeedAnswer::Lost => *self = Self::new(self.expiry),
+            FeedAnswer::Behind => {}
+        }
+        Ok(false)
+    }
+
+    /// Reads what it lacks from a region, and checks that a restore shows what clients see there.
+    pub(super) fn check(&mut self, store: &Memory, time: KeyTime, rng: &mut Rng) -> SimResult {
+        let mut pages = 0..10_000;
+        while !self.read(store, time.now, rng)? {
+            pages.next().ok_or("the change feed does not end")?;
+        }
+        let what = format!("K1: from a backup with expiry={:?}", self.expiry);
+        client::compare(
+            &client::stored(store, time)?,
+            &self.restore(time.now)?,
+            &what,
+        )
+    }
+
+    fn restore(&self, now: Wall) -> SimResult<Vec<View>> {
+        let mut renewals = Renewals::default();
+        self.lines.iter().for_each(|line| renewals.add(line));
+        let mut commands = Vec::new();
+        for (number, line) in (1..).zip(&self.lines) {
+            let found = match renewals.renewed(number, line) {
+                Renewed::Same => commands_of(line, now),
+                Renewed::WithoutExpiry(line) => commands_of(&line, now),
+                Renewed::Skipped => continue,
+            };
+            commands.extend(found.map_err(|why| format!("K1: {line:?} is refused: {why}"))?);
+        }
+        let (region, mut store) = (RegionId(9), Memory::default());
+        let time = KeyTime { now, closed: now };
+        let batch = Batch {
+            programs: vec![client::program(commands, Kind::Pipeline)],
+            ..client::batch(region, time)
+        };
+        let evaluation = client::evaluate(&mut Evaluator::default(), 1, batch, &store)?;
+        let origin = Origin {
+            region,
+            incarnation: 1,
+        };
+        let log = [
+            Command::StartIncarnation { origin },
+            Command::Raise { level: LEVEL },
+            Command::Write {
+                clock: Timestamp::ZERO,
+                rules: rules(false),
+                writes: evaluation.writes,
+            },
+        ];
+        let mut machine = StateMachine::open(PARTITION, 1, &store).map_err(text)?;
+        for (index, command) in (1..).zip(&log) {
+            let at = Position { term: 1, index };
+            machine.apply(at, command, &mut store).map_err(text)?;
+        }
+        machine.save(&mut store);
+        client::stored(&store, time)
+    }
+}

@@ -1,0 +1,162 @@
+//! Sends commands to the real evaluator, and reads the replies.
+
+use bytes::Bytes;
+use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, Step};
+use sterna_core::state::KeyTime;
+use sterna_core::{LEVEL, Memory, PartitionId, RegionId};
+use sterna_evaluator::Evaluator;
+
+use crate::network::{KEYSPACE, SimResult, text};
+
+use super::commands::{KEYS, keys_of};
+use super::history::Seen;
+use super::view::{Replies, View, Words, words};
+
+pub(super) const PARTITION: PartitionId = PartitionId {
+    keyspace: KEYSPACE,
+    index: PartitionId::ONLY,
+};
+
+/// A batch without programs, for an evaluator that knows nothing yet.
+pub(super) fn batch(region: RegionId, time: KeyTime) -> Batch {
+    Batch {
+        region,
+        programs: Vec::new(),
+        level: LEVEL,
+        time,
+        changed: None,
+        applied: 0,
+        sweep: None,
+        is_space_low: false,
+        key_bytes_max: 100,
+        value_bytes_max: 100,
+    }
+}
+
+/// Commands, one after the other or as a transaction.
+pub(super) fn program(commands: impl IntoIterator<Item = Vec<Bytes>>, kind: Kind) -> Program {
+    let step = |watched, commands| Step {
+        database: 0,
+        watched,
+        commands,
+    };
+    let commands = commands.into_iter();
+    Program {
+        protocol: 2,
+        access: Access::default(),
+        may_wait: false,
+        steps: match kind {
+            Kind::Pipeline => commands.map(|one| step(None, vec![one])).collect(),
+            Kind::Transaction => [step(Some(Vec::new()), commands.collect())].into(),
+        },
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Kind {
+    Pipeline,
+    Transaction,
+}
+
+fn bytes(command: Words) -> Vec<Bytes> {
+    command.into_iter().map(Bytes::from).collect()
+}
+
+/// A program that also reads the keys of each command, before and after it.
+pub(super) fn observed(commands: &[Words], kind: Kind) -> Program {
+    let all = commands.iter().flat_map(|command| {
+        let reads = || keys_of(command).into_iter().flat_map(View::commands);
+        reads().chain([command.clone()]).chain(reads())
+    });
+    program(all.map(bytes), kind)
+}
+
+/// Reads the reply to [`observed`].
+pub(super) fn seen(commands: &[Words], kind: Kind, reply: &Bytes) -> SimResult<Vec<Seen>> {
+    let mut replies = Replies::new(reply);
+    if kind == Kind::Transaction {
+        replies.enter();
+    }
+    let mut seen = Vec::new();
+    for command in commands {
+        let keys = keys_of(command);
+        let before = keys.iter().map(|_| View::parse(&mut replies));
+        let before = before.collect::<SimResult<Vec<View>>>()?;
+        replies.next()?;
+        for (key, before) in keys.into_iter().zip(before) {
+            seen.push(Seen {
+                key,
+                command: command.clone(),
+                before,
+                after: View::parse(&mut replies)?,
+            });
+        }
+    }
+    Ok(seen)
+}
+
+/// Evaluates a batch that need not wait for earlier ones.
+pub(super) fn evaluate(
+    evaluator: &mut Evaluator,
+    number: u64,
+    batch: Batch,
+    store: &Memory,
+) -> SimResult<Evaluation> {
+    let outcome = evaluator.evaluate(PARTITION, number, batch, store);
+    Ok(outcome
+        .map_err(text)?
+        .evaluation()
+        .ok_or("a batch is postponed")?)
+}
+
+/// The reply to the only program of a batch.
+pub(super) fn reply(results: Vec<Evaluated>) -> SimResult<Bytes> {
+    match <[Evaluated; 1]>::try_from(results) {
+        Ok([Evaluated::Done(reply)]) => Ok(reply),
+        other => Err(format!("a program was not done: {other:?}")),
+    }
+}
+
+/// What an evaluator shows of each of [`KEYS`]. `SCAN` must agree.
+pub(super) fn views(
+    evaluator: &mut Evaluator,
+    batch: Batch,
+    store: &Memory,
+) -> SimResult<Vec<View>> {
+    // First, because keys that were read are in the cache.
+    let scan = words("SCAN 0 COUNT 100");
+    let reads = KEYS.into_iter().flat_map(View::commands);
+    let program = program([scan].into_iter().chain(reads).map(bytes), Kind::Pipeline);
+    let batch = Batch {
+        programs: vec![program],
+        ..batch
+    };
+    let reply = reply(evaluate(evaluator, u64::MAX, batch, store)?.results)?;
+    let mut replies = Replies::new(&reply);
+    let listed = replies.next()?;
+    let view = |key| {
+        let view = View::parse(&mut replies)?;
+        if listed.contains(&key) == view.key_type.is_some() {
+            Ok(view)
+        } else {
+            Err(format!("K1: SCAN has {listed:?}, and {key} is `{view}`"))
+        }
+    };
+    KEYS.into_iter().map(view).collect()
+}
+
+/// What a new leader would show of each of [`KEYS`].
+pub(super) fn stored(store: &Memory, time: KeyTime) -> SimResult<Vec<View>> {
+    views(&mut Evaluator::default(), batch(RegionId(1), time), store)
+}
+
+/// Compares two results of [`views`].
+pub(super) fn compare(expected: &[View], found: &[View], what: &str) -> SimResult {
+    let mut all = KEYS.iter().zip(expected.iter().zip(found));
+    match all.find(|(_, (expected, found))| expected != found) {
+        Some((key, (expected, found))) => {
+            Err(format!("{what}: {key} is `{found}`, not `{expected}`"))
+        }
+        None => Ok(()),
+    }
+}

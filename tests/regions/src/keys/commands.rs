@@ -1,0 +1,111 @@
+//! Random commands on few keys. Each writes something that no other one does; see [`Element`](super::view::Element).
+
+use fastrand::Rng;
+
+use super::view::{Words, words};
+
+/// The keys.
+pub(super) const KEYS: [&str; 3] = ["k", "m", "n"];
+
+/// The digits of a number in base 4 that a score holds exactly.
+const DIGITS: u32 = 25;
+
+/// Commands for each type, between which `;` stands. A command is drawn from few of these rows, so that there are long histories.
+///
+/// `K` and `L` are keys, `N` is a new number, `V` a new text, `F` one of two names, `T` a time to live, `I` an index, and `MANY` are
+/// so many new texts that the key is a large one.
+const FAMILIES: [&str; 6] = [
+    "SET K N;SET K N PX T;SET K N KEEPTTL;SET K N NX PX T;INCRBY K N;INCRBY K N;INCRBY K N;GETDEL K;GETEX K PERSIST",
+    "HSET K F N;HSET K F N;HINCRBY K F N;HINCRBY K F N;HDEL K F;HDEL K f g;HSET K MANY",
+    "SADD K V;SADD K V;SADD K F;SREM K F;SPOP K;SMOVE K L F;SUNIONSTORE K L;SADD K MANY",
+    "ZADD K N F;ZADD K XX N F;ZINCRBY K N F;ZINCRBY K N F;ZREM K F;ZPOPMIN K;ZUNIONSTORE K 1 L;ZADD K N V",
+    "XADD K * f V;XADD K * f V;XADD K MAXLEN 2 * f V;XTRIM K MAXLEN 0",
+    "RPUSH K V;RPUSH K V;LPUSH K V;LPOP K;RPOP K;LSET K I V;LTRIM K 0 1;LMOVE K L LEFT RIGHT;RPUSH K MANY",
+];
+/// Commands for keys of any type.
+const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T NX;PERSIST K;RENAME K L;COPY K L REPLACE";
+
+/// See the module.
+pub(super) struct Commands {
+    forms: Vec<&'static str>,
+    keys: usize,
+    /// Whether every command that may create a key is followed by `PEXPIRE`, as in a rate limiter.
+    always_expires: bool,
+    numbers: u32,
+    texts: u32,
+}
+
+impl Commands {
+    pub(super) fn new(rng: &mut Rng) -> Self {
+        let count = rng.choice([1, 1, 2, 2, 3, 6]).unwrap_or(1);
+        let families = rng.choose_multiple(FAMILIES, count);
+        let always_expires = rng.u8(0..5) == 0;
+        let forms = families.into_iter().flat_map(|family| [family, GENERAL]);
+        let forms = forms.flat_map(|family| family.split(';'));
+        let is_allowed = |form: &&str| !always_expires || !form.contains("PERSIST");
+        Self {
+            forms: forms.filter(is_allowed).collect(),
+            keys: rng.usize(1..=KEYS.len()),
+            always_expires,
+            numbers: 0,
+            texts: 0,
+        }
+    }
+
+    /// One command, or a few.
+    pub(super) fn draw(&mut self, rng: &mut Rng) -> Vec<Words> {
+        let mut commands = Vec::new();
+        for _ in 0..rng.choice([1, 1, 1, 2, 3]).unwrap_or(1) {
+            let form = rng.choice(&self.forms).copied().unwrap_or_default();
+            let Some(command) = self.fill(form, rng) else {
+                continue;
+            };
+            let keys = keys_of(&command).into_iter();
+            let expiries = keys.filter(|_| self.always_expires);
+            let expiries = expiries.map(|key| words(&format!("PEXPIRE {key} {} NX", time(rng))));
+            let expiries: Vec<Words> = expiries.collect();
+            commands.push(command);
+            commands.extend(expiries);
+        }
+        commands
+    }
+
+    /// `None` if there are no more numbers.
+    fn fill(&mut self, form: &str, rng: &mut Rng) -> Option<Words> {
+        let mut command = Vec::new();
+        for word in form.split(' ') {
+            match word {
+                "K" | "L" => command.push((*KEYS.get(rng.usize(0..self.keys))?).to_owned()),
+                "N" if self.numbers == DIGITS => return None,
+                "N" => {
+                    command.push((1_u64 << (2 * self.numbers)).to_string());
+                    self.numbers += 1;
+                }
+                "V" => command.push(self.text()),
+                "MANY" => command.extend((0..36).map(|_| self.text())),
+                "F" => command.push(rng.choice(["f", "g"])?.to_owned()),
+                "T" => command.push(time(rng).to_string()),
+                "I" => command.push(rng.choice(["0", "-1"])?.to_owned()),
+                _ => command.push(word.to_owned()),
+            }
+        }
+        Some(command)
+    }
+
+    fn text(&mut self) -> String {
+        self.texts += 1;
+        format!("v{}", self.texts)
+    }
+}
+
+/// A time to live in milliseconds: shorter than a message takes, about as long as a cut, or hours.
+fn time(rng: &mut Rng) -> u64 {
+    let most = rng.choice([20, 1_000, 3_000, 60_000, 10_000_000]);
+    rng.u64(1..most.unwrap_or(2))
+}
+
+/// The keys that a command names.
+pub(super) fn keys_of(command: &Words) -> Vec<&'static str> {
+    let is_named = |key: &&str| command.iter().skip(1).any(|word| word == key);
+    KEYS.into_iter().filter(is_named).collect()
+}

@@ -1,0 +1,193 @@
+//! What acknowledged commands have done to a key, and what may be left of it in the end. The numbers are those of the guarantees for
+//! Redis keys in `docs/reliability.md`. Only what clients saw is used here, and which changes their regions had.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sterna_core::{Dot, RegionId, Timestamp, VersionVector};
+
+use crate::network::SimResult;
+
+use super::view::{Element, View, Words};
+
+/// A command, with what its client saw of one of its keys.
+#[derive(Clone, Debug)]
+pub(super) struct Seen {
+    pub(super) key: &'static str,
+    pub(super) command: Words,
+    pub(super) before: View,
+    pub(super) after: View,
+}
+
+/// What the commands of one batch have written to a key.
+#[derive(Clone, Debug)]
+pub(super) struct Change {
+    pub(super) dot: Dot,
+    pub(super) timestamp: Timestamp,
+    /// The time of the commands, in microseconds.
+    pub(super) now: u64,
+    /// The changes that the region had.
+    pub(super) applied: VersionVector,
+    pub(super) commands: Vec<Seen>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    changes: Vec<Change>,
+    /// The latest deadline that has passed in a region while it was in force there, in microseconds.
+    passed: u64,
+}
+
+impl Seen {
+    fn name(&self) -> &str {
+        self.command.first().map_or("", String::as_str)
+    }
+
+    /// Whether it makes this key a copy of another one.
+    fn is_copy(&self) -> bool {
+        matches!(self.name(), "RENAME" | "COPY") || self.name().ends_with("STORE")
+    }
+
+    /// Whether it may have written an element, new or again.
+    fn writes(&self, element: &Element) -> bool {
+        let is_named = matches!(self.name(), "SADD" | "SMOVE" | "LMOVE")
+            && (self.name() == "LMOVE" || self.command.contains(&element.name));
+        self.after.elements().contains(element)
+            && (self.is_copy() || is_named || !self.before.elements().contains(element))
+    }
+}
+
+impl Change {
+    fn has_seen(&self, other: &Self) -> bool {
+        let is_own = self.dot.origin == other.dot.origin;
+        self.applied.covers(other.dot) || is_own && other.dot.number < self.dot.number
+    }
+
+    fn is_concurrent_with(&self, other: &Self) -> bool {
+        self.dot != other.dot && !self.has_seen(other) && !other.has_seen(self)
+    }
+
+    /// What its client saw in the end.
+    fn after(&self) -> View {
+        let last = self.commands.last();
+        last.map(|seen| seen.after.clone()).unwrap_or_default()
+    }
+
+    /// Whether it has written the same string, field, score or item as that of an element.
+    fn overwrites(&self, element: &Element) -> bool {
+        self.commands.iter().any(|seen| {
+            let has_type = |view: &View| view.key_type == Some(element.key_type);
+            // Of a string, the later write wins even if it is a removal.
+            let is_string = element.key_type == 0 && has_type(&seen.before);
+            let sets = seen.name().contains("SET") || seen.name() == "ZADD" || seen.is_copy();
+            is_string && !seen.name().contains("INCR") && !seen.name().contains("EXPIRE")
+                || sets
+                    && has_type(&seen.after)
+                    && seen
+                        .after
+                        .parts
+                        .iter()
+                        .any(|(name, _)| *name == element.name)
+        })
+    }
+}
+
+impl History {
+    pub(super) fn add(&mut self, change: Change) {
+        self.changes.push(change);
+    }
+
+    pub(super) fn on_passed(&mut self, deadline: u64) {
+        self.passed = self.passed.max(deadline);
+    }
+
+    /// Whether a region has all changes.
+    pub(super) fn is_known(&self, applied: &VersionVector, region: RegionId) -> bool {
+        let mut dots = self.changes.iter().map(|change| change.dot);
+        dots.all(|dot| applied.covers(dot) || dot.origin.region == region)
+    }
+
+    /// Judges what all regions show once they have all changes.
+    pub(super) fn check(&self, view: &View) -> SimResult {
+        let shown = view.elements();
+        let removed: BTreeSet<Element> = (self.commands())
+            .flat_map(|(_, seen)| &seen.before.elements() - &seen.after.elements())
+            .collect();
+        for (change, seen) in self.commands() {
+            for element in &(&seen.after.elements() - &seen.before.elements()) {
+                let is_there = shown.contains(element) || removed.contains(element);
+                if !is_there && !self.may_be_lost(element, change, seen) {
+                    let command = seen.command.join(" ");
+                    return Err(format!("K3: `{command}` is lost, and `{view}` is left"));
+                }
+            }
+        }
+        if view.key_type.is_some() && view.deadline.is_none() && self.must_expire() {
+            return Err(format!("K4: `{view}` never expires"));
+        }
+        match shown.iter().find(|element| self.is_gone(element)) {
+            Some(element) => Err(format!("K5: {element:?} is back in `{view}`")),
+            None => Ok(()),
+        }
+    }
+
+    fn commands(&self) -> impl Iterator<Item = (&Change, &Seen)> {
+        let changes = self.changes.iter();
+        changes.flat_map(|change| change.commands.iter().map(move |seen| (change, seen)))
+    }
+
+    /// Whether an element may have gone without a removal that saw it.
+    fn may_be_lost(&self, element: &Element, change: &Change, seen: &Seen) -> bool {
+        let others = self.changes.iter();
+        let mut concurrent = others.filter(|other| other.is_concurrent_with(change));
+        let is_register = !seen.name().contains("INCR") && seen.after.type_name() != "set";
+        let is_pushed = seen.after.type_name() == "list" && seen.name() != "LSET";
+        let has_lost = concurrent.any(|other| {
+            let is_later = (other.timestamp, other.dot) > (change.timestamp, change.dot);
+            let hides = (other.after().key_type).is_some_and(|of| of < element.key_type);
+            hides || is_register && !is_pushed && is_later && other.overwrites(element)
+        });
+        // A writer that found a time to live expected its write to end with any expiry since that one.
+        let deadline = change.after().deadline;
+        let mut changes = self.changes.iter();
+        let first = changes.find(|first| deadline.is_some() && first.after().deadline == deadline);
+        has_lost || self.passed > first.unwrap_or(change).now
+    }
+
+    /// Whether each region's last writer gave or found a time to live.
+    fn must_expire(&self) -> bool {
+        let mut has_deadline = BTreeMap::new();
+        for (change, seen) in self.commands() {
+            let Seen { before, after, .. } = seen;
+            let is_written = after.elements().iter().any(|element| seen.writes(element))
+                || before.key_type != after.key_type
+                // It changes what the stream remembers of its entries.
+                || seen.name() == "XTRIM" && before != after;
+            if after.key_type.is_some()
+                && (before.deadline != after.deadline || is_written && after.deadline.is_none())
+            {
+                has_deadline.insert(change.dot.origin, after.deadline.is_some());
+            }
+        }
+        has_deadline.values().all(|has| *has)
+    }
+
+    /// Whether each write of an element was followed by a write whose client had it, but no longer saw it.
+    fn is_gone(&self, element: &Element) -> bool {
+        let mut writes = self.commands().filter(|(_, seen)| seen.writes(element));
+        writes.all(|(write, seen)| {
+            self.changes.iter().any(|later| {
+                let after = later.after();
+                // A version that a concurrent one hides stays until its field or item is written.
+                let may_be_covered = after.key_type == Some(element.key_type)
+                    && match after.type_name() {
+                        "hash" | "zset" => after.parts.iter().any(|part| part.0 == element.name),
+                        "list" => seen.name() == "LSET",
+                        "stream" => seen.is_copy(),
+                        _ => false,
+                    };
+                later.has_seen(write) && !after.elements().contains(element) && !may_be_covered
+            })
+        })
+    }
+}

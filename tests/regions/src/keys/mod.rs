@@ -1,0 +1,123 @@
+//! Commands of Redis clients in several regions, with faults. The real evaluator runs them with its cache, and the real state machine
+//! applies, merges, sweeps and collects. The change feed makes backups, which are restored.
+
+mod backup;
+mod client;
+mod commands;
+mod history;
+mod regions;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use fastrand::Rng;
+use sterna_core::replicate::Settings;
+use sterna_core::{Feature, LEVEL};
+
+use crate::network::{Network, Output, SimResult, settings};
+
+use client::{Kind, PARTITION};
+use commands::Commands;
+use regions::Regions;
+
+/// What is special about a run.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Plan {
+    /// Regions write at any time, and their clocks differ.
+    Concurrent,
+    /// A region writes only when it has all changes of the others.
+    Serial,
+    /// Regions begin with the level before the rules for keys, and rise one by one.
+    Upgrade,
+    /// There is one region, whose clocks are an hour ahead for a while.
+    WrongClock,
+}
+
+pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
+    let mut rng = Rng::with_seed(seed);
+    let plan = match seed % 10 {
+        0..6 => Plan::Concurrent,
+        6..8 => Plan::Serial,
+        8 => Plan::Upgrade,
+        _ => Plan::WrongClock,
+    };
+    let count = if plan == Plan::WrongClock {
+        1
+    } else {
+        rng.u32(2..=3)
+    };
+    let settings = Settings {
+        // Short logs lead to anti-entropy, and to new full backups.
+        log_bytes_max: if rng.u8(0..3) == 0 { 300 } else { 1 << 20 },
+        ..settings()
+    };
+    let mut commands = Commands::new(&mut rng);
+    let steps = rng.u32(30..400);
+    let network = Network::new(rng, PARTITION, count, settings, output)?;
+    let old = Feature::KeyLife.level() - 1;
+    let mut regions = Regions::new(network, if plan == Plan::Upgrade { old } else { LEVEL })?;
+    regions.has_guarantees = matches!(plan, Plan::Concurrent | Plan::Serial);
+    if plan != Plan::Serial {
+        regions.single = None;
+    }
+    if plan == Plan::Concurrent {
+        let Network { regions, rng, .. } = &mut regions.network;
+        for region in regions {
+            region.skew = rng.i64(-200_000..=200_000);
+        }
+    }
+    for number in 0..steps {
+        if plan == Plan::Upgrade && number == steps / 2 {
+            for id in regions.network.ids() {
+                regions.raise(id, LEVEL)?;
+            }
+        }
+        step(&mut regions, &mut commands, plan)?;
+    }
+    regions.judge().map(drop)
+}
+
+fn step(regions: &mut Regions, commands: &mut Commands, plan: Plan) -> SimResult {
+    let (id, other) = (regions.network.any_region(), regions.network.any_region());
+    let mut rng = regions.network.rng.fork();
+    regions.wait(rng.u64(0..40_000))?;
+    let network = &mut regions.network;
+    match rng.u32(0..1_000) {
+        0..330 => network.deliver()?,
+        330..560 => drop(regions.commit(id)?),
+        560..700 => network.tick(id)?,
+        700..850 if plan != Plan::Serial || regions.has_all(id)? => {
+            let kind = if rng.bool() {
+                Kind::Pipeline
+            } else {
+                Kind::Transaction
+            };
+            // A slow script.
+            let delay = if rng.u8(0..40) == 0 {
+                rng.u64(0..20_000_000)
+            } else {
+                0
+            };
+            regions.evaluate(id, commands.draw(&mut rng), kind, delay)?;
+        }
+        850..875 => regions.evaluate(id, Vec::new(), Kind::Pipeline, 0)?,
+        // What a backup has read with a wrong clock may have expired too early.
+        875..915 if plan != Plan::WrongClock => regions.read_feed(id)?,
+        915..920 if plan != Plan::WrongClock => regions.check_full_backup(id)?,
+        920..935 => regions.exchange(rng.bool())?,
+        935..947 => drop(regions.network.cuts.insert((id, other))),
+        947..967 => drop(regions.network.cuts.remove(&(id, other))),
+        967..975 => regions.change_leader(id, rng.usize(0..=4))?,
+        975..983 => regions.forget(id)?,
+        983..992 => {
+            let most = rng.choice([3, 3, 30, 100, 10_000]).unwrap_or(1);
+            regions.wait(rng.u64(0..most * 1_000_000))?;
+        }
+        992..1_000 if plan == Plan::WrongClock => {
+            let region = regions.network.region(id)?;
+            region.skew = if region.skew == 0 { 3_600_000_000 } else { 0 };
+        }
+        _ => {}
+    }
+    Ok(())
+}

@@ -1,0 +1,476 @@
+//! Regions whose leaders evaluate commands. What they show is checked all the time.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use sterna_core::evaluation::{Batch, Evaluate as _};
+use sterna_core::replicate::Settings;
+use sterna_core::state::{KeyTime, expiry};
+use sterna_core::{
+    Command, FeedExpiry, LEVEL, Memory, Part, Record, RecordKey, RegionId, Reply, VersionVector,
+    Wall, Write,
+};
+use sterna_evaluator::Evaluator;
+
+use crate::network::{Network, SimResult, load_record, rules, text};
+
+use super::backup::Backup;
+use super::client::{self, Kind, PARTITION};
+use super::commands::KEYS;
+use super::history::{Change, History, Seen};
+use super::view::{View, Words};
+
+const SECOND: u64 = 1_000_000;
+const HOUR: u64 = 3_600 * SECOND;
+/// The longest time from the evaluation of a batch until it is applied, in microseconds.
+const COMMAND_MAX: u64 = 39 * SECOND;
+
+/// What the leader of a region keeps for its clients.
+#[derive(Default)]
+struct Leader {
+    evaluator: Evaluator,
+    /// See [`Batch::changed`].
+    changed: Option<Vec<RecordKey>>,
+    /// The number of the last batch that is applied.
+    applied: u64,
+    /// The batches whose writes are in the log.
+    proposed: VecDeque<Proposed>,
+}
+
+struct Proposed {
+    number: u64,
+    /// When it was evaluated, by the time of the simulation.
+    began: u64,
+    time: KeyTime,
+    /// The changes that the region had.
+    applied: VersionVector,
+    writes: Vec<Write>,
+    commands: Vec<Words>,
+    seen: Vec<Seen>,
+}
+
+/// See the module.
+pub(super) struct Regions {
+    pub(super) network: Network,
+    leaders: BTreeMap<RegionId, Leader>,
+    batches: u64,
+    histories: BTreeMap<&'static str, History>,
+    /// One server that gets all commands and stores nothing, as Redis. `None` once commands were concurrent, or clocks differed.
+    pub(super) single: Option<Evaluator>,
+    /// Whether all commands were evaluated by the rules of this level, with clocks that are about right.
+    pub(super) has_guarantees: bool,
+    backups: [Backup; 2],
+}
+
+impl Regions {
+    pub(super) fn new(network: Network, level: u16) -> SimResult<Self> {
+        let ids = network.ids();
+        let mut regions = Self {
+            network,
+            leaders: ids.iter().map(|id| (*id, Leader::default())).collect(),
+            batches: 0,
+            histories: KEYS.map(|key| (key, History::default())).into(),
+            single: Some(Evaluator::default()),
+            has_guarantees: true,
+            backups: [FeedExpiry::Key, FeedExpiry::Part].map(Backup::new),
+        };
+        for id in ids {
+            regions.raise(id, level)?;
+        }
+        Ok(regions)
+    }
+
+    fn leader(&mut self, id: RegionId) -> SimResult<&mut Leader> {
+        Ok(self.leaders.get_mut(&id).ok_or("no such region")?)
+    }
+
+    pub(super) fn raise(&mut self, id: RegionId, level: u16) -> SimResult {
+        let log = &mut self.network.region(id)?.log;
+        log.push_back(Command::Raise { level });
+        self.commit_all(id)
+    }
+
+    fn time(&mut self, id: RegionId) -> SimResult<KeyTime> {
+        let clock = self.network.clock(id)?;
+        let state = self.network.region(id)?.machine.state();
+        Ok(KeyTime::new(clock, state, Settings::default().max_offset))
+    }
+
+    /// What a new leader of a region would show now.
+    pub(super) fn stored(&mut self, id: RegionId) -> SimResult<Vec<View>> {
+        let time = self.time(id)?;
+        client::stored(&self.network.region(id)?.store, time)
+    }
+
+    /// Whether a region has all changes that clients have made, and none is on its way to a log.
+    pub(super) fn has_all(&mut self, id: RegionId) -> SimResult<bool> {
+        let mut others = self.leaders.iter().filter(|(other, _)| **other != id);
+        let is_quiet = others.all(|(_, leader)| leader.proposed.is_empty());
+        let applied = &self.network.region(id)?.machine.state().coverage.applied;
+        let mut histories = self.histories.values();
+        Ok(is_quiet && histories.all(|history| history.is_known(applied, id)))
+    }
+
+    /// Lets a region evaluate commands, which takes `delay` microseconds, and propose their writes. It also deletes expired keys.
+    pub(super) fn evaluate(
+        &mut self,
+        id: RegionId,
+        commands: Vec<Words>,
+        kind: Kind,
+        delay: u64,
+    ) -> SimResult {
+        // The evaluator knows the writes of its own batches, but nothing else that is not applied.
+        let is_known = self.leader(id)?.changed.is_some();
+        let mut log = self.network.region(id)?.log.iter();
+        if !is_known || !log.all(|command| matches!(command, Command::Write { .. })) {
+            self.commit_all(id)?;
+        }
+        self.make_time(delay)?;
+        if !commands.is_empty() && !self.has_all(id)? {
+            self.single = None;
+        }
+        self.note_deadlines(id)?;
+        self.batches += 1;
+        let (number, time, began) = (self.batches, self.time(id)?, self.network.now);
+        let leader = self.leaders.get_mut(&id).ok_or("no such region")?;
+        let region = self.network.region(id)?;
+        let state = region.machine.state();
+        let batch = Batch {
+            programs: vec![client::observed(&commands, kind)],
+            changed: leader.changed.replace(Vec::new()),
+            applied: leader.applied,
+            level: state.level,
+            sweep: region.replicator.sweepable(time.now, &region.local()),
+            ..client::batch(id, time)
+        };
+        let evaluator = &mut leader.evaluator;
+        let evaluation = evaluator.evaluate(PARTITION, number, batch, &region.store);
+        let Some(evaluation) = evaluation.map_err(text)?.evaluation() else {
+            self.forget(id)?;
+            return self.evaluate(id, commands, kind, delay);
+        };
+        let proposed = Proposed {
+            number,
+            began,
+            time,
+            applied: state.coverage.applied.clone(),
+            writes: evaluation.writes,
+            seen: client::seen(&commands, kind, &client::reply(evaluation.results)?)?,
+            commands,
+        };
+        let is_current = leader.proposed.is_empty();
+        if is_current {
+            let first = proposed.seen.iter().rev();
+            let first = first.map(|seen| (seen.key, &seen.before)).collect();
+            check_cache(&first, &region.store, time)?;
+        }
+        for Seen {
+            key,
+            command,
+            before,
+            after,
+        } in &proposed.seen
+        {
+            let command = || command.join(" ");
+            self.network
+                .trace(|| format!("{}: {}: {key} from {before} to {after}", id.0, command()));
+        }
+        self.network.now += delay;
+        if proposed.writes.is_empty() {
+            return if is_current {
+                self.answer(id, &proposed)
+            } else {
+                Ok(())
+            };
+        }
+        let command = Command::Write {
+            clock: self.network.clock(id)?,
+            rules: rules(false),
+            writes: proposed.writes.clone(),
+        };
+        self.network.region(id)?.log.push_back(command);
+        self.leader(id)?.proposed.push_back(proposed);
+        Ok(())
+    }
+
+    /// Applies the next command in the log of a region. Returns whether there was one.
+    pub(super) fn commit(&mut self, id: RegionId) -> SimResult<bool> {
+        self.note_deadlines(id)?;
+        let (time, region) = (self.time(id)?, self.network.region(id)?);
+        let is_invisible = match region.log.front() {
+            Some(Command::Sweep) => true,
+            Some(Command::Write { .. }) => {
+                let first = self.leaders.get(&id).and_then(|it| it.proposed.front());
+                first.is_some_and(|first| first.commands.is_empty())
+            }
+            Some(_) | None => false,
+        };
+        let before = is_invisible.then(|| client::stored(&region.store, time));
+        let Some(reply) = self.network.commit(id)? else {
+            return Ok(false);
+        };
+        if let Some(before) = before.transpose()? {
+            let after = client::stored(&self.network.region(id)?.store, time)?;
+            client::compare(&before, &after, "K1: after a sweep")?;
+        }
+        match reply {
+            Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } => {
+                if let Some(known) = &mut self.leader(id)?.changed {
+                    known.extend(changed);
+                }
+            }
+            Reply::Written(results) => {
+                let leader = self.leader(id)?;
+                let proposed = leader.proposed.pop_front().ok_or("no batch")?;
+                leader.applied = proposed.number;
+                // A key may be swept, and then written.
+                let written = proposed.writes.iter().map(|write| &write.key).zip(results);
+                for (key, written) in written.collect::<BTreeMap<_, _>>() {
+                    let written = written.map_err(|denied| format!("{denied:?}"))?;
+                    let commands = proposed.seen.iter().filter(|seen| key == seen.key);
+                    let commands: Vec<Seen> = commands.cloned().collect();
+                    let history = commands
+                        .first()
+                        .and_then(|it| self.histories.get_mut(it.key));
+                    if let (Some(history), Some(dot)) = (history, written.dot) {
+                        history.add(Change {
+                            dot,
+                            timestamp: written.timestamp,
+                            now: proposed.time.now.0,
+                            applied: proposed.applied.clone(),
+                            commands,
+                        });
+                    }
+                }
+                self.answer(id, &proposed)?;
+            }
+            Reply::Ignored | Reply::Done => {}
+        }
+        Ok(true)
+    }
+
+    pub(super) fn commit_all(&mut self, id: RegionId) -> SimResult {
+        while self.commit(id)? {}
+        Ok(())
+    }
+
+    /// A batch is acknowledged: the store must have what its client saw, and without concurrency a single server would, too.
+    fn answer(&mut self, id: RegionId, batch: &Proposed) -> SimResult {
+        let last = batch.seen.iter().map(|seen| (seen.key, &seen.after));
+        check_cache(&last.collect(), &self.network.region(id)?.store, batch.time)?;
+        let Some(single) = self.single.as_mut().filter(|_| !batch.commands.is_empty()) else {
+            return Ok(());
+        };
+        let same = Batch {
+            programs: vec![client::observed(&batch.commands, Kind::Pipeline)],
+            changed: Some(Vec::new()),
+            ..client::batch(id, batch.time)
+        };
+        let evaluation = client::evaluate(single, batch.number, same, &Memory::default())?;
+        let reply = client::reply(evaluation.results)?;
+        let expected = client::seen(&batch.commands, Kind::Pipeline, &reply)?;
+        for (
+            expected,
+            Seen {
+                key, before, after, ..
+            },
+        ) in expected.iter().zip(&batch.seen)
+        {
+            if (before, after) != (&expected.before, &expected.after) {
+                let (command, right) = (expected.command.join(" "), &expected.after);
+                return Err(format!(
+                    "K2: after `{command}`, {key} is `{after}`, not `{right}`"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the deadlines that are in force in a region, and have passed.
+    fn note_deadlines(&mut self, id: RegionId) -> SimResult {
+        let now = self.time(id)?.now.0;
+        let store = &self.network.region(id)?.store;
+        for (key, history) in &mut self.histories {
+            let name = RecordKey::new(Bytes::from_static(key.as_bytes()), Part::Expiry);
+            if let Some(Record::Latest(version)) = load_record(store, &name)?
+                && let Some(Wall(deadline)) = version.value.as_deref().and_then(expiry)
+                && deadline <= now
+            {
+                // A short time to live may be over before it is written.
+                history.on_passed(deadline.max(version.timestamp.micros + 1));
+            }
+        }
+        Ok(())
+    }
+
+    /// Elects a new leader. Only the first `kept` proposals are committed.
+    pub(super) fn change_leader(&mut self, id: RegionId, kept: usize) -> SimResult {
+        self.network.region(id)?.log.truncate(kept);
+        self.commit_all(id)?;
+        self.network.elect(id)?;
+        self.leaders.insert(id, Leader::default());
+        Ok(())
+    }
+
+    /// Lets the evaluator of a region forget all keys.
+    pub(super) fn forget(&mut self, id: RegionId) -> SimResult {
+        self.leader(id)?.changed = None;
+        Ok(())
+    }
+
+    /// Applies the batches that must not be unapplied after so many more microseconds.
+    fn make_time(&mut self, micros: u64) -> SimResult {
+        for id in self.network.ids() {
+            let first = self.leader(id)?.proposed.front().map(|first| first.began);
+            if first.is_some_and(|began| self.network.now + micros > began + COMMAND_MAX) {
+                self.commit_all(id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets time pass, in which no message arrives.
+    pub(super) fn wait(&mut self, micros: u64) -> SimResult {
+        self.make_time(micros)?;
+        self.network.now += micros;
+        Ok(())
+    }
+
+    /// Lets a backup read a page in a region.
+    pub(super) fn read_feed(&mut self, id: RegionId) -> SimResult {
+        let now = Wall(self.network.clock(id)?.micros);
+        let mut rng = self.network.rng.fork();
+        let store = &self.network.region(id)?.store;
+        let mut backups = self.backups.iter_mut();
+        backups.try_for_each(|backup| backup.read(store, now, &mut rng).map(drop))
+    }
+
+    /// Checks that a full backup of a region has what its clients see.
+    pub(super) fn check_full_backup(&mut self, id: RegionId) -> SimResult {
+        let (time, mut rng) = (self.time(id)?, self.network.rng.fork());
+        let store = &self.network.region(id)?.store;
+        let mut backups = [FeedExpiry::Key, FeedExpiry::Part].map(Backup::new);
+        (backups.iter_mut()).try_for_each(|backup| backup.check(store, time, &mut rng))
+    }
+
+    /// Lets a second pass, and delivers all messages. With `sweeps`, expired keys are deleted.
+    pub(super) fn exchange(&mut self, sweeps: bool) -> SimResult {
+        self.wait(SECOND)?;
+        for id in self.network.ids() {
+            self.network.tick(id)?;
+            if sweeps {
+                self.evaluate(id, Vec::new(), Kind::Pipeline, 0)?;
+            }
+        }
+        for _ in 0..10_000 {
+            for id in self.network.ids() {
+                if !self.network.region(id)?.log.is_empty() {
+                    self.commit_all(id)?;
+                }
+            }
+            if self.network.messages.is_empty() {
+                return Ok(());
+            }
+            self.network.deliver_oldest()?;
+        }
+        Err("the regions do not stop sending".to_owned())
+    }
+
+    /// Exchanges changes until all regions are equal, and `is_done` holds.
+    fn exchange_until(&mut self, what: &str, is_done: fn(&Network) -> bool) -> SimResult {
+        for _ in 0..200 {
+            self.exchange(true)?;
+            if self.network.is_equal() && is_done(&self.network) {
+                return Ok(());
+            }
+        }
+        Err(format!("{what}: {}", self.network.describe()))
+    }
+
+    /// Ends all faults, and judges what is left. Then deletes everything. Returns what was left.
+    pub(super) fn judge(mut self) -> SimResult<Vec<View>> {
+        self.network.trace(|| "calm".to_owned());
+        self.network.is_lossy = false;
+        self.network.cuts.clear();
+        for region in &mut self.network.regions {
+            region.skew = 0;
+        }
+        self.exchange(true)?;
+        // No timestamp may be ahead of the clocks.
+        let states = self.network.regions.iter().map(|it| it.machine.state());
+        let latest = states.map(|state| state.closed_timestamp.micros).max();
+        self.wait(latest.unwrap_or(0).saturating_sub(self.network.now))?;
+        self.exchange_until("the regions differ", |_| true)?;
+        let first = RegionId(1);
+        let (views, time) = (self.stored(first)?, self.time(first)?);
+        for id in self.network.ids() {
+            self.note_deadlines(id)?;
+            let leader = self.leaders.get_mut(&id).ok_or("no such region")?;
+            let batch = Batch {
+                changed: leader.changed.take(),
+                applied: leader.applied,
+                ..client::batch(id, time)
+            };
+            let store = &self.network.region(id)?.store;
+            let cached = client::views(&mut leader.evaluator, batch, store)?;
+            client::compare(&views, &cached, "K1: in the cache")?;
+        }
+        let mut rng = self.network.rng.fork();
+        for backup in &mut self.backups {
+            backup.check(&self.network.region(first)?.store, time, &mut rng)?;
+        }
+        if let Some(single) = &mut self.single {
+            let batch = Batch {
+                changed: Some(Vec::new()),
+                ..client::batch(first, time)
+            };
+            let expected = client::views(single, batch, &Memory::default())?;
+            client::compare(&expected, &views, "K2: in the end")?;
+        }
+        if self.has_guarantees {
+            let mut all = self.histories.iter().zip(&views);
+            all.try_for_each(|((key, history), view)| {
+                history.check(view).map_err(|why| format!("{why} of {key}"))
+            })?;
+        }
+        self.delete_all(&views)?;
+        Ok(views)
+    }
+
+    /// Lets all deadlines pass, deletes what is left, and waits until no region has a record.
+    fn delete_all(&mut self, views: &[View]) -> SimResult {
+        let first = RegionId(1);
+        self.single = None;
+        for id in self.network.ids() {
+            self.raise(id, LEVEL)?;
+        }
+        self.wait(4 * HOUR)?;
+        for _ in 0..4 {
+            self.exchange(true)?;
+        }
+        let now = self.network.now;
+        let aged: Vec<View> = views.iter().map(|view| view.clone().aged(now)).collect();
+        client::compare(&aged, &self.stored(first)?, "K1: hours later")?;
+        let delete = ["DEL"].into_iter().chain(KEYS).map(str::to_owned);
+        self.evaluate(first, vec![delete.collect()], Kind::Pipeline, 0)?;
+        self.exchange_until("K6: records are left", |network| {
+            let mut regions = network.regions.iter();
+            regions.all(|region| region.machine.digest().root() == 0)
+        })
+    }
+}
+
+/// Checks that a new leader would show what a client saw of some keys.
+fn check_cache(seen: &BTreeMap<&str, &View>, store: &Memory, time: KeyTime) -> SimResult {
+    if seen.is_empty() {
+        return Ok(());
+    }
+    for (key, stored) in KEYS.iter().zip(client::stored(store, time)?) {
+        if let Some(seen) = seen.get(key).filter(|seen| ***seen != stored) {
+            return Err(format!(
+                "K1: {key} is `{seen}` in the cache, but `{stored}` in the store"
+            ));
+        }
+    }
+    Ok(())
+}

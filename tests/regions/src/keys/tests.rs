@@ -1,0 +1,241 @@
+//! Histories in which earlier rules lost or revived data, and fixed seeds.
+
+use sterna_core::{PageQuery, RegionId};
+
+use super::view::words;
+use super::*;
+
+const REGIONS: [&str; 3] = ["us", "eu", "ap"];
+
+fn id(name: &str) -> RegionId {
+    let index = REGIONS.iter().position(|known| *known == name).unwrap();
+    RegionId(u32::try_from(index).unwrap() + 1)
+}
+
+/// Runs events, between which `;` stands, and returns what is left of the key `k`, without the time of its expiry.
+///
+/// `us: A, B` is a transaction in a region. `sync` lets a second pass and delivers everything, `wait` only lets milliseconds pass.
+fn run(level: u16, events: &str) -> SimResult<String> {
+    let settings = Settings::default();
+    let mut network = Network::new(Rng::with_seed(1), PARTITION, 3, settings, Output::Events)?;
+    network.is_lossy = false;
+    let mut regions = Regions::new(network, level)?;
+    regions.exchange(false)?;
+    for event in events.split("; ") {
+        if let Some((name, commands)) = event.split_once(": ") {
+            let commands = commands.split(", ").map(words).collect();
+            regions.wait(1_000)?;
+            regions.evaluate(id(name), commands, Kind::Transaction, 0)?;
+            regions.commit_all(id(name))?;
+            continue;
+        }
+        match event.split(' ').collect::<Vec<_>>()[..] {
+            ["wait", millis] => regions.wait(millis.parse::<u64>().unwrap() * 1_000)?,
+            ["sync"] => regions.exchange(false)?,
+            ["sync", count] => {
+                (0..count.parse().unwrap()).try_for_each(|_: u8| regions.exchange(false))?;
+            }
+            ["raise", name] => regions.raise(id(name), LEVEL)?,
+            // Its last change has few records.
+            ["small", name] => {
+                let region = regions.network.region(id(name))?;
+                let state = region.machine.state();
+                let origin = state.origin.unwrap();
+                let query = PageQuery {
+                    origin,
+                    after: state.coverage.applied.get(origin) - 1,
+                    bytes_max: usize::MAX,
+                };
+                let page = state
+                    .page(PARTITION, query, &region.store)
+                    .unwrap()
+                    .unwrap();
+                assert!(page.records.len() < 10, "{}", page.records.len());
+            }
+            ["sweep", name] => {
+                regions.evaluate(id(name), Vec::new(), Kind::Pipeline, 0)?;
+                regions.commit_all(id(name))?;
+            }
+            ["cut", a, b] => regions
+                .network
+                .cuts
+                .extend([(id(a), id(b)), (id(b), id(a))]),
+            ["link", a, b] => {
+                let ends = [id(a), id(b)];
+                let cuts = &mut regions.network.cuts;
+                cuts.retain(|(from, to)| !ends.contains(from) || !ends.contains(to));
+            }
+            ["backup", name] => (0..50).try_for_each(|_| regions.read_feed(id(name)))?,
+            _ => panic!("{event}"),
+        }
+    }
+    let view = regions.judge()?.swap_remove(0).to_string();
+    let expiring = view.split_once(" until");
+    Ok(expiring.map_or(view.clone(), |(parts, _)| format!("{parts}, expires")))
+}
+
+#[track_caller]
+fn check(events: &str, expected: &str) {
+    assert_eq!(run(LEVEL, events).as_deref(), Ok(expected));
+}
+
+/// Also before `sterna upgrade finish`.
+#[track_caller]
+fn check_at_all_levels(events: &str, expected: &str) {
+    let old = Feature::KeyLife.level() - 1;
+    assert_eq!(run(old, events).as_deref(), Ok(expected));
+    check(events, expected);
+}
+
+#[test]
+fn a_write_after_an_expiry_is_stored() {
+    for (idle, write, left) in [
+        ("LTRIM k 0 9", "RPUSH k b", "list b"),
+        ("ZADD k XX 1 x", "ZADD k 4 y", "zset y 4"),
+        ("ZUNIONSTORE k 1 m", "SADD k y", "set y"),
+        ("RPUSH k c, LPOP k", "RPUSH k b", "list b"),
+    ] {
+        let events = format!("us: RPUSH k a, PEXPIRE k 100; wait 200; us: {idle}; us: {write}");
+        check_at_all_levels(&events, left);
+    }
+}
+
+#[test]
+fn a_write_beside_the_sweep_stays() {
+    check(
+        "us: SET k 4 PX 1; sync; wait 1800000; sync 3; sweep us; sync 5; us: INCR k",
+        "string 1",
+    );
+}
+
+#[test]
+fn an_expired_value_does_not_return() {
+    check_at_all_levels(
+        "us: SET k 4 PX 8000, SET m 1; us: DEL m; sync 5; cut us ap; sync 5; us: INCR k; sync 5",
+        "string 1",
+    );
+}
+
+#[test]
+fn an_old_expiry_ends_no_new_key() {
+    check(
+        "us: SADD k a; sync; us: PEXPIRE k 500; wait 1500; eu: DEL k; eu: SADD k b",
+        "set b",
+    );
+}
+
+#[test]
+fn a_time_to_live_is_not_lost() {
+    check(
+        "us: INCR k, EXPIRE k 900; sync; us: INCRBY k 4; eu: DEL k",
+        "string 4, expires",
+    );
+}
+
+#[test]
+fn a_hidden_type_does_not_hide_a_later_write() {
+    check_at_all_levels(
+        "us: HSET k f x; eu: SADD k y; sync; us: HDEL k f; us: RPUSH k v",
+        "list v",
+    );
+}
+
+#[test]
+fn a_position_is_used_once() {
+    check_at_all_levels(
+        "us: RPUSH k old; sync; us: LPOP k; us: RPUSH k new; eu: LSET k 0 x",
+        "list x new",
+    );
+}
+
+#[test]
+fn a_backup_has_the_expiry_of_a_string_that_hides_a_hash() {
+    check_at_all_levels("eu: HSET k f x; us: SET k v EX 900", "string v, expires");
+}
+
+#[test]
+fn a_backup_drops_a_set_that_a_large_hash_hides() {
+    let fields: String = ('a'..='t').map(|name| format!(" f{name} x")).collect();
+    check_at_all_levels(
+        &format!("us: SADD k y; backup us; eu: HSET k{fields}"),
+        &format!("hash{fields}"),
+    );
+}
+
+#[test]
+fn a_backup_has_a_key_that_expires_after_the_year_9999() {
+    let settings = Settings::default();
+    let network = Network::new(Rng::with_seed(1), PARTITION, 1, settings, Output::Nothing);
+    let mut regions = Regions::new(network.unwrap(), LEVEL).unwrap();
+    let commands = vec![words("SET k v"), words("EXPIRE k 9999999999999")];
+    regions
+        .evaluate(id("us"), commands, Kind::Pipeline, 0)
+        .unwrap();
+    regions.commit_all(id("us")).unwrap();
+    assert_eq!(regions.check_full_backup(id("us")), Ok(()));
+}
+
+#[test]
+fn a_backup_gets_the_parts_that_a_late_renewal_brings_back() {
+    let members: String = ('a'..='t').map(|name| format!(" v{name}")).collect();
+    check(
+        &format!(
+            "us: SADD k x, EXPIRE k 10; sync; cut us eu; cut us ap; cut eu ap; us: SADD k{members}; ap: PERSIST k; wait 11000; \
+             eu: SADD k y; link us eu; sync 5; backup us"
+        ),
+        &format!("set{members} y"),
+    );
+}
+
+#[test]
+fn a_time_to_live_runs_after_a_clock_error() {
+    let (us, settings) = (id("us"), Settings::default());
+    let network = Network::new(Rng::with_seed(1), PARTITION, 1, settings, Output::Nothing);
+    let mut regions = Regions::new(network.unwrap(), LEVEL).unwrap();
+    regions.single = None;
+    let mut holder = |(skew, micros), command| {
+        regions.network.region(us).unwrap().skew = skew;
+        regions.wait(micros).unwrap();
+        regions
+            .evaluate(us, vec![words(command)], Kind::Pipeline, 0)
+            .unwrap();
+        regions.commit_all(us).unwrap();
+        let parts = regions.stored(us).unwrap().swap_remove(0).parts;
+        parts
+            .into_iter()
+            .map(|(_, value)| value)
+            .collect::<String>()
+    };
+    assert_eq!(holder((3_600_000_000, 0), "SET m x"), "");
+    assert_eq!(holder((0, 1_000_000), "SET k first NX PX 30000"), "first");
+    assert_eq!(holder((0, 29_000_000), "SET k second NX PX 30000"), "first");
+    assert_eq!(holder((0, 1_000_000), "SET k third NX PX 30000"), "third");
+}
+
+#[test]
+fn a_region_of_an_earlier_level_sweeps_no_new_key() {
+    let events =
+        "raise us; us: SADD k a, PEXPIRE k 100; wait 200; us: SADD k b; sync 50; sweep eu; sync";
+    assert_eq!(
+        run(Feature::KeyLife.level() - 1, events).as_deref(),
+        Ok("set b")
+    );
+}
+
+#[test]
+fn many_expired_parts_beside_a_new_one_are_removed_by_one_record() {
+    let members: String = (0..1_000).map(|number| format!(" v{number}")).collect();
+    let events = format!(
+        "us: SADD k{members}; sync; us: PEXPIRE k 100; wait 200; eu: SADD k x; sync; us: SADD k y; small us"
+    );
+    check(&events, "set x y");
+}
+
+#[test]
+fn fixed_seeds_hold() {
+    for seed in 0..500 {
+        if let Err(why) = run_seed(seed, Output::Nothing) {
+            panic!("seed {seed}: {why}");
+        }
+    }
+}

@@ -1,0 +1,438 @@
+//! The simulated regions and the links between them. A region is a single state machine.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::ControlFlow;
+
+use fastrand::Rng;
+use sterna_consensus::Position;
+use sterna_core::compare::{DigestData, DigestRequest, DigestResponse};
+use sterna_core::node::encode;
+use sterna_core::replicate::{Effect, Local, Moment, RegionMessage, Replicator, Settings};
+use sterna_core::state::{expired_values, leaf_records, read_record};
+use sterna_core::{
+    ColumnFamily, Command, Duration, KeyspaceId, Memory, Origin, PartitionId, Read as _, Record,
+    RecordKey, RegionId, Reply, Rules, Span, StateMachine, Time, Timestamp, VersionVector, Wall,
+};
+
+/// `Err` says why a run failed.
+pub(crate) type SimResult<T = ()> = Result<T, String>;
+
+pub(crate) const KEYSPACE: KeyspaceId = KeyspaceId(1);
+/// The start of simulated time, in microseconds.
+pub(crate) const BEGIN: u64 = 1_000_000_000;
+
+/// What is printed while a seed runs.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Output {
+    Nothing,
+    Events,
+    /// The log of the first region.
+    Log,
+}
+
+/// One region.
+pub(crate) struct Region {
+    pub(crate) id: RegionId,
+    partition: PartitionId,
+    pub(crate) store: Memory,
+    pub(crate) machine: StateMachine,
+    pub(crate) replicator: Replicator,
+    term: u64,
+    /// Proposed commands that are not committed yet.
+    pub(crate) log: VecDeque<Command>,
+    /// The error of its clock, in microseconds.
+    pub(crate) skew: i64,
+}
+
+/// See the module.
+pub(crate) struct Network {
+    pub(crate) rng: Rng,
+    pub(crate) now: u64,
+    pub(crate) regions: Vec<Region>,
+    pub(crate) messages: Vec<(RegionId, RegionId, RegionMessage)>,
+    pub(crate) cuts: BTreeSet<(RegionId, RegionId)>,
+    /// Whether messages are lost and repeated.
+    pub(crate) is_lossy: bool,
+    settings: Settings,
+    output: Output,
+}
+
+/// Small limits, so that logs are trimmed and pages are full.
+pub(crate) fn settings() -> Settings {
+    Settings {
+        log_bytes_max: 600,
+        page_bytes_max: 60,
+        pages_in_flight_max: 3,
+        compare_every: Duration::from_secs(3),
+        ..Settings::default()
+    }
+}
+
+pub(crate) fn rules(key_has_siblings: bool) -> Rules {
+    Rules {
+        has_siblings: key_has_siblings,
+        siblings_max: 1_000,
+        siblings_bytes_max: 1 << 20,
+        conflicts_kept_s: 0,
+    }
+}
+
+impl Network {
+    /// Regions without data, whose ids begin with 1.
+    pub(crate) fn new(
+        rng: Rng,
+        partition: PartitionId,
+        count: u32,
+        settings: Settings,
+        output: Output,
+    ) -> SimResult<Self> {
+        let mut network = Self {
+            rng,
+            now: BEGIN,
+            regions: Vec::new(),
+            messages: Vec::new(),
+            cuts: BTreeSet::new(),
+            is_lossy: true,
+            settings,
+            output,
+        };
+        for id in (1..=count).map(RegionId) {
+            let store = Memory::default();
+            let origin = Origin {
+                region: id,
+                incarnation: 1,
+            };
+            network.regions.push(Region {
+                id,
+                partition,
+                machine: StateMachine::open(partition, 1, &store).map_err(text)?,
+                store,
+                replicator: network.replicator(id, count, 1),
+                term: 1,
+                log: VecDeque::from([Command::StartIncarnation { origin }]),
+                skew: 0,
+            });
+        }
+        Ok(network)
+    }
+
+    fn replicator(&self, id: RegionId, count: u32, term: u64) -> Replicator {
+        let others = (1..=count).map(RegionId).filter(|other| *other != id);
+        let settings = self.settings.clone();
+        Replicator::new(Time(self.now), id, term, others, rules(false), settings)
+    }
+
+    #[expect(clippy::print_stdout, reason = "asked for with --trace")]
+    pub(crate) fn trace(&self, what: impl FnOnce() -> String) {
+        if self.output == Output::Events {
+            println!("{:9} {}", self.now - BEGIN, what());
+        }
+    }
+
+    /// Prints a log entry that the first region has applied, and the digest after it.
+    #[expect(clippy::print_stdout, reason = "asked for with --record")]
+    fn record(&mut self, id: RegionId, at: Position, command: &Command) -> SimResult {
+        if self.output == Output::Log && id == RegionId(1) {
+            let root = self.region(id)?.machine.digest().root();
+            print!("{} {} {root:032x} ", at.term, at.index);
+            encode(command).iter().for_each(|byte| print!("{byte:02x}"));
+            println!();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn region(&mut self, id: RegionId) -> SimResult<&mut Region> {
+        self.regions
+            .iter_mut()
+            .find(|region| region.id == id)
+            .ok_or_else(|| "no such region".to_owned())
+    }
+
+    pub(crate) fn ids(&self) -> Vec<RegionId> {
+        self.regions.iter().map(|region| region.id).collect()
+    }
+
+    fn count(&self) -> u32 {
+        u32::try_from(self.regions.len()).unwrap_or(1)
+    }
+
+    pub(crate) fn any_region(&mut self) -> RegionId {
+        RegionId(self.rng.u32(1..=self.count()))
+    }
+
+    /// Elects a new leader, which knows nothing of other regions. The log must be empty.
+    pub(crate) fn elect(&mut self, id: RegionId) -> SimResult {
+        let (term, count) = (self.region(id)?.term + 1, self.count());
+        let replicator = self.replicator(id, count, term);
+        let region = self.region(id)?;
+        (region.term, region.replicator) = (term, replicator);
+        // It begins with an empty entry.
+        region.machine.skip(region.next_position());
+        if region.machine.state().origin.is_none() {
+            let origin = Origin {
+                region: id,
+                incarnation: 1,
+            };
+            region.log.push_back(Command::StartIncarnation { origin });
+        }
+        self.trace(|| format!("{} has a new leader", id.0));
+        Ok(())
+    }
+
+    /// Recovers a region that has lost its majority, from an older state or from nothing.
+    pub(crate) fn recover(&mut self, id: RegionId, store: Memory) -> SimResult {
+        let (term, count) = (self.region(id)?.term + 1, self.count());
+        let replicator = self.replicator(id, count, term);
+        let region = self.region(id)?;
+        let before = region.machine.state().origin;
+        let origin = Origin {
+            region: id,
+            incarnation: before.map_or(1, |origin| origin.incarnation + 1),
+        };
+        region.machine = StateMachine::open(region.partition, 1, &store).map_err(text)?;
+        (region.store, region.term, region.replicator) = (store, term, replicator);
+        region.log = VecDeque::from([Command::StartIncarnation { origin }]);
+        self.messages.retain(|(_, to, _)| *to != id);
+        self.trace(|| format!("{} is recovered from an old state", id.0));
+        self.commit(id).map(drop)
+    }
+
+    /// What the clock of a region shows.
+    pub(crate) fn clock(&mut self, id: RegionId) -> SimResult<Timestamp> {
+        Ok(Timestamp {
+            micros: self.now.saturating_add_signed(self.region(id)?.skew),
+            logical: 0,
+        })
+    }
+
+    /// Commits and applies the next command of a region, if it has one.
+    pub(crate) fn commit(&mut self, id: RegionId) -> SimResult<Option<Reply>> {
+        let region = self.region(id)?;
+        let Some(command) = region.log.pop_front() else {
+            return Ok(None);
+        };
+        let at = region.next_position();
+        let reply = region.machine.apply(at, &command, &mut region.store);
+        let reply = reply.map_err(text)?;
+        region.machine.save(&mut region.store);
+        if let Reply::Repaired { .. } = reply {
+            region.replicator.on_repaired();
+        }
+        self.trace(|| format!("{} applies {command:?}: {reply:?}", id.0));
+        self.record(id, at, &command)?;
+        self.tick(id)?;
+        Ok(Some(reply))
+    }
+
+    fn time_at(&mut self, id: RegionId) -> SimResult<Moment> {
+        let clock = self.clock(id)?;
+        Ok(Moment {
+            time: Time(self.now),
+            wall: Wall(clock.micros),
+            median: Wall(clock.micros),
+            clock,
+            is_send_window_full: self.now.is_multiple_of(2),
+        })
+    }
+
+    pub(crate) fn tick(&mut self, id: RegionId) -> SimResult {
+        let now = self.time_at(id)?;
+        let mut effects = Vec::new();
+        self.region(id)?.on_state(now, &mut effects);
+        self.carry_out(id, effects)
+    }
+
+    fn carry_out(&mut self, id: RegionId, effects: Vec<Effect>) -> SimResult {
+        let now = self.time_at(id)?;
+        let mut todo = VecDeque::from(effects);
+        while let Some(effect) = todo.pop_front() {
+            let mut more = Vec::new();
+            match effect {
+                Effect::Send(to, message) => {
+                    if !self.cuts.contains(&(id, to)) && (!self.is_lossy || self.rng.u8(0..16) > 0)
+                    {
+                        self.messages.push((id, to, message));
+                    }
+                }
+                Effect::Propose(command) => self.region(id)?.log.push_back(command),
+                Effect::ReadPage(to, query) => {
+                    let Region {
+                        partition,
+                        machine,
+                        store,
+                        replicator,
+                        ..
+                    } = self.region(id)?;
+                    let state = machine.state();
+                    let page = state.page(*partition, query, store).map_err(text)?;
+                    replicator.on_page(now, to, query, page, state, &mut more);
+                }
+                Effect::ReadAnswer(to, request) => {
+                    let answer = self.region(id)?.answer(request)?;
+                    more.push(Effect::Send(to, RegionMessage::DigestResponse(answer)));
+                }
+                Effect::ReadExpired(query) => {
+                    let Region {
+                        partition,
+                        machine,
+                        store,
+                        replicator,
+                        ..
+                    } = self.region(id)?;
+                    let page = expired_values(*partition, query, store).map_err(text)?;
+                    replicator.on_expired(now.time, page, machine.state(), &mut more);
+                }
+                Effect::ReadOwn(request) => {
+                    let region = self.region(id)?;
+                    let answer = region.answer(request)?;
+                    region.replicator.on_own_answer(now.time, answer, &mut more);
+                }
+            }
+            todo.extend(more);
+        }
+        Ok(())
+    }
+
+    /// Delivers a message, not always the oldest.
+    pub(crate) fn deliver(&mut self) -> SimResult {
+        if self.messages.is_empty() {
+            return Ok(());
+        }
+        let index = if self.rng.bool() {
+            0
+        } else {
+            self.rng.usize(0..self.messages.len())
+        };
+        let is_repeated = self.is_lossy && self.rng.u8(0..16) == 0;
+        let (from, to, message) = if is_repeated {
+            self.messages.get(index).cloned().ok_or("no message")?
+        } else {
+            self.messages.remove(index)
+        };
+        self.receive(from, to, message)
+    }
+
+    /// Delivers the oldest message.
+    pub(crate) fn deliver_oldest(&mut self) -> SimResult {
+        if self.messages.is_empty() {
+            return Ok(());
+        }
+        let (from, to, message) = self.messages.remove(0);
+        self.receive(from, to, message)
+    }
+
+    fn receive(&mut self, from: RegionId, to: RegionId, message: RegionMessage) -> SimResult {
+        self.trace(|| format!("{} -> {}: {message:?}", from.0, to.0));
+        let now = self.time_at(to)?;
+        let mut effects = Vec::new();
+        let Region {
+            machine,
+            replicator,
+            ..
+        } = self.region(to)?;
+        replicator.on_message(now, from, message, machine.state(), &mut effects);
+        self.carry_out(to, effects)
+    }
+
+    pub(crate) fn is_equal(&self) -> bool {
+        let first = self.regions.first().map(Region::summary);
+        self.regions
+            .iter()
+            .all(|region| Some(region.summary()) == first)
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        let regions = self.regions.iter().map(|region| {
+            let mut records = Vec::new();
+            let all = Span::prefix(&[]);
+            // A store in memory is never damaged.
+            _ = region
+                .store
+                .range(ColumnFamily::Records, &all, &mut |name, _| {
+                    records.push(format!("{:?}", record_named(&region.store, name)));
+                    ControlFlow::Continue(())
+                });
+            format!(
+                "{}: {:?} {:x} {records:?}",
+                region.id.0,
+                region.machine.state().coverage,
+                region.machine.digest().root()
+            )
+        });
+        regions.collect::<Vec<_>>().join("\n  ")
+    }
+}
+
+/// An error as the reason why a run failed.
+pub(crate) fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+fn record_named(store: &Memory, name: &[u8]) -> Option<(RecordKey, Option<Record>)> {
+    let key = RecordKey::of_stored(name)?;
+    let record = load_record(store, &key).ok()?;
+    Some((key, record))
+}
+
+pub(crate) fn load_record(store: &Memory, key: &RecordKey) -> SimResult<Option<Record>> {
+    read_record(KEYSPACE, key, store).map_err(text)
+}
+
+fn local(machine: &StateMachine) -> Local<'_> {
+    Local {
+        state: machine.state(),
+        root: machine.digest().root(),
+        garbage_at: machine.garbage_at(),
+        first_deadline: machine.first_deadline(),
+    }
+}
+
+impl Region {
+    fn next_position(&self) -> Position {
+        Position {
+            term: self.term,
+            index: self.machine.state().last_applied.index + 1,
+        }
+    }
+
+    fn summary(&self) -> (u128, &VersionVector) {
+        (
+            self.machine.digest().root(),
+            &self.machine.state().coverage.applied,
+        )
+    }
+
+    pub(crate) fn local(&self) -> Local<'_> {
+        local(&self.machine)
+    }
+
+    fn on_state(&mut self, now: Moment, effects: &mut Vec<Effect>) {
+        self.replicator
+            .on_state(now, &local(&self.machine), effects);
+    }
+
+    fn answer(&self, request: DigestRequest) -> SimResult<DigestResponse> {
+        let found = match &request {
+            DigestRequest::Children(nodes) => {
+                let children = nodes
+                    .iter()
+                    .map(|node| self.machine.digest().children(*node).unwrap_or_default());
+                DigestData::Children(children.collect())
+            }
+            DigestRequest::Leaves { ranges, after } => {
+                let records =
+                    leaf_records(self.partition, 1, ranges, after.as_ref(), 2, &self.store);
+                DigestData::Leaves(records.map_err(text)?)
+            }
+            DigestRequest::Records(keys) => {
+                let read = |key: &RecordKey| Ok((key.clone(), load_record(&self.store, key)?));
+                DigestData::Records(keys.iter().map(read).collect::<SimResult<_>>()?)
+            }
+        };
+        Ok(DigestResponse {
+            request,
+            coverage: self.machine.state().coverage.clone(),
+            found,
+        })
+    }
+}
