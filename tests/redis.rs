@@ -20,6 +20,8 @@ use std::ops::Range;
 use process::ProcessCluster;
 use sterna_evaluator::ScriptTexts;
 use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, RedisServer, Servers};
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 use topology::{free_port, topology};
 
 /// `sterna-redis-comparison` compares others.
@@ -27,15 +29,22 @@ const SEEDS: Range<u64> = 0..20;
 
 const KEYSPACE: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
 
-/// A cluster of one node, and its address for Redis clients.
-async fn start() -> (ProcessCluster, String) {
-    let address = format!("127.0.0.1:{}", free_port());
-    let text = topology("redis", &[("us", 1)], "", KEYSPACE);
-    let text = text.replacen("\npeer = ", &format!("\nredis = \"{address}\"\npeer = "), 1);
-    let mut cluster = ProcessCluster::new(&text);
-    cluster.start_all(&["us-1"]).await;
-    cluster.succeed("us-1", &["upgrade", "finish"]);
-    (cluster, address)
+/// A cluster with these nodes, and their addresses for Redis clients.
+async fn start<const N: usize>(
+    regions: &[(&str, usize)],
+    nodes: [&str; N],
+) -> (ProcessCluster, [String; N]) {
+    let addresses = nodes.map(|_| format!("127.0.0.1:{}", free_port()));
+    let text = topology("redis", regions, "", KEYSPACE);
+    let mut lines = addresses.iter().map(|one| format!("redis = \"{one}\"\n"));
+    let parts = text.split_inclusive('\n').map(|line| {
+        let added = line.starts_with("peer = ").then(|| lines.next().unwrap());
+        added.unwrap_or_default() + line
+    });
+    let mut cluster = ProcessCluster::new(&parts.collect::<String>());
+    cluster.start_all(&nodes).await;
+    cluster.succeed(nodes[0], &["upgrade", "finish"]);
+    (cluster, addresses)
 }
 
 /// Sends commands, between which stands `|`, and returns the lines of their replies in the same way.
@@ -52,16 +61,7 @@ fn call(client: &mut BufReader<TcpStream>, commands: &str) -> String {
 #[tokio::test]
 async fn scripts_stay_known_to_a_connection_when_the_leader_changes() {
     let nodes = ["us-1", "us-2", "us-3"];
-    let addresses = nodes.map(|_| format!("127.0.0.1:{}", free_port()));
-    let text = topology("redis", &[("us", 3)], "", KEYSPACE);
-    let mut lines = addresses.iter().map(|one| format!("redis = \"{one}\"\n"));
-    let parts = text.split_inclusive('\n').map(|line| {
-        let added = line.starts_with("peer = ").then(|| lines.next().unwrap());
-        added.unwrap_or_default() + line
-    });
-    let mut cluster = ProcessCluster::new(&parts.collect::<String>());
-    cluster.start_all(&nodes).await;
-    cluster.succeed("us-1", &["upgrade", "finish"]);
+    let (mut cluster, addresses) = start(&[("us", 3)], nodes).await;
     let connect = |at: usize| BufReader::new(TcpStream::connect(&addresses[at]).unwrap());
     let [loaded, run, foreign] = ["return(1)", "return(2)", "return(3)"]
         .map(|text| ScriptTexts::default().add(text.as_bytes()));
@@ -93,7 +93,7 @@ async fn scripts_stay_known_to_a_connection_when_the_leader_changes() {
 /// Without limits, each of these would overflow a stack.
 #[tokio::test]
 async fn scripts_do_not_crash_the_node() {
-    let (_cluster, address) = start().await;
+    let (_cluster, [address]) = start(&[("us", 1)], ["us-1"]).await;
     let mut client = BufReader::new(TcpStream::connect(address).unwrap());
     for (script, reason) in [
         ("return unpack({1}, 0, 2147483647)", "too many results"),
@@ -125,16 +125,24 @@ async fn scripts_do_not_crash_the_node() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn the_endpoint_replies_as_redis_does() {
     let Some(redis) = RedisServer::start().unwrap() else {
         println!("not tested: there is no program redis-server");
         return;
     };
-    let (_cluster, ours) = start().await;
+    let nodes = ["us-1", "eu-1"];
+    let (mut cluster, [ours, second]) = start(&[("us", 1), ("eu", 1)], nodes).await;
+    // Only so does a leader lose all of its cache.
+    let mut restart = || {
+        cluster.kill(&nodes[..1]);
+        cluster.start(nodes[0]);
+        block_in_place(|| Handle::current().block_on(cluster.ready_all(&nodes)));
+    };
     let servers = Servers {
         ours,
         theirs: redis.address.clone(),
+        second_region: Some(second),
     };
     let comparison = Comparison::new(servers, &[]).unwrap();
     assert!(comparison.unknown.is_empty(), "{:?}", comparison.unknown);
@@ -143,7 +151,8 @@ async fn the_endpoint_replies_as_redis_does() {
     }
     for seed in SEEDS {
         println!("seed {seed}");
-        if let Some(mismatch) = comparison.run(seed, COMMANDS_PER_SEED).unwrap() {
+        let found = comparison.run_with_restart(seed, COMMANDS_PER_SEED, &mut restart);
+        if let Some(mismatch) = found.unwrap() {
             panic!("{mismatch}");
         }
     }

@@ -13,7 +13,7 @@ pub(crate) fn is_allowed(command: &Command, ours: &Reply, theirs: &Reply) -> boo
 }
 
 /// Sorted sets do not keep the sign of a zero: a score may be the sum of what several regions have added.
-fn without_negative_zero(reply: &Reply) -> Reply {
+pub(crate) fn without_negative_zero(reply: &Reply) -> Reply {
     match reply {
         Reply::One { kind, text } if text == b"-0" => Reply::One {
             kind: *kind,

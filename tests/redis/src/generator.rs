@@ -37,6 +37,28 @@ pub(crate) struct Step {
     pub(crate) commands: Vec<Command>,
 }
 
+impl Step {
+    /// Instead of commands, the server to test is restarted.
+    pub(crate) const RESTART: Self = Self {
+        connection: 0,
+        pipeline: usize::MAX,
+        commands: Vec::new(),
+    };
+
+    pub(crate) fn is_restart(&self) -> bool {
+        self.pipeline == Self::RESTART.pipeline
+    }
+
+    /// Whether it may delete all keys of a database.
+    pub(crate) fn flushes(&self) -> bool {
+        let mut names = self
+            .commands
+            .iter()
+            .filter_map(|command| command.words.first());
+        names.any(|name| name.to_ascii_uppercase().starts_with(b"FLUSH"))
+    }
+}
+
 struct Generator<'a> {
     rng: Rng,
     has_transactions: bool,

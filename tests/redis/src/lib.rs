@@ -5,6 +5,7 @@
 mod allowed;
 mod arguments;
 mod connection;
+mod contents;
 mod generator;
 mod replies;
 mod server;
@@ -19,6 +20,8 @@ use std::fmt;
 use std::io;
 
 use connection::Connection;
+pub use contents::Contents;
+use generator::Step;
 pub use server::RedisServer;
 pub use session::Servers;
 use syntax::Syntax;
@@ -136,13 +139,37 @@ impl Comparison {
     /// Sends the commands of a seed, at most so many, to empty servers.
     pub fn run(&self, seed: u64, commands: usize) -> io::Result<Option<Mismatch>> {
         let steps = generator::steps(seed, commands, &self.syntaxes);
-        let Some(difference) = session::run(&self.servers, &steps)? else {
+        self.run_steps(seed, steps, &mut || {})
+    }
+
+    /// As [`Self::run`], but calls `restart` at a random moment. That must restart the server to test, so that it forgets
+    /// what it has only in memory, and wait until it is ready.
+    pub fn run_with_restart(
+        &self,
+        seed: u64,
+        commands: usize,
+        restart: &mut dyn FnMut(),
+    ) -> io::Result<Option<Mismatch>> {
+        let mut steps = generator::steps(seed, commands, &self.syntaxes);
+        let at = fastrand::Rng::with_seed(seed).usize(steps.len() / 4..=steps.len());
+        steps.insert(at, Step::RESTART);
+        self.run_steps(seed, steps, restart)
+    }
+
+    fn run_steps(
+        &self,
+        seed: u64,
+        steps: Vec<Step>,
+        restart: &mut dyn FnMut(),
+    ) -> io::Result<Option<Mismatch>> {
+        let Some(difference) = session::run(&self.servers, &steps, restart)? else {
             return Ok(None);
         };
-        let (steps, difference) = session::shrink(&self.servers, steps, difference)?;
+        let (steps, difference) = session::shrink(&self.servers, steps, difference, restart)?;
         let commands = steps.iter().flat_map(|step| {
             let commands = step.commands.iter();
-            commands.map(|command| command.line(step.connection))
+            let lines = commands.map(|command| command.line(step.connection));
+            lines.chain(step.is_restart().then(|| "(restart)".to_owned()))
         });
         Ok(Some(Mismatch {
             seed: Some(seed),

@@ -18,6 +18,10 @@ struct Arguments {
     /// A redis-server.
     #[arg(long, value_name = "HOST:PORT")]
     theirs: String,
+    /// A node of another region than `--ours`. Before keys are flushed and after each seed, it must get the same keys as
+    /// the redis-server.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["timed", "waiting"])]
+    second_region: Option<String>,
     /// How many commands to send.
     #[arg(long, default_value_t = 100_000)]
     commands: usize,
@@ -43,6 +47,7 @@ fn run(arguments: Arguments) -> io::Result<ExitCode> {
     let servers = Servers {
         ours: arguments.ours,
         theirs: arguments.theirs,
+        second_region: arguments.second_region,
     };
     let comparison = Comparison::new(servers, &arguments.without)?;
     if !comparison.unknown.is_empty() {

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use crate::allowed;
 use crate::connection::Connection;
+use crate::contents::Contents;
 use crate::generator::{CONNECTIONS, Command, Step};
 use crate::replies::Reply;
 
@@ -15,12 +17,19 @@ pub struct Servers {
     pub ours: String,
     /// The one that is right.
     pub theirs: String,
+    /// A node of another region than `ours`. It is only read.
+    pub second_region: Option<String>,
 }
 
 /// Errors of a server that has too much to do. It may not know whether it did a command.
-const SLOW: [&str; 3] = ["UNKNOWN ", "LOADING ", "TRYAGAIN "];
+const SLOW: [&str; 4] = ["UNKNOWN ", "LOADING ", "TRYAGAIN ", "ERR nothing happened"];
 /// With such a server, this is tried so often.
 const ATTEMPTS: usize = 10;
+/// The second region is read so often, with a pause, until it has all changes.
+const READS: usize = 400;
+const READ_PAUSE: Duration = Duration::from_millis(25);
+/// Each server adds a time to live to its own clock, when it gets the command.
+const EXPIRY_TOLERANCE_MILLIS: i64 = 5_000;
 
 /// Where replies differ.
 #[derive(Clone, Debug)]
@@ -139,18 +148,65 @@ pub(crate) fn patiently<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Re
 }
 
 /// Deletes all data, and sends the steps until replies differ. An error means that a server cannot be reached.
-pub(crate) fn run(servers: &Servers, steps: &[Step]) -> io::Result<Option<Difference>> {
-    patiently(|| attempt(servers, steps))
+pub(crate) fn run(
+    servers: &Servers,
+    steps: &[Step],
+    restart: &mut dyn FnMut(),
+) -> io::Result<Option<Difference>> {
+    patiently(|| attempt(servers, steps, restart))
 }
 
-fn attempt(servers: &Servers, steps: &[Step]) -> io::Result<Option<Difference>> {
-    flush(servers)?;
-    let mut pairs = BTreeMap::new();
-    for index in 0..CONNECTIONS {
-        pairs.insert(index, Pair::open(servers)?);
+fn open_pairs(servers: &Servers) -> io::Result<BTreeMap<usize, Pair>> {
+    let pairs = (0..CONNECTIONS).map(|index| Ok((index, Pair::open(servers)?)));
+    pairs.collect()
+}
+
+/// Waits until the second region has the keys that it should have after so many steps.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a region does not tell Redis clients when it has all changes"
+)]
+fn compare_second_region(servers: &Servers, done: usize) -> io::Result<Option<Difference>> {
+    let Some(address) = &servers.second_region else {
+        return Ok(None);
+    };
+    let expected = Contents::read(&servers.theirs)?;
+    let mut difference = None;
+    for _ in 0..READS {
+        difference = Contents::read(address)?.difference(&expected, EXPIRY_TOLERANCE_MILLIS);
+        if difference.is_none() {
+            break;
+        }
+        std::thread::sleep(READ_PAUSE);
     }
+    Ok(difference.map(|(ours, theirs)| Difference {
+        step: done.saturating_sub(1),
+        ours: format!("in the second region, {ours}"),
+        theirs,
+    }))
+}
+
+fn attempt(
+    servers: &Servers,
+    steps: &[Step],
+    restart: &mut dyn FnMut(),
+) -> io::Result<Option<Difference>> {
+    flush(servers)?;
+    let mut pairs = open_pairs(servers)?;
     let mut done = 0;
-    for pipeline in steps.chunk_by(|a, b| a.pipeline == b.pipeline) {
+    let is_read_before = |step: &Step| servers.second_region.is_some() && step.flushes();
+    for pipeline in steps.chunk_by(|a, b| a.pipeline == b.pipeline && !is_read_before(b)) {
+        if pipeline.iter().any(Step::is_restart) {
+            restart();
+            // The other server loses its connections and scripts, too.
+            Connection::open(&servers.theirs)?.call("SCRIPT FLUSH")?;
+            pairs = open_pairs(servers)?;
+        }
+        if pipeline.iter().any(is_read_before)
+            && let Some(difference) = compare_second_region(servers, done)?
+        {
+            return Ok(Some(difference));
+        }
         let connection = pipeline.first().map(|step| step.connection);
         let Some(pair) = connection.and_then(|connection| pairs.get_mut(&connection)) else {
             continue;
@@ -170,7 +226,7 @@ fn attempt(servers: &Servers, steps: &[Step]) -> io::Result<Option<Difference>> 
             done += 1;
         }
     }
-    Ok(None)
+    compare_second_region(servers, done)
 }
 
 /// Leaves out steps as long as there is still a difference.
@@ -178,6 +234,7 @@ pub(crate) fn shrink(
     servers: &Servers,
     mut steps: Vec<Step>,
     mut difference: Difference,
+    restart: &mut dyn FnMut(),
 ) -> io::Result<(Vec<Step>, Difference)> {
     steps.truncate(difference.step + 1);
     let mut size = steps.len().div_ceil(2);
@@ -188,7 +245,7 @@ pub(crate) fn shrink(
             let end = (start + size).min(steps.len());
             let mut fewer = steps.clone();
             fewer.drain(start..end);
-            match run(servers, &fewer)? {
+            match run(servers, &fewer, restart)? {
                 Some(found) => {
                     fewer.truncate(found.step + 1);
                     (steps, difference, is_shorter) = (fewer, found, true);

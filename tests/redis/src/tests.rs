@@ -3,7 +3,8 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
-use super::{COMMANDS_PER_SEED, Comparison, RedisServer, Servers};
+use super::connection::Connection;
+use super::{COMMANDS_PER_SEED, Comparison, Contents, RedisServer, Servers};
 
 /// Two servers. Without the program `redis-server` it says so, and returns `None`.
 fn start() -> Option<(RedisServer, RedisServer)> {
@@ -55,6 +56,7 @@ fn compare(ours: &str, theirs: &str) -> Comparison {
     let servers = Servers {
         ours: ours.to_owned(),
         theirs: theirs.to_owned(),
+        second_region: None,
     };
     Comparison::new(servers, &[]).unwrap()
 }
@@ -89,4 +91,39 @@ fn a_wrong_reply_is_found_and_the_way_to_it_is_short() {
     assert!(mismatch.theirs.starts_with("-WRONGTYPE"), "{mismatch}");
     // One command creates the key, another may rename it, and the last expects another type.
     assert!(mismatch.commands.len() <= 3, "{mismatch}");
+}
+
+#[test]
+fn contents_differ_by_keys_types_values_and_expiry() {
+    let Some((one, other)) = start() else {
+        return;
+    };
+    let mut connections = [&one, &other].map(|server| Connection::open(&server.address).unwrap());
+    for connection in &mut connections {
+        connection.call("SELECT 15").unwrap();
+    }
+    for command in [
+        "SET k 1",
+        "INCR k",
+        "EXPIREAT k 5000000000",
+        "HSET h f 1",
+        "HSET h f 2",
+        "SADD s a",
+        "SADD s b",
+        "SUNIONSTORE k s",
+        "RPUSH l a",
+        "LSET l 0 b",
+        "ZADD z 1 a",
+        "ZADD z 2 a",
+        "XADD x 1-1 f v",
+        "XADD x 2-1 f v",
+    ] {
+        for (connection, differs) in connections.iter_mut().zip([true, false]) {
+            connection.call(command).unwrap();
+            let [one, other] =
+                [&one, &other].map(|server| Contents::read(&server.address).unwrap());
+            assert_eq!(one.difference(&other, 0).is_some(), differs, "{command}");
+            assert_eq!(other.difference(&one, 0).is_some(), differs, "{command}");
+        }
+    }
 }
