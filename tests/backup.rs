@@ -26,6 +26,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use process::{ProcessCluster, sterna, words};
 use serde_json::Value;
+use sterna_redis_comparison::Contents;
 use topology::{free_port, topology};
 use wait::until;
 
@@ -168,7 +169,7 @@ impl Connection {
             write!(stream, "{write}\r\n").unwrap();
             self.0.read_line(&mut line).unwrap();
             let is_acknowledged = !line.starts_with('-');
-            let may_fail = ["-LOADING", "-UNKNOWN", "-TRYAGAIN"];
+            let may_fail = ["-LOADING", "-UNKNOWN", "-TRYAGAIN", "-ERR nothing happened"];
             let may_fail = may_fail.iter().any(|word| line.starts_with(word));
             assert!(is_acknowledged || may_fail, "{write}: {line}");
             if line.starts_with('$') {
@@ -417,6 +418,67 @@ async fn a_large_key_whose_time_to_live_is_renewed_is_backed_up_and_restored() {
     let lines = lines(&cluster, "us-1");
     assert_eq!(lines.len(), MEMBERS);
     assert!(lines.iter().all(|line| line["expires"].is_string()));
+}
+
+/// A running cluster of one node, and its address for Redis clients.
+async fn one_node(name: &str) -> (ProcessCluster, String) {
+    let (mut cluster, redis) = cluster(name, &[("us", 1)], 1);
+    cluster.start_all(&["us-1"]).await;
+    cluster.succeed("us-1", &["upgrade", "finish"]);
+    (cluster, redis)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_empty_key_and_times_to_live_come_back_from_a_backup_and_an_export() {
+    let (old, redis) = one_node("old").await;
+    let mut client = Connection::new(&redis);
+    for write in [
+        "SET \"\" empty",
+        "SET k far",
+        "EXPIRE k 9999999999999",
+        "SET session near EX 900",
+    ] {
+        until(write, async || client.write(write, false)).await;
+    }
+    let expected = Contents::read(&redis).unwrap();
+    let paths = ["backups", "all.ndjson"].map(|name| old.path(name).display().to_string());
+    let [backups, file] = paths.each_ref().map(String::as_str);
+    old.succeed("us-1", &["backup", backups]);
+    old.succeed("us-1", &["export", "--all", "--keyspace", "redis", file]);
+    assert_eq!(fs::read_to_string(file).unwrap().lines().count(), 3);
+    for command in [
+        &["restore", backups][..],
+        &["import", "--keyspace", "redis", file],
+    ] {
+        let (new, redis) = one_node("new").await;
+        new.succeed("us-1", command);
+        let found = Contents::read(&redis).unwrap();
+        assert_eq!(found.difference(&expected, 0), None, "{command:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_line_is_reported_with_its_key() {
+    let (cluster, _) = one_node("refused").await;
+    let refused = [
+        ("no-time", r#""value":"v","expires":"soon""#),
+        ("no-database", r#""value":"v","database":16"#),
+        ("no-score", r#""member":"m","score":"high""#),
+        ("no-number", r#""value":"v","database":"first""#),
+    ];
+    let all = [("good", r#""value":"v""#)].into_iter().chain(refused);
+    let all = all.map(|(key, rest)| format!("{{\"key\":\"{key}\",{rest}}}\n"));
+    fs::write(cluster.path("all.ndjson"), all.collect::<Vec<_>>().concat()).unwrap();
+    let output = cluster.run("us-1", &["import", "--keyspace", "redis", "all.ndjson"]);
+    let report = words(&output);
+    assert!(!output.status.success(), "{report}");
+    for (line, (key, _)) in (2..).zip(refused) {
+        let start = format!("line {line}: key \"{key}\": ");
+        assert!(report.contains(&start), "{start}\n{report}");
+    }
+    let written = lines(&cluster, "us-1");
+    assert_eq!(written.len(), 1, "{written:?}");
+    assert_eq!(written[0]["key"], "good");
 }
 
 /// Types what docs/backup.md says.

@@ -302,7 +302,8 @@ impl ImportArgs {
         if self.layout.has_lines() {
             let text = String::from_utf8_lossy(&value).into_owned();
             let line: Result<Line, _> = serde_json::from_str(&text);
-            return line.map(|_| text).map_err(|error| error.to_string());
+            let refuse = |error| format!("key {}: {error}", json!(Blob(key)));
+            return line.map(|_| text).map_err(refuse);
         }
         if key_bytes == 0 {
             return Err("the key is empty".to_owned());
