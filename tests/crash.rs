@@ -23,6 +23,8 @@ mod listings;
 mod lost_region;
 #[path = "harness/process.rs"]
 mod process;
+#[path = "crash/redis_keys.rs"]
+mod redis_keys;
 #[path = "crash/redis_load.rs"]
 mod redis_load;
 #[path = "harness/topology.rs"]
