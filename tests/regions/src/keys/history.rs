@@ -48,6 +48,14 @@ impl Seen {
         matches!(self.name(), "RENAME" | "COPY") || self.name().ends_with("STORE")
     }
 
+    /// What it has removed. A copy replaces everything, also by equal elements.
+    fn removed(&self) -> BTreeSet<Element> {
+        if self.is_copy() {
+            return self.before.elements();
+        }
+        &self.before.elements() - &self.after.elements()
+    }
+
     /// Whether it may have written an element, new or again.
     fn writes(&self, element: &Element) -> bool {
         let is_named = matches!(self.name(), "SADD" | "SMOVE" | "LMOVE")
@@ -111,7 +119,7 @@ impl History {
     pub(super) fn check(&self, view: &View) -> SimResult {
         let shown = view.elements();
         let removed: BTreeSet<Element> = (self.commands())
-            .flat_map(|(_, seen)| &seen.before.elements() - &seen.after.elements())
+            .flat_map(|(_, seen)| seen.removed())
             .collect();
         for (change, seen) in self.commands() {
             for element in &(&seen.after.elements() - &seen.before.elements()) {
@@ -147,11 +155,17 @@ impl History {
             let hides = (other.after().key_type).is_some_and(|of| of < element.key_type);
             hides || is_register && !is_pushed && is_later && other.overwrites(element)
         });
+        // It may arrive before the removal of an earlier type, which hides it until the next write.
+        let was_hidden = self.commands().any(|(other, seen)| {
+            other.has_seen(change)
+                && other.dot.origin != change.dot.origin
+                && seen.before.key_type.is_some_and(|of| of < element.key_type)
+        });
         // A writer that found a time to live expected its write to end with any expiry since that one.
         let deadline = change.after().deadline;
         let mut changes = self.changes.iter();
         let first = changes.find(|first| deadline.is_some() && first.after().deadline == deadline);
-        has_lost || self.passed > first.unwrap_or(change).now
+        has_lost || was_hidden || self.passed > first.unwrap_or(change).now
     }
 
     /// Whether each region's last writer gave or found a time to live.

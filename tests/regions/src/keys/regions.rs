@@ -196,20 +196,22 @@ impl Regions {
     /// Applies the next command in the log of a region. Returns whether there was one.
     pub(super) fn commit(&mut self, id: RegionId) -> SimResult<bool> {
         self.note_deadlines(id)?;
-        let (time, region) = (self.time(id)?, self.network.region(id)?);
-        let is_invisible = match region.log.front() {
-            Some(Command::Sweep) => true,
+        let (now, region) = (self.time(id)?, self.network.region(id)?);
+        // The time at which the command must change nothing that clients see, if it is a sweep.
+        let time = match region.log.front() {
+            Some(Command::Sweep) => Some(now),
             Some(Command::Write { .. }) => {
                 let first = self.leaders.get(&id).and_then(|it| it.proposed.front());
-                first.is_some_and(|first| first.commands.is_empty())
+                let sweep = first.filter(|first| first.commands.is_empty());
+                sweep.map(|sweep| sweep.time)
             }
-            Some(_) | None => false,
+            Some(_) | None => None,
         };
-        let before = is_invisible.then(|| client::stored(&region.store, time));
+        let before = time.map(|time| client::stored(&region.store, time));
         let Some(reply) = self.network.commit(id)? else {
             return Ok(false);
         };
-        if let Some(before) = before.transpose()? {
+        if let Some((before, time)) = before.transpose()?.zip(time) {
             let after = client::stored(&self.network.region(id)?.store, time)?;
             client::compare(&before, &after, "K1: after a sweep")?;
         }
