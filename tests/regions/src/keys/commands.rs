@@ -20,7 +20,7 @@ const FAMILIES: [&str; 6] = [
     "SADD K V;SADD K V;SADD K F;SREM K F;SPOP K;SMOVE K L F;SUNIONSTORE K L;SADD K MANY",
     "ZADD K N F;ZADD K XX N F;ZINCRBY K N F;ZINCRBY K N F;ZREM K F;ZPOPMIN K;ZUNIONSTORE K 1 L;ZADD K N V",
     "XADD K * f V;XADD K * f V;XADD K MAXLEN 2 * f V;XTRIM K MAXLEN 0",
-    "RPUSH K V;RPUSH K V;LPUSH K V;LPOP K;RPOP K;LSET K I V;LTRIM K 0 1;LMOVE K L LEFT RIGHT;RPUSH K MANY",
+    "RPUSH K V;RPUSH K V;LPUSH K V;LPOP K;RPOP K;RPOP K;LSET K I V;LSET K I V;LTRIM K 0 1;LMOVE K L LEFT RIGHT;RPUSH K MANY",
 ];
 /// Commands for keys of any type.
 const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T NX;PERSIST K;RENAME K L;COPY K L REPLACE";
@@ -45,7 +45,7 @@ impl Commands {
         let is_allowed = |form: &&str| !always_expires || !form.contains("PERSIST");
         Self {
             forms: forms.filter(is_allowed).collect(),
-            keys: rng.usize(1..=KEYS.len()),
+            keys: rng.choice([1, 1, 2, KEYS.len()]).unwrap_or(1),
             always_expires,
             numbers: 0,
             texts: 0,

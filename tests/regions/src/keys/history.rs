@@ -34,7 +34,7 @@ pub(super) struct Change {
 #[derive(Debug, Default)]
 pub(super) struct History {
     changes: Vec<Change>,
-    /// The latest deadline that has passed in a region while it was in force there, in microseconds.
+    /// The latest deadline that has passed while no region had a later one, or while a client wrote the key, in microseconds.
     passed: u64,
 }
 
@@ -73,6 +73,12 @@ impl Change {
 
     fn is_concurrent_with(&self, other: &Self) -> bool {
         self.dot != other.dot && !self.has_seen(other) && !other.has_seen(self)
+    }
+
+    /// What its client saw at first.
+    fn before(&self) -> View {
+        let first = self.commands.first();
+        first.map(|seen| seen.before.clone()).unwrap_or_default()
     }
 
     /// What its client saw in the end.
@@ -133,7 +139,10 @@ impl History {
         if view.key_type.is_some() && view.deadline.is_none() && self.must_expire() {
             return Err(format!("K4: `{view}` never expires"));
         }
-        match shown.iter().find(|element| self.is_gone(element)) {
+        match shown
+            .iter()
+            .find(|element| self.is_gone(element) || self.has_expired(element, view))
+        {
             Some(element) => Err(format!("K5: {element:?} is back in `{view}`")),
             None => Ok(()),
         }
@@ -161,11 +170,17 @@ impl History {
                 && other.dot.origin != change.dot.origin
                 && seen.before.key_type.is_some_and(|of| of < element.key_type)
         });
+        // Anti-entropy brings a change part by part. To delete a large key removes all parts of the changes that it has any of.
+        let written = &change.after().elements() - &change.before().elements();
+        let is_cleared = self.commands().any(|(other, seen)| {
+            let is_deleted = seen.is_copy() || seen.before.key_type != seen.after.key_type;
+            is_deleted && other.is_concurrent_with(change) && !seen.removed().is_disjoint(&written)
+        });
         // A writer that found a time to live expected its write to end with any expiry since that one.
         let deadline = change.after().deadline;
         let mut changes = self.changes.iter();
         let first = changes.find(|first| deadline.is_some() && first.after().deadline == deadline);
-        has_lost || was_hidden || self.passed > first.unwrap_or(change).now
+        has_lost || was_hidden || is_cleared || self.passed > first.unwrap_or(change).now
     }
 
     /// Whether each region's last writer gave or found a time to live.
@@ -184,6 +199,38 @@ impl History {
             }
         }
         has_deadline.values().all(|has| *has)
+    }
+
+    /// Whether an element was written with a time to live that nobody has changed, but the key shows none.
+    fn has_expired(&self, element: &Element, view: &View) -> bool {
+        let mut writes = self.commands().filter(|(_, seen)| seen.writes(element));
+        writes.all(|(write, seen)| {
+            let deadline = write.after().deadline;
+            let changes = self.changes.iter();
+            let setters = changes.filter(|first| first.after().deadline == deadline);
+            let set_at = setters.map(|first| first.timestamp).min();
+            let is_changed = self.commands().any(|(other, Seen { before, after, .. })| {
+                let is_created = before.key_type != after.key_type;
+                // A string replaces the expiry, and an addition joins the sum of its region.
+                let is_joined = after.key_type == Some(0) || seen.name().contains("INCR");
+                let removes = after.key_type.is_some()
+                    && (is_joined || is_created && self.knows_deadline_ahead(other));
+                let sets = after.key_type.is_some() && before.deadline != after.deadline;
+                Some(other.timestamp) > set_at && (sets || removes || after.deadline.is_some())
+            });
+            deadline.is_some() && view.deadline.is_none() && !is_changed
+        })
+    }
+
+    fn knows_deadline_ahead(&self, change: &Change) -> bool {
+        let mut known = self
+            .changes
+            .iter()
+            .filter(|other| other.timestamp <= change.timestamp);
+        known.any(|other| {
+            let mut deadlines = other.commands.iter().filter_map(|seen| seen.after.deadline);
+            deadlines.any(|deadline| deadline > change.now / 1000)
+        })
     }
 
     /// Whether each write of an element was followed by a write whose client had it, but no longer saw it.

@@ -104,9 +104,16 @@ fn step(regions: &mut Regions, commands: &mut Commands, plan: Plan) -> SimResult
         // What a backup has read with a wrong clock may have expired too early.
         875..915 if plan != Plan::WrongClock => regions.read_feed(id)?,
         915..920 if plan != Plan::WrongClock => regions.check_full_backup(id)?,
-        920..935 => regions.exchange(rng.bool())?,
-        935..947 => drop(regions.network.cuts.insert((id, other))),
-        947..967 => drop(regions.network.cuts.remove(&(id, other))),
+        920..930 => regions.exchange(rng.bool())?,
+        // Long enough for a collection.
+        930..938 => {
+            let stalled = Some(id).filter(|_| rng.bool());
+            (0..5).try_for_each(|_| regions.exchange_without(stalled, true))?;
+        }
+        938..945 => drop(regions.network.cuts.insert((id, other))),
+        945..955 => regions.network.cuts.extend([(id, other), (other, id)]),
+        955..960 => drop(regions.network.cuts.remove(&(id, other))),
+        960..967 => regions.network.cuts.clear(),
         967..975 => regions.change_leader(id, rng.usize(0..=4))?,
         975..983 => regions.forget(id)?,
         983..992 => {

@@ -129,7 +129,6 @@ impl Regions {
         if !commands.is_empty() && !self.has_all(id)? {
             self.single = None;
         }
-        self.note_deadlines(id)?;
         self.batches += 1;
         let (number, time, began) = (self.batches, self.time(id)?, self.network.now);
         let leader = self.leaders.get_mut(&id).ok_or("no such region")?;
@@ -195,7 +194,19 @@ impl Regions {
 
     /// Applies the next command in the log of a region. Returns whether there was one.
     pub(super) fn commit(&mut self, id: RegionId) -> SimResult<bool> {
-        self.note_deadlines(id)?;
+        self.note_final_deadlines(id)?;
+        let is_write = matches!(
+            self.network.region(id)?.log.front(),
+            Some(Command::Write { .. })
+        );
+        let first = self.leader(id)?.proposed.front().filter(|_| is_write);
+        if let Some(first) = first {
+            // A write removes what has expired in its region.
+            let written = |key: &&str| first.writes.iter().any(|write| write.key == *key);
+            let keys = first.seen.iter().map(|seen| seen.key).filter(written);
+            let (keys, now): (Vec<&str>, _) = (keys.collect(), first.time.now);
+            self.note_deadlines(now, &[id], &keys)?;
+        }
         let (now, region) = (self.time(id)?, self.network.region(id)?);
         // The time at which the command must change nothing that clients see, if it is a sweep.
         let time = match region.log.front() {
@@ -288,21 +299,50 @@ impl Regions {
         Ok(())
     }
 
-    /// Notes the deadlines that are in force in a region, and have passed.
-    fn note_deadlines(&mut self, id: RegionId) -> SimResult {
-        let now = self.time(id)?.now.0;
-        let store = &self.network.region(id)?.store;
-        for (key, history) in &mut self.histories {
+    /// Notes the deadlines that have passed by a time: of each key, the last one that any of `sources` has.
+    fn note_deadlines(
+        &mut self,
+        Wall(now): Wall,
+        sources: &[RegionId],
+        keys: &[&str],
+    ) -> SimResult {
+        for (key, history) in self
+            .histories
+            .iter_mut()
+            .filter(|(key, _)| keys.contains(key))
+        {
             let name = RecordKey::new(Bytes::from_static(key.as_bytes()), Part::Expiry);
-            if let Some(Record::Latest(version)) = load_record(store, &name)?
-                && let Some(Wall(deadline)) = version.value.as_deref().and_then(expiry)
+            let mut versions = Vec::new();
+            for source in sources {
+                if let Some(Record::Latest(version)) =
+                    load_record(&self.network.region(*source)?.store, &name)?
+                {
+                    versions.push(version);
+                }
+            }
+            if let Some(last) = versions
+                .iter()
+                .max_by_key(|version| (version.timestamp, version.dot))
+                && let Some(Wall(deadline)) = last.value.as_deref().and_then(expiry)
                 && deadline <= now
             {
                 // A short time to live may be over before it is written.
-                history.on_passed(deadline.max(version.timestamp.micros + 1));
+                history.on_passed(deadline.max(last.timestamp.micros + 1));
             }
         }
         Ok(())
+    }
+
+    /// Notes the deadlines that have passed, and that no region has changed or is about to.
+    fn note_final_deadlines(&mut self, id: RegionId) -> SimResult {
+        let proposed = self.leaders.values().flat_map(|leader| &leader.proposed);
+        let open: Vec<&str> = proposed
+            .flat_map(|batch| &batch.seen)
+            .map(|seen| seen.key)
+            .collect();
+        let keys: Vec<&str> = KEYS.into_iter().filter(|key| !open.contains(key)).collect();
+        let now = self.time(id)?.now;
+        self.note_deadlines(now, &self.network.ids(), &keys)
     }
 
     /// Elects a new leader. Only the first `kept` proposals are committed.
@@ -357,16 +397,25 @@ impl Regions {
 
     /// Lets a second pass, and delivers all messages. With `sweeps`, expired keys are deleted.
     pub(super) fn exchange(&mut self, sweeps: bool) -> SimResult {
+        self.exchange_without(None, sweeps)
+    }
+
+    /// The same, while one region applies nothing.
+    pub(super) fn exchange_without(
+        &mut self,
+        stalled: Option<RegionId>,
+        sweeps: bool,
+    ) -> SimResult {
         self.wait(SECOND)?;
         for id in self.network.ids() {
             self.network.tick(id)?;
-            if sweeps {
+            if sweeps && Some(id) != stalled {
                 self.evaluate(id, Vec::new(), Kind::Pipeline, 0)?;
             }
         }
         for _ in 0..10_000 {
             for id in self.network.ids() {
-                if !self.network.region(id)?.log.is_empty() {
+                if Some(id) != stalled && !self.network.region(id)?.log.is_empty() {
                     self.commit_all(id)?;
                 }
             }
@@ -406,7 +455,7 @@ impl Regions {
         let first = RegionId(1);
         let (views, time) = (self.stored(first)?, self.time(first)?);
         for id in self.network.ids() {
-            self.note_deadlines(id)?;
+            self.note_final_deadlines(id)?;
             let leader = self.leaders.get_mut(&id).ok_or("no such region")?;
             let batch = Batch {
                 changed: leader.changed.take(),
