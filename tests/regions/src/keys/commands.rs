@@ -29,6 +29,8 @@ const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K
 pub(super) struct Commands {
     forms: Vec<&'static str>,
     keys: usize,
+    /// The upper bounds of times to live, in milliseconds.
+    times: &'static [u64],
     /// Whether every command that may create a key is followed by `PEXPIRE`, as in a rate limiter.
     always_expires: bool,
     numbers: u32,
@@ -46,10 +48,19 @@ impl Commands {
         Self {
             forms: forms.filter(is_allowed).collect(),
             keys: rng.choice([1, 1, 2, KEYS.len()]).unwrap_or(1),
+            // Shorter than a message takes, about as long as a cut, or hours.
+            times: &[20, 1_000, 3_000, 60_000, 10_000_000],
             always_expires,
             numbers: 0,
             texts: 0,
         }
+    }
+
+    /// Keeps few kinds of commands on one key, so that these meet often. Times to live are a few seconds, or hours.
+    pub(super) fn narrow(&mut self, rng: &mut Rng) {
+        self.forms = rng.choose_multiple(self.forms.drain(..), 5);
+        self.forms.extend(["PEXPIRE K T"; 2]);
+        (self.keys, self.times) = (1, &[12_000, 12_000, 10_000_000]);
     }
 
     /// One command, or a few.
@@ -62,7 +73,8 @@ impl Commands {
             };
             let keys = keys_of(&command).into_iter();
             let expiries = keys.filter(|_| self.always_expires);
-            let expiries = expiries.map(|key| words(&format!("PEXPIRE {key} {} NX", time(rng))));
+            let expiries =
+                expiries.map(|key| words(&format!("PEXPIRE {key} {} NX", self.time(rng))));
             let expiries: Vec<Words> = expiries.collect();
             commands.push(command);
             commands.extend(expiries);
@@ -84,7 +96,7 @@ impl Commands {
                 "V" => command.push(self.text()),
                 "MANY" => command.extend((0..36).map(|_| self.text())),
                 "F" => command.push(rng.choice(["f", "g"])?.to_owned()),
-                "T" => command.push(time(rng).to_string()),
+                "T" => command.push(self.time(rng).to_string()),
                 "I" => command.push(rng.choice(["0", "-1"])?.to_owned()),
                 _ => command.push(word.to_owned()),
             }
@@ -92,16 +104,15 @@ impl Commands {
         Some(command)
     }
 
+    fn time(&self, rng: &mut Rng) -> u64 {
+        let most = rng.choice(self.times).copied();
+        rng.u64(1..most.unwrap_or(2))
+    }
+
     fn text(&mut self) -> String {
         self.texts += 1;
         format!("v{}", self.texts)
     }
-}
-
-/// A time to live in milliseconds: shorter than a message takes, about as long as a cut, or hours.
-fn time(rng: &mut Rng) -> u64 {
-    let most = rng.choice([20, 1_000, 3_000, 60_000, 10_000_000]);
-    rng.u64(1..most.unwrap_or(2))
 }
 
 /// The keys that a command names.

@@ -25,6 +25,8 @@ use regions::Regions;
 enum Plan {
     /// Regions write at any time, and their clocks differ.
     Concurrent,
+    /// Few commands, between which links are cut, deadlines pass, and garbage is collected.
+    Races,
     /// A region writes only when it has all changes of the others.
     Serial,
     /// Regions begin with the level before the rules for keys, and rise one by one.
@@ -36,7 +38,8 @@ enum Plan {
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
     let mut rng = Rng::with_seed(seed);
     let plan = match seed % 10 {
-        0..6 => Plan::Concurrent,
+        0..3 => Plan::Concurrent,
+        3..6 => Plan::Races,
         6..8 => Plan::Serial,
         8 => Plan::Upgrade,
         _ => Plan::WrongClock,
@@ -52,11 +55,14 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
         ..settings()
     };
     let mut commands = Commands::new(&mut rng);
-    let steps = rng.u32(30..400);
+    if plan == Plan::Races {
+        commands.narrow(&mut rng);
+    }
+    let steps = rng.u32(if plan == Plan::Races { 6..24 } else { 30..400 });
     let network = Network::new(rng, PARTITION, count, settings, output)?;
     let old = Feature::KeyLife.level() - 1;
     let mut regions = Regions::new(network, if plan == Plan::Upgrade { old } else { LEVEL })?;
-    regions.has_guarantees = matches!(plan, Plan::Concurrent | Plan::Serial);
+    regions.has_guarantees = matches!(plan, Plan::Concurrent | Plan::Races | Plan::Serial);
     if plan != Plan::Serial {
         regions.single = None;
     }
@@ -72,9 +78,34 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
                 regions.raise(id, LEVEL)?;
             }
         }
-        step(&mut regions, &mut commands, plan)?;
+        if plan == Plan::Races {
+            race(&mut regions, &mut commands)?;
+        } else {
+            step(&mut regions, &mut commands, plan)?;
+        }
     }
     regions.judge().map(drop)
+}
+
+fn race(regions: &mut Regions, commands: &mut Commands) -> SimResult {
+    let (id, other) = (regions.network.any_region(), regions.network.any_region());
+    let mut rng = regions.network.rng.fork();
+    regions.network.is_lossy = false;
+    regions.wait(1_000)?;
+    regions.evaluate(id, commands.draw(&mut rng), Kind::Pipeline, 0)?;
+    let stalled = Some(id).filter(|_| rng.u8(0..4) == 0);
+    if stalled.is_none() {
+        regions.commit_all(id)?;
+    }
+    match rng.u8(0..8) {
+        0 | 1 => regions.network.cuts.extend([(id, other), (other, id)]),
+        2 => regions.network.cuts.clear(),
+        _ => {}
+    }
+    for _ in 0..rng.choice([0, 0, 0, 2, 5, 9]).unwrap_or(0) {
+        regions.exchange_without(stalled, true)?;
+    }
+    (0..3).try_for_each(|_| regions.read_feed(other))
 }
 
 fn step(regions: &mut Regions, commands: &mut Commands, plan: Plan) -> SimResult {
