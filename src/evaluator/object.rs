@@ -32,6 +32,8 @@ pub(crate) struct Object {
     has_stored_expiry: bool,
     /// Whether it was deleted, or has another expiry, since the last update.
     is_changed: bool,
+    /// The deadline that it was given since the last update. It is written even if the key is deleted then.
+    new_deadline: Option<u64>,
     /// [`Value::edits`] when the version was given.
     seen_edits: u64,
     /// The size that the cache has counted.
@@ -154,7 +156,7 @@ impl Object {
 
     pub(crate) fn set_expires(&mut self, expires: Option<u64>) {
         if self.expires != expires {
-            self.expires = expires;
+            (self.expires, self.new_deadline) = (expires, expires);
             self.is_changed = true;
             self.seen_edits = u64::MAX;
         }
@@ -199,13 +201,15 @@ impl Object {
         }
         // A value that is later than the expiry would cancel it.
         let has_value = parts.put.iter().any(|(part, _)| *part == Part::Value);
-        let ttl = match self.expires {
+        let new_deadline = self.new_deadline.take().filter(|_| self.value.is_none());
+        let deadline = self.expires.or(new_deadline);
+        let ttl = match deadline {
             Some(deadline) if is_changed || has_value => Ttl::Until(deadline),
             Some(_) => Ttl::Same,
             None if self.value.is_some() && self.has_stored_expiry => Ttl::None,
             None => Ttl::Untouched,
         };
-        self.has_stored_expiry |= self.expires.is_some();
+        self.has_stored_expiry |= deadline.is_some();
         let keep = self.keep;
         // At earlier levels, only a deletion removes what is hidden.
         if keep == Keep::Nothing || Feature::KeyLife.is_in(level) {

@@ -59,6 +59,8 @@ pub(super) struct Regions {
     pub(super) single: Option<Evaluator>,
     /// Whether all commands were evaluated by the rules of this level, with clocks that are about right.
     pub(super) has_guarantees: bool,
+    /// Whether the regions began with an earlier level.
+    is_upgrade: bool,
     backups: [Backup; 2],
 }
 
@@ -72,6 +74,7 @@ impl Regions {
             histories: KEYS.map(|key| (key, History::default())).into(),
             single: Some(Evaluator::default()),
             has_guarantees: true,
+            is_upgrade: level < LEVEL,
             backups: [FeedExpiry::Key, FeedExpiry::Part].map(Backup::new),
         };
         for id in ids {
@@ -224,7 +227,12 @@ impl Regions {
         };
         if let Some((before, time)) = before.transpose()?.zip(time) {
             let after = client::stored(&self.network.region(id)?.store, time)?;
-            client::compare(&before, &after, "K1: after a sweep")?;
+            if self.is_upgrade && before != after {
+                // Level 6 keeps the expiry of a swept key for 20 minutes. What arrives later shows again.
+                self.forget(id)?;
+            } else {
+                client::compare(&before, &after, "K1: after a sweep")?;
+            }
         }
         match reply {
             Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } => {

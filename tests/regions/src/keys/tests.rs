@@ -232,6 +232,14 @@ fn many_expired_parts_beside_a_new_one_are_removed_by_one_record() {
 }
 
 #[test]
+fn a_time_to_live_counts_although_its_key_is_deleted_in_the_same_batch() {
+    check(
+        "us: SADD k a, EXPIRE k 900; eu: SADD k b, EXPIRE k 900; eu: DEL k; eu: SADD k c; eu: EXPIRE k 900, DEL k",
+        "set a, expires",
+    );
+}
+
+#[test]
 fn fixed_seeds_hold() {
     for seed in 0..500 {
         if let Err(why) = run_seed(seed, Output::Nothing) {
