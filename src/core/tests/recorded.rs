@@ -9,11 +9,12 @@ use super::*;
 use crate::codec;
 use crate::node::Message;
 
-const LOGS: [&str; 4] = [
+const LOGS: [&str; 5] = [
     include_str!("../../../tests/fixtures/level-1-logs.txt"),
     include_str!("../../../tests/fixtures/level-3-logs.txt"),
     include_str!("../../../tests/fixtures/level-4-logs.txt"),
     include_str!("../../../tests/fixtures/level-5-logs.txt"),
+    include_str!("../../../tests/fixtures/level-7-logs.txt"),
 ];
 const MESSAGES: [&str; 5] = [
     include_str!("../../../tests/fixtures/level-1-messages.txt"),

@@ -1,5 +1,5 @@
 //! The rules for the life of a Redis key that `--without-rules` removes, one at a time. The numbers are those in
-//! `docs/replication.md`.
+//! `docs/replication.md`. Some need 2,000 seeds. Clauses that seeds rarely reach have tests in `keys/tests.rs`.
 
 use crate::without_rules::{Rule, rule};
 
@@ -32,22 +32,10 @@ pub(crate) const RULES: &[Rule] = &[
         "true",
     ),
     rule(
-        "1: a deadline stays passed when the clock is set back",
-        "core/state/key_view.rs",
-        "set_at.micros < deadline.0 && deadline <= self.closed",
-        "false",
-    ),
-    rule(
         "2: under a time to live, the mark is that of the expiry",
         "core/state/key_update.rs",
         "expiry.map_or(change.timestamp, |expiry| expiry.timestamp)",
         "change.timestamp",
-    ),
-    rule(
-        "2: a sum keeps its greatest mark",
-        "core/state/write.rs",
-        "since_reset.max(change.mark)",
-        "change.mark",
     ),
     rule(
         "3: a deletion leaves the expiry",
@@ -104,27 +92,9 @@ pub(crate) const RULES: &[Rule] = &[
         "now",
     ),
     rule(
-        "5: a sweep waits for slow commands",
-        "core/replicate.rs",
-        "collected_at.saturating_sub(COMMAND_MICROS_MAX)",
-        "collected_at",
-    ),
-    rule(
-        "5: a sweep waits until all regions have the expiry",
-        "core/state/key_names.rs",
-        "stable.covers(expiry.dot)",
-        "true",
-    ),
-    rule(
         "6: a position is used once",
         "evaluator/list.rs",
         "author.batch",
         "0",
-    ),
-    rule(
-        "the feed repeats a key whose expired parts come back",
-        "core/state/merge.rs",
-        "view.has_passed()",
-        "false",
     ),
 ];

@@ -14,7 +14,8 @@ fn id(name: &str) -> RegionId {
 
 /// Runs events, between which `;` stands, and returns what is left of the key `k`, without the time of its expiry.
 ///
-/// `us: A, B` is a transaction in a region. `sync` lets a second pass and delivers everything, `wait` only lets milliseconds pass.
+/// `us: A, B` is a transaction in a region; after `slow us`, it is applied 20 seconds later.
+/// `sync` lets a second pass and delivers everything, `wait` only lets milliseconds pass.
 fn run(level: u16, events: &str) -> SimResult<String> {
     let settings = Settings::default();
     let mut network = Network::new(Rng::with_seed(1), PARTITION, 3, settings, Output::Events)?;
@@ -25,8 +26,14 @@ fn run(level: u16, events: &str) -> SimResult<String> {
         if let Some((name, commands)) = event.split_once(": ") {
             let commands = commands.split(", ").map(words).collect();
             regions.wait(1_000)?;
-            regions.evaluate(id(name), commands, Kind::Transaction, 0)?;
-            regions.commit_all(id(name))?;
+            let slow = name.strip_prefix("slow ");
+            regions.evaluate(id(slow.unwrap_or(name)), commands, Kind::Transaction, 0)?;
+            match slow {
+                Some(name) => {
+                    (0..20).try_for_each(|_| regions.exchange_without(Some(id(name)), true))?
+                }
+                None => regions.commit_all(id(name))?,
+            }
             continue;
         }
         match event.split(' ').collect::<Vec<_>>()[..] {
@@ -206,6 +213,7 @@ fn a_time_to_live_runs_after_a_clock_error() {
             .map(|(_, value)| value)
             .collect::<String>()
     };
+    assert_eq!(holder((0, 0), "SET k old PX 60000"), "old");
     assert_eq!(holder((3_600_000_000, 0), "SET m x"), "");
     assert_eq!(holder((0, 1_000_000), "SET k first NX PX 30000"), "first");
     assert_eq!(holder((0, 29_000_000), "SET k second NX PX 30000"), "first");
@@ -236,6 +244,23 @@ fn a_time_to_live_counts_although_its_key_is_deleted_in_the_same_batch() {
     check(
         "us: SADD k a, EXPIRE k 900; eu: SADD k b, EXPIRE k 900; eu: DEL k; eu: SADD k c; eu: EXPIRE k 900, DEL k",
         "set a, expires",
+    );
+}
+
+#[test]
+fn a_sweep_waits_for_a_slow_renewal() {
+    check(
+        "us: SET m 1 PX 1000, SADD k a, PEXPIRE k 35000; sync 30; slow us: PERSIST k",
+        "set a",
+    );
+}
+
+#[test]
+fn a_sum_keeps_its_greatest_mark() {
+    check(
+        "us: INCR k; sync; cut us eu; cut us ap; cut eu ap; eu: EXPIRE k 900; ap: PEXPIRE k 100; wait 200; us: INCRBY k 4; \
+         link us eu; sync 5; us: INCRBY k 16",
+        "string 21",
     );
 }
 
