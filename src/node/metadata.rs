@@ -219,7 +219,14 @@ impl Handle {
         let until = Instant::now() + TIMEOUT;
         // The change stores the level.
         let founding = &self.shared.founding;
-        founding.on_write(self.shared.clock.time().after(TIMEOUT));
+        if let MetadataChange::Raise { level, .. } = change
+            && !founding.has_level()
+        {
+            // It is refused while nodes are absent. That must not fix a lower level.
+            self.check_level(&self.revision(), level)?;
+        } else {
+            founding.on_write(self.shared.clock.time().after(TIMEOUT));
+        }
         while !founding.has_level() {
             if Instant::now() >= until {
                 return Err(TopologyChangeError::Founding);

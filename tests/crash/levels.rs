@@ -77,7 +77,9 @@ async fn a_new_dev_cluster_has_the_newest_level_from_its_first_write() {
 async fn regions_that_start_one_after_the_other_get_the_newest_level() {
     let mut cluster = ProcessCluster::new(&topology("slow", &[("eu", 1), ("us", 1)], "", ""));
     cluster.start_all(&["eu-1"]).await;
-    // A restart does not make it a node with data.
+    let refused = words(&cluster.run("eu-1", &["upgrade", "finish"]));
+    assert!(refused.contains("`us-1` is not connected"), "{refused}");
+    // Neither that nor a restart makes it a node with data.
     assert!(cluster.terminate("eu-1").await.success());
     cluster.start_all(&["eu-1", "us-1"]).await;
     until("both have the newest level", async || {

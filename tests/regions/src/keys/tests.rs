@@ -30,7 +30,7 @@ fn run(level: u16, events: &str) -> SimResult<String> {
             regions.evaluate(id(slow.unwrap_or(name)), commands, Kind::Transaction, 0)?;
             match slow {
                 Some(name) => {
-                    (0..20).try_for_each(|_| regions.exchange_without(Some(id(name)), true))?
+                    (0..20).try_for_each(|_| regions.exchange_without(Some(id(name)), true))?;
                 }
                 None => regions.commit_all(id(name))?,
             }
