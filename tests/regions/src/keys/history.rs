@@ -177,10 +177,16 @@ impl History {
             is_deleted && other.is_concurrent_with(change) && !seen.removed().is_disjoint(&written)
         });
         // A writer that found a time to live expected its write to end with any expiry since that one.
-        let deadline = change.after().deadline;
-        let mut changes = self.changes.iter();
-        let first = changes.find(|first| deadline.is_some() && first.after().deadline == deadline);
+        let first = self.first_with(change.after().deadline);
         has_lost || was_hidden || is_cleared || self.passed > first.unwrap_or(change).now
+    }
+
+    /// The change that has set a deadline.
+    fn first_with(&self, deadline: Option<u64>) -> Option<&Change> {
+        let mut commands = self.commands();
+        let first =
+            commands.find(|(_, seen)| deadline.is_some() && seen.after.deadline == deadline);
+        first.map(|(change, _)| change)
     }
 
     /// Whether each region's last writer gave or found a time to live.
@@ -206,9 +212,7 @@ impl History {
         let mut writes = self.commands().filter(|(_, seen)| seen.writes(element));
         writes.all(|(write, seen)| {
             let deadline = write.after().deadline;
-            let changes = self.changes.iter();
-            let setters = changes.filter(|first| first.after().deadline == deadline);
-            let set_at = setters.map(|first| first.timestamp).min();
+            let set_at = self.first_with(deadline).map(|first| first.timestamp);
             let is_changed = self.commands().any(|(other, Seen { before, after, .. })| {
                 let is_created = before.key_type != after.key_type;
                 // A string replaces the expiry, and an addition joins the sum of its region.
