@@ -410,3 +410,20 @@ fn millis(value: &[u8]) -> Option<u64> {
 pub(super) fn wall(millis: u64) -> Wall {
     Wall(millis.saturating_mul(1000))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_clock_error_old_deadlines_stay_passed_and_new_ones_run() {
+        let time = KeyTime {
+            now: Wall(100),
+            closed: Wall(3_600),
+        };
+        let set_at = |micros| Timestamp { micros, logical: 0 };
+        assert!(time.has_passed(Wall(130), set_at(90)));
+        assert!(!time.has_passed(Wall(130), set_at(3_600)));
+        assert!(time.has_passed(Wall(100), set_at(3_600)));
+    }
+}

@@ -1,5 +1,5 @@
 //! The rules for the life of a Redis key that `--without-rules` removes, one at a time. The numbers are those in
-//! `docs/replication.md`. Some need 2,000 seeds. Clauses that seeds rarely reach have tests in `keys/tests.rs`.
+//! `docs/replication.md`. Some need `--seeds 4000`. Clauses that seeds rarely reach have tests in `keys/tests.rs`.
 
 use crate::without_rules::{Rule, rule};
 
