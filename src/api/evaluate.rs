@@ -56,8 +56,16 @@ impl<N: NodeHandle> Api<N> {
 }
 
 impl Caller {
-    /// What the programs of this caller may do.
+    /// What a program may do that the node has written for this caller. It may read, because the caller does not get its replies.
     pub(crate) fn program_access(&self) -> Access {
+        Access {
+            is_write_only: false,
+            ..self.command_access()
+        }
+    }
+
+    /// What the commands may do that this caller sends.
+    pub(crate) fn command_access(&self) -> Access {
         let Self::Token(_, token) = self else {
             return Access::default();
         };

@@ -1,9 +1,11 @@
 //! What an endpoint must know about commands before they are evaluated.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Access;
 
 use crate::arguments::Arguments;
-use crate::commands::{self, Command, Effect};
+pub use crate::commands::Blocks;
+use crate::commands::{self, Command, Effect, Keys, Reads, permissions};
 use crate::error::Error;
 
 /// A command.
@@ -20,6 +22,8 @@ pub struct CommandInfo {
     /// Of the keys with fixed positions: the first, the last (from the end if it is negative), and the distance between them. [`keys`]
     /// finds all.
     pub keys: (i32, i32, i32),
+    /// Whether it waits.
+    pub blocks: Blocks,
 }
 
 impl CommandInfo {
@@ -28,10 +32,44 @@ impl CommandInfo {
             name: command.name,
             arity: command.arity,
             is_write: command.is_write(),
-            is_plain: command.effect == Effect::None,
+            is_plain: matches!(command.effect, Effect::None | Effect::Publish),
             keys: command.keys.fixed(),
+            blocks: command.blocks,
         }
     }
+
+    /// Its flags and its categories, in the words of `COMMAND INFO`. `@read` and `@write` are the permissions that it always needs.
+    pub fn flags(&self) -> [Vec<&'static str>; 2] {
+        let Some(command) = commands::find(self.name.as_bytes()) else {
+            return [vec!["noscript", "fast"], Vec::new()];
+        };
+        let waits = !matches!(command.blocks, Blocks::Never | Blocks::UntilFinished);
+        let has_fixed_keys = matches!(
+            command.keys,
+            Keys::None | Keys::Keyspace | Keys::Range { .. }
+        );
+        let flags = [
+            self.is_write.then_some("write"),
+            (command.effect == Effect::Read).then_some("readonly"),
+            (command.effect == Effect::Write).then_some("denyoom"),
+            (command.effect == Effect::Publish).then_some("pubsub"),
+            (!command.in_scripts).then_some("noscript"),
+            waits.then_some("blocking"),
+            self.is_plain.then_some("fast"),
+            (!has_fixed_keys).then_some("movablekeys"),
+        ];
+        let categories = [
+            matches!(command.reads, Reads::Always).then_some("@read"),
+            command.has_effect().then_some("@write"),
+            waits.then_some("@blocking"),
+        ];
+        [&flags[..], &categories[..]].map(|words| words.iter().flatten().copied().collect())
+    }
+}
+
+/// Whether the leader will allow a command, apart from its keys. It begins with its name.
+pub fn is_allowed(access: &Access, command: &[Bytes]) -> bool {
+    commands::known(command).is_ok_and(|found| permissions::check(access, found, command).is_ok())
 }
 
 /// All commands, by name.

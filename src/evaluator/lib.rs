@@ -42,7 +42,7 @@ use db::Db;
 use error::Error;
 use scripts::Scripts;
 
-pub use catalog::{CommandInfo, check, commands, database, find, keys};
+pub use catalog::{Blocks, CommandInfo, check, commands, database, find, is_allowed, keys};
 pub use lines::{commands_of, line_of};
 pub use number::parse_integer;
 pub use reply::Reply;

@@ -15,6 +15,7 @@ fn all() -> Vec<CommandInfo> {
         is_write: false,
         is_plain: true,
         keys: (0, 0, 0),
+        blocks: sterna_evaluator::Blocks::Never,
     });
     let mut all: Vec<CommandInfo> = commands().chain(own).collect();
     all.sort_by_key(|command| command.name);

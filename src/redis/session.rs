@@ -339,7 +339,7 @@ impl Session {
     pub(super) fn program(&self, steps: Vec<Step>) -> Program {
         Program {
             protocol: self.protocol,
-            access: self.caller.program_access(),
+            access: self.caller.command_access(),
             may_wait: false,
             steps: steps.into(),
         }

@@ -12,7 +12,7 @@ use crate::number::parse_integer;
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("bitfield", -2, Effect::Write, Keys::FIRST, bitfield),
+    Command::new("bitfield", -2, Effect::Write, Keys::FIRST, bitfield).reading(),
     Command::new(
         "bitfield_ro",
         -2,

@@ -14,11 +14,11 @@ use crate::reply::Reply;
 pub(super) const BITS_MAX: usize = 1 << 32;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("setbit", 4, Effect::Write, Keys::FIRST, setbit),
+    Command::new("setbit", 4, Effect::Write, Keys::FIRST, setbit).reading(),
     Command::new("getbit", 3, Effect::Read, Keys::FIRST, getbit),
     Command::new("bitcount", -2, Effect::Read, Keys::FIRST, bitcount),
     Command::new("bitpos", -3, Effect::Read, Keys::FIRST, bitpos),
-    Command::new("bitop", -4, Effect::Write, Keys::ALL_BUT_FIRST, bitop),
+    Command::new("bitop", -4, Effect::Write, Keys::ALL_BUT_FIRST, bitop).reading(),
 ];
 
 /// Reads the number of a bit. Returns the number of its byte, and the byte in which only this bit is set.

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::lists::{end, move_item, positive};
-use super::{Command, Effect, Keys, lists, sorted_sets};
+use super::{Blocks, Command, Effect, Keys, lists, sorted_sets};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -21,58 +21,82 @@ pub(super) const COMMANDS: &[Command] = &[
         Effect::Remove,
         Keys::ALL_BUT_LAST,
         |db, arguments| pop(db, arguments, |db, key| item(db, key, End::Left)),
-    ),
+    )
+    .reading()
+    .blocking(Blocks::ForLastArgument)
+    .not_in_scripts(),
     Command::new(
         "brpop",
         -3,
         Effect::Remove,
         Keys::ALL_BUT_LAST,
         |db, arguments| pop(db, arguments, |db, key| item(db, key, End::Right)),
-    ),
+    )
+    .reading()
+    .blocking(Blocks::ForLastArgument)
+    .not_in_scripts(),
     Command::new(
         "bzpopmin",
         -3,
         Effect::Remove,
         Keys::ALL_BUT_LAST,
         |db, arguments| pop(db, arguments, |db, key| member(db, key, End::Left)),
-    ),
+    )
+    .reading()
+    .blocking(Blocks::ForLastArgument)
+    .not_in_scripts(),
     Command::new(
         "bzpopmax",
         -3,
         Effect::Remove,
         Keys::ALL_BUT_LAST,
         |db, arguments| pop(db, arguments, |db, key| member(db, key, End::Right)),
-    ),
+    )
+    .reading()
+    .blocking(Blocks::ForLastArgument)
+    .not_in_scripts(),
     Command::new(
         "lmpop",
         -4,
         Effect::Remove,
         Keys::Counted(1),
         |db, arguments| pop_many(db, arguments, LISTS),
-    ),
+    )
+    .reading(),
     Command::new(
         "zmpop",
         -4,
         Effect::Remove,
         Keys::Counted(1),
         |db, arguments| pop_many(db, arguments, SORTED_SETS),
-    ),
+    )
+    .reading(),
     Command::new(
         "blmpop",
         -5,
         Effect::Remove,
         Keys::Counted(2),
         |db, arguments| wait_for_many(db, arguments, LISTS),
-    ),
+    )
+    .reading()
+    .blocking(Blocks::ForFirstArgument),
     Command::new(
         "bzmpop",
         -5,
         Effect::Remove,
         Keys::Counted(2),
         |db, arguments| wait_for_many(db, arguments, SORTED_SETS),
-    ),
-    Command::new("brpoplpush", 4, Effect::Write, Keys::FIRST_TWO, brpoplpush),
-    Command::new("blmove", 6, Effect::Write, Keys::FIRST_TWO, blmove),
+    )
+    .reading()
+    .blocking(Blocks::ForFirstArgument),
+    Command::new("brpoplpush", 4, Effect::Write, Keys::FIRST_TWO, brpoplpush)
+        .reading()
+        .blocking(Blocks::ForLastArgument)
+        .not_in_scripts(),
+    Command::new("blmove", 6, Effect::Write, Keys::FIRST_TWO, blmove)
+        .reading()
+        .blocking(Blocks::ForLastArgument)
+        .not_in_scripts(),
 ];
 
 /// What was taken from a key, if it exists.

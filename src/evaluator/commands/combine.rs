@@ -44,21 +44,24 @@ pub(super) const COMMANDS: &[Command] = &[
         Effect::Write,
         Keys::TargetAndCounted,
         |db, arguments| write(db, arguments, Operation::Union, "zunionstore"),
-    ),
+    )
+    .reading(),
     Command::new(
         "zinterstore",
         -4,
         Effect::Write,
         Keys::TargetAndCounted,
         |db, arguments| write(db, arguments, Operation::Intersection, "zinterstore"),
-    ),
+    )
+    .reading(),
     Command::new(
         "zdiffstore",
         -4,
         Effect::Write,
         Keys::TargetAndCounted,
         |db, arguments| write(db, arguments, Operation::Difference, "zdiffstore"),
-    ),
+    )
+    .reading(),
     Command::new("zintercard", -3, Effect::Read, Keys::Counted(1), zintercard),
 ];
 

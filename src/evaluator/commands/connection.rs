@@ -7,20 +7,10 @@ use crate::error::{Error, Result};
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        name: "echo",
-        arity: 2,
-        effect: Effect::None,
-        keys: Keys::None,
-        run: |_, mut arguments| Ok(Reply::Bulk(arguments.next()?.clone())),
-    },
-    Command {
-        name: "ping",
-        arity: -1,
-        effect: Effect::None,
-        keys: Keys::None,
-        run: ping,
-    },
+    Command::new("echo", 2, Effect::None, Keys::None, |_, mut arguments| {
+        Ok(Reply::Bulk(arguments.next()?.clone()))
+    }),
+    Command::new("ping", -1, Effect::None, Keys::None, ping),
     // For transactions and scripts. Elsewhere the endpoint does it.
     Command::new(
         "select",
@@ -32,13 +22,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Ok(Reply::OK)
         },
     ),
-    Command {
-        name: "time",
-        arity: 1,
-        effect: Effect::None,
-        keys: Keys::None,
-        run: time,
-    },
+    Command::new("time", 1, Effect::None, Keys::None, time),
 ];
 
 fn ping(_: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

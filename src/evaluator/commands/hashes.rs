@@ -63,8 +63,8 @@ pub(super) const COMMANDS: &[Command] = &[
         let pairs = fields.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value)));
         Ok(Reply::Map(pairs.collect()))
     }),
-    Command::new("hincrby", 4, Effect::Write, Keys::FIRST, hincrby),
-    Command::new("hincrbyfloat", 4, Effect::Write, Keys::FIRST, hincrbyfloat),
+    Command::new("hincrby", 4, Effect::Write, Keys::FIRST, hincrby).reading(),
+    Command::new("hincrbyfloat", 4, Effect::Write, Keys::FIRST, hincrbyfloat).reading(),
     Command::new("hrandfield", -2, Effect::Read, Keys::FIRST, hrandfield),
     Command::new("hscan", -3, Effect::Read, Keys::FIRST, hscan),
 ];

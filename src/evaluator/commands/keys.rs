@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Ok(Reply::count(usize::from(is_renamed)))
         },
     ),
-    Command::new("copy", -3, Effect::Write, Keys::FIRST_TWO, copy),
+    Command::new("copy", -3, Effect::Write, Keys::FIRST_TWO, copy).reading(),
     Command::new("move", 3, Effect::Write, Keys::FIRST, move_key),
 ];
 

@@ -29,10 +29,12 @@ pub(super) const COMMANDS: &[Command] = &[
     }),
     Command::new("lpop", -2, Effect::Remove, Keys::FIRST, |db, arguments| {
         pop(db, arguments, Left, "lpop")
-    }),
+    })
+    .reading(),
     Command::new("rpop", -2, Effect::Remove, Keys::FIRST, |db, arguments| {
         pop(db, arguments, Right, "rpop")
-    }),
+    })
+    .reading(),
     Command::new("llen", 2, Effect::Read, Keys::FIRST, llen),
     Command::new("lrange", 4, Effect::Read, Keys::FIRST, lrange),
     Command::new("lindex", 3, Effect::Read, Keys::FIRST, lindex),
@@ -41,8 +43,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("linsert", 5, Effect::Write, Keys::FIRST, linsert),
     Command::new("lrem", 4, Effect::Remove, Keys::FIRST, lrem),
     Command::new("ltrim", 4, Effect::Remove, Keys::FIRST, ltrim),
-    Command::new("rpoplpush", 3, Effect::Write, Keys::FIRST_TWO, rpoplpush),
-    Command::new("lmove", 5, Effect::Write, Keys::FIRST_TWO, lmove),
+    Command::new("rpoplpush", 3, Effect::Write, Keys::FIRST_TWO, rpoplpush).reading(),
+    Command::new("lmove", 5, Effect::Write, Keys::FIRST_TWO, lmove).reading(),
 ];
 
 fn push(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply> {

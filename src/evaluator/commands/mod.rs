@@ -1,4 +1,5 @@
-//! The commands. Each file has those of one group, and lists them in its `COMMANDS`.
+//! The commands. Each file has those of one group, and lists them in its `COMMANDS`. Together these are the table of commands:
+//! permissions, scripts, the endpoint and `COMMAND` know nothing else about a command.
 
 mod bitfield;
 mod bits;
@@ -12,6 +13,7 @@ mod key_positions;
 mod keys;
 mod lcs;
 mod lists;
+pub(crate) mod permissions;
 mod place;
 mod publish;
 mod random;
@@ -49,13 +51,17 @@ pub(crate) struct Command {
     /// The number of arguments with the name. If it is negative: at least so many.
     pub(crate) arity: i32,
     pub(crate) effect: Effect,
+    pub(crate) reads: Reads,
     pub(crate) keys: Keys,
+    pub(crate) blocks: Blocks,
+    /// Whether scripts may call it.
+    pub(crate) in_scripts: bool,
     /// Evaluates it. The arguments come without the name.
     pub(crate) run: fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>,
 }
 
 impl Command {
-    /// See the fields.
+    /// One that does not block, that scripts may call, and that needs the permission to read only with [`Effect::Read`].
     const fn new(
         name: &'static str,
         arity: i32,
@@ -67,9 +73,48 @@ impl Command {
             name,
             arity,
             effect,
+            reads: if matches!(effect, Effect::Read) {
+                Reads::Always
+            } else {
+                Reads::Never
+            },
             keys,
+            blocks: Blocks::Never,
+            in_scripts: true,
             run,
         }
+    }
+
+    /// A write that replies with stored values, or makes new values of them.
+    const fn reading(self) -> Self {
+        Self {
+            reads: Reads::Always,
+            ..self
+        }
+    }
+
+    /// A write that does so with an option.
+    const fn reading_if(self, has_option: fn(&[Bytes]) -> bool) -> Self {
+        Self {
+            reads: Reads::If(has_option),
+            ..self
+        }
+    }
+
+    const fn blocking(self, blocks: Blocks) -> Self {
+        Self { blocks, ..self }
+    }
+
+    const fn not_in_scripts(self) -> Self {
+        Self {
+            in_scripts: false,
+            ..self
+        }
+    }
+
+    /// Whether it may change data or publish, and so needs the permission to write.
+    pub(crate) fn has_effect(&self) -> bool {
+        self.is_write() || self.effect == Effect::Publish
     }
 
     /// Whether it may change data. A script may do so through other commands.
@@ -89,6 +134,35 @@ pub(crate) enum Effect {
     Write,
     /// It writes, but needs no more space.
     Remove,
+    /// It sends a message to the channel in its first argument.
+    Publish,
+}
+
+/// Whether a command needs the permission to read.
+///
+/// Without it, a client learns what HTTP tells it, too: whether a key or part was there, how many there are, and the new value of a
+/// counter (`INCR` and its like).
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reads {
+    Never,
+    Always,
+    /// If this holds for the command, which begins with its name.
+    If(fn(&[Bytes]) -> bool),
+}
+
+/// Whether the endpoint may have to send a command several times, and for how long.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Blocks {
+    /// It is done at once.
+    Never,
+    /// It waits for the seconds in its first argument.
+    ForFirstArgument,
+    /// It waits for the seconds in its last argument.
+    ForLastArgument,
+    /// It waits for the milliseconds after the option `BLOCK`.
+    ForOption,
+    /// It waits for nothing, but works page by page.
+    UntilFinished,
 }
 
 /// The error for an unknown command repeats so many bytes of its name, and about as many of its arguments.
@@ -178,21 +252,11 @@ pub(crate) fn known(command: &[Bytes]) -> Result<&'static Command> {
 
 /// Checks whether the client may call a command now, and with these keys, as far as that does not depend on the data.
 fn admit(db: &Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
-    if found.is_write() && db.access.is_read_only
-        || found.effect == Effect::Read && db.access.is_write_only
-    {
-        return Err(Error::refused(format!(
-            "NOPERM this token may not run '{}'",
-            found.name
-        )));
-    }
+    permissions::check(&db.access, found, command)?;
     if found.effect == Effect::Write && db.is_space_low {
         return Err(Error::refused(
             "OOM the disk of the leader is nearly full: delete something, or add disk space",
         ));
-    }
-    if found.keys == Keys::Keyspace {
-        return db.check_all_keys();
     }
     // A script need not use the keys that it declares. Each command that it calls is checked.
     if found.effect == Effect::None {

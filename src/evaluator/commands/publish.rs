@@ -3,14 +3,14 @@
 use super::{Command, Effect, Keys};
 use crate::reply::Reply;
 
-pub(super) const COMMANDS: &[Command] = &[Command {
-    name: "publish",
-    arity: 3,
-    effect: Effect::None,
-    keys: Keys::None,
-    run: |db, mut arguments| {
+pub(super) const COMMANDS: &[Command] = &[Command::new(
+    "publish",
+    3,
+    Effect::Publish,
+    Keys::None,
+    |db, mut arguments| {
         let channel = arguments.next()?.clone();
         db.publish(channel, arguments.next()?.clone());
         Ok(Reply::ZERO)
     },
-}];
+)];

@@ -60,7 +60,8 @@ pub(super) const COMMANDS: &[Command] = &[
         Effect::Write,
         Keys::FIRST_TWO,
         zrangestore,
-    ),
+    )
+    .reading(),
     Command::new("zcount", 4, Effect::Read, Keys::FIRST, |db, arguments| {
         count(db, arguments, By::Score)
     }),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sterna_core::Token;
 
 use super::keys::type_name;
-use super::{Command, Effect, Keys};
+use super::{Blocks, Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::{Databases, Db, Waiting};
 use crate::error::{Error, Result};
@@ -35,14 +35,16 @@ pub(super) const COMMANDS: &[Command] = &[
         Effect::Remove,
         Keys::Keyspace,
         |db, arguments| flush(db, arguments, Databases::Current),
-    ),
+    )
+    .blocking(Blocks::UntilFinished),
     Command::new(
         "flushall",
         -1,
         Effect::Remove,
         Keys::Keyspace,
         |db, arguments| flush(db, arguments, Databases::All),
-    ),
+    )
+    .blocking(Blocks::UntilFinished),
 ];
 
 /// The options of a scan.

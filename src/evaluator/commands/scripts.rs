@@ -17,13 +17,7 @@ pub(super) const COMMANDS: &[Command] = &[
     eval_command("eval_ro", |db, arguments| eval(db, arguments, true)),
     eval_command("evalsha", |db, arguments| evalsha(db, arguments, false)),
     eval_command("evalsha_ro", |db, arguments| evalsha(db, arguments, true)),
-    Command {
-        name: "script",
-        arity: -2,
-        effect: Effect::None,
-        keys: Keys::None,
-        run: script,
-    },
+    Command::new("script", -2, Effect::None, Keys::None, script).not_in_scripts(),
 ];
 
 const HELP: &[&str] = &[
@@ -47,13 +41,7 @@ const fn eval_command(
     name: &'static str,
     run: fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>,
 ) -> Command {
-    Command {
-        name,
-        arity: -3,
-        effect: Effect::None,
-        keys: Keys::Counted(2),
-        run,
-    }
+    Command::new(name, -3, Effect::None, Keys::Counted(2), run).not_in_scripts()
 }
 
 fn eval(db: &mut Db<'_>, mut arguments: Arguments<'_>, is_read_only: bool) -> Result<Reply> {

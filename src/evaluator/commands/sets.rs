@@ -52,7 +52,7 @@ pub(super) const COMMANDS: &[Command] = &[
             ))
         },
     ),
-    Command::new("spop", -2, Effect::Remove, Keys::FIRST, spop),
+    Command::new("spop", -2, Effect::Remove, Keys::FIRST, spop).reading(),
     Command::new("srandmember", -2, Effect::Read, Keys::FIRST, srandmember),
     Command::new("smove", 4, Effect::Write, Keys::FIRST_TWO, smove),
     Command::new("sinter", -2, Effect::Read, Keys::EACH, |db, arguments| {
@@ -70,21 +70,24 @@ pub(super) const COMMANDS: &[Command] = &[
         Effect::Write,
         Keys::EACH,
         |db, arguments| store(db, Operation::Intersection, arguments),
-    ),
+    )
+    .reading(),
     Command::new(
         "sunionstore",
         -3,
         Effect::Write,
         Keys::EACH,
         |db, arguments| store(db, Operation::Union, arguments),
-    ),
+    )
+    .reading(),
     Command::new(
         "sdiffstore",
         -3,
         Effect::Write,
         Keys::EACH,
         |db, arguments| store(db, Operation::Difference, arguments),
-    ),
+    )
+    .reading(),
     Command::new("sintercard", -3, Effect::Read, Keys::Counted(1), sintercard),
     Command::new("sscan", -3, Effect::Read, Keys::FIRST, sscan),
 ];

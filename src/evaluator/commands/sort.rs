@@ -16,7 +16,7 @@ use crate::value::{Kind as _, Text, Value};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("sort", -2, Effect::Write, Keys::Sort, sort),
+    Command::new("sort", -2, Effect::Write, Keys::Sort, sort).reading(),
     Command::new(
         "sort_ro",
         -2,

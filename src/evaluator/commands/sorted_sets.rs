@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::lists::positive;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
-use super::{Command, Effect, Keys};
+use super::{Command, Effect, Keys, permissions};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -19,11 +19,13 @@ use crate::sorted_set::{Place, SortedSet};
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("zadd", -4, Effect::Write, Keys::FIRST, |db, arguments| {
         zadd(db, arguments, [false; 6])
-    }),
+    })
+    .reading_if(permissions::zadd_has_incr),
     Command::new("zincrby", 4, Effect::Write, Keys::FIRST, |db, arguments| {
         // It is a `ZADD` with the option `INCR`.
         zadd(db, arguments, [false, false, false, false, false, true])
-    }),
+    })
+    .reading(),
     Command::new("zrem", -3, Effect::Remove, Keys::FIRST, zrem),
     Command::new("zcard", 2, Effect::Read, Keys::FIRST, zcard),
     Command::new("zscore", 3, Effect::Read, Keys::FIRST, zscore),
@@ -40,14 +42,16 @@ pub(super) const COMMANDS: &[Command] = &[
         Effect::Remove,
         Keys::FIRST,
         |db, arguments| pop(db, arguments, End::Left),
-    ),
+    )
+    .reading(),
     Command::new(
         "zpopmax",
         -2,
         Effect::Remove,
         Keys::FIRST,
         |db, arguments| pop(db, arguments, End::Right),
-    ),
+    )
+    .reading(),
     Command::new("zrandmember", -2, Effect::Read, Keys::FIRST, zrandmember),
     Command::new("zscan", -3, Effect::Read, Keys::FIRST, zscan),
 ];

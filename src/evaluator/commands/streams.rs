@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::inspect::help;
-use super::{Command, Effect, Keys};
+use super::{Blocks, Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::entry_id::EntryId;
@@ -26,7 +26,7 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
     Command::new("xdel", -3, Effect::Remove, Keys::FIRST, xdel),
     Command::new("xtrim", -4, Effect::Remove, Keys::FIRST, xtrim),
-    Command::new("xread", -4, Effect::Read, Keys::Streams, xread),
+    Command::new("xread", -4, Effect::Read, Keys::Streams, xread).blocking(Blocks::ForOption),
     Command::new("xsetid", -3, Effect::Write, Keys::FIRST, xsetid),
     Command::new("xinfo", -2, Effect::Read, Keys::SECOND, xinfo),
 ];

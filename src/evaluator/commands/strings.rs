@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::expiry::Clock;
-use super::{Command, Effect, Keys};
+use super::{Command, Effect, Keys, permissions};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("get", 2, Effect::Read, Keys::FIRST, |db, mut arguments| {
         get(db, arguments.next()?)
     }),
-    Command::new("set", -3, Effect::Write, Keys::FIRST, set),
+    Command::new("set", -3, Effect::Write, Keys::FIRST, set).reading_if(permissions::set_has_get),
     Command::new("setnx", 3, Effect::Write, Keys::FIRST, setnx),
     Command::new("setex", 4, Effect::Write, Keys::FIRST, |db, arguments| {
         set_for(db, arguments, Clock::EX, "setex")
@@ -23,9 +23,9 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("psetex", 4, Effect::Write, Keys::FIRST, |db, arguments| {
         set_for(db, arguments, Clock::PX, "psetex")
     }),
-    Command::new("getset", 3, Effect::Write, Keys::FIRST, getset),
-    Command::new("getdel", 2, Effect::Remove, Keys::FIRST, getdel),
-    Command::new("getex", -2, Effect::Remove, Keys::FIRST, getex),
+    Command::new("getset", 3, Effect::Write, Keys::FIRST, getset).reading(),
+    Command::new("getdel", 2, Effect::Remove, Keys::FIRST, getdel).reading(),
+    Command::new("getex", -2, Effect::Remove, Keys::FIRST, getex).reading(),
     Command::new("mget", -2, Effect::Read, Keys::EACH, mget),
     Command::new("mset", -3, Effect::Write, Keys::PAIRS, mset),
     Command::new("msetnx", -3, Effect::Write, Keys::PAIRS, msetnx),
@@ -51,7 +51,7 @@ pub(super) const COMMANDS: &[Command] = &[
         |db, mut arguments| add(db, arguments.next()?, arguments.integer()?),
     ),
     Command::new("decrby", 3, Effect::Write, Keys::FIRST, decrby),
-    Command::new("incrbyfloat", 3, Effect::Write, Keys::FIRST, incrbyfloat),
+    Command::new("incrbyfloat", 3, Effect::Write, Keys::FIRST, incrbyfloat).reading(),
     Command::new("append", 3, Effect::Write, Keys::FIRST, append),
     Command::new(
         "strlen",
@@ -62,7 +62,7 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
     Command::new("getrange", 4, Effect::Read, Keys::FIRST, getrange),
     Command::new("substr", 4, Effect::Read, Keys::FIRST, getrange),
-    Command::new("setrange", 4, Effect::Write, Keys::FIRST, setrange),
+    Command::new("setrange", 4, Effect::Write, Keys::FIRST, setrange).reading(),
 ];
 
 /// A string, which is empty if the key does not exist.

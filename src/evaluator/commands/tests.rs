@@ -42,6 +42,17 @@ const SAMPLES: &str = "append k:a V|bitcount k:a|bitfield k:a set u8 0 1|bitfiel
     zremrangebyscore k:z 0 1|zrevrange k:z 0 1|zrevrangebylex k:z + -|zrevrangebyscore k:z 1 0|zrevrank k:z m|zscan k:z 0|\
     zscore k:z m|zunion 2 k:y k:z|zunionstore k:n 2 k:y k:z";
 
+/// Calls whose options or arguments change what they need.
+const OPTIONS: &str = "set k:a v get|set k:a v NX GET|set k:a get|zadd k:z incr 0 m|zadd k:z XX INCR 0 m|zadd k:z inf incr|\
+    sort k:l get k:*|script flush|script FLUSH async|script load return(2)|publish k:c m";
+
+/// The commands whose samples a token may use that can only write. Their replies have no stored value but that of a counter.
+const WRITES: &str = "append decr decrby del eval expire expireat flushall flushdb hdel hmset hset hsetnx incr incrby linsert lpush \
+    lpushx lrem lset ltrim move mset msetnx persist pexpire pexpireat place psetex publish rename renamenx rpush rpushx sadd set setex \
+    setnx smove srem unlink xadd xdel xsetid xtrim zadd zrem zremrangebylex zremrangebyrank zremrangebyscore";
+/// Those whose samples any token may use.
+const PLAIN: &str = "echo evalsha evalsha_ro ping script select time unwatch";
+
 type Command = Vec<Bytes>;
 
 fn commands(text: &str) -> Vec<Command> {
@@ -71,6 +82,13 @@ fn transaction(commands: Vec<Command>) -> Step {
         watched: Some(Vec::new()),
         commands,
     }
+}
+
+/// A script that does something first, and then calls a command.
+fn in_script(first: &str, command: &Command) -> Command {
+    let mut script = commands(&format!("eval {first}return(redis.call(unpack(ARGV))) 0")).remove(0);
+    script.extend_from_slice(command);
+    script
 }
 
 fn with_prefix() -> Access {
@@ -126,7 +144,11 @@ fn evaluate(batch: Batch) -> (String, Evaluation) {
 
 /// Checks that a step gets this error and changes nothing, and that its neighbours in a pipeline are done.
 fn check_refused(access: &Access, step: Step, error: &str) {
-    let mut steps = pipeline("incr k:before|incr k:after");
+    let mut steps = pipeline(if access.is_read_only {
+        "exists k:a|exists k:b"
+    } else {
+        "incr k:before|incr k:after"
+    });
     let (_, expected) = evaluate(batch(access, steps.clone()));
     let shown = format!("{step:?}");
     steps.insert(1, step);
@@ -139,13 +161,20 @@ fn check_refused(access: &Access, step: Step, error: &str) {
 /// The same for a command: alone, in a transaction, and in a script.
 fn check_refused_everywhere(access: &Access, command: &Command, error: &str) {
     check_refused(access, alone(command.clone()), error);
-    let mut queued = commands("incr k:first|publish c m");
+    let mut queued = commands(if access.is_read_only {
+        "get k:a"
+    } else {
+        "incr k:first|publish k:c m"
+    });
     queued.push(command.clone());
     let aborted = format!("EXECABORT Transaction discarded because of: {error}");
     check_refused(access, transaction(queued), &aborted);
-    let mut script =
-        commands("eval redis.call('incr','k:first')redis.call(unpack(ARGV)) 0").remove(0);
-    script.extend_from_slice(command);
+    let first = if access.is_read_only {
+        ""
+    } else {
+        "redis.call('incr','k:first')"
+    };
+    let script = in_script(first, command);
     let (reply, _) = evaluate(batch(access, vec![alone(script.clone())]));
     if !reply.contains("not allowed from script") {
         check_refused(access, alone(script), error);
@@ -187,6 +216,60 @@ fn the_table_finds_the_keys_of_every_command() {
         assert!(keys(sample).eq(named), "{sample:?}");
         let (reply, _) = evaluate(batch(&Access::default(), vec![alone(sample.clone())]));
         assert!(!reply.starts_with('-'), "{sample:?}: {reply}");
+    }
+}
+
+/// Checks that a command gets the same replies as with all permissions: alone, in a transaction, and in a script.
+fn check_allowed_everywhere(access: &Access, command: &Command) {
+    let queued = transaction(vec![command.clone()]);
+    for step in [
+        alone(command.clone()),
+        queued,
+        alone(in_script("", command)),
+    ] {
+        let expected = evaluate(batch(&Access::default(), vec![step.clone()]));
+        let found = evaluate(batch(access, vec![step]));
+        assert_eq!(found, expected, "{access:?}: {command:?}");
+    }
+}
+
+#[test]
+fn each_token_allows_the_same_alone_in_a_transaction_and_in_a_script() {
+    let reader = Access {
+        is_read_only: true,
+        ..Access::default()
+    };
+    let writer = Access {
+        is_write_only: true,
+        ..Access::default()
+    };
+    let (_, unchanged) = evaluate(batch(&reader, Vec::new()));
+    let flushes = commands("script flush|script FLUSH async");
+    let reading = commands("set k:a v get|set k:a v NX GET|zadd k:z incr 0 m|zadd k:z XX INCR 0 m");
+    let on_all_keys = "dbsize flushall flushdb keys randomkey scan";
+    for command in [commands(SAMPLES), commands(OPTIONS)].concat() {
+        let is_in = |names: &str| names.split(' ').any(|name| name == command[0]);
+        let (_, effects) = evaluate(batch(&Access::default(), vec![alone(command.clone())]));
+        let is_write = effects != unchanged || find(&command[0]).unwrap().is_write();
+        let is_flush = flushes.contains(&command);
+        let is_foreign = command == ["publish", "c", "m"];
+        for (access, is_allowed) in [
+            (&reader, !is_write && !is_flush),
+            (
+                &writer,
+                (is_in(WRITES) || is_in(PLAIN)) && !reading.contains(&command),
+            ),
+            (
+                &with_prefix(),
+                !is_in(on_all_keys) && !is_flush && !is_foreign,
+            ),
+        ] {
+            if is_allowed {
+                check_allowed_everywhere(access, &command);
+            } else {
+                check_refused_everywhere(access, &command, "NOPERM");
+            }
+        }
     }
 }
 

@@ -10,9 +10,9 @@ use crate::reply::Reply;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("watch", -2, Effect::Read, Keys::EACH, watch),
+    Command::new("watch", -2, Effect::Read, Keys::EACH, watch).not_in_scripts(),
     // In a transaction it has no effect, and elsewhere the endpoint does it.
-    Command::new("unwatch", 1, Effect::None, Keys::None, |_, _| Ok(Reply::OK)),
+    Command::new("unwatch", 1, Effect::None, Keys::None, |_, _| Ok(Reply::OK)).not_in_scripts(),
 ];
 
 /// Replies with the versions of the keys. The endpoint keeps them for [`transaction`].

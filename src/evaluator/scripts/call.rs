@@ -18,22 +18,6 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::reply::Reply;
 
-/// Commands that scripts cannot call.
-const FORBIDDEN: [&str; 13] = [
-    "blmove",
-    "blpop",
-    "brpop",
-    "brpoplpush",
-    "bzpopmax",
-    "bzpopmin",
-    "eval",
-    "eval_ro",
-    "evalsha",
-    "evalsha_ro",
-    "script",
-    "unwatch",
-    "watch",
-];
 /// A command counts as so many instructions.
 const CALL_INSTRUCTIONS: u64 = 200;
 
@@ -78,10 +62,10 @@ impl Caller<'_, '_> {
                 "ERR Wrong number of args calling Redis command from script",
             ));
         }
-        if FORBIDDEN.contains(&found.name) {
+        if !found.in_scripts {
             return Err(refuse("ERR This Redis command is not allowed from script"));
         }
-        let is_write = found.is_write() || found.name == "publish";
+        let is_write = found.has_effect();
         if self.is_read_only && is_write {
             return Err(refuse(
                 "ERR Write commands are not allowed from read-only scripts.",

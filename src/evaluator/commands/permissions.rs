@@ -1,0 +1,59 @@
+//! What a token allows. The table of commands decides it, for a command alone, in a transaction and in a script.
+
+use bytes::Bytes;
+use sterna_core::evaluation::Access;
+
+use super::{Command, Effect, Keys, Reads};
+use crate::error::{Error, Result};
+use crate::scripts::ScriptUse;
+
+/// Checks everything but single keys. `command` begins with its name.
+pub(crate) fn check(access: &Access, found: &Command, command: &[Bytes]) -> Result<()> {
+    let name = found.name;
+    // It takes away the scripts of all tokens.
+    let flushes_scripts =
+        name == "script" && matches!(ScriptUse::of(command), Some(ScriptUse::Flush));
+    if access.is_read_only && (found.has_effect() || flushes_scripts) {
+        return Err(Error::refused(format!(
+            "NOPERM this token may not run '{name}': it needs the permission `write`"
+        )));
+    }
+    let reads = || match found.reads {
+        Reads::Never => false,
+        Reads::Always => true,
+        Reads::If(has_option) => has_option(command),
+    };
+    if access.is_write_only && reads() {
+        return Err(Error::refused(format!(
+            "NOPERM this token may not run '{name}': it needs the permission `read`"
+        )));
+    }
+    let Some(prefix) = &access.prefix else {
+        return Ok(());
+    };
+    if found.keys == Keys::Keyspace || flushes_scripts {
+        return Err(Error::refused(
+            "NOPERM this token may only use keys with a prefix, and no commands on all keys or scripts",
+        ));
+    }
+    let channel = command.get(1).filter(|_| found.effect == Effect::Publish);
+    if channel.is_some_and(|channel| !channel.starts_with(prefix)) {
+        return Err(Error::refused("NOPERM this token may not use this channel"));
+    }
+    Ok(())
+}
+
+/// Whether a `SET` replies with the old value. Its options follow the value.
+pub(super) fn set_has_get(command: &[Bytes]) -> bool {
+    let mut options = command.iter().skip(3);
+    options.any(|option| option.eq_ignore_ascii_case(b"get"))
+}
+
+/// Whether a `ZADD` replies with a score. Its options stand before the first score, and consist of letters.
+pub(super) fn zadd_has_incr(command: &[Bytes]) -> bool {
+    let is_option = |word: &&Bytes| {
+        word.iter().all(u8::is_ascii_alphabetic) && !word.eq_ignore_ascii_case(b"inf")
+    };
+    let mut options = command.iter().skip(2).take_while(is_option);
+    options.any(|option| option.eq_ignore_ascii_case(b"incr"))
+}
