@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::{FeedExpiry, FeedPosition, KeyspaceId, codec};
 use sterna_wire::Blob;
 use sterna_wire::json::Results;
-use sterna_wire::line::{Changes, Line};
+use sterna_wire::line::{Changes, Line, LineJson};
 
 use crate::api::{
     ChangesPage, ChangesQuery, KeyspacePosition, NodeHandle, Progress, RequestContext, TIMEOUT_MAX,
@@ -34,7 +34,7 @@ const VERSION: u8 = 1;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewLinesJson {
-    items: BoundedList<Line, ITEMS_MAX>,
+    items: BoundedList<LineJson, ITEMS_MAX>,
 }
 
 #[derive(Serialize)]
@@ -114,6 +114,7 @@ pub(super) async fn write<N: NodeHandle>(
     check_count(lines.items.count)?;
     let lines = lines.items.items;
     let keys: Vec<Blob> = lines.iter().map(|line| line.key.clone()).collect();
+    let lines = lines.into_iter().map(Line::try_from).collect();
     let outcomes = http.api.write_lines(lines, &request).await?;
     let results = keys.into_iter().zip(outcomes).map(|(key, outcome)| {
         let error = outcome.err().map(Problem::from);

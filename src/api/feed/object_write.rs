@@ -1,11 +1,10 @@
 //! Writes lines to keyspaces for Redis clients, as commands.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use sterna_core::Consistency;
 use sterna_core::evaluation::{Program, Step};
+use sterna_core::{Consistency, Feature};
 use sterna_evaluator::commands_of;
+use sterna_wire::line::{Change, Content, Deletion};
 
 use crate::api::error::{Error, ErrorKind};
 use crate::api::node_handle::NodeHandle;
@@ -13,7 +12,7 @@ use crate::api::objects::Answer;
 use crate::api::operations::Api;
 use crate::api::request::RequestContext;
 
-use super::write::IndexedLine;
+use super::write::{IndexedLine, Outcomes};
 
 /// A program gets no further lines after so many commands, or bytes.
 const COMMANDS_FULL: usize = 500;
@@ -26,27 +25,33 @@ impl<N: NodeHandle> Api<N> {
         &self,
         lines: Vec<IndexedLine>,
         request: &RequestContext<'_>,
-    ) -> BTreeMap<usize, Result<(), Error>> {
-        let mut outcomes = BTreeMap::new();
+    ) -> Outcomes {
+        let mut outcomes = Outcomes::new();
         let (mut steps, mut owners, mut bytes) = (Vec::new(), Vec::new(), 0);
         let now = self.node.now();
-        for (index, line) in &lines {
-            let commands = request
-                .caller
-                .check_key(&line.key.0)
-                .and_then(|()| Ok(commands_of(line, now)?));
-            let commands = match commands {
+        let has_origins = Feature::StreamOrigins.is_in(self.node.revision().level);
+        for (index, mut line) in lines {
+            if let Change::Put {
+                content: Content::Entry(id, _),
+                ..
+            }
+            | Change::Delete(Deletion::Entry(id)) = &mut line.change
+                && !has_origins
+            {
+                id.origin = None;
+            }
+            let commands = match commands_of(&line, now) {
                 Ok(commands) => commands,
                 Err(error) => {
-                    outcomes.insert(*index, Err(error));
+                    outcomes.insert(index, Err(error.into()));
                     continue;
                 }
             };
             for command in commands {
                 bytes += command.iter().map(Bytes::len).sum::<usize>();
-                owners.push((*index, line.deleted.is_some()));
+                owners.push((index, matches!(line.change, Change::Delete(_))));
                 steps.push(Step {
-                    database: line.database.unwrap_or(0),
+                    database: line.database,
                     watched: None,
                     commands: vec![command],
                 });
@@ -69,7 +74,7 @@ impl<N: NodeHandle> Api<N> {
         steps: Vec<Step>,
         owners: Vec<(usize, bool)>,
         request: &RequestContext<'_>,
-        outcomes: &mut BTreeMap<usize, Result<(), Error>>,
+        outcomes: &mut Outcomes,
     ) {
         if steps.is_empty() {
             return;

@@ -6,10 +6,9 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::{
     Collection, Consistency, Data, Feature, KeyChange, Operation, Outcome, Part, ReadWhat,
-    VersionVector, Write, WriteOp,
+    VersionVector, Wall, Write, WriteOp,
 };
-use sterna_wire::Blob;
-use sterna_wire::line::{Deleted, Line, LineError};
+use sterna_wire::line::{Change, Content, Deletion, Line, LineError};
 
 use crate::api::client_write::write_label;
 use crate::api::error::{Error, ErrorKind};
@@ -25,167 +24,148 @@ const CONCURRENT_KEYS: usize = 256;
 /// A line, and its index in the request.
 pub(super) type IndexedLine = (usize, Line);
 
+/// The outcomes of lines, by their indices.
+pub(super) type Outcomes = BTreeMap<usize, Result<(), Error>>;
+
+/// What to write for one or more lines of a key, in a keyspace that is not for Redis clients.
+struct LineWrite {
+    indices: Vec<usize>,
+    /// One, or one for each sibling.
+    ops: Vec<WriteOp>,
+    expires: Option<Wall>,
+}
+
 impl<N: NodeHandle> Api<N> {
     /// Writes lines: those of the same key in their order, others concurrently. Returns the outcomes in the order of the lines.
     pub(crate) async fn write_lines(
         &self,
-        mut lines: Vec<Line>,
+        lines: Vec<Result<Line, LineError>>,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
         self.check_feed_level()?;
-        if request.keyspace.merge == MergePolicy::Redis {
-            if !Feature::StreamOrigins.is_in(self.node.revision().level) {
-                lines.iter_mut().for_each(|line| line.origin = None);
-            }
-            let lines = lines.into_iter().enumerate().collect();
-            let outcomes = self.write_object_lines(lines, request).await;
-            return Ok(outcomes.into_values().collect());
-        }
-        let mut outcomes: BTreeMap<usize, Result<(), Error>> = BTreeMap::new();
-        let now = self.node.now();
-        let mut keys: BTreeMap<Blob, Vec<IndexedLine>> = BTreeMap::new();
+        let (mut outcomes, mut valid) = (Outcomes::new(), Vec::new());
         for (index, line) in lines.into_iter().enumerate() {
-            let line = match line.expiry() {
-                // What was there before must go, too.
-                Ok(Some(at)) if at <= now => expired(line),
-                Ok(_) => line,
-                Err(error) => {
-                    outcomes.insert(index, Err(error.into()));
-                    continue;
-                }
-            };
-            keys.entry(line.key.clone())
-                .or_default()
-                .push((index, line));
+            let line = line.map_err(Error::from);
+            match line.and_then(|line| request.caller.check_key(&line.key).map(|()| line)) {
+                Ok(line) => valid.push((index, line)),
+                Err(error) => drop(outcomes.insert(index, Err(error))),
+            }
         }
-        let keys = stream::iter(keys.into_values());
-        let written = keys.map(|lines| self.write_key_lines(lines, request));
-        let written: Vec<_> = written.buffer_unordered(CONCURRENT_KEYS).collect().await;
-        outcomes.extend(written.into_iter().flatten());
+        outcomes.extend(if request.keyspace.merge == MergePolicy::Redis {
+            self.write_object_lines(valid, request).await
+        } else {
+            self.write_plain_lines(valid, request).await
+        });
         Ok(outcomes.into_values().collect())
     }
 
-    /// Writes the lines of one key. Members and fields that follow each other are written together.
-    async fn write_key_lines(
+    async fn write_plain_lines(
         &self,
         lines: Vec<IndexedLine>,
         request: &RequestContext<'_>,
-    ) -> Vec<(usize, Result<(), Error>)> {
-        let parts_max = self.topology.limits.parts_max;
-        let mut outcomes = Vec::with_capacity(lines.len());
-        for similar in lines.chunk_by(|(_, a), (_, b)| are_similar(a, b)) {
-            for some in similar.chunks(parts_max) {
-                let written = self.write_similar(some, request).await;
-                outcomes.extend(some.iter().map(|(index, _)| (*index, written.clone())));
+    ) -> Outcomes {
+        let (mut outcomes, now) = (Outcomes::new(), self.node.now());
+        let mut keys: BTreeMap<Bytes, Vec<LineWrite>> = BTreeMap::new();
+        for (index, line) in lines {
+            let write = match self.line_write(index, &line, now) {
+                Ok(write) => write,
+                Err(error) => {
+                    outcomes.insert(index, Err(error));
+                    continue;
+                }
+            };
+            let writes = keys.entry(line.key).or_default();
+            let parts_max = self.topology.limits.parts_max;
+            let last = writes
+                .last_mut()
+                .filter(|last| last.indices.len() < parts_max);
+            if !last.is_some_and(|last| last.join(&write)) {
+                writes.push(write);
             }
+        }
+        let written =
+            stream::iter(keys).map(|(key, writes)| self.write_key_lines(key, writes, request));
+        let written: Vec<_> = written.buffer_unordered(CONCURRENT_KEYS).collect().await;
+        outcomes.extend(written.into_iter().flatten());
+        outcomes
+    }
+
+    /// Checks a line, and says what to write for it.
+    fn line_write(&self, index: usize, line: &Line, now: Wall) -> Result<LineWrite, Error> {
+        let (ops, expires) = match &line.change {
+            _ if line.database > 0 => return Err(LineError::OnlyRedis.into()),
+            Change::Expire(_) => return Err(LineError::OnlyRedis.into()),
+            Change::Put {
+                content, expires, ..
+            } => {
+                let ops = put(content)?;
+                if expires.is_some_and(|at| at <= now) {
+                    // What was there before must go, too.
+                    (vec![delete(content.deletion())?], None)
+                } else {
+                    (ops, *expires)
+                }
+            }
+            Change::Delete(deletion) => (vec![delete(deletion.clone())?], None),
+        };
+        let limits = &self.topology.limits;
+        let content = line.content();
+        check_sizes(limits, &line.key, content.map_or(0, Content::value_bytes))?;
+        if let Some(Content::FieldCounter(name, _)) = content {
+            check_name(limits, name)?;
+        }
+        ops.iter().try_for_each(|op| check_parts(limits, op))?;
+        Ok(LineWrite {
+            indices: vec![index],
+            ops,
+            expires,
+        })
+    }
+
+    async fn write_key_lines(
+        &self,
+        key: Bytes,
+        writes: Vec<LineWrite>,
+        request: &RequestContext<'_>,
+    ) -> Outcomes {
+        let mut outcomes = Outcomes::new();
+        for LineWrite {
+            indices,
+            ops,
+            expires,
+        } in writes
+        {
+            let written = self.write_ops(&key, (ops, expires), request).await;
+            outcomes.extend(indices.into_iter().map(|index| (index, written.clone())));
         }
         outcomes
     }
 
-    /// Writes lines that are [similar](are_similar).
-    async fn write_similar(
+    async fn write_ops(
         &self,
-        lines: &[IndexedLine],
+        key: &Bytes,
+        (mut ops, expires): (Vec<WriteOp>, Option<Wall>),
         request: &RequestContext<'_>,
     ) -> Result<(), Error> {
-        let Some((_, line)) = lines.first() else {
-            return Ok(());
-        };
-        let lines = lines.iter().map(|(_, line)| line);
-        let key = &line.key.0;
-        request.caller.check_key(key)?;
-        let value = |line: &Line| line.value.clone().unwrap_or_default().0;
-        let bytes = lines.clone().map(|line| value(line).len()).max();
-        check_sizes(&self.topology.limits, key, bytes.unwrap_or(0))?;
-        let member = |line: &Line| line.member.clone().unwrap_or_default().0;
-        let field = |line: &Line| line.field.clone().unwrap_or_default().0;
-        let write = |op| self.write_line(line, op, request);
-        match (Content::of(line)?, &line.deleted) {
-            (Content::Value, None) => {
-                let context = self.context(key, request).await?;
-                write(WriteOp::Put {
-                    value: value(line),
-                    context,
-                })
-                .await
-            }
-            (Content::Siblings(siblings), None) => {
-                let mut context = self.context(key, request).await?;
-                // The latest is written last.
-                for Blob(value) in siblings.iter().rev().cloned() {
-                    write(WriteOp::Put {
-                        value,
-                        context: context.take(),
-                    })
-                    .await?;
-                }
-                Ok(())
-            }
-            (Content::Value | Content::Siblings(_), Some(_)) => {
-                write(WriteOp::Delete { context: None }).await
-            }
-            (Content::Counter(sum), None) => write(set_counter(Part::Counter, sum)?).await,
-            (Content::Counter(_), Some(_)) => write(WriteOp::ResetCounter).await,
-            (Content::Collection(collection), _) => write(WriteOp::Clear(collection)).await,
-            (Content::Member, None) => {
-                write(WriteOp::ChangeSet {
-                    add: lines.map(member).collect(),
-                    remove: Vec::new(),
-                })
-                .await
-            }
-            (Content::Member, Some(_)) => {
-                write(WriteOp::ChangeSet {
-                    add: Vec::new(),
-                    remove: lines.map(member).collect(),
-                })
-                .await
-            }
-            (Content::Field, None) => {
-                let put = lines.map(|line| (field(line), value(line))).collect();
-                let (add, remove) = (Vec::new(), Vec::new());
-                write(WriteOp::ChangeMap { put, add, remove }).await
-            }
-            (Content::FieldCounter(sum), None) => {
-                let name = field(line);
-                check_name(&self.topology.limits, &name)?;
-                write(set_counter(Part::FieldCounter(name), sum)?).await
-            }
-            (Content::Field | Content::FieldCounter(_), Some(_)) => {
-                // Only one of the two things that a field may have.
-                let name = field(line);
-                let part = if line.deleted == Some(Deleted::Counter) {
-                    Part::FieldCounter(name)
-                } else {
-                    Part::Field(name)
-                };
-                write(WriteOp::Change(Box::new(KeyChange {
-                    remove: vec![part],
-                    ..KeyChange::default()
-                })))
-                .await
+        // The first value replaces what is there, and the others become its siblings.
+        if let Some(WriteOp::Put { context, .. }) = ops.first_mut() {
+            *context = self.context(key, request).await?;
+        }
+        for op in ops {
+            check_parts(&self.topology.limits, &op)?;
+            let label = write_label(&op);
+            let write = Write {
+                expires,
+                ..Write::new(key.clone(), op)
+            };
+            let outcome = self
+                .call(label, Operation::Write(Box::new(write)), request)
+                .await;
+            if !matches!(outcome, Outcome::Written(_)) {
+                return Err(self.error(&outcome, request));
             }
         }
-    }
-
-    async fn write_line(
-        &self,
-        line: &Line,
-        op: WriteOp,
-        request: &RequestContext<'_>,
-    ) -> Result<(), Error> {
-        check_parts(&self.topology.limits, &op)?;
-        let label = write_label(&op);
-        let write = Write {
-            expires: line.expiry()?,
-            ..Write::new(line.key.0.clone(), op)
-        };
-        let operation = Operation::Write(Box::new(write));
-        let outcome = self.call(label, operation, request).await;
-        if matches!(outcome, Outcome::Written(_)) {
-            return Ok(());
-        }
-        Err(self.error(&outcome, request))
+        Ok(())
     }
 
     /// What a write must replace in a `siblings` keyspace.
@@ -209,76 +189,88 @@ impl<N: NodeHandle> Api<N> {
     }
 }
 
-/// What a line is about, in a keyspace that is not for Redis clients.
-enum Content<'a> {
-    Value,
-    Siblings(&'a [Blob]),
-    Counter(i128),
-    Member,
-    Field,
-    FieldCounter(i128),
-    /// The deletion of a whole set or map.
-    Collection(Collection),
+impl LineWrite {
+    /// Adds the next line of the key, if both add members, remove members, or put fields. Returns whether it did.
+    fn join(&mut self, next: &Self) -> bool {
+        match (self.ops.as_mut_slice(), next.ops.as_slice()) {
+            _ if self.expires != next.expires => return false,
+            (
+                [WriteOp::ChangeSet { add, remove }],
+                [
+                    WriteOp::ChangeSet {
+                        add: added,
+                        remove: removed,
+                    },
+                ],
+            ) if add.is_empty() == added.is_empty() => {
+                add.extend_from_slice(added);
+                remove.extend_from_slice(removed);
+            }
+            ([WriteOp::ChangeMap { put, .. }], [WriteOp::ChangeMap { put: more, .. }]) => {
+                put.extend_from_slice(more);
+            }
+            _ => return false,
+        }
+        self.indices.extend(&next.indices);
+        true
+    }
 }
 
-impl<'a> Content<'a> {
-    fn of(line: &'a Line) -> Result<Self, Error> {
-        let is_of_redis = line.database.is_some() || line.at.is_some() || line.id.is_some();
-        if is_of_redis || line.score.is_some() {
-            return Err(Error::new(
-                ErrorKind::Unsupported,
-                "this line is from a keyspace for Redis clients: write it to one with merge = \"redis\"",
-            ));
+fn put(content: &Content) -> Result<Vec<WriteOp>, Error> {
+    let put_value = |value| WriteOp::Put {
+        value,
+        context: None,
+    };
+    Ok(vec![match content.clone() {
+        Content::Value(value) => put_value(value),
+        // The latest is written last.
+        Content::Siblings(values) => return Ok(values.into_iter().rev().map(put_value).collect()),
+        Content::Counter(sum) => set_counter(Part::Counter, sum)?,
+        Content::FieldCounter(name, sum) => set_counter(Part::FieldCounter(name), sum)?,
+        Content::Field(name, value) => WriteOp::ChangeMap {
+            put: vec![(name, value)],
+            add: Vec::new(),
+            remove: Vec::new(),
+        },
+        Content::Member(member) => WriteOp::ChangeSet {
+            add: vec![member],
+            remove: Vec::new(),
+        },
+        Content::Score(..) | Content::Item(..) | Content::Entry(..) => {
+            return Err(LineError::OnlyRedis.into());
         }
-        let deletes = |what| line.deleted == Some(what);
-        Ok(match line {
-            Line {
-                field: Some(_),
-                counter: Some(sum),
-                ..
-            } => Self::FieldCounter(*sum),
-            Line { field: Some(_), .. } if deletes(Deleted::Counter) => Self::FieldCounter(0),
-            Line {
-                field: Some(_),
-                value: Some(_),
-                ..
-            } => Self::Field,
-            Line { field: Some(_), .. } if deletes(Deleted::Value) => Self::Field,
-            Line { field: Some(_), .. } => return Err(LineError::Unclear.into()),
-            Line {
-                member: Some(_),
-                deleted: None | Some(Deleted::Member),
-                ..
-            } => Self::Member,
-            Line {
-                counter: Some(sum), ..
-            } => Self::Counter(*sum),
-            Line {
-                siblings: Some(siblings),
-                ..
-            } => Self::Siblings(siblings),
-            Line { value: Some(_), .. } => Self::Value,
-            _ if deletes(Deleted::Counter) => Self::Counter(0),
-            _ if deletes(Deleted::Value) => Self::Value,
-            _ if deletes(Deleted::Set) => Self::Collection(Collection::Set),
-            _ if deletes(Deleted::Map) => Self::Collection(Collection::Map),
-            _ => return Err(LineError::Unclear.into()),
-        })
-    }
+    }])
+}
+
+fn delete(deletion: Deletion) -> Result<WriteOp, LineError> {
+    // Only one of the two things that a field may have.
+    let remove = |part| {
+        WriteOp::Change(Box::new(KeyChange {
+            remove: vec![part],
+            ..KeyChange::default()
+        }))
+    };
+    Ok(match deletion {
+        Deletion::Value => WriteOp::Delete { context: None },
+        Deletion::Counter => WriteOp::ResetCounter,
+        Deletion::Field(name) => remove(Part::Field(name)),
+        Deletion::FieldCounter(name) => remove(Part::FieldCounter(name)),
+        Deletion::Member(member) => WriteOp::ChangeSet {
+            add: Vec::new(),
+            remove: vec![member],
+        },
+        Deletion::Set => WriteOp::Clear(Collection::Set),
+        Deletion::Map => WriteOp::Clear(Collection::Map),
+        Deletion::Item(_) | Deletion::Entry(_) | Deletion::Expiry | Deletion::Key => {
+            return Err(LineError::OnlyRedis);
+        }
+    })
 }
 
 impl From<LineError> for Error {
     fn from(error: LineError) -> Self {
         Self::new(ErrorKind::Unsupported, error.to_string())
     }
-}
-
-/// Whether two lines of a key, one after the other, can be written together.
-fn are_similar(a: &Line, b: &Line) -> bool {
-    let is_member = |line: &Line| line.member.is_some() && line.score.is_none();
-    let is_field = |line: &Line| line.field.is_some() && line.value.is_some();
-    let are_alike = is_member(a) && is_member(b) || is_field(a) && is_field(b);
-    are_alike && a.expires == b.expires && a.deleted == b.deleted
 }
 
 /// Resets a counter and adds to it in one write, so that a repetition does not count twice.
@@ -292,18 +284,4 @@ fn set_counter(counter: Part, sum: i128) -> Result<WriteOp, Error> {
         add: vec![(counter, sum)],
         ..KeyChange::default()
     })))
-}
-
-/// The deletion of what a line has, which has expired.
-fn expired(line: Line) -> Line {
-    let deleted = if line.member.is_some() {
-        Deleted::Member
-    } else {
-        Deleted::Value
-    };
-    Line {
-        expires: None,
-        deleted: Some(deleted),
-        ..line
-    }
 }

@@ -17,7 +17,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use sterna_core::Token;
 use sterna_wire::Blob;
-use sterna_wire::line::{Changes, Deleted, Line, NewLines};
+use sterna_wire::line::{Change, Changes, Content, Deletion, Line};
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -157,23 +157,23 @@ impl Fake {
     pub(crate) fn lines(&self, keyspace: &str) -> Vec<Line> {
         let mut found: Vec<Line> = Vec::new();
         for (_, line) in self.state().changes.iter().filter(|(k, _)| k == keyspace) {
-            let part = |line: &Line| (line.field.clone(), line.member.clone());
+            let replaced = match &line.change {
+                Change::Put { content, .. } => content.deletion(),
+                Change::Delete(deletion) => deletion.clone(),
+                Change::Expire(_) => continue,
+            };
             found.retain(|old| {
-                let is_same =
-                    part(old) == part(line) && old.counter.is_some() == line.counter.is_some();
-                old.key != line.key
-                    || match line.deleted {
-                        None => !is_same,
-                        Some(Deleted::Counter) => part(old) != part(line) || old.counter.is_none(),
-                        Some(Deleted::Set) => old.member.is_none(),
-                        Some(Deleted::Map) => old.field.is_none(),
-                        Some(Deleted::Key) => false,
-                        Some(_) => !is_same,
-                    }
+                let is_replaced = match (&replaced, old.content().unwrap().deletion()) {
+                    (Deletion::Key, _)
+                    | (Deletion::Set, Deletion::Member(_))
+                    | (Deletion::Map, Deletion::Field(_) | Deletion::FieldCounter(_)) => true,
+                    (replaced, part) => *replaced == part,
+                };
+                old.key != line.key || !is_replaced
             });
-            found.extend(line.deleted.is_none().then(|| line.clone()));
+            found.extend(line.content().map(|_| line.clone()));
         }
-        found.sort_by_key(|line| (line.key.clone(), line.field.clone(), line.member.clone()));
+        found.sort_by_key(|line| format!("{line:?}"));
         found
     }
 
@@ -222,10 +222,15 @@ impl State {
     fn write(&mut self, region: &str, keyspace: &str, key: &[u8], value: Option<Bytes>) -> u64 {
         self.clock += 1;
         let line = Line {
-            key: Blob(Bytes::copy_from_slice(key)),
-            deleted: value.is_none().then_some(Deleted::Value),
-            value: value.clone().map(Blob),
-            ..Line::default()
+            key: Bytes::copy_from_slice(key),
+            database: 0,
+            change: value
+                .clone()
+                .map_or(Change::Delete(Deletion::Value), |value| Change::Put {
+                    content: Content::Value(value),
+                    expires: None,
+                    version: None,
+                }),
         };
         self.changes.push((keyspace.to_owned(), line));
         let name = (keyspace.to_owned(), Token::of(key), key.to_vec());
@@ -337,7 +342,7 @@ impl State {
         let page = self.changes.iter().skip(after).take(limit);
         let next = after + page.len();
         let prefix = query.get("prefix").unwrap_or(&"").as_bytes();
-        let items = page.filter(|(k, line)| k == keyspace && line.key.0.starts_with(prefix));
+        let items = page.filter(|(k, line)| k == keyspace && line.key.starts_with(prefix));
         let page = Changes {
             items: items.map(|(_, line)| line.clone()).collect(),
             next: next.to_string(),
@@ -348,9 +353,9 @@ impl State {
     }
 
     fn add_changes(&mut self, keyspace: &str, body: &[u8]) -> Value {
-        let lines: NewLines = serde_json::from_slice(body).unwrap();
-        let results = lines.items.into_iter().map(|line| {
-            let key = line.key.clone();
+        let lines: BTreeMap<String, Vec<Line>> = serde_json::from_slice(body).unwrap();
+        let results = lines.into_values().flatten().map(|line| {
+            let key = Blob(line.key.clone());
             if let Some(code) = self.faults.pop_front() {
                 return json!({"key": key, "status": 503, "error": {"code": code, "message": "fake"}});
             }

@@ -9,7 +9,7 @@ use sterna_core::{
     StateMachine, Timestamp, Wall,
 };
 use sterna_evaluator::{Evaluator, commands_of, line_of};
-use sterna_wire::line::{Line, Renewals, Renewed};
+use sterna_wire::line::{Line, Renewals};
 
 use crate::network::{SimResult, rules, text};
 
@@ -75,11 +75,10 @@ impl Backup {
         self.lines.iter().for_each(|line| renewals.add(line));
         let mut commands = Vec::new();
         for (number, line) in (1..).zip(&self.lines) {
-            let found = match renewals.renewed(number, line) {
-                Renewed::Same => commands_of(line, now),
-                Renewed::WithoutExpiry(line) => commands_of(&line, now),
-                Renewed::Skipped => continue,
+            let Some(line) = renewals.renewed(number, line.clone()) else {
+                continue;
             };
+            let found = commands_of(&line, now);
             commands.extend(found.map_err(|why| format!("K1: {line:?} is refused: {why}"))?);
         }
         let (region, mut store) = (RegionId(9), Memory::default());

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use indicatif::ProgressBar;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
-use sterna_wire::line::Line;
+use sterna_wire::line::{Line, LineError, LineJson};
 use zstd::Decoder;
 
 use super::super::super::CommandError;
@@ -199,12 +199,13 @@ pub(super) fn sums_text(sums: &BTreeMap<String, String>) -> String {
     lines.collect()
 }
 
-/// The lines of a keyspace in a backup, with their texts.
+/// The lines of a keyspace in a backup. `None` stands for one that says nothing: an earlier release wrote a bare
+/// `{"key":"k"}` for some keys that had expired.
 pub(super) fn lines<'a>(
     folder: PathBuf,
     keyspace: &'a Keyspace,
     bar: &'a ProgressBar,
-) -> impl Iterator<Item = io::Result<(String, Line)>> + 'a {
+) -> impl Iterator<Item = io::Result<Option<Line>>> + 'a {
     let open = move |name: &String| {
         let file = bar.wrap_read(File::open(folder.join(name))?);
         Ok(BufReader::new(Decoder::new(file)?).lines())
@@ -216,11 +217,13 @@ pub(super) fn lines<'a>(
         };
         lines.into_iter().flatten().chain(error)
     });
-    texts.map(|text| {
-        let text = text?;
-        let line = serde_json::from_str(&text)?;
-        Ok((text, line))
-    })
+    texts.map(
+        |text| match serde_json::from_str::<LineJson>(&text?)?.try_into() {
+            Ok(line) => Ok(Some(line)),
+            Err(LineError::Unclear) => Ok(None),
+            Err(error) => Err(io::Error::other(error)),
+        },
+    )
 }
 
 /// Reads all lines of a keyspace in a backup, and checks that none is missing.
@@ -232,7 +235,7 @@ pub(super) fn check_lines(
 ) -> io::Result<()> {
     let mut count = 0;
     for line in lines(folder, keyspace, bar) {
-        visit(line?.1);
+        line?.into_iter().for_each(&mut visit);
         count += 1;
     }
     if count == keyspace.lines {

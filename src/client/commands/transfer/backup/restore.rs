@@ -8,8 +8,9 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use sterna_core::Consistency;
+use sterna_wire::Blob;
 use sterna_wire::json::{Limits, Status};
-use sterna_wire::line::{Deleted, Line, Renewed};
+use sterna_wire::line::{Change, Content, Deletion, Line};
 use tokio::time::Instant;
 
 use crate::http::{Client, keyspace_path};
@@ -234,9 +235,9 @@ impl RestoreArgs {
             let mut rows = Vec::new();
             for text in &page.items {
                 let line: Line = serde_json::from_str(text.get()).map_err(io::Error::from)?;
-                if line.deleted.is_some() {
+                let Some(content) = line.content() else {
                     continue;
-                }
+                };
                 if !self.replace {
                     return Err(CommandError::usage(format!(
                         "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
@@ -244,8 +245,11 @@ impl RestoreArgs {
                         job.target
                     )));
                 }
-                let key = line.key.clone();
-                let item = json!(deletion(line, &job.merge)).to_string();
+                let (key, change) = (
+                    Blob(line.key.clone()),
+                    Change::Delete(deletion(content, &job.merge)),
+                );
+                let item = json!(Line { change, ..line }).to_string();
                 if rows.last().is_none_or(|last: &Row| last.item != item) {
                     rows.push(Row { line: 0, key, item });
                 }
@@ -274,17 +278,18 @@ impl RestoreArgs {
             while !job.sender.is_full(rows.len(), bytes)
                 && let Some(line) = all.next()
             {
-                let (item, line) = line.map_err(CommandError::file("read", &self.dir))?;
-                count += 1;
-                let item = match survey.renewals.renewed(count, &line) {
-                    Renewed::Same => item,
-                    Renewed::WithoutExpiry(line) => json!(line).to_string(),
-                    Renewed::Skipped => continue,
+                let Some(line) = line.map_err(CommandError::file("read", &self.dir))? else {
+                    continue;
                 };
+                count += 1;
+                let Some(line) = survey.renewals.renewed(count, line) else {
+                    continue;
+                };
+                let item = serde_json::to_string(&line).map_err(io::Error::from)?;
                 bytes += item.len();
                 rows.push(Row {
                     line: count,
-                    key: line.key,
+                    key: Blob(line.key),
                     item,
                 });
             }
@@ -299,24 +304,15 @@ impl RestoreArgs {
     }
 }
 
-/// A line that deletes what another one says, or the whole set, map or key that this belongs to.
-fn deletion(line: Line, merge: &str) -> Line {
-    let deleted = if merge == "redis" {
-        Deleted::Key
-    } else if line.member.is_some() {
-        Deleted::Set
-    } else if line.field.is_some() {
-        Deleted::Map
-    } else if line.counter.is_some() {
-        Deleted::Counter
-    } else {
-        Deleted::Value
-    };
-    Line {
-        key: line.key,
-        database: line.database,
-        deleted: Some(deleted),
-        ..Line::default()
+/// What deletes a part, or the whole set, map or key that it belongs to.
+fn deletion(content: &Content, merge: &str) -> Deletion {
+    match content {
+        _ if merge == "redis" => Deletion::Key,
+        Content::Value(_) | Content::Siblings(_) => Deletion::Value,
+        Content::Counter(_) => Deletion::Counter,
+        Content::Member(_) => Deletion::Set,
+        Content::Field(..) | Content::FieldCounter(..) => Deletion::Map,
+        Content::Score(..) | Content::Item(..) | Content::Entry(..) => Deletion::Key,
     }
 }
 

@@ -1,6 +1,5 @@
 //! What a restore must know about all lines of a keyspace before it writes the first.
 
-use sterna_wire::Blob;
 use sterna_wire::line::{Line, Renewals};
 
 /// See the module.
@@ -16,13 +15,11 @@ pub(super) struct Survey {
 impl Survey {
     /// Takes the next line.
     pub(super) fn add(&mut self, line: &Line) {
-        let length = |blob: &Blob| blob.0.len();
-        let names = [Some(&line.key), line.field.as_ref(), line.member.as_ref()];
-        let names = names.into_iter().flatten().map(length);
-        let values = line.siblings.iter().chain(&line.entry).flatten();
-        let values = values.chain(&line.value).map(length);
-        self.key_bytes = names.fold(self.key_bytes, usize::max);
-        self.value_bytes = values.fold(self.value_bytes, usize::max);
+        self.key_bytes = self.key_bytes.max(line.key.len());
+        if let Some(content) = line.content() {
+            self.key_bytes = self.key_bytes.max(content.name_bytes());
+            self.value_bytes = self.value_bytes.max(content.value_bytes());
+        }
         self.renewals.add(line);
     }
 }

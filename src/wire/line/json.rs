@@ -1,0 +1,270 @@
+//! A line as JSON. Only this file knows which fields belong together.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Change, Content, Deletion, EntryId, Line, LineError, Version};
+use crate::{Blob, Utc};
+
+/// The fields of a [`Line`], which may not make sense together. Read this to report a wrong line by its key.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LineJson {
+    /// The key.
+    pub key: Blob,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    database: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    field: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    member: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    siblings: Option<Vec<Blob>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    counter: Option<i128>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    score: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    entry: Option<Vec<Blob>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timestamp: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<Deleted>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Deleted {
+    Value,
+    Counter,
+    Set,
+    Map,
+    Member,
+    Item,
+    Entry,
+    Expiry,
+    Key,
+}
+
+impl TryFrom<LineJson> for Line {
+    type Error = LineError;
+
+    fn try_from(mut json: LineJson) -> Result<Self, LineError> {
+        let expires = json.expires.take().map(|text| match text.parse() {
+            Ok(Utc(at)) => Ok(at),
+            Err(_) => Err(LineError::Time(text)),
+        });
+        let expires = expires.transpose()?;
+        let (key, database) = (json.key.0.clone(), json.database.unwrap_or(0));
+        let version = json.timestamp.take().zip(json.region.take());
+        let change = match json.deleted {
+            Some(deleted) => json.deletion(deleted).map(Change::Delete),
+            None if json.has_content() => json.content().map(|content| Change::Put {
+                content,
+                expires,
+                version: version.map(|(timestamp, region)| Version { timestamp, region }),
+            }),
+            None => expires.map(Change::Expire),
+        };
+        let change = change.ok_or(LineError::Unclear)?;
+        Ok(Self {
+            key,
+            database,
+            change,
+        })
+    }
+}
+
+impl From<Line> for LineJson {
+    fn from(line: Line) -> Self {
+        let mut json = Self {
+            key: Blob(line.key),
+            database: Some(line.database).filter(|database| *database > 0),
+            ..Self::default()
+        };
+        match line.change {
+            Change::Put {
+                content,
+                expires,
+                version,
+            } => {
+                json.set_content(content);
+                json.expires = expires.map(|at| Utc(at).to_string());
+                (json.timestamp, json.region) = version.map(|it| (it.timestamp, it.region)).unzip();
+            }
+            Change::Expire(at) => json.expires = Some(Utc(at).to_string()),
+            Change::Delete(deletion) => json.deleted = Some(json.set_part(deletion)),
+        }
+        json
+    }
+}
+
+impl LineJson {
+    fn has_content(&self) -> bool {
+        let texts = [&self.field, &self.member, &self.value];
+        texts.iter().any(|text| text.is_some())
+            || self.siblings.is_some()
+            || self.counter.is_some()
+            || self.entry.is_some()
+    }
+
+    fn content(self) -> Option<Content> {
+        let texts = |blobs: Vec<Blob>| blobs.into_iter().map(|blob| blob.0).collect();
+        let (value, origin) = (self.value.map(|value| value.0), self.origin);
+        Some(if let Some(Blob(name)) = self.field {
+            match self.counter {
+                Some(sum) => Content::FieldCounter(name, sum),
+                None => Content::Field(name, value?),
+            }
+        } else if let Some(Blob(member)) = self.member {
+            match self.score {
+                Some(score) => Content::Score(member, score),
+                None => Content::Member(member),
+            }
+        } else if self.score.is_some() {
+            return None;
+        } else if let Some(at) = self.at {
+            Content::Item(at, value?)
+        } else if let Some(id) = self.id {
+            Content::Entry(EntryId { id, origin }, texts(self.entry?))
+        } else if let Some(sum) = self.counter {
+            Content::Counter(sum)
+        } else if let Some(siblings) = self.siblings {
+            Content::Siblings(texts(siblings))
+        } else {
+            Content::Value(value?)
+        })
+    }
+
+    fn deletion(self, deleted: Deleted) -> Option<Deletion> {
+        let (field, origin) = (self.field.map(|field| field.0), self.origin);
+        Some(match deleted {
+            Deleted::Value => field.map_or(Deletion::Value, Deletion::Field),
+            Deleted::Counter => field.map_or(Deletion::Counter, Deletion::FieldCounter),
+            Deleted::Member => Deletion::Member(self.member?.0),
+            Deleted::Item => Deletion::Item(self.at?),
+            Deleted::Entry => Deletion::Entry(EntryId {
+                id: self.id?,
+                origin,
+            }),
+            Deleted::Expiry => Deletion::Expiry,
+            Deleted::Set => Deletion::Set,
+            Deleted::Map => Deletion::Map,
+            Deleted::Key => Deletion::Key,
+        })
+    }
+
+    fn set_content(&mut self, content: Content) {
+        let blobs = |texts: Vec<Bytes>| Some(texts.into_iter().map(Blob).collect());
+        self.set_part(content.deletion());
+        match content {
+            Content::Value(value) | Content::Field(_, value) | Content::Item(_, value) => {
+                self.value = Some(Blob(value));
+            }
+            Content::Siblings(values) => self.siblings = blobs(values),
+            Content::Counter(sum) | Content::FieldCounter(_, sum) => self.counter = Some(sum),
+            Content::Member(_) => {}
+            Content::Score(_, score) => self.score = Some(score),
+            Content::Entry(_, fields) => self.entry = blobs(fields),
+        }
+    }
+
+    /// Sets the fields that name a part. Returns what a line says that deletes it.
+    fn set_part(&mut self, part: Deletion) -> Deleted {
+        match part {
+            Deletion::Value => Deleted::Value,
+            Deletion::Counter => Deleted::Counter,
+            Deletion::Field(name) => {
+                self.field = Some(Blob(name));
+                Deleted::Value
+            }
+            Deletion::FieldCounter(name) => {
+                self.field = Some(Blob(name));
+                Deleted::Counter
+            }
+            Deletion::Member(member) => {
+                self.member = Some(Blob(member));
+                Deleted::Member
+            }
+            Deletion::Item(at) => {
+                self.at = Some(at);
+                Deleted::Item
+            }
+            Deletion::Entry(EntryId { id, origin }) => {
+                (self.id, self.origin) = (Some(id), origin);
+                Deleted::Entry
+            }
+            Deletion::Expiry => Deleted::Expiry,
+            Deletion::Set => Deleted::Set,
+            Deletion::Map => Deleted::Map,
+            Deletion::Key => Deleted::Key,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(rest: &str) -> (String, Result<Line, LineError>) {
+        let text = format!(r#"{{"key":"k"{rest}}}"#);
+        let json: LineJson = serde_json::from_str(&text).unwrap();
+        (text, json.try_into())
+    }
+
+    #[test]
+    fn every_kind_of_line_is_written_as_it_was_read() {
+        for rest in [
+            r#","value":"v","expires":"2026-12-24T10:00:00.000Z","timestamp":"1.0","region":"eu""#,
+            r#","database":3,"value":{"b64":"/w=="}"#,
+            r#","siblings":["a","b"]"#,
+            r#","counter":18446744073709551616"#,
+            r#","field":"f","value":"v""#,
+            r#","field":"f","counter":-1"#,
+            r#","member":"m""#,
+            r#","member":"m","score":"1.5""#,
+            r#","at":"80","value":"v""#,
+            r#","id":"1-1","origin":7,"entry":["a","b"]"#,
+            r#","expires":"2026-12-24T10:00:00.000Z""#,
+            r#","deleted":"value""#,
+            r#","deleted":"counter""#,
+            r#","field":"f","deleted":"value""#,
+            r#","field":"f","deleted":"counter""#,
+            r#","member":"m","deleted":"member""#,
+            r#","at":"80","deleted":"item""#,
+            r#","id":"1-1","deleted":"entry""#,
+            r#","deleted":"expiry""#,
+            r#","deleted":"set""#,
+            r#","deleted":"map""#,
+            r#","deleted":"key""#,
+        ] {
+            let (text, line) = parse(rest);
+            assert_eq!(serde_json::to_string(&line.unwrap()).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn a_line_that_says_too_little_is_refused() {
+        for rest in [
+            "",
+            r#","field":"f""#,
+            r#","at":"80""#,
+            r#","entry":["a","b"]"#,
+            r#","value":"v","score":"1""#,
+            r#","deleted":"member""#,
+        ] {
+            assert_eq!(parse(rest).1, Err(LineError::Unclear), "{rest}");
+        }
+    }
+}
