@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::{
-    Collection, Consistency, Data, Feature, KeyChange, Operation, Outcome, Part, ReadWhat,
-    VersionVector, Wall, Write, WriteOp,
+    Collection, Consistency, Data, KeyChange, Operation, Outcome, Part, ReadWhat, VersionVector,
+    Wall, Write, WriteOp,
 };
 use sterna_wire::line::{Change, Content, Deletion, Line, LineError};
 
