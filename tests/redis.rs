@@ -1,4 +1,4 @@
-//! Compares the Redis endpoint with the real server.
+//! The Redis endpoint of real processes: compared with the real server, with subscribers, and behind a load balancer.
 #![cfg(test)]
 
 #[path = "harness/command.rs"]
@@ -6,8 +6,12 @@ mod command;
 #[expect(dead_code, reason = "other tests use the rest")]
 #[path = "harness/lifecycle.rs"]
 mod lifecycle;
+#[path = "endpoint/load_balancer.rs"]
+mod load_balancer;
 #[path = "harness/process.rs"]
 mod process;
+#[path = "endpoint/subscribers.rs"]
+mod subscribers;
 #[path = "harness/topology.rs"]
 mod topology;
 #[path = "harness/wait.rs"]
@@ -29,19 +33,24 @@ const SEEDS: Range<u64> = 0..20;
 
 const KEYSPACE: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
 
-/// A cluster with these nodes, and their addresses for Redis clients.
-async fn start<const N: usize>(
-    regions: &[(&str, usize)],
-    nodes: [&str; N],
-) -> (ProcessCluster, [String; N]) {
-    let addresses = nodes.map(|_| format!("127.0.0.1:{}", free_port()));
+/// A cluster whose nodes do not run yet, and their addresses for Redis clients.
+fn prepare<const N: usize>(regions: &[(&str, usize)]) -> (ProcessCluster, [String; N]) {
+    let addresses = [(); N].map(|()| format!("127.0.0.1:{}", free_port()));
     let text = topology("redis", regions, "", KEYSPACE);
     let mut lines = addresses.iter().map(|one| format!("redis = \"{one}\"\n"));
     let parts = text.split_inclusive('\n').map(|line| {
         let added = line.starts_with("peer = ").then(|| lines.next().unwrap());
         added.unwrap_or_default() + line
     });
-    let mut cluster = ProcessCluster::new(&parts.collect::<String>());
+    (ProcessCluster::new(&parts.collect::<String>()), addresses)
+}
+
+/// A cluster with these nodes, and their addresses for Redis clients.
+async fn start<const N: usize>(
+    regions: &[(&str, usize)],
+    nodes: [&str; N],
+) -> (ProcessCluster, [String; N]) {
+    let (mut cluster, addresses) = prepare(regions);
     cluster.start_all(&nodes).await;
     cluster.succeed(nodes[0], &["upgrade", "finish"]);
     (cluster, addresses)

@@ -19,10 +19,12 @@ use crate::net::{AdminCertificate, HttpTls};
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// The first byte of a client that speaks TLS.
 const TLS_HANDSHAKE: u8 = 22;
-/// TCP user timeout: a client that does not take a reply must not keep it in memory.
-const STALL_MAX: Duration = Duration::from_secs(30);
 /// After this time without bytes, the kernel asks the client whether it is still there.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// It asks again so often, several times within [`Protocol::STALL_MAX`], so that a lost probe ends no connection.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
+/// Without [`Protocol::STALL_MAX`], a client has vanished after so many probes: two minutes in all.
+const PROBES_MAX: u32 = 21;
 /// After the last reply, a connection is read for this long and this many bytes. Closing it with unread bytes would
 /// reset it, and the client might lose the reply.
 const LINGER_MAX: Duration = Duration::from_secs(30);
@@ -77,6 +79,9 @@ pub(crate) enum Rejection {
 
 /// Serves connections.
 pub(crate) trait Protocol: Send + Sync + 'static {
+    /// TCP user timeout: a client that takes nothing for so long is disconnected, so that its reply does not stay in memory.
+    const STALL_MAX: Option<Duration> = Some(Duration::from_secs(30));
+
     /// Serves a connection until it ends, and returns it unless it can be closed at once. After `close`, it takes no further requests.
     fn serve<S>(
         &self,
@@ -215,7 +220,7 @@ struct Connection<P> {
 
 impl<P: Protocol> Connection<P> {
     async fn run(self, stream: TcpStream, address: SocketAddr) {
-        if let Err(error) = configure(&stream) {
+        if let Err(error) = configure::<P>(&stream) {
             tracing::debug!(%error, "configure connection");
             return;
         }
@@ -258,13 +263,16 @@ impl<P> Drop for Connection<P> {
     }
 }
 
-fn configure(stream: &TcpStream) -> std::io::Result<()> {
+fn configure<P: Protocol>(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
     // A client that has vanished must not keep its connection.
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE_MAX))?;
+    let probes = TcpKeepalive::new()
+        .with_time(SILENCE_MAX)
+        .with_interval(PROBE_EVERY);
+    socket.set_tcp_keepalive(&probes.with_retries(PROBES_MAX))?;
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(STALL_MAX))?;
+    socket.set_tcp_user_timeout(P::STALL_MAX)?;
     Ok(())
 }
 

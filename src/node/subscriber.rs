@@ -87,6 +87,11 @@ impl Subscriber {
         }
     }
 
+    /// The keyspace to which its channels belong.
+    pub fn keyspace(&self) -> KeyspaceId {
+        self.keyspace
+    }
+
     /// The channels or patterns to which it subscribes, in order.
     pub fn names(&self, kind: TopicKind) -> impl Iterator<Item = &Bytes> {
         self.names.get(&kind).into_iter().flatten()

@@ -20,6 +20,8 @@ pub(super) enum Next {
     Batch,
     /// The connection ends.
     Close,
+    /// The next command waits until the rate of its token allows it.
+    Throttle,
 }
 
 /// How the last step of a batch differs from others.
@@ -64,7 +66,7 @@ impl Batch {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.steps.is_empty() && self.replies.is_empty() && self.next == Next::Batch
+        self.steps.is_empty() && self.replies.is_empty() && self.next != Next::Close
     }
 
     /// Whether no other command may be added.
@@ -83,6 +85,12 @@ impl Batch {
     pub(super) fn reply(&mut self, reply: Bytes) {
         self.bytes += reply.len();
         self.replies.push((self.steps.len(), reply));
+    }
+
+    /// The reply to the last command, unless that is a step.
+    pub(super) fn last_reply(&self) -> Option<&Bytes> {
+        let (steps, reply) = self.replies.last()?;
+        (*steps == self.steps.len()).then_some(reply)
     }
 
     /// Puts the replies of the steps between the others.

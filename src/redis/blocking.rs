@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Program, Step};
+use sterna_evaluator::{Blocks, find};
 
 use super::reply::length;
 
@@ -19,22 +20,21 @@ pub(super) enum Patience {
     Flush,
 }
 
-/// How long this command may wait. `name` is in small letters.
-pub(super) fn patience(name: &[u8], command: &[Bytes]) -> Patience {
-    let (timeout, unit) = match name {
-        b"blpop" | b"brpop" | b"blmove" | b"brpoplpush" | b"bzpopmin" | b"bzpopmax" => {
-            (command.last(), 1.0)
-        }
-        b"blmpop" | b"bzmpop" => (command.get(1), 1.0),
-        b"xread" | b"xreadgroup" => {
+/// How long this command may wait.
+pub(super) fn patience(command: &[Bytes]) -> Patience {
+    let found = command.first().and_then(|name| find(name));
+    let (timeout, unit) = match found.map_or(Blocks::Never, |found| found.blocks) {
+        Blocks::ForLastArgument => (command.last(), 1.0),
+        Blocks::ForFirstArgument => (command.get(1), 1.0),
+        Blocks::ForOption => {
             let is_block = |argument: &Bytes| argument.eq_ignore_ascii_case(b"block");
             let is_streams = |argument: &&Bytes| !argument.eq_ignore_ascii_case(b"streams");
             let mut options = command.iter().take_while(is_streams);
             let found = options.any(is_block);
             (options.next().filter(|_| found), 0.001)
         }
-        b"flushdb" | b"flushall" => return Patience::Flush,
-        _ => return Patience::None,
+        Blocks::UntilFinished => return Patience::Flush,
+        Blocks::Never => return Patience::None,
     };
     let timeout = timeout.and_then(|text| std::str::from_utf8(text).ok()?.parse::<f64>().ok());
     match timeout.and_then(|count| Duration::try_from_secs_f64(count * unit).ok()) {

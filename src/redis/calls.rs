@@ -73,7 +73,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    /// Sends a program until it has found something to take, its timeout has passed, or its client has left.
+    /// Sends a program until it has found something to take, its timeout has passed, its token has ended, or its client has left.
     pub(super) async fn block(
         &mut self,
         mut program: Program,
@@ -88,9 +88,10 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             let replies = self.call(query, api, close).await?;
             blocking::replace(&mut program, &last_ids, replies);
         }
-        let caller = self.session.caller.clone();
-        let mut is_there = !self.has_left;
+        let mut is_there = !self.input.has_left;
         while is_there {
+            self.session.identify(api);
+            let caller = self.session.caller.clone();
             let left = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
             let wait = left.unwrap_or(WAIT_MAX).min(WAIT_MAX);
             program.may_wait = !wait.is_zero() && !close.is_cancelled();
@@ -120,7 +121,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Ok(encoded(&Reply::NullArray, self.session.protocol))
     }
 
-    /// Sends a program until it is served, or it is better to tell its client that it was not.
+    /// Sends a program until it is served, its client has left, or it is better to tell its client that it was not.
     async fn persist(
         &mut self,
         program: &Program,
@@ -138,7 +139,11 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 }
             };
             self.pause(api).await;
-            let patience = if !self.may_repeat() {
+            self.session.identify(api);
+            // Only a flush goes on after its client has left.
+            let patience = if self.input.has_left && !program.may_wait {
+                Duration::ZERO
+            } else if !self.may_repeat() {
                 UNSERVED_MAX
             } else if why.kind == ErrorKind::Overloaded {
                 OVERLOADED_MAX
@@ -153,7 +158,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// Reads ahead between two attempts. Returns whether the client is known to be there.
-    async fn pause(&mut self, api: &Api<N>) -> bool {
+    pub(super) async fn pause(&mut self, api: &Api<N>) -> bool {
         let end = Instant::now() + PAUSE;
         let is_there = timeout_at(end, self.read_ahead(api)).await.is_err();
         sleep_until(end).await;
@@ -169,12 +174,7 @@ async fn send<N: NodeHandle>(
     api: &Api<N>,
 ) -> Result<ProgramOutcome, Error> {
     let request = request(api, caller, wait)?;
-    api.rates.count_request(caller)?;
     let done = api.evaluate(program.clone(), &request).await;
-    if let Ok(ProgramOutcome::Replies(reply)) = &done {
-        let bytes = u64::try_from(program.size() + reply.len()).unwrap_or(u64::MAX);
-        api.rates.count_bytes(caller, bytes);
-    }
     done.map_err(|why| {
         if why.kind == ErrorKind::UnknownOutcome && !may_write(program) {
             Error::new(ErrorKind::NotYet, "nobody answered in time: read again")

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sterna_evaluator::{Reply, parse_integer};
 
-use crate::api::{Api, Caller, NodeHandle};
+use crate::api::{Api, Need, NodeHandle};
 
 use super::clients::{ClientRecord, list};
 use super::login::{BAD_NAME, is_name, wrong_client_count};
@@ -115,12 +115,13 @@ impl Session {
         }
     }
 
-    /// The connections that the client may see.
+    /// The connections that the client may see and end: all for an administrator, otherwise those of its token.
     fn visible<N: NodeHandle>(&self, server: &RedisServer<N>) -> Vec<Arc<ClientRecord>> {
-        let own = match &self.caller {
-            Caller::Anybody | Caller::Admin(_) => None,
-            Caller::Stranger(_) | Caller::Token(..) => Some(self.user()),
-        };
+        let own = self
+            .caller
+            .check(Need::Admin, None)
+            .err()
+            .map(|_why| self.user());
         server.clients.visible(own)
     }
 

@@ -1,7 +1,7 @@
 //! `COMMAND`: what clients ask about the commands.
 
 use bytes::Bytes;
-use sterna_evaluator::{CommandInfo, Reply, commands, find};
+use sterna_evaluator::{Blocks, CommandInfo, Reply, check, commands, find, keys};
 
 use super::own::{OWN, unknown_subcommand, wrong_count};
 use super::reply::error;
@@ -15,7 +15,7 @@ fn all() -> Vec<CommandInfo> {
         is_write: false,
         is_plain: true,
         keys: (0, 0, 0),
-        blocks: sterna_evaluator::Blocks::Never,
+        blocks: Blocks::Never,
     });
     let mut all: Vec<CommandInfo> = commands().chain(own).collect();
     all.sort_by_key(|command| command.name);
@@ -59,31 +59,31 @@ pub(super) fn command(arguments: &[Bytes]) -> Reply {
             });
             Reply::Map(docs.collect())
         }
-        (b"getkeys", [name, ..]) => match find(name) {
-            None => error("ERR Invalid command specified"),
-            Some(found) => keys(found, rest),
-        },
+        (b"getkeys", [name, ..]) => get_keys(name, rest),
         (b"getkeys", []) => error(wrong_count("command|getkeys")),
         _ => unknown_subcommand("COMMAND", subcommand),
     }
 }
 
 fn info(command: &CommandInfo) -> Reply {
-    let flag = match (command.is_plain, command.is_write) {
-        (true, _) => "fast",
-        (false, true) => "write",
-        (false, false) => "readonly",
-    };
+    let [flags, categories] = command.flags().map(|words| {
+        Reply::Set(
+            words
+                .into_iter()
+                .map(|word| Reply::Status(word.into()))
+                .collect(),
+        )
+    });
     let (first, last, step) = command.keys;
     let integer = |number: i32| Reply::Integer(i64::from(number));
     Reply::Array(vec![
         Reply::Bulk(command.name.into()),
         integer(command.arity),
-        Reply::Set(vec![Reply::Status(flag.into())]),
+        flags,
         integer(first),
         integer(last),
         integer(step),
-        Reply::Set(Vec::new()),
+        categories,
         Reply::Array(Vec::new()),
         Reply::Array(Vec::new()),
         Reply::Array(Vec::new()),
@@ -91,22 +91,15 @@ fn info(command: &CommandInfo) -> Reply {
 }
 
 /// The keys among the arguments of a command.
-fn keys(found: CommandInfo, command: &[Bytes]) -> Reply {
-    let count = i32::try_from(command.len()).unwrap_or(i32::MAX);
-    if count != found.arity && (found.arity >= 0 || count < -found.arity) {
+fn get_keys(name: &[u8], command: &[Bytes]) -> Reply {
+    if find(name).is_none() {
+        return error("ERR Invalid command specified");
+    }
+    if check(command).is_err() {
         return error("ERR Invalid number of arguments specified for command");
     }
-    let (first, last, step) = found.keys;
-    let last = if last < 0 { count + last } else { last };
-    let positions = (first..=last).step_by(usize::try_from(step).unwrap_or(1).max(1));
-    let keys = positions.filter_map(|at| command.get(usize::try_from(at).ok()?).cloned());
-    let keys: Vec<Bytes> = if first == 0 {
-        Vec::new()
-    } else {
-        keys.collect()
-    };
-    if keys.is_empty() {
+    if keys(command).next().is_none() {
         return error("ERR The command has no key arguments");
     }
-    Reply::bulks(keys)
+    Reply::bulks(keys(command).cloned())
 }

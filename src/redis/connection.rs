@@ -6,58 +6,50 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt as _;
-use sterna_evaluator::find;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::time::Instant;
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite, WriteHalf};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, Client, NodeHandle};
 use crate::node::Subscriber;
 
-use super::RedisServer;
 use super::batch::{Batch, Next, Special};
 use super::calls::{is_passing, may_write};
 use super::clients::Registration;
-use super::memory::Memory;
-use super::own;
+use super::input::Input;
 use super::reply::{encoded, ends_with_array, error, error_text};
 use super::request::{COMMAND_BYTES_MAX, Parser, ProtocolError};
-use super::session::{Session, Silence, lowercase};
+use super::session::{Session, Silence};
 use super::subscribe::messages;
+use super::{RedisServer, audit, own};
 
-/// The read buffer of an idle connection.
-const BUFFER_BYTES_IDLE: usize = 1 << 10;
-/// A client that has sent more gets its replies before more is read.
-const BUFFER_BYTES_FULL: usize = 1 << 20;
 /// Shorter replies are not counted.
 const REPLY_BYTES_FREE: usize = 4 << 10;
 /// The longest pause within a command, and the time to log in.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
+/// So often a subscriber that gets no messages is identified again.
+const IDENTIFY_EVERY: Duration = Duration::from_secs(2);
 
 /// See the module.
 pub(super) struct Connection<'a, N: NodeHandle, S> {
     pub(super) server: &'a RedisServer<N>,
-    stream: S,
-    buffer: BytesMut,
-    parser: Parser,
+    pub(super) input: Input<S>,
+    pub(super) output: WriteHalf<S>,
+    pub(super) parser: Parser,
     /// A command that must begin the next batch.
-    held: Option<Vec<Bytes>>,
+    pub(super) held: Option<Vec<Bytes>>,
     pub(super) session: Session,
-    memory: Memory,
     /// Whether a command of this connection may have had an effect.
     pub(super) has_written: bool,
-    /// The client has closed the connection, or only its own direction: that looks the same.
-    pub(super) has_left: bool,
     /// Since when the commands that have arrived together wait in vain for a leader.
     pub(super) unserved_since: Option<Instant>,
     _registration: Registration<'a>,
 }
 
-/// The client has closed the connection.
+/// The connection ends at once.
 #[derive(Debug)]
-struct Gone;
+pub(super) struct Gone;
 
 impl From<io::Error> for Gone {
     fn from(_: io::Error) -> Self {
@@ -68,16 +60,15 @@ impl From<io::Error> for Gone {
 impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a, N, S> {
     pub(super) fn new(server: &'a RedisServer<N>, stream: S, client: Client) -> Self {
         let registration = server.clients.add(client.address);
+        let (input, output) = tokio::io::split(stream);
         Self {
             server,
-            stream,
-            buffer: BytesMut::new(),
+            input: Input::new(input),
+            output,
             parser: Parser::default(),
             held: None,
             session: Session::new(Arc::clone(&registration.record), client),
-            memory: Memory::default(),
             has_written: false,
-            has_left: false,
             unserved_since: None,
             _registration: registration,
         }
@@ -87,7 +78,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     pub(super) async fn run(mut self, close: &CancellationToken) -> Option<S> {
         let kill = self.session.record.kill.clone();
         let ended = kill.run_until_cancelled(self.serve(close)).await;
-        matches!(ended, Some(Ok(()))).then_some(self.stream)
+        matches!(ended, Some(Ok(()))).then(|| self.input.stream.unsplit(self.output))
     }
 
     async fn serve(&mut self, close: &CancellationToken) -> Result<(), Gone> {
@@ -98,7 +89,23 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 // Its token was revoked, and it does not expect a reply.
                 return Ok(());
             }
+            // Commands that were read ahead do not overtake earlier messages.
+            if let Some(waiting) = self.session.subscriber.as_ref().and_then(Subscriber::take) {
+                self.write(&messages(waiting, self.session.protocol), &api)
+                    .await?;
+                continue;
+            }
             let mut batch = self.collect(&api);
+            if batch.is_empty() && batch.next == Next::Throttle {
+                self.pause(&api).await;
+                if self.input.has_left || close.is_cancelled() {
+                    let text = "ERR the token has exceeded its rate: this command and those after it were not done";
+                    return self
+                        .write(&encoded(&error(text), self.session.protocol), &api)
+                        .await;
+                }
+                continue;
+            }
             if batch.is_empty() {
                 self.unserved_since = None;
                 if !self.next(&api, close).await? {
@@ -113,8 +120,11 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             // What is too much for the budget is written, too: the commands were done.
             let is_counted = replies.len() > REPLY_BYTES_FREE;
             let _counted = is_counted.then(|| api.budget.reserve(replies.len()));
-            self.write(&replies).await?;
-            if is_last {
+            api.rates
+                .count_bytes(&self.session.caller, replies.len() as u64);
+            self.write(&replies, &api).await?;
+            // A client that has given up waiting for a leader may have sent its commands elsewhere.
+            if is_last || self.input.has_left && self.unserved_since.is_some() {
                 return Ok(());
             }
         }
@@ -128,7 +138,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             let is_stranger = self.session.is_stranger();
             let next = match self.held.take() {
                 Some(command) => Ok(Some(command)),
-                None => self.parser.next(&mut self.buffer, is_stranger),
+                None => self.parser.next(&mut self.input.buffer, is_stranger),
             };
             let command = match next {
                 Ok(None) => break,
@@ -145,9 +155,21 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 self.held = Some(command);
                 break;
             }
+            if api.rates.count_request(&self.session.caller).is_err() {
+                (self.held, batch.next) = (Some(command), Next::Throttle);
+                break;
+            }
+            let bytes = command.iter().map(|argument| argument.len() as u64);
+            api.rates.count_bytes(&self.session.caller, bytes.sum());
             last = command.first().cloned().unwrap_or_default();
             let silence = self.session.silence;
+            let audited = api.audit.as_ref().map(|_log| audit::name(&command));
             self.session.take(command, &mut batch, self.server, api);
+            if let (Some(name), Some(reply)) = (audited, batch.last_reply())
+                && !reply.starts_with(b"+QUEUED")
+            {
+                self.session.audit(&name, reply, api);
+            }
             if self.session.silence != silence {
                 batch.is_silent = self.session.silence != Silence::None;
                 break;
@@ -158,120 +180,74 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
         }
         if !last.is_empty() {
-            let mut buffer = [0; 24];
-            let name = lowercase(&[last], &mut buffer);
-            let own = own::find(name).map(|own| own.name);
-            let known = own.or_else(|| Some(find(name)?.name));
-            self.session.show(known.unwrap_or("unknown"));
+            self.session
+                .show(own::known_name(&last).unwrap_or("unknown"));
         }
         batch
     }
 
-    async fn write(&mut self, bytes: &[u8]) -> Result<(), Gone> {
-        let written = async {
-            self.stream.write_all(bytes).await?;
-            self.stream.flush().await
-        };
-        let Some(subscriber) = &self.session.subscriber else {
-            use io::ErrorKind::{BrokenPipe, ConnectionReset};
-            return match written.await {
-                // What it has sent is done all the same.
-                Err(why) if [BrokenPipe, ConnectionReset].contains(&why.kind()) => {
-                    self.has_left = true;
-                    Ok(())
-                }
-                written => Ok(written?),
-            };
-        };
-        tokio::select! {
-            written = written => Ok(written?),
-            why = subscriber.too_slow() => {
-                tracing::info!(client = %self.session.record.address, "{why}");
-                Err(Gone)
-            }
-        }
-    }
-
     /// Reads more, and writes messages of channels. `false` if nothing will come, or nothing more may be taken.
     async fn next(&mut self, api: &Api<N>, close: &CancellationToken) -> Result<bool, Gone> {
-        let is_halfway = !self.buffer.is_empty();
-        if !is_halfway {
-            // An idle connection needs little memory.
-            self.buffer = BytesMut::new();
+        if self.input.buffer.is_empty() {
+            // It gives back what a long pipeline has taken.
+            _ = self
+                .input
+                .count_memory(&api.budget, self.session.bytes())
+                .await;
         }
-        self.buffer.reserve(BUFFER_BYTES_IDLE);
-        let is_limited = is_halfway || self.session.is_stranger();
+        let is_limited = !self.input.buffer.is_empty() || self.session.is_stranger();
+        let subscriber = self.session.subscriber.as_ref();
         let received = async {
-            match &self.session.subscriber {
+            match subscriber {
                 Some(subscriber) => subscriber.receive().await,
                 None => pending().await,
             }
         };
-        let too_long = async {
-            if is_limited {
-                tokio::time::sleep(SILENCE_MAX).await;
-            } else {
-                pending::<()>().await;
-            }
-        };
+        let may_end = subscriber.is_some() && self.session.caller.name().is_some();
         let count = tokio::select! {
             biased;
             received = received => {
                 let received = received.map_err(|_too_slow| Gone)?;
-                self.write(&messages(received, self.session.protocol)).await?;
+                self.session.identify(api);
+                if !self.session.is_stranger() {
+                    self.write(&messages(received, self.session.protocol), api).await?;
+                }
                 return Ok(true);
             }
-            count = self.stream.read_buf(&mut self.buffer) => count?,
+            count = self.input.read(&api.budget) => count?,
             () = close.cancelled() => return Ok(false),
-            () = too_long => return Err(Gone),
+            () = async { sleep(SILENCE_MAX).await }, if is_limited => return Err(Gone),
+            () = async { sleep(IDENTIFY_EVERY).await }, if may_end && !is_limited => return Ok(true),
         };
         if count == 0 {
             return Ok(false);
         }
-        while self.buffer.len() == self.buffer.capacity()
-            && self.buffer.len() < BUFFER_BYTES_FULL
-            && !api.budget.is_scarce()
+        if self
+            .input
+            .count_memory(&api.budget, self.session.bytes())
+            .await
+            .is_err()
         {
-            self.buffer.reserve(3 * self.buffer.len());
-            // An error or the end comes again with the next read.
-            match self.stream.read_buf(&mut self.buffer).now_or_never() {
-                Some(Ok(1..)) => {}
-                _ => break,
-            }
-        }
-        if self.count_memory(api).await.is_err() {
             let text =
                 "ERR the node has no memory for this command: try again later, or use another node";
             let reply = encoded(&error(text), self.session.protocol);
-            self.write(&reply).await?;
+            self.write(&reply, api).await?;
             return Ok(false);
         }
         Ok(true)
     }
 
-    async fn count_memory(&mut self, api: &Api<N>) -> Result<(), ()> {
-        let subscriptions = self.session.subscriber.as_ref();
-        let bytes = subscriptions.map_or(0, Subscriber::bytes);
-        let bytes = bytes + self.buffer.len() + self.session.bytes();
-        self.memory.hold(&api.budget, bytes).await
-    }
-
     /// Reads while a command waits. Returns when the client has left, or has sent so much that nobody would notice that.
     pub(super) async fn read_ahead(&mut self, api: &Api<N>) {
-        while !self.has_left
-            && self.buffer.len() < COMMAND_BYTES_MAX
-            && self.count_memory(api).await.is_ok()
-        {
-            self.buffer.reserve(BUFFER_BYTES_IDLE);
-            let read = self.stream.read_buf(&mut self.buffer).await;
-            self.has_left = !matches!(read, Ok(1..));
-        }
+        self.input
+            .read_ahead(&api.budget, self.session.bytes(), COMMAND_BYTES_MAX)
+            .await;
     }
 
     /// Whether the client may get an error after which libraries repeat a whole pipeline. Nobody sees where a pipeline begins, so no
     /// earlier command may have had an effect. And no later one may follow.
     pub(super) fn may_repeat(&self) -> bool {
-        let has_more = !self.buffer.is_empty() || self.held.is_some();
+        let has_more = !self.input.buffer.is_empty() || self.held.is_some();
         !self.has_written && !has_more && !self.session.is_in_transaction()
     }
 
@@ -292,6 +268,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
         let special = std::mem::take(&mut batch.special);
         let program = self.session.program(steps);
+        let steps = Arc::clone(&program.steps);
         let is_first_write = !self.has_written && may_write(&program);
         let done = match special {
             Special::Block(timeout) => self.block(program, timeout, api, close).await,
@@ -310,6 +287,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             let reply = encoded(&error(text), self.session.protocol);
             reply.repeat(count).into()
         });
+        self.session.audit_steps(&steps, &replies, api);
         match special {
             Special::Watch(keys) => replies = self.session.on_watched(&keys, replies),
             Special::Select(database) if ends_with_array(&replies) => {

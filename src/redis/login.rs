@@ -5,17 +5,29 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, NodeHandle};
 
-use super::own::{REDIS_VERSION, wrong_count};
+use super::own::{REDIS_VERSION, unauthorized, wrong_count};
 use super::reply::error;
 use super::session::Session;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+/// Each token is longer.
+const TOKEN_BYTES_MIN: usize = 32;
+
+/// What a client has said about itself.
+#[derive(Debug)]
+pub(super) enum Login {
+    None,
+    /// The text of its token. It is checked again before the client gets anything.
+    Token(String),
+    /// It has tried to use a token where it needs none.
+    Failed,
+}
 
 impl Session {
     pub(super) fn auth<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let logged_in = match arguments {
             // Without access control, a token only selects its keyspace.
-            [token] if !api.is_controlled && holder(token, api).is_none() => {
+            [token] if !is_checked(token, api) => {
                 return error(
                     "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
                      configuration is correct?",
@@ -28,29 +40,37 @@ impl Session {
         logged_in.map_or_else(error, |()| Reply::OK)
     }
 
-    /// Checks a token. `user` is its name, or `default`.
+    /// Logs in. `user` is the name of the token, or `default`.
     fn log_in<N: NodeHandle>(
         &mut self,
         user: &[u8],
-        token: &[u8],
+        password: &[u8],
         api: &Api<N>,
     ) -> Result<(), Bytes> {
-        let Some((text, holder)) = holder(token, api) else {
-            return if user == b"default" && !api.is_controlled {
-                Ok(())
-            } else {
-                Err(WRONG_PASSWORD.into())
-            };
+        if !is_checked(password, api) {
+            let is_right = user == b"default" && !self.is_stranger();
+            return is_right.then_some(()).ok_or(WRONG_PASSWORD.into());
+        }
+        let checked = check_token(user, password, api);
+        match &checked {
+            Ok(token) => self.login = Login::Token(token.clone()),
+            // Commands that were sent with `AUTH` must not reach the keyspace of those without a token.
+            Err(_) if matches!(self.caller, Caller::Anybody) => self.login = Login::Failed,
+            Err(_) => {}
+        }
+        self.identify(api);
+        checked.map(drop)
+    }
+
+    /// Finds out again who the client is: tokens and certificates end.
+    pub(super) fn identify<N: NodeHandle>(&mut self, api: &Api<N>) {
+        let found = match (&self.login, &self.client.admin) {
+            (Login::Token(token), _) => api.token_holder(token),
+            (Login::None, _) if !api.is_controlled => Ok(Caller::Anybody),
+            (Login::None, Some(certificate)) => api.administrator(certificate),
+            (Login::None | Login::Failed, _) => Err(unauthorized()),
         };
-        if user != b"default" && holder.name().map(str::as_bytes) != Some(user) {
-            return Err(WRONG_PASSWORD.into());
-        }
-        if let Err(why) = api.program_keyspace(&holder) {
-            return Err(format!("NOPERM {}", why.message).into());
-        }
-        self.token = Some(text);
-        self.caller = holder;
-        Ok(())
+        self.caller = found.unwrap_or_else(|why| Caller::Stranger(Box::new(why)));
     }
 
     pub(super) fn hello<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
@@ -113,11 +133,30 @@ impl Session {
     }
 }
 
-/// The text of a token, and who has it.
-fn holder<N: NodeHandle>(token: &[u8], api: &Api<N>) -> Option<(String, Caller)> {
-    let text = std::str::from_utf8(token).ok()?;
-    let holder = api.token_holder(text).ok()?;
-    Some((text.to_owned(), holder))
+/// Whether a password must be a token. Without access control any other is ignored, unless it looks like one that is mistyped.
+fn is_checked<N: NodeHandle>(password: &[u8], api: &Api<N>) -> bool {
+    let text = String::from_utf8_lossy(password);
+    let has_name =
+        |name: &String| text.contains(&format!("{name}.")) && text.len() > TOKEN_BYTES_MIN;
+    api.is_controlled
+        || text.starts_with("sterna.")
+        || api.node.revision().tokens.keys().any(has_name)
+}
+
+/// Returns the text of a token that is valid for this user and for Redis clients.
+fn check_token<N: NodeHandle>(user: &[u8], token: &[u8], api: &Api<N>) -> Result<String, Bytes> {
+    let text = String::from_utf8_lossy(token);
+    let is_user =
+        |holder: &Caller| user == b"default" || holder.name().map(str::as_bytes) == Some(user);
+    let holder = api
+        .token_holder(&text)
+        .ok()
+        .filter(is_user)
+        .ok_or(WRONG_PASSWORD)?;
+    match api.program_keyspace(&holder) {
+        Ok(_) => Ok(text.into_owned()),
+        Err(why) => Err(format!("NOPERM {}", why.message).into()),
+    }
 }
 
 pub(super) const BAD_NAME: &str =

@@ -1,9 +1,11 @@
 //! The endpoint for Redis clients.
 //!
 //! A connection takes all complete commands out of its buffer and sends them to the leader of the data as one program
-//! ([`sterna_core::evaluation`]). It reads ahead only while that waits. Commands that concern the connection or the node are done
+//! ([`sterna_core::evaluation`]). It reads ahead only while that waits, or while the client takes no replies.
+//! Commands that concern the connection or the node are done
 //! here. Everything that a client can make it hold has a limit: connections, bytes in flight, arguments, and half commands.
 
+mod audit;
 mod batch;
 mod blocking;
 mod calls;
@@ -12,8 +14,10 @@ mod clients;
 mod command_info;
 mod connection;
 mod info;
+mod input;
 mod login;
 mod memory;
+mod output;
 mod own;
 mod reply;
 mod request;
@@ -114,6 +118,9 @@ fn address<N: NodeHandle>(api: &Api<N>) -> &str {
 }
 
 impl<N: NodeHandle> Protocol for RedisServer<N> {
+    /// A subscriber may take its time. The connection itself ends when its replies take memory that others need.
+    const STALL_MAX: Option<Duration> = None;
+
     async fn serve<S>(&self, stream: S, client: Client, close: &CancellationToken) -> Option<S>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_evaluator::{Reply, parse_integer};
 
-use crate::api::{Api, Error, ErrorKind, NodeHandle};
+use crate::api::{Api, Error, ErrorKind, Need, NodeHandle};
 
 use super::RedisServer;
-use super::reply::{encoded, error, text};
+use super::reply::{encoded, error, error_text, text};
 use super::session::Session;
 
 /// The version of Redis whose commands there are. Clients decide by it what they use.
@@ -140,6 +140,18 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Own> {
     OWN.get(found.ok()?)
 }
 
+/// The name of any command that there is, in small letters.
+pub(super) fn known_name(name: &[u8]) -> Option<&'static str> {
+    let found = sterna_evaluator::find(name).map(|found| found.name);
+    found.or_else(|| {
+        Some(
+            OWN.iter()
+                .find(|own| name.eq_ignore_ascii_case(own.name.as_bytes()))?
+                .name,
+        )
+    })
+}
+
 impl Own {
     /// Whether it may be called with so many arguments, the name included.
     pub(super) fn accepts(&self, count: usize) -> bool {
@@ -209,7 +221,14 @@ impl Session {
             b"asking" | b"cluster" | b"readonly" | b"readwrite" => {
                 error("ERR This instance has cluster support disabled")
             }
-            b"config" => server.settings.config(arguments),
+            b"config" => {
+                let is_change = first.is_some_and(|what| what.eq_ignore_ascii_case(b"set"));
+                let need = if is_change { Need::Write } else { Need::Known };
+                match self.caller.check(need, None) {
+                    Ok(()) => server.settings.config(arguments),
+                    Err(why) => error(error_text(&why)),
+                }
+            }
             b"echo" => first.map_or(Reply::Null, |echo| Reply::Bulk(echo.clone())),
             b"function" => function(arguments),
             b"hello" => self.hello(arguments, api),
@@ -253,7 +272,11 @@ impl Session {
             b"wait" => self.wait(arguments, api),
             _ => error("ERR unknown command"),
         };
-        encoded(&reply, self.protocol)
+        let reply = encoded(&reply, self.protocol);
+        if matches!(name, b"auth" | b"hello") {
+            return [reply, self.end_foreign_subscriptions(api)].concat().into();
+        }
+        reply
     }
 
     fn select(&mut self, database: &Bytes) -> Reply {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Program, Step};
-use sterna_evaluator::{ScriptTexts, ScriptUse};
+use sterna_evaluator::{ScriptTexts, ScriptUse, is_allowed};
 
 use super::reply::length;
 use super::request::COMMAND_BYTES_MAX;
@@ -50,6 +50,11 @@ impl Scripts {
                 }
                 ScriptUse::Run(sha) => (std::slice::from_ref(sha), None),
                 ScriptUse::Exists(shas) => (shas, None),
+                ScriptUse::Flush
+                    if !is_allowed(&program.access, &["SCRIPT".into(), "FLUSH".into()]) =>
+                {
+                    continue;
+                }
                 ScriptUse::Flush => {
                     added.has_flush = true;
                     seen.clear();

@@ -15,6 +15,7 @@ use super::RedisServer;
 use super::batch::{Batch, Next, Special, size};
 use super::blocking::{Patience, patience};
 use super::clients::ClientRecord;
+use super::login::Login;
 use super::own::{self, Place};
 use super::reply::{encoded, error, integers};
 use super::request::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
@@ -28,8 +29,7 @@ pub(super) struct Session {
     pub(super) record: Arc<ClientRecord>,
     pub(super) client: Client,
     pub(super) caller: Caller,
-    /// The text of the client's access token. It is checked again for each batch.
-    pub(super) token: Option<String>,
+    pub(super) login: Login,
     /// The version of the protocol.
     pub(super) protocol: u8,
     pub(super) database: u8,
@@ -65,7 +65,7 @@ impl Session {
             record,
             client,
             caller: Caller::Anybody,
-            token: None,
+            login: Login::None,
             protocol: 2,
             database: 0,
             transaction: None,
@@ -81,22 +81,6 @@ impl Session {
         self.record.shown().name = Bytes::new();
     }
 
-    /// Finds out again who the client is: tokens may have been revoked.
-    pub(super) fn identify<N: NodeHandle>(&mut self, api: &Api<N>) {
-        self.caller = if let Some(token) = &self.token {
-            api.token_holder(token)
-                .unwrap_or_else(|why| Caller::Stranger(Box::new(why)))
-        } else if !api.is_controlled {
-            Caller::Anybody
-        } else {
-            match self.client.admin.as_ref().map(|own| api.administrator(own)) {
-                Some(Ok(admin)) => admin,
-                Some(Err(why)) => Caller::Stranger(Box::new(why)),
-                None => Caller::Stranger(Box::new(own::unauthorized())),
-            }
-        };
-    }
-
     pub(super) fn is_stranger(&self) -> bool {
         matches!(self.caller, Caller::Stranger(_))
     }
@@ -109,8 +93,13 @@ impl Session {
         self.caller.name().unwrap_or("default")
     }
 
-    /// Bytes of commands and keys that it keeps for a transaction.
+    /// The memory that it keeps, in bytes.
     pub(super) fn bytes(&self) -> usize {
+        self.transaction_bytes() + self.subscriber.as_ref().map_or(0, Subscriber::bytes)
+    }
+
+    /// Bytes of commands and keys that it keeps for a transaction.
+    fn transaction_bytes(&self) -> usize {
         let queued = self.transaction.as_ref().map_or(0, |open| open.bytes);
         queued + size(self.watched.iter().map(|(key, _)| key))
     }
@@ -122,7 +111,7 @@ impl Session {
         let place = match own::find(name) {
             Some(own) => own.place,
             // What comes before it must not wait for its reply.
-            None if patience(name, command) != Patience::None => Place::First,
+            None if patience(command) != Patience::None => Place::First,
             None => Place::Any,
         };
         match place {
@@ -195,7 +184,7 @@ impl Session {
         } else if self.transaction.is_some() {
             self.queue(command, batch);
         } else {
-            match patience(name, &command) {
+            match patience(&command) {
                 Patience::None => {}
                 Patience::Flush => batch.special = Special::Flush,
                 Patience::Endless => batch.special = Special::Block(None),
@@ -245,7 +234,7 @@ impl Session {
         if let Err(text) = check(&command) {
             return self.refuse(text, batch);
         }
-        let is_too_long = self.bytes() + size(command.iter()) > COMMAND_BYTES_MAX;
+        let is_too_long = self.transaction_bytes() + size(command.iter()) > COMMAND_BYTES_MAX;
         let Some(open) = &mut self.transaction else {
             return;
         };
@@ -309,7 +298,7 @@ impl Session {
             return self.reply(&error("ERR WATCH inside MULTI is not allowed"), batch);
         }
         let keys: Vec<Bytes> = command.iter().skip(1).cloned().collect();
-        if self.bytes() + size(keys.iter()) > COMMAND_BYTES_MAX
+        if self.transaction_bytes() + size(keys.iter()) > COMMAND_BYTES_MAX
             || self.watched.len() + keys.len() > WATCHED_MAX
         {
             return self.reply(&error("ERR the client watches too many keys"), batch);

@@ -5,7 +5,7 @@ use sterna_core::KeyspaceId;
 use sterna_core::node::{Publication, Topic, TopicKind};
 use sterna_evaluator::Reply;
 
-use crate::api::{Api, Need, NodeHandle};
+use crate::api::{Api, Error, Need, NodeHandle};
 use crate::node::{Delivery, Subscriber};
 
 use super::own::{unknown_subcommand, wrong_count};
@@ -91,7 +91,7 @@ impl Session {
         api: &Api<N>,
     ) -> Bytes {
         let (kind, word) = kind(name);
-        let keyspace = match self.may_use(topics, Need::Read, api) {
+        let keyspace = match self.may_use(kind, topics, Need::Read, api) {
             Ok(keyspace) => keyspace,
             Err(reply) => return encoded(&reply, self.protocol),
         };
@@ -148,7 +148,7 @@ impl Session {
         let [channel, message] = arguments else {
             return error(wrong_count("publish"));
         };
-        match self.may_use(std::slice::from_ref(channel), Need::Write, api) {
+        match self.may_use(TopicKind::Channel, [channel], Need::Write, api) {
             Ok(keyspace) => Reply::count(api.node.publish(Publication {
                 keyspace,
                 is_sharded: name == b"spublish",
@@ -161,14 +161,25 @@ impl Session {
 
     /// `PUBSUB`.
     pub(super) fn pubsub<N: NodeHandle>(&self, arguments: &[Bytes], api: &Api<N>) -> Reply {
-        let (Some((subcommand, rest)), Ok(keyspace)) =
-            (arguments.split_first(), self.may_use(&[], Need::Known, api))
-        else {
+        let Some((subcommand, rest)) = arguments.split_first() else {
             return error(wrong_count("pubsub"));
         };
+        let name = subcommand.to_ascii_lowercase();
+        let (need, counted) = if name.ends_with(b"numsub") {
+            (Need::Known, rest)
+        } else {
+            (Need::Read, &[][..])
+        };
+        let keyspace = match self.may_use(TopicKind::Channel, counted, need, api) {
+            Ok(keyspace) => keyspace,
+            Err(reply) => return reply,
+        };
         let names = |kind, pattern: Option<&Bytes>| {
-            let pattern = pattern.map(|pattern| &pattern[..]);
-            Reply::bulks(api.node.topics(keyspace, kind, pattern))
+            let mut names = api
+                .node
+                .topics(keyspace, kind, pattern.map(|pattern| &pattern[..]));
+            names.retain(|name| self.check_topic(kind, name).is_ok());
+            names
         };
         let numbers = |kind| {
             let numbers = rest.iter().flat_map(|name| {
@@ -182,33 +193,76 @@ impl Session {
             });
             Reply::Array(numbers.collect())
         };
-        match (subcommand.to_ascii_lowercase().as_slice(), rest) {
-            (b"channels", [] | [_]) => names(TopicKind::Channel, rest.first()),
-            (b"shardchannels", [] | [_]) => names(TopicKind::ShardChannel, rest.first()),
+        match (name.as_slice(), rest) {
+            (b"channels", [] | [_]) => Reply::bulks(names(TopicKind::Channel, rest.first())),
+            (b"shardchannels", [] | [_]) => {
+                Reply::bulks(names(TopicKind::ShardChannel, rest.first()))
+            }
             (b"numsub", _) => numbers(TopicKind::Channel),
             (b"shardnumsub", _) => numbers(TopicKind::ShardChannel),
-            (b"numpat", []) => {
-                Reply::count(api.node.topics(keyspace, TopicKind::Pattern, None).len())
-            }
+            (b"numpat", []) => Reply::count(names(TopicKind::Pattern, None).len()),
             _ => unknown_subcommand("PUBSUB", subcommand),
         }
     }
 
-    /// Checks the access to channels or patterns, and returns the keyspace to which they belong. A token for keys with a prefix is
-    /// for channels with it, too.
-    fn may_use<N: NodeHandle>(
+    /// After a login: ends all subscriptions unless the new token allows each of them. Returns what tells the client so.
+    pub(super) fn end_foreign_subscriptions<N: NodeHandle>(&mut self, api: &Api<N>) -> Bytes {
+        let Some(subscriber) = &self.subscriber else {
+            return Bytes::new();
+        };
+        let mut names = vec![&b"unsubscribe"[..], b"punsubscribe", b"sunsubscribe"];
+        names.retain(|name| subscriber.count(kind(name).0) > 0);
+        let is_allowed = names.iter().all(|name| {
+            let (kind, _) = kind(name);
+            let found = self.may_use(kind, subscriber.names(kind), Need::Read, api);
+            found.is_ok_and(|keyspace| keyspace == subscriber.keyspace())
+        });
+        if is_allowed {
+            return Bytes::new();
+        }
+        names
+            .iter()
+            .flat_map(|name| self.unsubscribe(name, &[]))
+            .collect()
+    }
+
+    /// Checks the access to channels or patterns, and returns the keyspace to which they belong.
+    fn may_use<'a, N: NodeHandle>(
         &self,
-        topics: &[Bytes],
+        kind: TopicKind,
+        topics: impl IntoIterator<Item = &'a Bytes>,
         need: Need,
         api: &Api<N>,
     ) -> Result<KeyspaceId, Reply> {
         let checked = api.program_keyspace(&self.caller).and_then(|keyspace| {
             self.caller.check(need, Some(&keyspace.name))?;
             topics
-                .iter()
-                .try_for_each(|topic| self.caller.check_key(topic))?;
+                .into_iter()
+                .try_for_each(|topic| self.check_topic(kind, topic))?;
             Ok(keyspace.id)
         });
         checked.map_err(|why| error(error_text(&why)))
+    }
+
+    /// A token for keys with a prefix is for channels with it, too, and for patterns that match no others.
+    fn check_topic(&self, kind: TopicKind, name: &[u8]) -> Result<(), Error> {
+        match kind {
+            TopicKind::Pattern => self.caller.check_key(&literal_start(name)),
+            TopicKind::Channel | TopicKind::ShardChannel => self.caller.check_key(name),
+        }
+    }
+}
+
+/// What all texts that match a pattern begin with.
+fn literal_start(mut pattern: &[u8]) -> Vec<u8> {
+    let mut start = Vec::new();
+    loop {
+        match pattern {
+            [] | [b'*' | b'?' | b'[', ..] => return start,
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => {
+                start.push(*byte);
+                pattern = rest;
+            }
+        }
     }
 }

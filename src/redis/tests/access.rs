@@ -2,12 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use sterna_core::Outcome;
+use sterna_core::evaluation::ProgramOutcome;
 use sterna_wire::hash_token;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::Instant;
 
-use super::client::Server;
-use crate::api::{Connections, NodeHandle as _};
+use super::client::{Client, Server, command, pipeline};
+use crate::api::{AuditLog, Connections, NodeHandle as _};
 use crate::node::MetadataChange;
-use crate::placement::{AccessToken, Permission};
+use crate::placement::AccessToken;
+use crate::placement::Permission::{self, Admin, Read, Write};
 
 async fn change(server: &Server, change: MetadataChange) {
     let changed = server
@@ -16,13 +21,252 @@ async fn change(server: &Server, change: MetadataChange) {
     changed.await.unwrap();
 }
 
+fn secret(name: &str) -> String {
+    format!("sterna.{name}.{}", "s".repeat(43))
+}
+
+fn token(name: &str, permissions: &[Permission]) -> AccessToken {
+    AccessToken {
+        hash: hash_token(&secret(name)),
+        permissions: permissions.iter().copied().collect(),
+        keyspace: None,
+        prefix: None,
+        expires_ms: None,
+        requests_per_second: None,
+        bytes_per_second: None,
+    }
+}
+
+async fn log_in(server: &Server, name: &str) -> Client {
+    let mut client = server.client().await;
+    assert_eq!(client.call(&format!("AUTH {}", secret(name))).await, "+OK|");
+    client
+}
+
+/// Creates a token, and returns a client that uses it.
+async fn client_with(server: &Server, name: &str, token: AccessToken) -> Client {
+    change(server, MetadataChange::CreateToken(name.to_owned(), token)).await;
+    log_in(server, name).await
+}
+
+async fn check_refused(client: &mut Client, commands: &str) {
+    for words in commands.split('|') {
+        let reply = client.call(words).await;
+        assert!(reply.starts_with("-NOPERM "), "{words}: {reply}");
+    }
+}
+
+#[tokio::test]
+async fn the_commands_of_the_endpoint_keep_to_the_token() {
+    let server = Server::start_with(Connections::default(), true).await;
+    let mut reader = client_with(&server, "r", token("r", &[Read])).await;
+    let loaded = reader.call("SCRIPT LOAD return(1)").await;
+    check_refused(
+        &mut reader,
+        "PUBLISH c m|SPUBLISH c m|CONFIG SET hz 1|SCRIPT FLUSH",
+    )
+    .await;
+    // The node has kept the script, and loads it again.
+    let sha = loaded.split('|').nth(1).unwrap();
+    assert_eq!(reader.call(&format!("EVALSHA {sha} 0")).await, ":1|");
+    assert!(format!("{:?}", server.fake.take_call()).contains("LOAD"));
+
+    let mut writer = client_with(&server, "w", token("w", &[Write])).await;
+    check_refused(
+        &mut writer,
+        "SUBSCRIBE c|PUBSUB CHANNELS|GETEX k|SET k x NX GET|BLPOP k 0",
+    )
+    .await;
+    assert_eq!(writer.call("INCR k").await, ":1|");
+
+    let prefix = Some("[ab]".to_owned());
+    let mut some = client_with(
+        &server,
+        "p",
+        AccessToken {
+            prefix,
+            ..token("p", &[Read, Write])
+        },
+    )
+    .await;
+    check_refused(
+        &mut some,
+        "PSUBSCRIBE [ab]*|SUBSCRIBE a|PUBLISH a m|PUBSUB NUMSUB a",
+    )
+    .await;
+    assert_eq!(some.call("PUBLISH [ab]c m").await, ":0|");
+}
+
+#[tokio::test]
+async fn a_command_that_waits_ends_with_its_token() {
+    for words in ["BLPOP k 0", "XREAD BLOCK 0 STREAMS k 0"] {
+        let server = Server::start_with(Connections::default(), true).await;
+        let mut client = client_with(&server, "a", token("a", &[Read, Write])).await;
+        server
+            .fake
+            .script(Outcome::Evaluated(ProgramOutcome::SendAgain));
+        server
+            .fake
+            .script(Outcome::Evaluated(ProgramOutcome::Replies(
+                "+data\r\n".into(),
+            )));
+        server.hold();
+        client.send(command(words)).await;
+        server.held().await;
+        change(&server, MetadataChange::RevokeToken("a".to_owned())).await;
+        server.release();
+        let reply = client.reply().await;
+        assert!(reply.starts_with("-NOAUTH "), "{words}: {reply}");
+    }
+}
+
+#[tokio::test]
+async fn each_command_counts_for_the_rate() {
+    let server = Server::start_with(Connections::default(), true).await;
+    for (name, words) in [
+        ("a", "INCR k"),
+        ("b", "PUBLISH c m"),
+        ("c", "MULTI|INCR k|EXEC"),
+    ] {
+        let limited = AccessToken {
+            requests_per_second: Some(100),
+            ..token(name, &[Read, Write])
+        };
+        let mut client = client_with(&server, name, limited).await;
+        let began = Instant::now();
+        client
+            .send(pipeline(words).repeat(150 / words.split('|').count()))
+            .await;
+        for _ in 0..150 {
+            assert!(!client.reply().await.starts_with('-'));
+        }
+        // Those of the first second are done at once.
+        assert!(began.elapsed().as_millis() >= 450, "{words}");
+    }
+}
+
+#[tokio::test]
+async fn a_command_that_waits_for_the_rate_is_not_done_after_its_client_has_left() {
+    let server = Server::start_with(Connections::default(), true).await;
+    let mut admin = client_with(&server, "a", token("a", &[Admin])).await;
+    let limited = AccessToken {
+        bytes_per_second: Some(10),
+        ..token("b", &[Read, Write])
+    };
+    let mut client = client_with(&server, "b", limited).await;
+    let commands = format!("RPUSH k {}|BLMOVE k m LEFT LEFT 0", "v".repeat(1000));
+    client.send(pipeline(&commands)).await;
+    assert_eq!(client.reply().await, ":1|");
+    client.stream.shutdown().await.unwrap();
+    assert!(
+        client
+            .rest()
+            .await
+            .starts_with("-ERR the token has exceeded its rate")
+    );
+    assert_eq!(admin.call("LLEN k").await, ":1|");
+}
+
+#[tokio::test]
+async fn refusals_and_flushes_are_audited() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit.log");
+    let log = AuditLog::open(&path, false).unwrap();
+    let server = Server::start_with_audit(Connections::default(), true, Some(log)).await;
+    let mut stranger = server.client().await;
+    let mut reader = client_with(&server, "r", token("r", &[Read])).await;
+    let mut admin = client_with(&server, "a", token("a", &[Admin])).await;
+    for (client, commands) in [
+        (
+            &mut stranger,
+            "AUTH hunter2|HELLO 3 AUTH r hunter2|GET k|hunter2",
+        ),
+        (
+            &mut reader,
+            "GET k|SET k hunter2|PUBLISH c m|MULTI|DEL k|EXEC|EVAL redis.call('del','k') 0",
+        ),
+        (
+            &mut admin,
+            "SET k v|FLUSHALL|MULTI|flushdb|EXEC|SCRIPT FLUSH|CLIENT KILL USER r",
+        ),
+    ] {
+        for words in commands.split('|') {
+            client.call(words).await;
+        }
+    }
+    let text = std::fs::read_to_string(path).unwrap();
+    assert!(!text.to_lowercase().contains("hunter2"));
+    let lines = text.lines().map(|line| {
+        let line: serde_json::Value = serde_json::from_str(line).unwrap();
+        ["who", "command", "reply"]
+            .map(|field| line[field].as_str().unwrap())
+            .join(" ")
+    });
+    assert_eq!(
+        lines.collect::<Vec<_>>().join("|"),
+        "- AUTH WRONGPASS|- HELLO WRONGPASS|- GET NOAUTH|- UNKNOWN NOAUTH|r SET NOPERM|r PUBLISH NOPERM|r DEL NOPERM|r EVAL NOPERM|\
+         a FLUSHALL OK|a FLUSHDB OK|a SCRIPT FLUSH OK|a CLIENT KILL OK"
+    );
+}
+
+#[tokio::test]
+async fn only_an_admin_token_sees_and_ends_the_connections_of_others() {
+    let server = Server::start_with(Connections::default(), true).await;
+    let mut admin = client_with(&server, "a", token("a", &[Admin])).await;
+    let mut other = client_with(&server, "b", token("b", &[Read, Write])).await;
+    assert!(!other.call("CLIENT LIST").await.contains("user=a "));
+    assert_eq!(other.call("CLIENT KILL USER a").await, ":0|");
+    assert!(admin.call("CLIENT LIST").await.contains("user=b "));
+    assert_eq!(admin.call("CLIENT KILL USER b").await, ":1|");
+    assert_eq!(other.rest().await, "");
+}
+
+#[tokio::test]
+async fn what_looks_like_a_token_must_be_one_also_without_access_control() {
+    let server = Server::start().await;
+    client_with(&server, "queues", token("queues", &[Read, Write])).await;
+    let right = secret("queues");
+    for at in 0..right.len() {
+        let mut wrong = right.clone();
+        wrong.replace_range(at..=at, "X");
+        for login in ["AUTH", "AUTH default", "HELLO 2 AUTH default"] {
+            let mut client = server.client().await;
+            client
+                .send(pipeline(&format!("{login} {wrong}|RPUSH jobs x")))
+                .await;
+            assert!(client.reply().await.starts_with("-WRONGPASS "), "{wrong}");
+            assert!(client.reply().await.starts_with("-NOAUTH "), "{wrong}");
+        }
+    }
+    assert_eq!(server.client().await.call("AUTH default any").await, "+OK|");
+}
+
+#[tokio::test]
+async fn command_answers_from_the_table() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    for (words, keys) in [
+        ("EVAL s 2 a b c", "*2|$1|a|$1|b|"),
+        ("ZUNIONSTORE a 1 b WEIGHTS 1", "*2|$1|a|$1|b|"),
+        ("XREAD STREAMS a b 0 0", "*2|$1|a|$1|b|"),
+        ("SORT a STORE b", "*2|$1|a|$1|b|"),
+        ("PUBLISH a b", "-ERR The command has no key arguments|"),
+    ] {
+        assert_eq!(client.call(&format!("COMMAND GETKEYS {words}")).await, keys);
+    }
+    assert_eq!(
+        client.call("COMMAND INFO BLPOP").await,
+        "*1|*10|$5|blpop|:-3|*3|+write|+noscript|+blocking|:1|:-2|:1|*3|+@read|+@write|+@blocking|*0|*0|*0|"
+    );
+}
+
 #[tokio::test]
 async fn the_password_is_a_token() {
     let server = Server::start_with(Connections::default(), true).await;
     let secret = "sterna.shop.secret";
     let token = AccessToken {
         hash: hash_token(secret),
-        permissions: BTreeSet::from([Permission::Read]),
+        permissions: BTreeSet::from([Read]),
         keyspace: Some("redis".to_owned()),
         prefix: Some("user:".to_owned()),
         expires_ms: None,

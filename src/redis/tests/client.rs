@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::super::reply::length;
 use super::super::{Options, serve};
 use crate::api::fake::Fake;
-use crate::api::{Api, Connections};
+use crate::api::{Api, AuditLog, Connections};
 
 pub(super) struct Server {
     pub(super) fake: Arc<Fake>,
@@ -29,8 +29,16 @@ impl Server {
     }
 
     pub(super) async fn start_with(connections: Connections, is_controlled: bool) -> Self {
+        Self::start_with_audit(connections, is_controlled, None).await
+    }
+
+    pub(super) async fn start_with_audit(
+        connections: Connections,
+        is_controlled: bool,
+        audit: Option<AuditLog>,
+    ) -> Self {
         let fake = Fake::new(Limits::default());
-        let api = Api::new(Arc::clone(&fake), 64 << 20, is_controlled, None).unwrap();
+        let api = Api::new(Arc::clone(&fake), 256 << 20, is_controlled, audit).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();

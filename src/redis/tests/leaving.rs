@@ -1,7 +1,7 @@
 //! Clients that leave before they have their replies.
 
-use sterna_core::Outcome;
 use sterna_core::evaluation::ProgramOutcome;
+use sterna_core::{Outcome, Unavailable};
 use tokio::io::AsyncWriteExt as _;
 
 use super::client::{Server, command, pipeline};
@@ -66,4 +66,15 @@ async fn a_pipeline_is_done_although_nobody_takes_its_replies() {
     server.release();
     server.task.await.unwrap();
     assert_eq!(server.fake.calls.lock().unwrap().len(), 10);
+}
+
+#[tokio::test]
+async fn a_command_that_waits_for_a_leader_is_not_done_after_its_client_has_left() {
+    let server = Server::start().await;
+    server
+        .fake
+        .script(Outcome::Unavailable(Unavailable::NoLeader));
+    let replies = leave(&server, "INCR a|BLPOP k 1|INCR a").await;
+    assert!(replies.starts_with("-ERR nothing happened"), "{replies}");
+    assert_eq!(server.client().await.call("GET a").await, "$-1|");
 }

@@ -136,3 +136,38 @@ async fn a_transaction_selects_nothing_while_the_leader_may_be_of_an_earlier_rel
     assert!(client.call("SELECT 3").await.contains("upgrade finish"));
     assert!(client.call("EXEC").await.starts_with("-EXECABORT"));
 }
+
+#[tokio::test]
+async fn a_long_pipeline_is_answered_although_its_client_reads_only_in_the_end() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    // Both directions take more than the buffers of the sockets.
+    let text = "v".repeat(10_000);
+    client
+        .send(command(&format!("ECHO {text}")).repeat(4000))
+        .await;
+    for _ in 0..4000 {
+        assert_eq!(client.reply().await, format!("$10000|{text}|"));
+    }
+}
+
+#[tokio::test]
+async fn beyond_the_limit_of_a_pipeline_each_command_gets_an_error() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    let pair = command(&format!("ECHO {}", "v".repeat(100_000))) + &command("INCR a");
+    client.send(pair.repeat(1500)).await;
+    let replies = client.rest().await;
+    let (done, refused) = replies.split_at(replies.find("-ERR the pipeline is too long").unwrap());
+    let (echoed, counted) = (done.matches("$100000|").count(), done.matches("|:").count());
+    assert_eq!(echoed + counted + refused.matches("-ERR ").count(), 3000);
+    assert!(
+        refused
+            .split_terminator('|')
+            .all(|reply| reply.starts_with('-'))
+    );
+    assert_eq!(
+        server.client().await.call("INCRBY a 0").await,
+        format!(":{counted}|")
+    );
+}

@@ -1,0 +1,92 @@
+//! Commands in the audit log. It gets their names and outcomes, and no arguments: these may be values or passwords.
+
+use bytes::Bytes;
+use serde::Serialize;
+use sterna_core::evaluation::Step;
+use sterna_wire::Utc;
+
+use crate::api::{Api, Entry, NodeHandle};
+
+use super::own;
+use super::reply::length;
+use super::session::Session;
+
+/// Commands that change more than some keys. They are always logged.
+const CHANGES: [&str; 5] = [
+    "CLIENT KILL",
+    "CONFIG SET",
+    "FLUSHALL",
+    "FLUSHDB",
+    "SCRIPT FLUSH",
+];
+/// The first words of errors that refuse access.
+const REFUSALS: [&str; 3] = ["NOAUTH", "NOPERM", "WRONGPASS"];
+
+/// A command in the audit log.
+#[derive(Serialize)]
+struct AuditedCommand<'a> {
+    command: &'a str,
+    /// `OK`, or the first word of its error.
+    reply: &'a str,
+}
+
+/// The name of a command for the log. What is no command may be a password.
+pub(super) fn name(command: &[Bytes]) -> String {
+    let words = |change: &&str| {
+        let mut given = command.iter();
+        change.split(' ').all(|word| {
+            given
+                .next()
+                .is_some_and(|given| given.eq_ignore_ascii_case(word.as_bytes()))
+        })
+    };
+    let change = CHANGES.into_iter().find(words);
+    let known = change.or_else(|| own::known_name(command.first()?));
+    known.unwrap_or("unknown").to_ascii_uppercase()
+}
+
+impl Session {
+    /// Logs a command that has got this reply, if it is worth a line.
+    pub(super) fn audit<N: NodeHandle>(&self, command: &str, reply: &[u8], api: &Api<N>) {
+        let Some(log) = &api.audit else {
+            return;
+        };
+        let error = String::from_utf8_lossy(reply.strip_prefix(b"-").unwrap_or(b"OK"));
+        let mut words = error.split_whitespace();
+        // `EXECABORT` names its reason.
+        let refusal = words.clone().find(|word| REFUSALS.contains(word));
+        if log.has_all || refusal.is_some() || CHANGES.contains(&command) {
+            let reply = refusal.or_else(|| words.next()).unwrap_or("ERR");
+            log.add(&Entry {
+                at: Utc(api.node.now()).to_string(),
+                who: self.caller.name().unwrap_or("-"),
+                from: self.client.address.to_string(),
+                request: AuditedCommand { command, reply },
+            });
+        }
+    }
+
+    /// Logs the commands of steps. Those of a transaction share its outcome.
+    pub(super) fn audit_steps<N: NodeHandle>(
+        &self,
+        steps: &[Step],
+        mut replies: &[u8],
+        api: &Api<N>,
+    ) {
+        if api.audit.is_none() {
+            return;
+        }
+        for step in steps {
+            let end = length(replies).unwrap_or(replies.len());
+            let (mut reply, rest) = replies.split_at(end);
+            replies = rest;
+            if step.watched.is_some() && [&b"*-1\r\n"[..], b"_\r\n"].contains(&reply) {
+                // A watched key has changed.
+                reply = b"-EXECABORT";
+            }
+            for command in &step.commands {
+                self.audit(&name(command), reply, api);
+            }
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Writes to a client that may not be reading: many libraries send a whole pipeline before they read its first reply.
+
+use std::future::pending;
+use std::io::{
+    self,
+    ErrorKind::{BrokenPipe, ConnectionReset},
+};
+use std::time::Duration;
+
+use bytes::Buf as _;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, WriteHalf};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::api::{Api, NodeHandle};
+
+use super::connection::{Connection, Gone};
+use super::input::BUFFER_BYTES_FULL;
+
+/// The most bytes of commands that wait for a client to read earlier replies.
+const PIPELINE_BYTES_MAX: usize = 64 << 20;
+/// The reply to each of the commands that have exceeded it.
+const TOO_LONG: &[u8] = b"-ERR the pipeline is too long, and this command was not done: at most 64 MiB of commands can wait for \
+    the client to read its replies, and less if the node is short of memory. Connect again, and send shorter pipelines\r\n";
+/// So many of them are written together.
+const ERRORS_AT_ONCE: usize = 256;
+/// A client that takes nothing for so long may be sending, so the connection reads ahead.
+const SENDING_AFTER: Duration = Duration::from_millis(10);
+/// If it cannot read further for so long, and the client still takes nothing, both wait for each other.
+const DEADLOCK_AFTER: Duration = Duration::from_secs(3);
+/// So often the connection looks whether a client that takes nothing may keep its memory.
+const STALL_MAX: Duration = Duration::from_secs(30);
+/// When the client has begun to read its errors, the rest of its pipeline arrives within this time. Then the connection ends.
+const FINISHED_AFTER: Duration = Duration::from_secs(1);
+
+impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
+    /// Writes replies or messages, and reads ahead while the client does not take them.
+    pub(super) async fn write(&mut self, mut bytes: &[u8], api: &Api<N>) -> Result<(), Gone> {
+        let (session, input) = (&self.session, &mut self.input);
+        let is_stranger = session.is_stranger();
+        let bytes_max = if is_stranger {
+            BUFFER_BYTES_FULL
+        } else {
+            PIPELINE_BYTES_MAX
+        };
+        loop {
+            let reading = async {
+                sleep(SENDING_AFTER).await;
+                input
+                    .read_ahead(&api.budget, session.bytes(), bytes_max)
+                    .await;
+                if input.has_left {
+                    pending::<()>().await;
+                }
+                sleep(DEADLOCK_AFTER).await;
+            };
+            let too_slow = async {
+                if let Some(subscriber) = &session.subscriber {
+                    let why = subscriber.too_slow().await;
+                    return tracing::info!(client = %session.record.address, "{why}");
+                }
+                loop {
+                    sleep(STALL_MAX).await;
+                    if is_stranger || api.budget.is_scarce() {
+                        return;
+                    }
+                }
+            };
+            let written = tokio::select! {
+                biased;
+                written = write_some(&mut self.output, &mut bytes) => written,
+                () = reading => break,
+                () = too_slow => return Err(Gone),
+            };
+            match written {
+                Ok(Progress::Partly) => {}
+                Ok(Progress::Done) => return Ok(()),
+                // What it has sent is done all the same.
+                Err(why)
+                    if [BrokenPipe, ConnectionReset].contains(&why.kind())
+                        && session.subscriber.is_none() =>
+                {
+                    input.has_left = true;
+                    return Ok(());
+                }
+                Err(_) => return Err(Gone),
+            }
+        }
+        // The client is still sending, and both wait for each other.
+        if !is_stranger {
+            self.refuse_pipeline(bytes, api).await?;
+        }
+        Err(Gone)
+    }
+
+    /// Writes the last replies, and then an error for each further command. None is done, because nobody sees where the pipeline ends.
+    async fn refuse_pipeline(&mut self, last: &[u8], api: &Api<N>) -> Result<(), Gone> {
+        let errors = TOO_LONG.repeat(ERRORS_AT_ONCE);
+        let mut bytes = last;
+        let mut unanswered = usize::from(self.held.take().is_some());
+        let (mut is_flushed, mut end) = (false, None);
+        loop {
+            while let Some(_command) = self
+                .parser
+                .next(&mut self.input.buffer, false)
+                .map_err(|_why| Gone)?
+            {
+                unanswered += 1;
+            }
+            self.input
+                .count_memory(&api.budget, 0)
+                .await
+                .map_err(|()| Gone)?;
+            if bytes.is_empty() && unanswered > 0 {
+                let count = unanswered.min(ERRORS_AT_ONCE);
+                unanswered -= count;
+                (bytes, is_flushed) = (
+                    errors.get(..count * TOO_LONG.len()).unwrap_or_default(),
+                    false,
+                );
+            }
+            let now = Instant::now();
+            let until = if is_flushed {
+                *end.get_or_insert(now + FINISHED_AFTER)
+            } else {
+                now + STALL_MAX
+            };
+            if until <= now {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                written = write_some(&mut self.output, &mut bytes), if !is_flushed => is_flushed = written? == Progress::Done,
+                count = self.input.read(&api.budget), if !self.input.has_left => self.input.has_left = count? == 0,
+                () = sleep_until(until) => return Ok(()),
+            }
+        }
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Progress {
+    Partly,
+    Done,
+}
+
+/// Writes and removes some of the bytes, or flushes if there are none left. Loses none if it is cancelled.
+async fn write_some<S: AsyncWrite>(
+    output: &mut WriteHalf<S>,
+    bytes: &mut &[u8],
+) -> io::Result<Progress> {
+    if !bytes.is_empty() {
+        let count = output.write(bytes).await?;
+        if count == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        bytes.advance(count);
+    }
+    if !bytes.is_empty() {
+        return Ok(Progress::Partly);
+    }
+    output.flush().await?;
+    Ok(Progress::Done)
+}
