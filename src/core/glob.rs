@@ -1,58 +1,91 @@
 //! Patterns as in Redis: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a character that stands for itself.
 
-/// Whether a text matches a pattern.
+/// Whether a text matches a pattern. Reads the pattern once, and takes at most one step for each pair of bytes of the text.
 pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
-    // What follows the last star, and the text that it has not taken. Earlier stars need not be tried again.
-    let mut last_star = None;
-    loop {
-        if let [b'*', rest @ ..] = pattern {
-            last_star = Some((rest, text));
-            pattern = rest;
-        } else if let Some((byte, left)) = text.split_first()
-            && let Some(rest) = match_byte(pattern, *byte)
-        {
-            (pattern, text) = (rest, left);
-        } else if pattern.is_empty() && text.is_empty() {
-            return true;
-        } else if let Some((rest, [_, left @ ..])) = last_star {
-            last_star = Some((rest, left));
-            (pattern, text) = (rest, left);
-        } else {
-            return false;
+    // What comes before the first star must begin the text.
+    while let Some((class, rest)) = next_class(pattern) {
+        match text {
+            [byte, left @ ..] if class.contains(*byte) => (pattern, text) = (rest, left),
+            _ => return false,
         }
     }
+    // Each part between two stars takes the first place where it fits. The last part must end the text.
+    let mut part = Vec::new();
+    while let [b'*', rest @ ..] = pattern {
+        pattern = rest;
+        part.clear();
+        while let Some((class, rest)) = next_class(pattern) {
+            if part.len() == text.len() {
+                return false;
+            }
+            part.push(class);
+            pattern = rest;
+        }
+        let fits = |at: &usize| {
+            let mut pairs = part.iter().zip(text.get(*at..).unwrap_or_default());
+            pairs.all(|(class, byte)| class.contains(*byte))
+        };
+        let last = text.len() - part.len();
+        let first = if pattern.is_empty() { last } else { 0 };
+        let Some(at) = (first..=last).find(fits) else {
+            return false;
+        };
+        text = text.get(at + part.len()..).unwrap_or_default();
+    }
+    text.is_empty()
 }
 
-/// Matches a byte with the beginning of a pattern. Returns the rest of the pattern.
-fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
-    match pattern {
-        [] => None,
-        [b'?', rest @ ..] => Some(rest),
-        [b'[', b'^', class @ ..] => match_class(class, byte, false),
-        [b'[', class @ ..] => match_class(class, byte, true),
-        [b'\\', escaped, rest @ ..] => (*escaped == byte).then_some(rest),
-        [first, rest @ ..] => (*first == byte).then_some(rest),
+/// The bytes that may stand at one place, as bits: those below 128, and the others.
+#[derive(Clone, Copy)]
+struct Class(u128, u128);
+
+impl Class {
+    const NONE: Self = Self(0, 0);
+
+    /// With the bytes between these two, in either order.
+    fn with(self, from: u8, to: u8) -> Self {
+        let (from, end) = (u32::from(from.min(to)), u32::from(from.max(to)) + 1);
+        let from_bit = |bit: u32| u128::MAX.checked_shl(bit).unwrap_or(0);
+        let half = |base| from_bit(from.saturating_sub(base)) & !from_bit(end.saturating_sub(base));
+        Self(self.0 | half(0), self.1 | half(128))
+    }
+
+    fn negated(self) -> Self {
+        Self(!self.0, !self.1)
+    }
+
+    fn contains(self, byte: u8) -> bool {
+        let half = if byte < 128 { self.0 } else { self.1 };
+        (half >> (byte % 128)) & 1 == 1
     }
 }
 
-/// Like [`match_byte`], after `[` or `[^`. The end of the pattern also ends the class.
-fn match_class(mut class: &[u8], byte: u8, is_wanted: bool) -> Option<&[u8]> {
-    let mut is_found = false;
-    let rest = loop {
-        let (found, rest) = match class {
-            [] => break class,
-            [b']', rest @ ..] => break rest,
-            [b'\\', escaped, rest @ ..] => (*escaped == byte, rest),
-            [from, b'-', to, rest @ ..] => {
-                let range = *from.min(to)..=*from.max(to);
-                (range.contains(&byte), rest)
-            }
-            [one, rest @ ..] => (*one == byte, rest),
+/// The class with which a pattern begins, and the rest. `None` at a star and at the end.
+fn next_class(pattern: &[u8]) -> Option<(Class, &[u8])> {
+    Some(match pattern {
+        [] | [b'*', ..] => return None,
+        [b'?', rest @ ..] => (Class::NONE.negated(), rest),
+        [b'[', b'^', rest @ ..] => {
+            let (class, rest) = in_brackets(rest);
+            (class.negated(), rest)
+        }
+        [b'[', rest @ ..] => in_brackets(rest),
+        [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (Class::NONE.with(*byte, *byte), rest),
+    })
+}
+
+/// Like [`next_class`], after `[` or `[^`. The end of the pattern also ends the class.
+fn in_brackets(mut pattern: &[u8]) -> (Class, &[u8]) {
+    let mut class = Class::NONE;
+    loop {
+        (class, pattern) = match pattern {
+            [] => return (class, pattern),
+            [b']', rest @ ..] => return (class, rest),
+            [b'\\', byte, rest @ ..] => (class.with(*byte, *byte), rest),
+            [from, b'-', to, rest @ ..] => (class.with(*from, *to), rest),
+            [byte, rest @ ..] => (class.with(*byte, *byte), rest),
         };
-        is_found |= found;
-        class = rest;
-    };
-    (is_found == is_wanted).then_some(rest)
+    }
 }
 
 #[cfg(test)]
@@ -68,6 +101,10 @@ mod tests {
             ("a*b*c", "a-b-b-c", true),
             ("a*b*c", "a-b-b-d", false),
             ("**a", "bba", true),
+            ("*aab", "aaaab", true),
+            ("a*a", "a", false),
+            ("", "a", false),
+            ("[^a][a-é]", "é", true),
             ("h?llo", "hello", true),
             ("h?llo", "hllo", false),
             ("h[ae]llo", "hallo", true),
@@ -88,5 +125,12 @@ mod tests {
             assert_eq!(found, expected, "{pattern} {text}");
         }
         assert!(!matches(&b"*a".repeat(1_000), &[b'b'; 10_000]));
+    }
+
+    /// To read the class again for each byte would take minutes.
+    #[test]
+    fn a_long_class_is_read_once() {
+        let pattern = [b"*[", &vec![b'a'; 8 << 20][..], b"]*"].concat();
+        assert!(!matches(&pattern, &[b'b'; 8 << 10]));
     }
 }
