@@ -1,7 +1,7 @@
 //! Errors on their way through Lua, and why a script is stopped.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -13,6 +13,8 @@ use crate::error::Error;
 
 /// A script may execute so many instructions: for about a second on a slow machine.
 const INSTRUCTIONS_MAX: u64 = 50_000_000;
+/// After calls that may have read so many bytes, the time is checked.
+const CALL_BYTES_PER_CHECK: usize = 32 << 20;
 
 /// An error that a function written in Rust raises in a script.
 #[derive(Clone, Debug)]
@@ -71,6 +73,8 @@ pub(super) fn bad_argument(lua: &Lua, number: usize, reason: impl fmt::Display) 
 pub(super) struct Guard {
     /// How many instructions the script may still execute.
     instructions: AtomicU64,
+    /// See [`Guard::count_call`].
+    call_bytes: AtomicUsize,
     /// Until when it may run, in microseconds of `clock`.
     deadline: AtomicU64,
     clock: Option<Clock>,
@@ -87,6 +91,7 @@ impl Guard {
             clock,
             deadline: AtomicU64::new(0),
             instructions: AtomicU64::new(0),
+            call_bytes: AtomicUsize::new(0),
             protocol: AtomicU8::new(2),
             stopped: Mutex::new(None),
         }
@@ -95,6 +100,7 @@ impl Guard {
     /// A script begins, which may run until then.
     pub(super) fn begin(&self, deadline: Time) {
         self.instructions.store(INSTRUCTIONS_MAX, Ordering::Relaxed);
+        self.call_bytes.store(0, Ordering::Relaxed);
         self.deadline.store(deadline.0, Ordering::Relaxed);
         self.protocol.store(2, Ordering::Relaxed);
     }
@@ -138,6 +144,18 @@ impl Guard {
         let text =
             "ERR the script ran for too long and was stopped: nothing that it changed was written";
         Err(self.stop(Error::Stopped(Bytes::from_static(text.as_bytes()))))
+    }
+
+    /// Counts the call of a function, which may read all the memory of the Lua state. Fails only once, so that the functions that handle
+    /// the error can be called.
+    pub(super) fn count_call(&self, memory_bytes: usize) -> mlua::Result<()> {
+        let bytes = self.call_bytes.load(Ordering::Relaxed) + memory_bytes;
+        self.call_bytes
+            .store(bytes % CALL_BYTES_PER_CHECK, Ordering::Relaxed);
+        if bytes < CALL_BYTES_PER_CHECK || self.is_stopped() {
+            return Ok(());
+        }
+        self.count(0)
     }
 
     /// What a script gets when it has caught an error. Fails if the script was stopped.

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use mlua::{Lua, LuaString, MultiValue, Value};
 
+use super::conversion::string_bytes;
 use super::error::bad_argument;
+use super::meter::Meter;
 
 /// A function of Lua returns at most so many values.
 pub(super) const RESULTS_MAX: usize = 8000;
@@ -41,6 +43,8 @@ impl<'a> Inputs<'a> {
 
     pub(super) fn number(&self, number: usize) -> mlua::Result<f64> {
         let value = self.get(number).cloned().unwrap_or(Value::Nil);
+        // Each of thousands of arguments may be a long string.
+        Meter::new(self.lua).work(string_bytes(&value) / 64)?;
         let found = self.lua.coerce_number(value)?;
         found.ok_or_else(|| self.wrong_type(number, "number"))
     }

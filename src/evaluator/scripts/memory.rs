@@ -19,5 +19,9 @@ pub(super) fn without_limit<R>(
     let limit = lua.set_memory_limit(0)?;
     let result = work();
     lua.set_memory_limit(limit)?;
+    // A loop that allocates nothing else would never meet the limit.
+    if limit > 0 && lua.used_memory() > limit {
+        return Err(mlua::Error::MemoryError("not enough memory".to_owned()));
+    }
     result
 }

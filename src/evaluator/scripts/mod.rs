@@ -29,7 +29,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mlua::RegistryKey;
-use mlua::chunk::ChunkMode;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use sterna_core::evaluation::SCRIPTS_TIME_MAX;
 use sterna_core::{Duration, Time};
@@ -122,20 +121,21 @@ impl Scripts {
             return Ok(script);
         }
         let (may_write, code) = read_header(text)?;
-        let lua = &self.sandbox()?.lua;
-        let chunk = lua.load(code);
-        let chunk = chunk.set_name("@user_script").set_mode(ChunkMode::Text);
-        let function = chunk.into_function();
-        let function = function.and_then(|function| lua.create_registry_value(function));
-        let function = function.map_err(|error| {
-            let reason = match error {
-                mlua::Error::SyntaxError { message, .. } => message,
-                error => error.to_string(),
-            };
-            Error::from(format!(
-                "ERR Error compiling script (new function): {reason}"
-            ))
-        })?;
+        let sandbox = self.sandbox()?;
+        sandbox.guard.begin(self.script_deadline());
+        let compiled = sandbox.compile(code);
+        let function = compiled
+            .unwrap_or_else(|error| Err(error.to_string()))
+            .and_then(|function| {
+                let kept = sandbox.lua.create_registry_value(function);
+                kept.map_err(|error| error.to_string())
+            });
+        sandbox.clean();
+        if let Some(reason) = sandbox.guard.take_reason() {
+            return Err(reason);
+        }
+        let function = function
+            .map_err(|reason| format!("ERR Error compiling script (new function): {reason}"))?;
         let script = Script {
             sha,
             function: Arc::new(function),

@@ -9,6 +9,7 @@ use mlua::{LuaString, Table, Value};
 use super::Script;
 use super::call::Caller;
 use super::conversion::to_reply;
+use super::meter::Meter;
 use super::sandbox::Sandbox;
 use crate::EFFECTS_BYTES_MAX;
 use crate::db::{Db, Waiting};
@@ -62,7 +63,16 @@ fn run_in(
     call: &Call<'_>,
 ) -> mlua::Result<Reply> {
     let (lua, guard) = (&sandbox.lua, &sandbox.guard);
-    let strings = |values: &[Bytes]| lua.create_sequence_from(values.iter().map(LuaString::wrap));
+    // Strings whose hashes collide take long.
+    let mut meter = Meter::new(lua);
+    let mut strings = |values: &[Bytes]| {
+        let table = lua.create_table_with_capacity(values.len(), 0)?;
+        for value in values {
+            meter.work(1)?;
+            table.raw_push(LuaString::wrap(value))?;
+        }
+        mlua::Result::Ok(table)
+    };
     sandbox.globals.raw_set("KEYS", strings(call.keys)?)?;
     sandbox.globals.raw_set("ARGV", strings(call.arguments)?)?;
     let (is_ok, value): (bool, Value) = lua.scope(|scope| {

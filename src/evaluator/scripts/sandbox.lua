@@ -1,13 +1,29 @@
 -- Makes the globals of scripts. Runs once for each Lua state.
 -- `rust` has the functions that are written in Rust. Those that raise errors of their own are called by scripts directly, because an
 -- error names the line of the caller.
+--
+-- Redis and Valkey correct their copies of Lua 5.1.5. We link an unchanged one, so this stands for each of their corrections:
+--
+--   CVE-2014-5461    stack of vararg functions   the package `lua-src` has it
+--   CVE-2015-4335    compiled code               `compile` refuses it
+--   CVE-2015-8080, CVE-2018-11219, CVE-2020-14147  `struct`, CVE-2018-11218 `cmsgpack`, CVE-2022-24834 `cjson` and `cmsgpack`,
+--   CVE-2021-32626   deep replies, CVE-2024-31449 `bit.tohex`: all of these are written in Rust here
+--   CVE-2022-24735, CVE-2022-24736  read-only tables: `protect`, and the wrappers of `rawset` and `table.insert`
+--   CVE-2024-46981   destructors                 scripts have no `newproxy`, and `collectgarbage` only counts
+--   CVE-2025-46817   `unpack` in `lbaselib.c`    the wrapper of `unpack`
+--                    index -2^31 in `ltable.c`   the wrappers of `unpack` and `table.insert` refuse it. `t[-2^31]` cannot be wrapped:
+--                                                a test checks that the compiler has made harmless code of it
+--   CVE-2025-46818   environments, metatables    scripts have no `getfenv` and `setfenv`, and the metatable of strings is protected
+--   CVE-2025-46819   `[==[` of 2 GiB in `llex.c` no text is that long: see `memory.rs`
+--   CVE-2025-49844   name of a chunk is freed    `compile` keeps the name on the stack, and never calls a reader of the script
+--   no number        hash of long strings        strings that collide are only slow, and calls look at the clock: see `sandbox.rs`
 
 local rust = ...
 local error, getmetatable, next, rawget, rawset, setmetatable, tostring, type =
   error, getmetatable, next, rawget, rawset, setmetatable, tostring, type
-local pcall, xpcall, loadstring, resume = pcall, xpcall, loadstring, coroutine.resume
-local collectgarbage, concat, byte = collectgarbage, table.concat, string.byte
-local caught, position = rust.caught, rust.position
+local pcall, xpcall, load, resume, select, tonumber = pcall, xpcall, load, coroutine.resume, select, tonumber
+local collectgarbage, concat, byte, sub, modf = collectgarbage, table.concat, string.byte, string.sub, math.modf
+local caught, count, find, position, take = rust.caught, rust.count, rust.search.find, rust.position, rust.take
 
 local READONLY = 'Attempt to modify a readonly table'
 
@@ -77,11 +93,34 @@ function globals.rawset(values, key, value)
   return rawset(values, key, value)
 end
 
-function globals.loadstring(text, name)
-  if type(text) == 'string' and byte(text) == 27 then
+-- Some texts take quadratic time to compile. So the compiler gets pieces, and can be stopped between them.
+local PIECE_BYTES = 4096
+
+local function compile(text, name)
+  if byte(text) == 27 then
     return nil, 'compiled code cannot be loaded'
   end
-  return loadstring(text, name)
+  -- C would make a new string of what comes before a zero byte, and nothing would keep that one.
+  name = sub(name, 1, (find(name, '\0', 1, true) or 0) - 1)
+  local at = 0
+  local chunk, reason = load(function()
+    if at > 0 and at < #text then
+      count(0)
+    end
+    at = at + PIECE_BYTES
+    return sub(text, at - PIECE_BYTES + 1, at)
+  end, name)
+  if chunk then
+    return chunk
+  end
+  return nil, caught(reason)
+end
+
+function globals.loadstring(text, name)
+  if type(text) ~= 'string' and type(text) ~= 'number' then
+    error("bad argument #1 to 'loadstring' (string expected, got " .. type(text) .. ')', 2)
+  end
+  return compile(tostring(text), name or text)
 end
 
 function globals.load(reader, name)
@@ -90,34 +129,121 @@ function globals.load(reader, name)
     local piece = reader()
     pieces[#pieces + 1] = piece
   until not piece or piece == ''
-  return globals.loadstring(concat(pieces), name or '=(load)')
+  return compile(concat(pieces), name or '=(load)')
 end
 
 function globals.collectgarbage(what)
   return what == 'count' and collectgarbage('count') or 0
 end
 
--- The `unpack` of Lua 5.1 does not check its range, and the process would crash.
+-- Functions in C that trust their numbers, or whose time has no bound in the memory that a script uses. They get the numbers that were
+-- checked, not the original arguments. What is no number is left to them, because they name the error.
 
-local tonumber, unpack = tonumber, unpack
+local unpack, rep, insert, remove, sort = unpack, string.rep, table.insert, table.remove, table.sort
 -- As in Lua's `luaconf.h`.
 local RESULTS_MAX = 8000
+-- More items do not fit into the memory. But a table with gaps may have any length.
+local ITEMS_MAX = 2 ^ 22
+
+-- A number without its fraction, as C takes it. `nil` if the value is none.
+local function integer(value)
+  local number = tonumber(value)
+  return number and number % 1 ~= 0 and modf(number) or number
+end
+
+-- Whether C can also compute the numbers before and after this one.
+local function is_small(number)
+  return number > -2 ^ 31 and number < 2 ^ 31 - 1
+end
 
 function globals.unpack(values, first, last)
   if type(values) ~= 'table' then
     error("bad argument #1 to 'unpack' (table expected, got " .. type(values) .. ')', 2)
-  end
-  local from, to = tonumber(first or 1), tonumber(last or #values)
-  if from and to and from >= to + 1 then
-    return
-  elseif from and to and not (to - from + 1 < RESULTS_MAX and from >= -2 ^ 31 and to < 2 ^ 31) then
-    error('too many results to unpack', 2)
-  elseif first == nil and last == nil then
+  elseif first == nil and last == nil and #values < RESULTS_MAX then
     -- Arguments count towards the limit.
     return unpack(values)
   end
-  return unpack(values, first, last)
+  local from, to = integer(first == nil and 1 or first), integer(last == nil and #values or last)
+  if not (from and to) then
+    return unpack(values, first, last)
+  elseif from > to and from < 2 ^ 31 then
+    return
+  elseif not (is_small(from) and is_small(to) and to - from + 1 < RESULTS_MAX) then
+    error('too many results to unpack', 2)
+  end
+  return unpack(values, from, to)
 end
+
+function string.rep(text, times)
+  local number = integer(times)
+  if number and not is_small(number) then
+    error("bad argument #2 to 'rep' (number out of range)", 2)
+  end
+  return rep(text, text == '' and number and 0 or number or times)
+end
+
+-- Before the items from a position to the end of a table are moved.
+local function check_move(name, values, at)
+  local moved = #values - at
+  if not is_small(at) or moved > ITEMS_MAX then
+    error("bad argument #2 to '" .. name .. "' (position out of bounds)", 3)
+  elseif moved > 1000 then
+    count(0)
+  end
+end
+
+function table.insert(values, ...)
+  if originals[values] then
+    error(READONLY, 0)
+  end
+  local at, value = ...
+  at = select('#', ...) == 2 and type(values) == 'table' and integer(at)
+  if not at then
+    return insert(values, ...)
+  end
+  check_move('insert', values, at)
+  return insert(values, at, value)
+end
+
+function table.remove(values, place)
+  local at = place and type(values) == 'table' and integer(place)
+  if not at then
+    return remove(values, place)
+  elseif at >= 1 and at <= #values then
+    check_move('remove', values, at)
+    return remove(values, at)
+  end
+end
+
+local function is_less(left, right)
+  return left < right
+end
+
+function table.sort(values, is_before)
+  if type(values) == 'table' and #values > ITEMS_MAX then
+    error("bad argument #1 to 'sort' (array too big)", 2)
+  end
+  return sort(values, is_before == nil and is_less or is_before)
+end
+
+-- These read each of their arguments, which may be the same long string thousands of times.
+
+local function measure(...)
+  local _, _, _, _, _, _, _, _, ninth = ...
+  if ninth ~= nil then
+    local bytes, all = 0, { ... }
+    for _, value in next, all do
+      bytes = bytes + (type(value) == 'string' and #value or 0)
+    end
+    take(bytes)
+  end
+end
+
+local char, format, max, min = string.char, string.format, math.max, math.min
+function string.char(...) measure(...) return char(...) end
+function string.format(...) measure(...) return format(...) end
+function math.max(...) measure(...) return max(...) end
+function math.min(...) measure(...) return min(...) end
 
 -- Searches that can be stopped.
 
@@ -135,15 +261,16 @@ string.find, string.gfind, string.gsub, string.match = rust.search.find, string.
 
 -- Each coroutine counts its instructions from zero, so short ones would never reach the hook.
 
-local create, wrap, count = coroutine.create, coroutine.wrap, rust.count
+local create, wrap = coroutine.create, coroutine.wrap
+local COROUTINE_INSTRUCTIONS = 1000
 
 function coroutine.create(body)
-  count()
+  count(COROUTINE_INSTRUCTIONS)
   return create(body)
 end
 
 function coroutine.wrap(body)
-  count()
+  count(COROUTINE_INSTRUCTIONS)
   return wrap(body)
 end
 
@@ -167,23 +294,23 @@ globals._G = protect(globals)
 
 local function on_error(reason)
   reason = caught(reason)
+  local source, line = position()
   if type(reason) ~= 'table' then
-    reason = { err = 'ERR ' .. tostring(reason) }
+    reason = tostring(reason)
+    -- A function in C names the line of its caller, which may be a wrapper.
+    local _, last = find(reason, '^%(sandbox%):%d+: ')
+    if last then
+      reason = (source == '@user_script' and 'user_script:' .. line .. ': ' or '') .. sub(reason, last + 1)
+    end
+    reason = { err = 'ERR ' .. reason }
   end
-  reason.source, reason.line = position()
+  reason.source, reason.line = source, line
   return reason
 end
 
 -- Runs a script. Returns whether it succeeded, and its result or error.
 local function run(script)
-  local is_ok, result = xpcall(script, on_error)
-  -- `table.insert` does not respect the protection.
-  for guard in next, originals do
-    while next(guard) ~= nil do
-      rawset(guard, next(guard), nil)
-    end
-  end
-  return is_ok, result
+  return xpcall(script, on_error)
 end
 
-return globals._G, globals, run
+return globals._G, globals, compile, run

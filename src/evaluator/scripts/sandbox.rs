@@ -2,18 +2,20 @@
 
 use std::sync::Arc;
 
-use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
+use mlua::debug::DebugEvent;
+use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
 
 use super::error::Guard;
 use super::memory::MEMORY_BYTES_MAX;
+use super::meter::Meter;
 use super::random::{self, Random};
 use super::{bits, call, json, msgpack, packing, search};
 use crate::Clock;
 
 /// When more is left after a script, it is cleaned up.
 const MEMORY_BYTES_KEPT: usize = 24 << 20;
-/// How often the instructions are counted.
-const HOOK_INSTRUCTIONS: u32 = 1_000;
+/// How often the instructions are counted. One of them may copy or compare megabytes.
+const HOOK_INSTRUCTIONS: u32 = 100;
 
 /// See the module.
 #[derive(Debug)]
@@ -27,6 +29,7 @@ pub(super) struct Sandbox {
     /// The library `redis`.
     pub(super) redis: Table,
     /// See `sandbox.lua`.
+    compile: Function,
     run: Function,
 }
 
@@ -53,20 +56,26 @@ impl Sandbox {
         })?;
         rust.set("count", {
             let guard = Arc::clone(&guard);
-            lua.create_function(move |_, ()| guard.count(HOOK_INSTRUCTIONS.into()))?
+            lua.create_function(move |_, instructions| guard.count(instructions))?
         })?;
+        let take = |lua: &Lua, bytes| Meter::new(lua).take(bytes);
+        rust.set("take", lua.create_function(take)?)?;
         rust.set(
             "position",
             lua.create_function(|lua, ()| Ok(position(lua)))?,
         )?;
         let setup = lua.load(include_str!("sandbox.lua")).set_name("=(sandbox)");
-        let (visible, globals, run): (Table, Table, Function) = setup.call(rust)?;
+        let (visible, globals, compile, run) = setup.call(rust)?;
         lua.set_globals(visible)?;
         let triggers = HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS);
-        lua.set_global_hook(triggers, {
+        lua.set_global_hook(triggers.on_calls(), {
             let guard = Arc::clone(&guard);
-            move |_, _| {
-                guard.count(HOOK_INSTRUCTIONS.into())?;
+            move |lua, debug| {
+                match debug.event() {
+                    DebugEvent::Count => guard.count(HOOK_INSTRUCTIONS.into())?,
+                    // Also where C calls a function, and where Rust makes a value under the limit of memory.
+                    _ => guard.count_call(lua.used_memory())?,
+                }
                 Ok(VmState::Continue)
             }
         })?;
@@ -77,8 +86,21 @@ impl Sandbox {
             json,
             globals,
             redis,
+            compile,
             run,
         })
+    }
+
+    /// Compiles a script. Returns its function, or the error in its text.
+    pub(super) fn compile(&self, code: &[u8]) -> mlua::Result<Result<Function, String>> {
+        let arguments = (LuaString::wrap(code), "@user_script");
+        let (function, reason): (Option<Function>, Option<LuaString>) =
+            self.compile.call(arguments)?;
+        Ok(function.ok_or_else(|| {
+            reason
+                .map(|text| text.to_string_lossy())
+                .unwrap_or_default()
+        }))
     }
 
     /// Runs a script. Returns whether it succeeded, and its result or error.
@@ -92,8 +114,12 @@ impl Sandbox {
     /// Frees memory after a script that took much.
     pub(super) fn clean(&self) {
         if self.lua.used_memory() > MEMORY_BYTES_KEPT {
+            // The script may have filled these tables.
+            for name in ["KEYS", "ARGV"] {
+                _ = self.globals.raw_set(name, false);
+            }
             self.lua.expire_registry_values();
-            // It fails only if a destructor does, and scripts have none.
+            // It fails only if the time ends just now. Then the next script cleans up.
             _ = self.lua.gc_collect();
         }
     }

@@ -9,6 +9,10 @@ use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time};
 
 use crate::Evaluator;
 
+/// Makes a table with few items, and a length of 671 million.
+const GAPS: &str = "local t = 'return { 1, 2, 3, 4' for i = 0, 27 do t = t .. ', [5 * 2 ^ ' .. i .. '] = 1' end \
+    t = loadstring(t .. '}')() assert(#t > 1e8)";
+
 /// Evaluates programs with one command each, on an empty store.
 fn evaluate(evaluator: &mut Evaluator, commands: &[&[&str]]) -> Evaluation {
     let pipelines: Vec<_> = commands.chunks(1).collect();
@@ -142,6 +146,10 @@ fn scripts_that_take_too_much_memory_are_stopped_without_effect() {
         reason,
     );
     check_stopped("while true do pcall(string.rep, 'x', 1e9) end", reason);
+    let slots =
+        "local all, text = {}, '[' .. ('[],'):rep(1e4) .. '1]' for i = 1, 1000 do all[i] = 0 end";
+    let decode = "for i = 1, 1000 do all[i] = cjson.decode(text) end";
+    check_stopped(&format!("{slots} {decode}"), reason);
     check_stopped(
         "local all = {} while true do all[#all + 1] = {} end",
         reason,
@@ -168,6 +176,8 @@ fn a_script_leaves_nothing_for_the_next_one() {
         "rawset(_G, 'x', 1)",
         "string.x = 1",
         "table.insert(string, 1)",
+        "table.insert(string, 1, 1) while true do end",
+        "table.insert(string, 1) string.rep('x', 1e9)",
         "getmetatable('').__index.x = 1",
         "setmetatable(_G, {})",
         "cjson.encode_number_precision(3)",
@@ -195,6 +205,9 @@ fn small_values_that_mean_much_work_are_stopped() {
         "struct.pack(('s'):rep(3000), unpack(t))",
         "redis.call('del', unpack(t))",
         "s:gsub('.', s)",
+        "math.max(unpack(t))",
+        "string.format(('%d'):rep(3000), unpack(t))",
+        "cjson.encode(('\\1'):rep(1e6):rep(12))",
     ] {
         check_stopped(&format!("{long} return {call}"), "64 MiB of memory");
     }
@@ -213,6 +226,101 @@ fn small_values_that_mean_much_work_are_stopped() {
             "{call}: {replies:?}"
         );
     }
+}
+
+#[test]
+fn numbers_out_of_range_are_refused() {
+    for (call, reason) in [
+        ("unpack({}, 2^31, 2^31 - 0.5)", "too many results"),
+        ("unpack({}, -2^31, -2^31)", "too many results"),
+        ("unpack({}, 0, 2^31 - 1)", "too many results"),
+        ("unpack({}, '2147483648', 1)", "too many results"),
+        ("unpack({}, 0 / 0, 1)", "too many results"),
+        ("unpack(t)", "too many results"),
+        ("unpack({}, 'a')", "#2 to 'unpack' (number expected"),
+        ("string.rep('', 2^31)", "out of range"),
+        ("string.rep('', {})", "#2 to 'rep' (number expected"),
+        ("table.insert({}, -2^31, 1)", "out of bounds"),
+        ("table.insert({}, -2e9, 1)", "out of bounds"),
+        ("table.insert({}, 2^32, 1)", "out of bounds"),
+        ("table.insert(t, 1, 1)", "out of bounds"),
+        ("table.insert({})", "wrong number of arguments"),
+        ("table.remove(t, 1)", "out of bounds"),
+        ("table.sort(t, rawequal)", "array too big"),
+        ("string.format('%d')", "#2 to 'format' (no value)"),
+    ] {
+        let reply = eval(&format!("{GAPS} {call}"));
+        let is_refused = reply.starts_with("-ERR user_script:1: ") && reply.contains(reason);
+        assert!(is_refused, "{call}: {reply}");
+    }
+}
+
+#[test]
+fn wrapped_functions_answer_as_those_of_lua() {
+    for call in [
+        "unpack(t, 1.9, '2.9')",
+        "unpack(t, -0.5, 0.5)",
+        "unpack(t, 2^31 - 1, 1)",
+        "unpack(t, nil, 2)",
+        "('ab'):rep(2.5), ('a'):rep(-1), string.rep(1, '2'), (''):rep(1e6)",
+        "table.insert(t, 4), table.insert(t, 1, nil), table.insert(t, '2', 5), table.insert(t, nil)",
+        "table.insert(t, -1, 4), table.insert(t, 9, 4)",
+        "table.remove(t, 1.5), table.remove(t), table.remove(t, 7)",
+        "table.sort(t)",
+        "table.sort(t, function(a, b) return a > b end)",
+        "math.max(1, 2, 3, 4, 5, 6, 7, 8, '9'), math.min(2, 1), string.char(65), ('%s'):format(1)",
+        "loadstring('return 1' .. (' + 1'):rep(5000))(), loadstring('')(), loadstring('x', 'a\\0b')",
+        "loadstring('x')",
+        "t[-2^31], rawget(t, -2^31), pcall(next, t, -2^31)",
+    ] {
+        let script = format!(
+            "local function show(...) local text = '' for i = 1, select('#', ...) do text = text .. tostring((select(i, ...))) .. ' ' end
+            return text end local t = {{ 3, 1, 2 }} return show({call}) .. show(t[-1], t[0], t[1], t[2], t[3], t[4], t[5], t[9])"
+        );
+        let expected: String = mlua::Lua::new().load(&script).eval().unwrap();
+        assert_eq!(eval(&script).lines().nth(1), Some(&*expected), "{call}");
+    }
+    assert_eq!(eval("return #(''):rep(2^31 - 2)"), ":0\r\n");
+}
+
+/// Each look at this clock takes a tenth of a second, and none of the scripts has 5,000 instructions of its own.
+#[test]
+fn slow_calls_look_at_the_clock() {
+    static NOW: AtomicU64 = AtomicU64::new(0);
+    let mut evaluator = Evaluator::with_clock(|| Time(NOW.fetch_add(100_000, Ordering::Relaxed)));
+    let numbers = "local t = cjson.decode('[' .. ('1,'):rep(3000) .. '1]')";
+    let long = "local s = (' '):rep(1e4):rep(1e3) .. 1";
+    for script in [
+        format!("{long} for i = 1, 200 do s:reverse() end"),
+        format!("{long} bit.bor({}s)", "s, ".repeat(100)),
+        format!("{numbers} for i = 1, 60 do table.insert(t, 1, 1) end"),
+        format!("{numbers} for i = 1, 60 do table.remove(t, 1) end"),
+        format!("{numbers} table.sort(t)"),
+        format!("{GAPS} table.foreachi(t, coroutine.running)"),
+        "cjson.decode('[' .. ('\"a\",'):rep(1e5) .. '1]')".to_owned(),
+        "loadstring(('x = 1 '):rep(1e5))".to_owned(),
+        "do end ".repeat(100_000),
+    ] {
+        let replies = replies(&evaluate(&mut evaluator, &[&["eval", &script, "0"]]));
+        assert!(
+            replies[0].contains("ran for too long"),
+            "{script:.200}: {replies:?}"
+        );
+    }
+}
+
+#[test]
+fn the_memory_of_a_stopped_script_is_freed() {
+    let fill = "for i = 1, 1000 do ARGV[i] = ('x'):rep(1e3):rep(1e3) .. i end";
+    let next = "return #('x'):rep(1e3):rep(5e3)";
+    let commands: [&[&str]; 3] = [
+        &["eval", next, "0"],
+        &["eval", fill, "0"],
+        &["eval", next, "0"],
+    ];
+    let replies = replies(&evaluate(&mut Evaluator::default(), &commands));
+    assert!(replies[1].contains("64 MiB of memory"), "{replies:?}");
+    assert_eq!(replies[2], ":5000000\r\n");
 }
 
 /// Tests have checks for overflows, so one would be a panic.
@@ -234,8 +342,9 @@ fn no_arguments_make_a_library_panic() {
         ("cjson", "encode_sparse_array encode_max_depth"),
         ("bit", "tohex lshift arshift rol band"),
         ("math", "random randomseed"),
-        ("string", "find match gsub"),
-        ("_G", "unpack"),
+        ("string", "find match gsub rep sub byte char format"),
+        ("table", "insert remove concat sort"),
+        ("_G", "unpack select tonumber loadstring"),
     ] {
         let command = ["eval", script, "0", library, names];
         let replies = replies(&evaluate(&mut Evaluator::default(), &[&command]));

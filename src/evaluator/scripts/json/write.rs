@@ -3,7 +3,6 @@
 use mlua::{Lua, Table, Value};
 
 use super::{DEPTH_MAX, Invalid, Settings};
-use crate::scripts::conversion::string_bytes;
 use crate::scripts::error::failure;
 use crate::scripts::inputs::type_name;
 use crate::scripts::meter::Meter;
@@ -15,6 +14,7 @@ pub(super) fn write(lua: &Lua, value: &Value, settings: Settings) -> mlua::Resul
         meter: Meter::new(lua),
         settings,
         out: Vec::new(),
+        counted: 0,
     };
     writer.write(value, 0)?;
     Ok(writer.out)
@@ -25,13 +25,17 @@ struct Writer<'a> {
     meter: Meter<'a>,
     settings: Settings,
     out: Vec<u8>,
+    /// How many of its bytes the meter knows.
+    counted: usize,
 }
 
 impl Writer<'_> {
     fn write(&mut self, value: &Value, depth: i32) -> mlua::Result<()> {
-        self.meter.take(string_bytes(value) + 4)?;
+        // Strings are counted before they are written, and all else afterwards.
+        let written = self.out.len() - std::mem::replace(&mut self.counted, self.out.len());
+        self.meter.take(written)?;
         match value {
-            Value::String(text) => self.write_string(&text.as_bytes()),
+            Value::String(text) => self.write_string(&text.as_bytes())?,
             Value::Integer(number) => self.write_integer(*number),
             Value::Number(number) => self.write_number(*number, value)?,
             Value::Boolean(true) => self.out.extend(b"true"),
@@ -49,7 +53,15 @@ impl Writer<'_> {
         failure(self.lua, text)
     }
 
-    fn write_string(&mut self, text: &[u8]) {
+    fn write_string(&mut self, text: &[u8]) -> mlua::Result<()> {
+        let length = |byte: &u8| match byte {
+            b'"' | b'\\' | b'/' | 8..=10 | 12 | 13 => 2,
+            0..32 | 127 => 6,
+            _ => 1,
+        };
+        let bytes = text.iter().map(length).sum();
+        self.meter.take(bytes)?;
+        self.counted += bytes;
         self.out.push(b'"');
         for byte in text {
             match byte {
@@ -64,6 +76,7 @@ impl Writer<'_> {
             }
         }
         self.out.push(b'"');
+        Ok(())
     }
 
     fn write_integer(&mut self, number: i64) {
@@ -124,9 +137,8 @@ impl Writer<'_> {
     }
 
     fn write_key(&mut self, key: &Value) -> mlua::Result<()> {
-        self.meter.take(string_bytes(key))?;
         match key {
-            Value::String(text) => self.write_string(&text.as_bytes()),
+            Value::String(text) => self.write_string(&text.as_bytes())?,
             Value::Integer(_) | Value::Number(_) => {
                 self.out.push(b'"');
                 self.write(key, 0)?;
