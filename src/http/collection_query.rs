@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::api::ErrorKind;
 
-use super::path::{PAGE_LIMIT, bad_query, parse_limit, query_bytes};
+use super::path::{PAGE_LIMIT, bad_query, parse_limit, query_bytes, value_as_written};
 use super::problem::Problem;
 
 /// The version of the cursor format: base64url of a 4-byte checksum and the [`Part`] in postcard.
@@ -21,8 +21,17 @@ const CHECKSUM_BYTES: usize = 4;
 pub(super) enum CollectionQuery {
     Page(PageQuery),
     /// One member or field.
-    One(Bytes),
+    One(Name),
     Size,
+}
+
+/// The name of a member or field in a query.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Name {
+    /// With a space for each `+`.
+    pub(super) decoded: Bytes,
+    /// With each `+` as itself, if it has any. This is tried if the other one finds nothing.
+    pub(super) as_written: Option<Bytes>,
 }
 
 /// Asks for a page of members or fields.
@@ -51,7 +60,13 @@ impl CollectionQuery {
                 ("after", text) => after = Some(decode_cursor(text, keyspace, key, collection)?),
                 ("size", b"true") => others.push(Self::Size),
                 ("size", _) => return Err(bad_query("size must be true")),
-                (name, _) if name == one => others.push(Self::One(Bytes::from(value))),
+                (name, _) if name == one => {
+                    let as_written = value_as_written(uri, one).filter(|other| *other != value);
+                    others.push(Self::One(Name {
+                        decoded: value.into(),
+                        as_written: as_written.map(Bytes::from),
+                    }));
+                }
                 (name, _) => {
                     return Err(bad_query(format!(
                         "unknown parameter `{name}`: this route takes limit and after, or {one}, or size"
@@ -138,8 +153,12 @@ mod tests {
         let page = |limit| Ok(CollectionQuery::Page(PageQuery { limit, after: None }));
         assert_eq!(parse(""), page(100));
         assert_eq!(parse("limit=3"), page(3));
+        assert_eq!(parse("limit=+3"), page(3));
         assert_eq!(parse("size=true"), Ok(CollectionQuery::Size));
-        let member = Bytes::from_static(b"\xff/");
+        let member = Name {
+            decoded: Bytes::from_static(b"\xff/"),
+            as_written: None,
+        };
         assert_eq!(parse("member=%FF%2F"), Ok(CollectionQuery::One(member)));
         for query in [
             "limit=0",

@@ -17,7 +17,7 @@ use crate::api::{ClientWrite, Error, NodeHandle, RequestContext, integer, too_ma
 use crate::placement::MergePolicy;
 
 use super::bounded_list::BoundedList;
-use super::collection_query::{PageQuery, encode_cursor};
+use super::collection_query::{Name, PageQuery, encode_cursor};
 use super::http_api::HttpApi;
 use super::json::json;
 use super::key::put_expires;
@@ -146,15 +146,28 @@ pub(super) async fn page<N: NodeHandle>(
 pub(super) async fn field<N: NodeHandle>(
     http: &HttpApi<N>,
     key: Bytes,
-    name: Bytes,
+    name: Name,
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
+    let Name {
+        decoded: mut name,
+        as_written,
+    } = name;
     if name.is_empty() {
         return Err(bad_query("the field is empty: use at least one byte"));
     }
-    let what = ReadWhat::Field(name.clone());
-    let read = http.api.read_key(key, what, &request);
-    let (Data::Field(entry, counter), session) = read.await? else {
+    let read = |name| {
+        http.api
+            .read_key(key.clone(), ReadWhat::Field(name), &request)
+    };
+    let mut answer = read(name.clone()).await?;
+    if let (Data::Field(None, None), Some(as_written)) = (&answer.0, as_written) {
+        let seen = answer.1;
+        name = as_written;
+        answer = read(name.clone()).await?;
+        http.api.extend_session(&mut answer.1, &seen);
+    }
+    let (Data::Field(entry, counter), session) = answer else {
         return Err(Error::wrong_answer().into());
     };
     let expires = entry.as_ref().and_then(|entry| entry.expires);

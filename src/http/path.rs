@@ -105,14 +105,23 @@ pub(super) fn query_pairs(uri: &Uri) -> Result<Vec<(String, String)>, Problem> {
 
 /// Decodes the parameters of a query. Values are any bytes.
 pub(super) fn query_bytes(uri: &Uri) -> Result<Vec<(String, Vec<u8>)>, Problem> {
-    let query = uri.query().unwrap_or_default();
+    // In a query, unlike in a path, a `+` is a space.
+    decode_query(&uri.query().unwrap_or_default().replace('+', " "))
+}
+
+/// The value of a parameter with each `+` as itself, as the first release took it.
+pub(super) fn value_as_written(uri: &Uri, name: &str) -> Option<Vec<u8>> {
+    let pairs = decode_query(uri.query()?).ok()?;
+    let mut pairs = pairs.into_iter();
+    pairs.find_map(|(found, value)| (found == name).then_some(value))
+}
+
+fn decode_query(query: &str) -> Result<Vec<(String, Vec<u8>)>, Problem> {
     let mut pairs: Vec<(String, Vec<u8>)> = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        // In a query, unlike in a path, a `+` is a space.
-        let (name, value) = (name.replace('+', " "), value.replace('+', " "));
-        let name = decode_name(&name).map_err(query_problem)?.into_owned();
-        let value = decode(&value).map_err(query_problem)?.into_owned();
+        let name = decode_name(name).map_err(query_problem)?.into_owned();
+        let value = decode(value).map_err(query_problem)?.into_owned();
         if pairs.iter().any(|(known, _)| *known == name) {
             let message = format!("the parameter `{name}` is repeated: send it once");
             return Err(bad_query(message));
@@ -124,7 +133,8 @@ pub(super) fn query_bytes(uri: &Uri) -> Result<Vec<(String, Vec<u8>)>, Problem> 
 
 /// Parses the parameter `limit` of a page.
 pub(super) fn parse_limit(text: &[u8]) -> Result<usize, Problem> {
-    let text = std::str::from_utf8(text).ok();
+    // The sign in `limit=+5` has become a space.
+    let text = std::str::from_utf8(text.strip_prefix(b" ").unwrap_or(text)).ok();
     let number = text.and_then(|text| text.parse().ok());
     number
         .filter(|number| (1..=PAGE_LIMIT_MAX).contains(number))

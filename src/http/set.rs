@@ -12,7 +12,7 @@ use sterna_wire::json::Membership;
 use crate::api::{ClientWrite, Error, NodeHandle, RequestContext, too_many_parts};
 
 use super::bounded_list::BoundedList;
-use super::collection_query::{PageQuery, encode_cursor};
+use super::collection_query::{Name, PageQuery, encode_cursor};
 use super::http_api::HttpApi;
 use super::json::json;
 use super::key::put_expires;
@@ -99,14 +99,23 @@ pub(super) async fn page<N: NodeHandle>(
 pub(super) async fn is_member<N: NodeHandle>(
     http: &HttpApi<N>,
     key: Bytes,
-    member: Bytes,
+    member: Name,
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
-    if member.is_empty() {
+    if member.decoded.is_empty() {
         return Err(bad_query("the member is empty: use at least one byte"));
     }
-    let read = http.api.read_key(key, ReadWhat::Member(member), &request);
-    let (Data::Member(found), session) = read.await? else {
+    let read = |name| {
+        http.api
+            .read_key(key.clone(), ReadWhat::Member(name), &request)
+    };
+    let mut answer = read(member.decoded).await?;
+    if let (Data::Member(None), Some(name)) = (&answer.0, member.as_written) {
+        let seen = answer.1;
+        answer = read(name).await?;
+        http.api.extend_session(&mut answer.1, &seen);
+    }
+    let (Data::Member(found), session) = answer else {
         return Err(Error::wrong_answer().into());
     };
     let mut response = json(&Membership {
