@@ -52,11 +52,11 @@ impl CheckpointThread {
         loop {
             match queue.recv_timeout(REFRESH_EVERY) {
                 Ok(checkpoint) => {
-                    self.shared.checkpoint_busy.set(Some(Instant::now()));
+                    self.shared.watchdog.checkpoint.set(Some(Instant::now()));
                     if let Err(error) = self.write(checkpoint) {
                         return self.shared.fail(&error);
                     }
-                    self.shared.checkpoint_busy.set(None);
+                    self.shared.watchdog.checkpoint.set(None);
                     // The writer does not wait for its last one.
                     _ = self.done.send(());
                 }

@@ -21,6 +21,8 @@ use super::scrub::Scrub;
 use super::store::StoreState;
 use super::writer::{LogRequest, WriteRequest};
 
+/// The name of the [`CompactionThread`].
+pub(super) const COMPACTION_THREAD: &str = "sterna-compact";
 /// Between two looks at the tables. Tests do not wait that long.
 const LOOK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
 /// A node that has written fewer bytes since the last look is idle.

@@ -29,6 +29,7 @@ mod tail;
 #[cfg(test)]
 mod tests;
 mod wal;
+mod watchdog;
 mod writer;
 
 pub use compaction::free_bytes;

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::buffer::Change;
 use super::checkpoint::{CheckpointThread, Waiting};
-use super::compaction::CompactionThread;
+use super::compaction::{COMPACTION_THREAD, CompactionThread};
 use super::damage::{DataState, STORE, mark};
 use super::engine::{Engine, EngineSnapshot};
 use super::evaluate::{EvaluateRequest, EvaluatorThread, script_clock};
@@ -33,6 +33,7 @@ use super::snapshot::{Published, Snapshot};
 use super::supervise::watch_thread;
 use super::tail::Tail;
 use super::wal::{FILE_BYTES_FULL, Wal};
+use super::watchdog::{Watchdog, merge_calls};
 use super::writer::{LogRequest, LogThread, WriteRequest, WriterThread};
 use super::{CacheSize, DataDir, Error, recover, release};
 
@@ -121,20 +122,6 @@ pub(super) struct Counters {
     queries: AtomicU64,
 }
 
-/// When a thread started its current work. `None` if it is idle.
-#[derive(Debug, Default)]
-pub(super) struct BusySince(Mutex<Option<Instant>>);
-
-impl BusySince {
-    pub(super) fn set(&self, since: Option<Instant>) {
-        *lock(&self.0) = since;
-    }
-
-    fn elapsed(&self) -> Duration {
-        lock(&self.0).map_or(Duration::ZERO, |since| since.elapsed())
-    }
-}
-
 /// Work for a reader thread.
 #[derive(Debug)]
 enum ReadRequest {
@@ -152,9 +139,7 @@ pub(super) struct StoreState {
     partitions: u16,
     own: ArcSwap<Vec<PartitionId>>,
     pub(super) counters: Counters,
-    pub(super) writer_busy: BusySince,
-    pub(super) log_busy: BusySince,
-    pub(super) checkpoint_busy: BusySince,
+    pub(super) watchdog: Watchdog,
     events: Sender<Input>,
     transfers: Mutex<BTreeMap<(PartitionId, NodeId), SnapshotTransfer>>,
     pub(super) data_dir: PathBuf,
@@ -174,7 +159,7 @@ struct SnapshotTransfer {
 
 /// A running store.
 pub struct Store {
-    shared: Arc<StoreState>,
+    pub(super) shared: Arc<StoreState>,
     scrub: Arc<Scrub>,
     work: mpsc::Sender<WriteRequest>,
     log: mpsc::Sender<LogRequest>,
@@ -193,7 +178,7 @@ impl std::fmt::Debug for Store {
 
 /// An open store whose threads do not run yet.
 pub struct StoreFiles {
-    engine: Engine,
+    pub(super) engine: Engine,
     snapshot: EngineSnapshot,
     wal: Wal,
     identity: StoreIdent,
@@ -399,9 +384,7 @@ impl Store {
             partitions: options.partitions,
             own: ArcSwap::from_pointee(options.own),
             counters: Counters::default(),
-            writer_busy: BusySince::default(),
-            log_busy: BusySince::default(),
-            checkpoint_busy: BusySince::default(),
+            watchdog: Watchdog::default(),
             events,
             transfers: Mutex::default(),
             data_dir: data.path().to_owned(),
@@ -466,7 +449,7 @@ impl Store {
             evaluator.run(&program_receiver);
         })?);
         let (running, compaction_ended) = mpsc::channel();
-        spawn("sterna-compact", data, move || {
+        spawn(COMPACTION_THREAD, data, move || {
             compaction.run();
             drop(running);
         })?;
@@ -520,15 +503,17 @@ impl Store {
         _ = self.requests.send(request);
     }
 
-    /// How long the writer or the write-ahead log has been busy with its current work.
+    /// How long the writer or the write-ahead log has been busy with its current work. A wait for a checkpoint makes the disk slow, but
+    /// does not mean that it hangs: it counts as at most [`evaluation::WRITER_TIME_MAX`].
     pub fn busy_for(&self) -> Duration {
-        let [writer, log] = [&self.shared.writer_busy, &self.shared.log_busy];
-        writer.elapsed().max(log.elapsed())
+        self.shared.watchdog.busy_for(Instant::now())
     }
 
-    /// How long the current checkpoint has been running. Clients do not wait for it.
+    /// How long the current checkpoint has been running while no merge of tables, for which it may wait, has made progress.
     pub fn checkpoint_busy_for(&self) -> Duration {
-        self.shared.checkpoint_busy.elapsed()
+        self.shared
+            .watchdog
+            .checkpoint_busy_for(Instant::now(), merge_calls)
     }
 
     /// Sets the partitions that the scrub reads.

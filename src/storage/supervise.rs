@@ -15,7 +15,7 @@ use super::Error;
 use super::damage::{DataState, mark};
 
 /// The name of the engine's own threads.
-const ENGINE_THREAD: &str = "fjall:worker";
+pub(super) const ENGINE_THREAD: &str = "fjall:worker";
 
 /// Data directories of the stores that are open in this process.
 static OPEN: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());

@@ -6,19 +6,25 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use fjall::AbstractTree as _;
 use proptest::prelude::{any, prop_assert_eq, proptest};
 use sterna_consensus::{Entry, LogWrite, Payload, Persist};
+use sterna_core::evaluation::WRITER_TIME_MAX;
+use sterna_core::node::{Applier, StoreOp};
 use sterna_core::{
     ColumnFamily, KeyspaceId, Limits, Memory, NodeId, PartitionId, Read as _, Span, Store as _,
 };
+use tokio::time::Instant;
 
 use super::engine::Engine;
 use super::staged::StagedStore;
 use super::store::StoreFiles;
 use super::tail::Tail;
 use super::wal::{FILE_BYTES_FULL, Wal};
+use super::watchdog::merge_calls;
 use super::{CacheSize, DataDir, Error, Store, StoreOptions, WhenDamaged, journal};
 
 proptest! {
@@ -127,9 +133,9 @@ fn full_memtables_are_written_to_tables() {
     for number in 0u8..20 {
         write(&engine, &[number], Some(&value));
     }
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_mins(1);
+    let deadline = Instant::now() + Duration::from_mins(1);
     while engine.snapshot().disk_space() == 0 {
-        assert!(tokio::time::Instant::now() < deadline);
+        assert!(Instant::now() < deadline);
         std::thread::yield_now();
     }
 }
@@ -144,7 +150,11 @@ const fn partition(index: u16) -> PartitionId {
 const OWN: [PartitionId; 2] = [partition(0), partition(1)];
 
 fn open(data: &Path, when_damaged: WhenDamaged) -> Result<StoreFiles, Error> {
-    let options = StoreOptions {
+    Store::open(&DataDir::lock(data)?, &options(when_damaged))
+}
+
+fn options(when_damaged: WhenDamaged) -> StoreOptions {
+    StoreOptions {
         node: NodeId(1),
         partitions: 16,
         own: OWN.to_vec(),
@@ -152,8 +162,47 @@ fn open(data: &Path, when_damaged: WhenDamaged) -> Result<StoreFiles, Error> {
         cache: CacheSize::MIN,
         when_damaged,
         on_failure: Arc::new(super::abort),
+    }
+}
+
+/// The engine's worker cannot write tables for a while, as during a long merge.
+#[test]
+fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
+    let directory = tempfile::tempdir().unwrap();
+    let (data, options) = (
+        DataDir::lock(directory.path()).unwrap(),
+        options(WhenDamaged::Refuse),
+    );
+    let files = Store::open(&data, &options).unwrap();
+    let [records, ..] = files.engine.tables().keyspaces;
+    let no_flush = records.tree.get_flush_lock();
+    let (applier, _) = Applier::open(options.partitions, &OWN, &files).unwrap();
+    let (events, _received) = tokio::sync::mpsc::channel(100);
+    let store = Store::start(&data, options, files, applier, events).unwrap();
+    let deadline = Instant::now() + Duration::from_mins(3);
+    let until = |condition: &dyn Fn() -> bool| {
+        while !condition() {
+            assert!(Instant::now() < deadline);
+            std::thread::park_timeout(Duration::from_millis(5));
+        }
     };
-    Store::open(&DataDir::lock(data)?, &options)
+    // Each value fills a write buffer and a memtable. The engine takes four. Then the next checkpoint waits, and after it the writer.
+    let value = Bytes::from(vec![7; 17 << 20]);
+    for number in 0..6 {
+        let name = [OWN[0].keyspace.0, number].map(u32::to_be_bytes).concat();
+        let item = (ColumnFamily::Records as u8, name.into(), value.clone());
+        store.submit(vec![StoreOp::Install(OWN[0], vec![item])]);
+        until(&|| store.stats().commits > u64::from(number));
+    }
+    until(&|| records.tree.sealed_memtable_count() == 4);
+    let later = Instant::now() + Duration::from_hours(1);
+    until(&|| store.shared.watchdog.busy_for(later) == WRITER_TIME_MAX);
+    let calls = merge_calls();
+    drop(no_flush);
+    until(&|| store.shared.watchdog.busy_for(later).is_zero());
+    // Others have no such counters.
+    assert!(merge_calls() != calls || !cfg!(target_os = "linux"));
+    store.close();
 }
 
 #[test]

@@ -69,9 +69,9 @@ impl WriterThread {
                     WriteRequest::Stop => is_stopping = true,
                 }
             }
-            self.shared.writer_busy.set(Some(Instant::now()));
+            self.shared.watchdog.writer.set(Some(Instant::now()));
             let result = self.write_all(work);
-            self.shared.writer_busy.set(None);
+            self.shared.watchdog.writer.set(None);
             if let Err(error) = result {
                 return self.shared.fail(&error);
             }
@@ -145,7 +145,7 @@ impl WriterThread {
             self.commit(staged.batch);
             self.make_room();
             // Start the busy time again: its limits are for a single batch.
-            self.shared.writer_busy.set(Some(Instant::now()));
+            self.shared.watchdog.writer.set(Some(Instant::now()));
         }
         Ok(())
     }
@@ -167,8 +167,17 @@ impl WriterThread {
     /// If the write buffer is full, waits for the last checkpoint and begins the next.
     fn make_room(&mut self) {
         let bytes = self.shared.published.load().active.bytes() as u64;
+        if bytes < self.buffer_bytes {
+            return;
+        }
+        let watchdog = &self.shared.watchdog;
+        watchdog.writer_stalled.set(Some(Instant::now()));
+        watchdog.writer.set(None);
+        let done = self.checkpoint_done.recv();
+        watchdog.writer.set(Some(Instant::now()));
+        watchdog.writer_stalled.set(None);
         // The other thread ends early only after a failure, and then the process or the node stops.
-        if bytes >= self.buffer_bytes && self.checkpoint_done.recv().is_ok() {
+        if done.is_ok() {
             self.begin_checkpoint();
         }
     }
@@ -220,12 +229,12 @@ impl LogThread {
                     LogRequest::Stop => is_stopping = true,
                 }
             }
-            self.shared.log_busy.set(Some(Instant::now()));
+            self.shared.watchdog.log.set(Some(Instant::now()));
             let mut result = self.append(writes);
             if is_trimmed && result.is_ok() {
                 result = self.wal.trim();
             }
-            self.shared.log_busy.set(None);
+            self.shared.watchdog.log.set(None);
             if let Err(error) = result {
                 return self.shared.fail(&error);
             }

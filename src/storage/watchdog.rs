@@ -1,0 +1,135 @@
+//! Tells a slow disk from one that does not answer.
+//!
+//! A checkpoint waits while the engine's worker is behind with its tables, and then the writer waits for the checkpoint. A merge of
+//! tables may take any time, and the engine does not report its progress. So we ask the system whether the threads that merge still
+//! read or write.
+
+use std::fs;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use sterna_core::evaluation::WRITER_TIME_MAX;
+use tokio::time::Instant;
+
+use super::compaction::COMPACTION_THREAD;
+use super::supervise::ENGINE_THREAD;
+
+/// How often a long checkpoint looks for progress.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// When a thread started its current work. `None` if it is idle.
+#[derive(Debug, Default)]
+pub(super) struct BusySince(Mutex<Option<Instant>>);
+
+impl BusySince {
+    pub(super) fn set(&self, since: Option<Instant>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = since;
+    }
+
+    fn until(&self, now: Instant) -> Duration {
+        let since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+}
+
+/// What the threads of a store are busy with.
+#[derive(Debug, Default)]
+pub(super) struct Watchdog {
+    pub(super) writer: BusySince,
+    /// The writer waits for a checkpoint, because the write buffer is full.
+    pub(super) writer_stalled: BusySince,
+    pub(super) log: BusySince,
+    pub(super) checkpoint: BusySince,
+    last_look: Mutex<Option<Look>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Look {
+    at: Instant,
+    /// See [`merge_calls`].
+    calls: u64,
+    /// When this number was first seen.
+    progress_at: Instant,
+}
+
+impl Watchdog {
+    /// See [`Store::busy_for`](super::Store::busy_for).
+    pub(super) fn busy_for(&self, now: Instant) -> Duration {
+        let stalled = self.writer_stalled.until(now).min(WRITER_TIME_MAX);
+        self.writer.until(now).max(self.log.until(now)).max(stalled)
+    }
+
+    /// See [`Store::checkpoint_busy_for`](super::Store::checkpoint_busy_for).
+    pub(super) fn checkpoint_busy_for(
+        &self,
+        now: Instant,
+        calls: impl FnOnce() -> u64,
+    ) -> Duration {
+        let busy = self.checkpoint.until(now);
+        if busy < LOOK_EVERY {
+            return busy;
+        }
+        let mut last = self
+            .last_look
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let look = match *last {
+            Some(look) if now < look.at + LOOK_EVERY => look,
+            _ => {
+                let calls = calls();
+                let same = last.filter(|look| look.calls == calls);
+                Look {
+                    at: now,
+                    calls,
+                    progress_at: same.map_or(now, |look| look.progress_at),
+                }
+            }
+        };
+        *last = Some(look);
+        busy.min(now.saturating_duration_since(look.progress_at))
+    }
+}
+
+/// The reads and writes that the threads of this process which merge tables have completed. 0 if the system does not say. Does not
+/// use the disk.
+pub(super) fn merge_calls() -> u64 {
+    let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
+    let calls = threads.filter_map(|thread| {
+        let thread = thread.ok()?.path();
+        let name = fs::read_to_string(thread.join("comm")).ok()?;
+        if ![ENGINE_THREAD, COMPACTION_THREAD].contains(&name.trim_end()) {
+            return None;
+        }
+        let counters = fs::read_to_string(thread.join("io")).ok()?;
+        let calls = counters.lines().filter_map(|line| {
+            let (name, count) = line.split_once(": ")?;
+            count
+                .parse::<u64>()
+                .ok()
+                .filter(|_| matches!(name, "syscr" | "syscw"))
+        });
+        Some(calls.sum::<u64>())
+    });
+    calls.sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_time_without_progress_counts_for_a_checkpoint() {
+        let (watchdog, start) = (Watchdog::default(), Instant::now());
+        watchdog.checkpoint.set(Some(start));
+        for (second, calls, busy) in [
+            (10, 1, 0),
+            (400, 2, 0),
+            (410, 2, 10),
+            (800, 2, 400),
+            (801, 3, 0),
+        ] {
+            let now = start + Duration::from_secs(second);
+            assert_eq!(watchdog.checkpoint_busy_for(now, || calls).as_secs(), busy);
+        }
+    }
+}
