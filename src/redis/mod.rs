@@ -13,6 +13,8 @@ mod client_command;
 mod clients;
 mod command_info;
 mod connection;
+#[cfg(test)]
+mod fuzz;
 mod info;
 mod input;
 mod login;
