@@ -3,6 +3,8 @@
 
 #[path = "harness/command.rs"]
 mod command;
+#[path = "backup/failures.rs"]
+mod failures;
 #[expect(dead_code, reason = "other tests use the rest")]
 #[path = "harness/lifecycle.rs"]
 mod lifecycle;
@@ -10,6 +12,8 @@ mod lifecycle;
 mod process;
 #[path = "harness/topology.rs"]
 mod topology;
+#[path = "backup/undo.rs"]
+mod undo;
 #[path = "harness/wait.rs"]
 mod wait;
 
@@ -17,7 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
-use std::process::Stdio;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -484,7 +489,6 @@ async fn a_refused_line_is_reported_with_its_key() {
 /// Types what docs/backup.md says.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_the_manual_work() {
-    let manual = fs::read_to_string("docs/backup.md").unwrap();
     let local = fs::read_to_string("regions/local.toml").unwrap();
     let mut cluster = ProcessCluster::new(&local);
     fs::create_dir(cluster.path("regions")).unwrap();
@@ -497,19 +501,85 @@ async fn the_commands_of_the_manual_work() {
         fs::read_to_string(cluster.log_path("dev")).is_ok_and(|log| log.contains("\nready"))
     })
     .await;
-    let program = sterna().get_program().to_owned();
-    let folder = std::path::Path::new(&program).parent().unwrap().to_owned();
-    let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
-    let blocks: Vec<&str> = manual.split("\n```").collect();
     let mut printed = String::new();
-    for block in blocks.iter().filter_map(|block| block.strip_prefix("sh\n")) {
-        let mut shell = std::process::Command::new("bash");
-        shell.args(["-euo", "pipefail", "-c", block]);
-        shell.env("PATH", &path);
-        shell.env("STERNA_ENDPOINT", "http://127.0.0.1:9601");
-        let output = shell.current_dir(cluster.path("")).output().unwrap();
+    for block in manual_blocks() {
+        let output = shell(&cluster, "127.0.0.1:9601", &block);
         assert!(output.status.success(), "{block}\n{}", words(&output));
         printed += &words(&output);
     }
     assert_eq!(printed.matches("Bo").count(), 2, "{printed}");
+    assert!(
+        printed.contains("tea") && !printed.contains("poison"),
+        "{printed}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_schedule_of_the_manual_notices_a_damaged_or_deleted_backup() {
+    let (cluster, _) = one_node("schedule").await;
+    let blocks = manual_blocks();
+    let [schedule, alert] = ["backup prune", "--max-age"].map(|word| {
+        let block = blocks.iter().find(|block| block.contains(word)).unwrap();
+        || shell(&cluster, &cluster.endpoint("us-1"), block)
+    });
+    cluster.succeed("us-1", &["put", "k", "v"]);
+    let damages: [fn(&Path); 2] = [
+        |full| {
+            let file = full.join("default.0001.ndjson.zst");
+            let mut bytes = fs::read(&file).unwrap();
+            bytes[20] ^= 1;
+            fs::write(file, bytes).unwrap();
+        },
+        |full| fs::remove_dir_all(full).unwrap(),
+    ];
+    for damage in damages {
+        for output in [schedule(), schedule(), alert()] {
+            assert!(output.status.success(), "{}", words(&output));
+        }
+        let entries = fs::read_dir(cluster.path("backups")).unwrap();
+        let folders = entries.map(|entry| entry.unwrap().path());
+        damage(&folders.filter(|path| path.is_dir()).min().unwrap());
+        assert_eq!(alert().status.code(), Some(1));
+        let output = schedule();
+        assert_eq!(output.status.code(), Some(1));
+        assert!(words(&output).contains(": full"), "{}", words(&output));
+        assert!(alert().status.success());
+        fs::remove_dir_all(cluster.path("backups")).unwrap();
+    }
+}
+
+/// The shell commands in docs/backup.md.
+fn manual_blocks() -> Vec<String> {
+    let manual = fs::read_to_string("docs/backup.md").unwrap();
+    let blocks = manual
+        .split("\n```")
+        .filter_map(|block| block.strip_prefix("sh\n"));
+    blocks.map(str::to_owned).collect()
+}
+
+fn shell(cluster: &ProcessCluster, endpoint: &str, script: &str) -> Output {
+    let program = sterna().get_program().to_owned();
+    let folder = Path::new(&program).parent().unwrap();
+    let mut shell = Command::new("bash");
+    shell.args(["-euo", "pipefail", "-c", script]);
+    shell.env(
+        "PATH",
+        format!("{}:{}", folder.display(), std::env::var("PATH").unwrap()),
+    );
+    shell.env("STERNA_ENDPOINT", format!("http://{endpoint}"));
+    shell.current_dir(cluster.path("")).output().unwrap()
+}
+
+impl ProcessCluster {
+    /// Runs a command whose words are separated by spaces, and checks its exit code. Returns what it has printed.
+    fn expect(&self, code: i32, node: &str, command: &str) -> String {
+        let output = self.run(node, &command.split(' ').collect::<Vec<_>>());
+        assert_eq!(
+            output.status.code(),
+            Some(code),
+            "{command}: {}",
+            words(&output)
+        );
+        words(&output)
+    }
 }

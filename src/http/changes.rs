@@ -1,5 +1,6 @@
 //! The change feed: everything that a keyspace has, then what changes. The same lines can be written.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -30,6 +31,8 @@ use super::problem::Problem;
 const LIMIT: usize = 1000;
 /// The version of positions: keyspace, turn and the position in each partition in postcard, as base64url.
 const VERSION: u8 = 1;
+/// The version of positions that also have changes which the region lacks.
+const VERSION_AHEAD: u8 = 2;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -60,6 +63,7 @@ pub(super) async fn read<N: NodeHandle>(
         prefix: Bytes::new(),
         expiry: FeedExpiry::Part,
         wait: Duration::ZERO,
+        may_rewind: false,
     };
     for (name, value) in query_bytes(uri)? {
         match (name.as_str(), value.as_slice()) {
@@ -77,6 +81,9 @@ pub(super) async fn read<N: NodeHandle>(
             ("expiry", b"part") => query.expiry = FeedExpiry::Part,
             ("expiry", b"key") => query.expiry = FeedExpiry::Key,
             ("expiry", _) => return Err(bad_query("expiry must be `part` or `key`")),
+            ("behind", b"wait") => query.may_rewind = false,
+            ("behind", b"rewind") => query.may_rewind = true,
+            ("behind", _) => return Err(bad_query("behind must be `wait` or `rewind`")),
             ("wait", text) => {
                 let wait = std::str::from_utf8(text).ok().and_then(parse_long_duration);
                 query.wait = wait
@@ -85,7 +92,7 @@ pub(super) async fn read<N: NodeHandle>(
             }
             (name, _) => {
                 return Err(bad_query(format!(
-                    "unknown parameter `{name}`: this feed takes after, limit, prefix, expiry, wait"
+                    "unknown parameter `{name}`: this feed takes after, limit, prefix, expiry, behind, wait"
                 )));
             }
         }
@@ -94,14 +101,16 @@ pub(super) async fn read<N: NodeHandle>(
         lines,
         next,
         progress,
+        session,
         permit: _permit,
     } = http.api.changes(query, &request).await?;
-    Ok(json(&Changes {
+    let page = Changes {
         items: lines,
         next: encode(&next, request.keyspace.id),
         is_current: progress == Progress::Current,
         is_behind: progress == Progress::Behind,
-    }))
+    };
+    Ok(http.json(&page, &session))
 }
 
 /// Writes lines, in their order.
@@ -129,18 +138,27 @@ pub(super) async fn write<N: NodeHandle>(
 }
 
 fn encode(position: &KeyspacePosition, keyspace: KeyspaceId) -> String {
-    let form = codec::encode(VERSION, &(keyspace, position.turn, &position.partitions));
+    let common = (keyspace, position.turn, &position.partitions);
+    let form = if position.ahead.is_empty() {
+        codec::encode(VERSION, &common)
+    } else {
+        codec::encode(VERSION_AHEAD, &(common, &position.ahead))
+    };
     // Encoding cannot fail. An empty position would be refused.
     URL_SAFE_NO_PAD.encode(form.unwrap_or_default())
 }
 
 fn decode(text: &[u8], keyspace: KeyspaceId, partitions: u16) -> Option<KeyspacePosition> {
     let form = URL_SAFE_NO_PAD.decode(text).ok()?;
-    let (found, turn, each): (KeyspaceId, u16, Vec<FeedPosition>) =
-        codec::decode(VERSION, &form).ok()?;
+    let ((found, turn, each), ahead): ((KeyspaceId, u16, Vec<FeedPosition>), _) =
+        match codec::decode(VERSION, &form) {
+            Ok(common) => (common, BTreeMap::new()),
+            Err(_) => codec::decode(VERSION_AHEAD, &form).ok()?,
+        };
     let is_valid = found == keyspace && each.len() == usize::from(partitions) && turn < partitions;
     is_valid.then_some(KeyspacePosition {
         turn,
         partitions: each,
+        ahead,
     })
 }

@@ -2,15 +2,17 @@
 
 mod line;
 mod object_write;
+mod rewind;
 mod write;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sterna_core::{
     Consistency, Data, Feature, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
-    Operation, Outcome,
+    Operation, Outcome, Session, VersionVector,
 };
 use sterna_wire::line::Line;
 use tokio::sync::OwnedSemaphorePermit;
@@ -38,6 +40,8 @@ const VISITS_MAX: usize = 1_000;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long to wait until a region has the changes that a reader has from another one.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
+/// How long to wait for them if the reader prefers to go on.
+const REWIND_AFTER: Duration = Duration::from_secs(1);
 
 /// What a reader has of a keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +50,8 @@ pub(crate) struct KeyspacePosition {
     pub(crate) turn: u16,
     /// What it has of each partition.
     pub(crate) partitions: Vec<FeedPosition>,
+    /// By partition, the changes that it has seen in another region and gets again when they arrive here; see [`rewind`].
+    pub(crate) ahead: BTreeMap<usize, VersionVector>,
 }
 
 impl KeyspacePosition {
@@ -53,6 +59,7 @@ impl KeyspacePosition {
         Self {
             turn: 0,
             partitions: vec![each.clone(); partitions.into()],
+            ahead: BTreeMap::new(),
         }
     }
 
@@ -73,6 +80,8 @@ pub(crate) struct ChangesQuery {
     pub(crate) expiry: FeedExpiry,
     /// How long to wait if there is nothing.
     pub(crate) wait: Duration,
+    /// Whether to go on if this region lacks changes that the reader has.
+    pub(crate) may_rewind: bool,
 }
 
 impl ChangesQuery {
@@ -106,6 +115,7 @@ pub(crate) enum Progress {
 struct PageLines {
     lines: Vec<Line>,
     bytes: usize,
+    session: Session,
 }
 
 impl PageLines {
@@ -122,6 +132,8 @@ pub(crate) struct ChangesPage {
     pub(crate) lines: Vec<Line>,
     pub(crate) next: KeyspacePosition,
     pub(crate) progress: Progress,
+    /// Includes what was read.
+    pub(crate) session: Session,
     /// Reserves the page's memory.
     pub(crate) permit: OwnedSemaphorePermit,
 }
@@ -137,13 +149,32 @@ impl<N: NodeHandle> Api<N> {
         self.check_feed_level()?;
         let start = Instant::now();
         let mut position = query.position.clone();
+        let ahead: Vec<usize> = position.ahead.keys().copied().collect();
+        self.rewind(&mut position, ahead, request).await?;
         loop {
             let mut permit = self.budget.reserve(PAGE_BYTES_MAX)?;
-            let mut page = PageLines::default();
-            let progress = self
-                .read_page(&mut page, &mut position, &query, request)
-                .await?;
-            let PageLines { lines, bytes } = page;
+            let mut page = PageLines {
+                session: request.session.clone(),
+                ..PageLines::default()
+            };
+            let mut next = position.clone();
+            let progress = match self.read_page(&mut page, &mut next, &query, request).await {
+                Err(error) if error.kind == ErrorKind::NotYet => {
+                    // Other readers, too, must learn if they wait in vain.
+                    let all = 0..position.partitions.len();
+                    if self.rewind(&mut position, all, request).await? && query.may_rewind {
+                        continue;
+                    }
+                    return Err(error);
+                }
+                progress => progress?,
+            };
+            position = next;
+            let PageLines {
+                lines,
+                bytes,
+                session,
+            } = page;
             if bytes > PAGE_BYTES_MAX {
                 permit.merge(self.budget.reserve(bytes - PAGE_BYTES_MAX)?);
             }
@@ -157,6 +188,7 @@ impl<N: NodeHandle> Api<N> {
                     lines,
                     next: position,
                     progress,
+                    session,
                     permit,
                 });
             }
@@ -203,16 +235,14 @@ impl<N: NodeHandle> Api<N> {
         {
             let step = (lines.min(SCANNED_LINES), bytes.min(SCANNED_BYTES));
             let step = query.of_partition(partition.clone(), step);
-            let answer = match self
-                .read_partition(index, step, query.expiry, request)
-                .await
-            {
+            let (answer, seen) = match self.read_partition(index, step, query, request).await {
                 Ok(answer) => answer,
                 // Changes alone would hide that the scan does not go on.
                 Err(_) if page.lines.len() > changes => break,
                 Err(error) => return Err(error),
             };
             has_all_changes &= answer.is_current || answer.next.scan.is_some();
+            self.extend_session(&mut page.session, &seen);
             self.add(page, position, index, answer, request);
         }
         Ok(match (has_all_changes, position.unscanned()) {
@@ -242,10 +272,11 @@ impl<N: NodeHandle> Api<N> {
             let reads = some.iter().map(|(index, partition)| {
                 let since = partition.since.clone();
                 let changes = query.of_partition(FeedPosition { since, scan: None }, each);
-                self.read_partition(*index, changes, query.expiry, request)
+                self.read_partition(*index, changes, query, request)
             });
             for ((index, partition), answer) in some.iter().zip(join_all(reads).await) {
-                let mut answer = answer?;
+                let (mut answer, seen) = answer?;
+                self.extend_session(&mut page.session, &seen);
                 has_all &= answer.is_current;
                 answer.next.scan.clone_from(&partition.scan);
                 position.turn = u16::try_from((index + 1) % position.partitions.len()).unwrap_or(0);
@@ -289,12 +320,12 @@ impl<N: NodeHandle> Api<N> {
         &self,
         index: usize,
         query: FeedQuery,
-        expiry: FeedExpiry,
+        reader: &ChangesQuery,
         request: &RequestContext<'_>,
-    ) -> Result<FeedPage, Error> {
+    ) -> Result<(FeedPage, Session), Error> {
         let query = Box::new(query);
         // Below that level, the reader gets more lines than it needs.
-        let operation = if expiry == FeedExpiry::Key
+        let operation = if reader.expiry == FeedExpiry::Key
             && request.keyspace.merge == MergePolicy::Redis
             && Feature::FeedKeyExpiry.is_in(self.node.revision().level)
         {
@@ -304,6 +335,11 @@ impl<N: NodeHandle> Api<N> {
             Operation::Feed { index, query }
         };
         let start = Instant::now();
+        let patience = if reader.may_rewind {
+            REWIND_AFTER.min(request.timeout)
+        } else {
+            request.timeout
+        };
         let mut level = request.consistency.unwrap_or(Consistency::Eventual);
         loop {
             let request = RequestContext {
@@ -312,15 +348,19 @@ impl<N: NodeHandle> Api<N> {
                 ..request.clone()
             };
             let outcome = self.call(Op::List, operation.clone(), &request).await;
-            let Outcome::Read(Data::Feed(answer), _) = outcome else {
+            let Outcome::Read(Data::Feed(answer), latest) = outcome else {
                 return Err(self.error(&outcome, &request));
             };
             match answer {
-                FeedAnswer::Page(page) => return Ok(page),
+                FeedAnswer::Page(page) => {
+                    let mut session = Session::default();
+                    session.see(self.own_region, latest);
+                    return Ok((page, session));
+                }
                 FeedAnswer::Lost => return Err(position_lost()),
                 FeedAnswer::Behind => {}
             }
-            if start.elapsed() + RETRY_EVERY > request.timeout {
+            if start.elapsed() + RETRY_EVERY > patience {
                 return Err(self.error(&Outcome::NotYet, &request));
             }
             // The leader has more than its followers.
@@ -336,6 +376,6 @@ impl<N: NodeHandle> Api<N> {
 fn position_lost() -> Error {
     Error::new(
         ErrorKind::PositionLost,
-        "the change log no longer reaches back to this position: begin again with `after=start`, and drop keys that do not appear",
+        "the change log no longer reaches back to this position, or a lost region has taken some of its changes along: begin again with `after=start`, and drop keys that do not appear",
     )
 }

@@ -81,7 +81,7 @@ impl Command {
             Self::Export(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
             Self::Watch(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
             Self::Backup(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
-            Self::Restore(args) => Box::pin(args.run(out)),
+            Self::Restore(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
             Self::Bench(args) => Box::pin(args.run(out)),
             Self::Lab(args) => Box::pin(args.run(out)),
             Self::Token(args) => Box::pin(args.run(out)),

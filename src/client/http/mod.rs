@@ -175,6 +175,12 @@ impl Client {
         Self { timeout, ..self }
     }
 
+    /// Sets the time that the node has for each request, unless the user has set one.
+    pub(crate) fn or_timeout(self, timeout: Duration) -> Self {
+        let timeout = self.timeout.or(Some(timeout));
+        Self { timeout, ..self }
+    }
+
     /// Sends a header with every request, unless `value` is `None`.
     pub fn with_header(
         mut self,

@@ -1,6 +1,11 @@
 //! The change feed.
 
+use std::sync::atomic::Ordering;
+
 use serde_json::{Value, json};
+use sterna_core::Wall;
+use sterna_wire::Utc;
+use sterna_wire::line::Changes;
 
 use super::client::Server;
 use super::listing::raise_level;
@@ -181,6 +186,7 @@ async fn what_cannot_be_read_or_written_is_refused() {
         "wait=soon",
         "wait=2m",
         "expiry=never",
+        "behind=skip",
         "x=1",
     ] {
         assert_eq!(
@@ -370,4 +376,29 @@ async fn a_key_that_comes_again_leaves_room_for_changes() {
     let page = server.get(&after).await.json();
     assert_eq!(page["items"].as_array().unwrap().len(), 109);
     assert_eq!(page["is_current"], true);
+}
+
+#[tokio::test]
+async fn a_key_that_has_expired_gives_no_bare_line() {
+    const REDIS: &str = "/v1/changes/redis";
+    let server = Server::start().await;
+    raise_level(&server).await;
+    let now = server.get(&format!("{REDIS}?after=now")).await.json()["next"].clone();
+    let expires = Utc(Wall(server.fake.now().0 + 500_000)).to_string();
+    write(
+        &server,
+        REDIS,
+        [json!({"key": "k", "value": "5", "expires": expires})],
+    )
+    .await;
+    server.fake.wall.fetch_add(1_000_000, Ordering::SeqCst);
+    for after in ["start", now.as_str().unwrap()] {
+        for expiry in ["part", "key"] {
+            let page = server
+                .get(&format!("{REDIS}?after={after}&expiry={expiry}"))
+                .await;
+            let page: Changes = serde_json::from_str(&page.text()).expect("only valid lines");
+            assert!(after == "start" || !page.items.is_empty());
+        }
+    }
 }

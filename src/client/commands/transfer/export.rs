@@ -144,7 +144,7 @@ impl ExportArgs {
         let mut listing = self.listing.listing(&client);
         let client = client.with_consistency(Some(self.listing.consistency));
         let feed = || Feed::new((&client, &status), &self.keyspace, begin, self.patience);
-        let mut feed = self.all.then(feed).transpose()?;
+        let mut feed = self.all.then(feed).transpose()?.map(Feed::within_region);
         let bytes = progress.bytes;
         // Read the first page before an older file is overwritten.
         let mut text = self.next(&mut listing, &mut feed, &mut progress).await?;

@@ -9,13 +9,17 @@ use serde_json::value::RawValue;
 use sterna_core::{Consistency, Feature};
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 
-use crate::http::{Client, Error, keyspace_path, segment};
+use crate::http::{Client, Error, Outcome, keyspace_path, segment};
 
 use super::super::CommandError;
 use super::backoff::Backoff;
 
 /// The position before all data.
 pub(super) const START: &str = "start";
+/// The position after all that has happened.
+pub(super) const NOW: &str = "now";
+/// Bounds for the timeout of a request. A node that hangs must not use up all patience.
+const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
 /// Lines of a page while all data is read, so that other clients of the node need not wait. More if the reader falls behind them.
 const LINES_MIN: usize = 100;
 /// Lines of a page that has only changes. It must have room for all that clients write meanwhile.
@@ -30,6 +34,9 @@ pub(super) struct Page {
     pub(super) is_current: bool,
     #[serde(default)]
     is_behind: bool,
+    /// A session token that includes the page. Earlier releases give none.
+    #[serde(skip)]
+    pub(super) session: Option<String>,
 }
 
 impl Page {
@@ -41,8 +48,9 @@ impl Page {
 
 /// Reads a keyspace page by page. If a node does not answer, it asks another one.
 pub(super) struct Feed {
-    client: Client,
-    others: VecDeque<Client>,
+    /// The node that is asked next, with its region.
+    node: (String, Client),
+    others: VecDeque<(String, Client)>,
     /// With the beginning of the query.
     path: String,
     /// More parameters of the query. Each begins with `&`.
@@ -51,6 +59,7 @@ pub(super) struct Feed {
     pub(super) position: String,
     limit: usize,
     barrier: Barrier,
+    may_rewind: bool,
     patience: Duration,
 }
 
@@ -71,10 +80,13 @@ impl Feed {
         patience: Duration,
     ) -> Result<Self, CommandError> {
         check_feed_level(status)?;
-        let mut clients = clients((client, status), keyspace)?;
+        let client = client.clone().or_timeout(request_timeout(patience));
         Ok(Self {
-            client: clients.pop_front().unwrap_or_else(|| client.clone()),
-            others: clients,
+            node: nearest((&client, status), keyspace)?,
+            others: nodes((&client, status), keyspace)?
+                .into_iter()
+                .skip(1)
+                .collect(),
             path: keyspace_path("changes", keyspace) + "?",
             parameters: String::new(),
             position: position.to_owned(),
@@ -84,6 +96,7 @@ impl Feed {
                 LINES_MAX
             },
             barrier: Barrier::None,
+            may_rewind: false,
             patience,
         })
     }
@@ -96,11 +109,23 @@ impl Feed {
         self
     }
 
+    /// Asks only nodes of the nearest region. Others may lack what that has acknowledged.
+    pub(super) fn within_region(mut self) -> Self {
+        self.others.retain(|(region, _)| *region == self.node.0);
+        self
+    }
+
+    /// Also goes on in a region that lacks changes which this reader has.
+    pub(super) fn with_rewind(mut self) -> Self {
+        self.may_rewind = true;
+        self
+    }
+
     /// From now on, a page is current only with everything that was acknowledged before this call: in the region, or in all.
     pub(super) fn catch_up(&mut self, consistency: Consistency) {
         // To wait for other regions with each page would be too slow to follow the writers.
         let each = Some(consistency.min(Consistency::Regional));
-        for client in self.others.iter_mut().chain([&mut self.client]) {
+        for (_, client) in self.others.iter_mut().chain([&mut self.node]) {
             *client = client.clone().with_consistency(each);
         }
         if consistency == Consistency::AllRegions {
@@ -110,13 +135,24 @@ impl Feed {
 
     pub(super) async fn next(&mut self) -> Result<Page, Error> {
         let mut backoff = Backoff::new(self.patience);
+        // What a node has said tells more than that another one is down.
+        let mut answered = None;
         let page = loop {
-            match self.ask().await {
+            let error = match self.ask().await {
                 Ok(page) => break page,
-                Err(error) => backoff.pause(error).await?,
+                // Earlier releases do not know the parameter.
+                Err(error) if self.may_rewind && error.is_code("bad_query") => {
+                    self.may_rewind = false;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            if matches!(error, Error::Server { .. }) || error.outcome() == Outcome::Refused {
+                answered = Some(error.clone());
             }
+            backoff.pause(answered.clone().unwrap_or(error)).await?;
             if let Some(next) = self.others.pop_front() {
-                self.others.push_back(mem::replace(&mut self.client, next));
+                self.others.push_back(mem::replace(&mut self.node, next));
             }
             if self.barrier == Barrier::Passed {
                 // The next node may be in another region.
@@ -134,16 +170,32 @@ impl Feed {
 
     async fn ask(&mut self) -> Result<Page, Error> {
         let (path, limit, more) = (&self.path, self.limit, &self.parameters);
+        let (_, client) = &self.node;
         if self.barrier == Barrier::Due {
-            let client = self.client.clone();
-            let client = client.with_consistency(Some(Consistency::AllRegions));
+            let client = client
+                .clone()
+                .with_consistency(Some(Consistency::AllRegions));
             client.get_json::<Page>(&format!("{path}after=now")).await?;
             self.barrier = Barrier::Passed;
         }
         let after = segment(self.position.as_bytes());
-        let path = format!("{path}after={after}&limit={limit}{more}");
-        Ok(self.client.get_json(&path).await?.body)
+        let behind = if self.may_rewind {
+            "&behind=rewind"
+        } else {
+            ""
+        };
+        let path = format!("{path}after={after}&limit={limit}{behind}{more}");
+        let reply = client.get_json(&path).await?;
+        Ok(Page {
+            session: reply.metadata.session,
+            ..reply.body
+        })
     }
+}
+
+/// The timeout of a request that is repeated for this long.
+pub(super) fn request_timeout(patience: Duration) -> Duration {
+    patience.clamp(TIMEOUTS.0, TIMEOUTS.1)
 }
 
 /// Refuses to read or write the change feed of a cluster whose level has none. The node would answer `unavailable`, and the
@@ -177,30 +229,31 @@ pub(super) fn find_keyspace<'a>(
     })
 }
 
-/// A client of a node that has a keyspace, of the endpoint's region if possible.
+/// The first of [`nodes`].
 pub(super) fn nearest(
     (client, status): (&Client, &Status),
     keyspace: &str,
-) -> Result<Client, CommandError> {
-    let nearest = clients((client, status), keyspace)?.pop_front();
-    Ok(nearest.unwrap_or_else(|| client.clone()))
+) -> Result<(String, Client), CommandError> {
+    let nearest = nodes((client, status), keyspace)?.pop_front();
+    Ok(nearest.unwrap_or_else(|| (status.region.clone(), client.clone())))
 }
 
-/// Clients of all nodes that have a keyspace: first that of the endpoint, then others of its region.
-fn clients(
+/// The regions and clients of all nodes that have a keyspace: first the endpoint, then others of its region.
+pub(super) fn nodes(
     (client, status): (&Client, &Status),
     keyspace: &str,
-) -> Result<VecDeque<Client>, CommandError> {
+) -> Result<VecDeque<(String, Client)>, CommandError> {
     let regions = &find_keyspace(status, keyspace)?.regions;
     let nodes = status.nodes.iter();
     let mut nodes: Vec<&NodeEntry> = nodes.filter(|n| regions.contains(&n.region)).collect();
     nodes.sort_by_key(|node| (node.region != status.region, node.node != status.node));
     let clients = nodes.into_iter().map(|node| {
-        if node.node == status.node {
+        let client = if node.node == status.node {
             client.clone()
         } else {
             client.at(&node.http)
-        }
+        };
+        (node.region.clone(), client)
     });
     Ok(clients.collect())
 }

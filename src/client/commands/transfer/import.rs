@@ -145,7 +145,7 @@ impl ImportArgs {
         let name = &self.target.keyspace;
         let has_siblings = find_keyspace(&status, name)?.merge == "siblings";
         let sender = Sender {
-            client: nearest((&client, &status), name)?,
+            client: nearest((&client, &status), name)?.1,
             path: if self.layout.has_lines() {
                 check_feed_level(&status)?;
                 keyspace_path("changes", name)

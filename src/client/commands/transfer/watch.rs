@@ -13,12 +13,10 @@ use crate::http::{Outcome, segment};
 use super::super::options::NodeArgs;
 use super::super::{CommandError, Exit};
 use super::checkpoint;
-use super::feed::{Feed, START};
+use super::feed::{Feed, NOW, START};
 
-/// The position after all that has happened.
-const NOW: &str = "now";
-/// How long a node waits for changes before it answers without any.
-const WAIT: &str = "&wait=30s";
+/// How long a node waits for changes before it answers without any. It is less than the client adds to the timeout.
+const WAIT: &str = "&wait=4s";
 /// Time without an answer after which the user is told, again and again.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
@@ -28,7 +26,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// quickly, only its last state may be printed. Values that expire print nothing: their lines have `expires`.
 ///
 /// The command waits until nodes are back, and goes on in another region if its own is down. The exit code is 1 if it was away
-/// for so long that the cluster no longer knows all changes since.
+/// for so long that the cluster no longer knows all changes since, or if it has printed changes that were lost with their
+/// region.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
@@ -85,7 +84,8 @@ impl WatchArgs {
         let saved = (self.position_file.as_deref()).map_or(Ok(None), read_position)?;
         let position = saved.as_ref().unwrap_or(&self.after);
         let keyspace = self.named_keyspace.as_ref().unwrap_or(&self.keyspace);
-        let mut feed = Feed::new((&client, &status), keyspace, position, SILENCE_MAX)?;
+        let mut feed =
+            Feed::new((&client, &status), keyspace, position, SILENCE_MAX)?.with_rewind();
         if self.expiry_of_keys {
             feed = feed.with_expiry_of_keys(&status);
         }

@@ -1,30 +1,44 @@
 //! The backups in a directory. Each is a folder that is named by the time when it began, and never changes.
 //!
-//! A backup is written to a folder with the ending `.unfinished`, which is renamed at the end.
+//! A backup is written to a folder with the ending `.unfinished`, which is renamed at the end. Clocks can be wrong, so a
+//! backup comes after those that its manifest names, whatever its own name is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, TryLockError};
-use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use indicatif::ProgressBar;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
+use sterna_core::Wall;
+use sterna_wire::Utc;
 use sterna_wire::line::{Line, LineError, LineJson};
 use zstd::Decoder;
 
 use super::super::super::CommandError;
+use crate::wall_clock;
 
 pub(super) const MANIFEST: &str = "manifest.json";
+pub(super) const TOPOLOGY: &str = "topology.toml";
+/// The ending of files with lines.
+pub(super) const LINES: &str = ".ndjson.zst";
 /// For `sha256sum -c`. It has all other files.
 pub(super) const SUMS: &str = "SHA256SUMS";
 pub(super) const UNFINISHED: &str = ".unfinished";
 /// Of the manifest and all files. Since 2, a line may say that a key expires later than its earlier lines say.
 pub(super) const FORMAT: u16 = 2;
+/// By how much the clocks of two machines may differ.
+const CLOCK_OFFSET_MAX: Duration = Duration::from_mins(5);
 
 /// What a backup has.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Manifest {
+    /// Of its folder.
+    #[serde(skip)]
+    pub(super) name: String,
     pub(super) format: u16,
     pub(super) cluster: String,
     /// The release that has written the backup.
@@ -33,7 +47,13 @@ pub(super) struct Manifest {
     pub(super) ended: String,
     /// The backup whose changes this one continues. `None` if this is a full one.
     pub(super) previous: Option<String>,
+    /// Backups that were made before this one, although their names sort after its name.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) follows: BTreeSet<String>,
     pub(super) keyspaces: BTreeMap<String, Keyspace>,
+    /// Keyspaces that could not be read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) missing: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -48,9 +68,6 @@ pub(super) struct Keyspace {
     /// In the order of their lines.
     pub(super) files: Vec<String>,
 }
-
-/// All finished backups by name, the oldest first.
-pub(super) type Backups = BTreeMap<String, Manifest>;
 
 impl Manifest {
     pub(super) fn kind(&self) -> &'static str {
@@ -69,28 +86,46 @@ impl Manifest {
         self.keyspaces.values().map(|keyspace| keyspace.bytes).sum()
     }
 
-    fn read(folder: &Path) -> io::Result<Self> {
-        let manifest: Self = serde_json::from_slice(&fs::read(folder.join(MANIFEST))?)?;
-        if manifest.format <= FORMAT {
-            Ok(manifest)
-        } else {
-            Err(io::Error::other("a later release has written it"))
+    /// Whether its date has not come yet.
+    pub(super) fn is_in_future(&self) -> bool {
+        let offset = u64::try_from(CLOCK_OFFSET_MAX.as_micros()).unwrap_or_default();
+        self.ended > Utc(Wall(wall_clock().0 + offset)).to_string()
+    }
+
+    fn read(dir: &Path, name: &str) -> io::Result<Self> {
+        let manifest: Self = serde_json::from_slice(&fs::read(dir.join(name).join(MANIFEST))?)?;
+        if manifest.format > FORMAT {
+            return Err(io::Error::other("a later release has written it"));
         }
+        Ok(Self {
+            name: name.to_owned(),
+            ..manifest
+        })
     }
 }
 
-impl Keyspace {
-    /// Whether its files are in a folder, and as long as they were.
-    pub(super) fn has_files(&self, folder: &Path) -> bool {
-        let length = |name| Some(fs::metadata(folder.join(name)).ok()?.len());
-        self.files.iter().map(length).sum::<Option<u64>>() == Some(self.bytes)
-    }
+/// Creates a folder that only its owner may open, and those above it.
+pub(super) fn create_folder(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    File::open(path.join(".."))?.sync_all()
+}
+
+/// Creates a file that only its owner may read.
+pub(super) fn create_file(path: &Path) -> io::Result<File> {
+    File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)
 }
 
 /// Lets no other command change the directory.
 pub(super) fn lock(dir: &Path) -> Result<File, CommandError> {
     let open = || {
-        fs::create_dir_all(dir)?;
+        if !dir.exists() {
+            create_folder(dir)?;
+        }
         let mut options = File::options();
         let options = options.write(true).create(true).truncate(false);
         options.open(dir.join(".lock"))
@@ -128,16 +163,38 @@ pub(super) fn is_name(name: &str) -> bool {
     name.len() == 24 && name.ends_with('Z') && name.get(10..11) == Some("T") && !name.contains(':')
 }
 
-/// Finds the backups. Damaged ones are left out.
-pub(super) fn load(dir: &Path) -> Result<Backups, CommandError> {
-    let mut found = BTreeMap::new();
+/// Finds the backups, the oldest first. Those with a damaged manifest are left out. `notes` gets what is strange.
+pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>, CommandError> {
+    let mut by_name = BTreeMap::new();
     for name in folders(dir, "")? {
-        match Manifest::read(&dir.join(&name)) {
-            Ok(manifest) => _ = found.insert(name, manifest),
-            Err(error) => tracing::warn!("backup {name} cannot be used: {MANIFEST}: {error}"),
+        match Manifest::read(dir, &name) {
+            Ok(manifest) => _ = by_name.insert(name, manifest),
+            Err(error) => writeln!(
+                notes,
+                "note: backup {name} cannot be used: {MANIFEST}: {error}"
+            )?,
         }
     }
-    Ok(found)
+    for backup in by_name.values().filter(|backup| backup.is_in_future()) {
+        writeln!(
+            notes,
+            "note: backup {} has a date in the future: check the clocks of this machine and of the one that made it",
+            backup.name
+        )?;
+    }
+    let mut backups = Vec::new();
+    loop {
+        let is_next = |backup: &&Manifest| {
+            let mut earlier = backup.previous.iter().chain(&backup.follows);
+            !earlier.any(|name| by_name.contains_key(name))
+        };
+        // Damaged manifests may name each other.
+        let next = by_name.values().find(is_next).or(by_name.values().next());
+        let Some(name) = next.map(|backup| backup.name.clone()) else {
+            return Ok(backups);
+        };
+        backups.extend(by_name.remove(&name));
+    }
 }
 
 /// Deletes a backup. What is left after a crash has the name of an unfinished one.
@@ -151,31 +208,46 @@ pub(super) fn delete(dir: &Path, name: &str) -> Result<(), CommandError> {
     delete().map_err(CommandError::file("delete", &folder))
 }
 
+/// A backup and those that it continues, back to a full one or one that is missing.
+pub(super) fn ancestors<'a>(backups: &'a [Manifest], last: &'a Manifest) -> Vec<&'a Manifest> {
+    let mut found = vec![last];
+    for backup in backups.iter().rev() {
+        if found
+            .last()
+            .is_some_and(|last| last.previous.as_ref() == Some(&backup.name))
+        {
+            found.push(backup);
+        }
+    }
+    found
+}
+
 /// The folders whose lines make up a keyspace as it was in a backup, the oldest first.
 pub(super) fn chain<'a>(
-    backups: &'a Backups,
-    last: &str,
+    backups: &'a [Manifest],
+    last: &'a Manifest,
     keyspace: &str,
 ) -> Result<Vec<(&'a str, &'a Keyspace)>, String> {
-    let find = |name: &str| {
-        let (name, manifest) = backups.get_key_value(name)?;
-        Some((manifest, (name.as_str(), manifest.keyspaces.get(keyspace)?)))
-    };
-    let missing = |name: &str| format!("keyspace {keyspace} needs backup {name}, which is missing");
-    let (mut manifest, mut at) = find(last).ok_or_else(|| missing(last))?;
-    let mut chain = vec![at];
-    while let Some(after) = &at.1.after {
-        let previous = manifest.previous.as_deref().unwrap_or_default();
-        (manifest, at) = find(previous).ok_or_else(|| missing(previous))?;
-        if at.1.position != *after {
+    let (mut chain, mut needed, mut position) = (Vec::new(), Some(&last.name), None::<&str>);
+    for backup in ancestors(backups, last) {
+        let part = backup.keyspaces.get(keyspace);
+        let Some(part) = part.filter(|part| position.is_none_or(|at| part.position == at)) else {
             return Err(format!(
-                "keyspace {keyspace} does not continue backup {previous}"
+                "keyspace {keyspace} does not continue backup {}",
+                backup.name
             ));
+        };
+        chain.push((backup.name.as_str(), part));
+        (needed, position) = (backup.previous.as_ref(), part.after.as_deref());
+        if position.is_none() {
+            chain.reverse();
+            return Ok(chain);
         }
-        chain.push(at);
     }
-    chain.reverse();
-    Ok(chain)
+    let needed = needed.map_or("", String::as_str);
+    Err(format!(
+        "keyspace {keyspace} needs backup {needed}, which is missing"
+    ))
 }
 
 /// The SHA-256 of a file, in hex.
@@ -246,50 +318,4 @@ pub(super) fn check_lines(
             "it has {count} lines instead of {wanted}"
         )))
     }
-}
-
-/// What is wrong with a backup. An empty list means that no byte has changed, and that it can be restored.
-pub(super) fn problems(
-    dir: &Path,
-    name: &str,
-    backups: &Backups,
-    bar: &ProgressBar,
-) -> Vec<String> {
-    let folder = dir.join(name);
-    let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
-    let files = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    // What cannot be read has no right sum.
-    let sums = files.filter(|file| file != SUMS).map(|file| {
-        let sum = sum(&folder.join(&file)).unwrap_or_default();
-        (file, sum)
-    });
-    let found = sums_text(&sums.collect());
-    let wanted = fs::read(folder.join(SUMS)).unwrap_or_default();
-    let wanted = String::from_utf8_lossy(&wanted);
-    if found != wanted {
-        let [found, wanted] = [&*found, &*wanted].map(|text| BTreeSet::from_iter(text.lines()));
-        let lines = found.symmetric_difference(&wanted);
-        let changed = lines.filter_map(|line| Some(line.split_once("  ")?.1));
-        let mut changed: BTreeSet<&str> = changed.collect();
-        if changed.is_empty() {
-            changed.insert(SUMS);
-        }
-        let changed = changed.into_iter();
-        let is_in = |lines: &BTreeSet<&str>, file| lines.iter().any(|line| line.ends_with(file));
-        let problem = |file| match (folder.join(file).exists(), is_in(&wanted, file)) {
-            (false, _) => format!("{file} is missing"),
-            (true, false) if file != SUMS => format!("{file} is not in {SUMS}"),
-            (true, _) => format!("{file} has changed"),
-        };
-        return changed.map(problem).collect();
-    }
-    let Some(manifest) = backups.get(name) else {
-        return vec![format!("this release cannot read {MANIFEST}")];
-    };
-    let keyspaces = manifest.keyspaces.iter().flat_map(|(keyspace, entry)| {
-        let lines = check_lines(folder.clone(), entry, bar, drop);
-        let lines = lines.map_err(|error| format!("keyspace {keyspace}: {error}"));
-        [chain(backups, name, keyspace).err(), lines.err()]
-    });
-    keyspaces.flatten().collect()
 }

@@ -1,8 +1,9 @@
 //! Makes a backup: reads all keyspaces, and writes their lines to files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::mem;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,14 +18,14 @@ use super::super::super::options::{NodeArgs, duration};
 use super::super::super::table::scaled;
 use super::super::super::topology_change::current;
 use super::super::super::{CommandError, Exit};
-use super::super::checkpoint::replace;
 use super::super::feed::{Feed, START};
 use super::ago;
 use super::catalog::{
-    Backups, FORMAT, Keyspace, MANIFEST, Manifest, SUMS, UNFINISHED, chain, folders, load, lock,
-    sum, sums_text,
+    FORMAT, Keyspace, LINES, MANIFEST, Manifest, SUMS, TOPOLOGY, UNFINISHED, create_file,
+    create_folder, folders, load, lock, sum, sums_text,
 };
-use crate::http::Client;
+use super::verify::damage;
+use crate::http::{Client, Error, Outcome};
 
 /// Compressed bytes of a file, after which the next one begins.
 const FILE_BYTES: u64 = 64 << 20;
@@ -41,9 +42,10 @@ pub(super) struct CreateArgs {
     #[arg(long)]
     full: bool,
     /// Read at most this many megabytes in a second
-    #[arg(long, value_name = "MB")]
-    rate: Option<f64>,
-    /// With `regional`, the backup may lack the last writes of other regions, but does not fail if one cannot be reached
+    #[arg(long = "rate", value_parser = rate, value_name = "MB")]
+    bytes_per_second: Option<f64>,
+    /// With `regional`, the backup may lack the last writes of other regions, but does not fail if one cannot be reached. If a keyspace
+    /// is only there, the others are saved, and the exit code is 1
     #[arg(long, default_value = "all_regions", value_name = "LEVEL")]
     consistency: Consistency,
     /// Give up if the cluster does not respond for this long
@@ -57,6 +59,8 @@ pub(super) struct CreateArgs {
 struct Draft {
     folder: PathBuf,
     bytes_per_second: Option<f64>,
+    /// Whether a keyspace that cannot be read is left out.
+    may_lack: bool,
     /// The sums of finished files.
     sums: BTreeMap<String, String>,
     start: Instant,
@@ -71,6 +75,8 @@ struct KeyspaceCopy {
     entry: Keyspace,
     /// The last file.
     file: Option<Encoder<'static, File>>,
+    /// Why it is left out.
+    failure: Option<Error>,
 }
 
 impl CreateArgs {
@@ -82,6 +88,15 @@ impl CreateArgs {
     ) -> Result<Exit, CommandError> {
         let client = self.node.client()?;
         let status = client.status().await?;
+        // Now, because only the feeds go on at other nodes.
+        let topology = match current(&client).await {
+            Ok(topology) => Some(topology.text),
+            Err(error) if error.is_code("forbidden") => {
+                tracing::warn!("the backup lacks {TOPOLOGY}, which only an administrator may read");
+                None
+            }
+            Err(error) => return Err(error.into()),
+        };
         if !dir.exists() {
             writeln!(notes, "note: creating the directory {}", dir.display())?;
         }
@@ -89,9 +104,9 @@ impl CreateArgs {
         for name in folders(dir, UNFINISHED)? {
             fs::remove_dir_all(dir.join(&name)).map_err(CommandError::file("delete", dir))?;
         }
-        let (backups, start) = (load(dir)?, Instant::now());
+        let (backups, start) = (load(dir, notes)?, Instant::now());
         let name = ago(Duration::ZERO).replace(':', "-");
-        let mut clusters = backups.values().map(|backup| &backup.cluster);
+        let mut clusters = backups.iter().map(|backup| &backup.cluster);
         if let Some(other) = clusters.find(|cluster| **cluster != status.cluster) {
             return Err(CommandError::usage(format!(
                 "{} has backups of cluster `{other}`, and this is `{}`: use another directory",
@@ -100,9 +115,16 @@ impl CreateArgs {
             )));
         }
         let folder = dir.join(format!("{name}{UNFINISHED}"));
-        let mut previous = self.previous(dir, &backups);
-        let manifest = loop {
-            match self.copy((&client, &status), &folder, previous).await {
+        let mut previous = self.previous(&backups);
+        if let Some(problem) = previous.and_then(|previous| damage(dir, &backups, previous)) {
+            writeln!(notes, "note: this is a full backup, because {problem}")?;
+            previous = None;
+        }
+        let (mut draft, mut manifest) = loop {
+            match self
+                .copy((&client, &status), &folder, previous, notes)
+                .await
+            {
                 Err(CommandError::Client(error))
                     if previous.is_some() && error.is_code("position_lost") =>
                 {
@@ -117,24 +139,30 @@ impl CreateArgs {
                 result => break result?,
             }
         };
-        if let Some(before) = backups.values().rfind(|one| one.previous.is_none())
+        if let Some(full) = backups.iter().rfind(|one| one.previous.is_none())
             && manifest.previous.is_none()
             && !self.full
-            && manifest.lines() < before.lines() / 2
         {
-            fs::remove_dir_all(&folder).map_err(CommandError::file("delete", &folder))?;
-            return Err(CommandError::Negative(format!(
-                "nothing was saved: the cluster has {} lines of data, and the last full backup has {}. If it is another cluster, or a \
-                 new one, use another directory. If the data was deleted on purpose, repeat this with --full",
+            let compared = full
+                .keyspaces
+                .iter()
+                .filter(|(name, _)| !manifest.missing.contains(name));
+            let (lines, before) = (
                 manifest.lines(),
-                before.lines()
-            )));
+                compared.map(|(_, part)| part.lines).sum::<u64>(),
+            );
+            if lines < before / 2 {
+                fs::remove_dir_all(&folder).map_err(CommandError::file("delete", &folder))?;
+                return Err(CommandError::Negative(format!(
+                    "nothing was saved: the cluster has {lines} lines of data, and the last full backup has {before}. If it is another \
+                     cluster, or a new one, use another directory. If the data was deleted on purpose, repeat this with --full"
+                )));
+            }
         }
-        let rename = || {
-            fs::rename(&folder, dir.join(&name))?;
-            File::open(dir)?.sync_all()
-        };
-        rename().map_err(CommandError::file("rename", &folder))?;
+        let names = backups.iter().map(|backup| backup.name.clone());
+        manifest.follows = names.filter(|earlier| *earlier > name).collect();
+        let finished = draft.finish(&manifest, topology.as_deref(), &dir.join(&name));
+        finished.map_err(CommandError::file("write", &folder))?;
         let (kind, count) = (manifest.kind(), manifest.keyspaces.len());
         let lines = manifest.lines();
         let (size, seconds) = (
@@ -145,19 +173,17 @@ impl CreateArgs {
             out,
             "{name}: {kind}, {count} keyspaces, {lines} lines, {size}B, {seconds:.1} s"
         )?;
-        Ok(Exit::Success)
+        for keyspace in &manifest.missing {
+            writeln!(out, "  not saved: keyspace {keyspace}")?;
+        }
+        Ok(Exit::success_if(manifest.missing.is_empty()))
     }
 
-    /// The backup whose changes the next one can continue.
-    fn previous<'a>(&self, dir: &Path, backups: &'a Backups) -> Option<(&'a String, &'a Manifest)> {
-        let full = backups.values().rfind(|one| one.previous.is_none())?;
-        let (name, newest) = backups.last_key_value()?;
-        let mut keyspaces = newest.keyspaces.keys();
-        let has_files = |(folder, part): &(&str, &Keyspace)| part.has_files(&dir.join(folder));
-        let is_whole = keyspaces.all(|keyspace| {
-            chain(backups, name, keyspace).is_ok_and(|chain| chain.iter().all(has_files))
-        });
-        (!self.full && is_whole && full.began > ago(FULL_EVERY)).then_some((name, newest))
+    /// The backup whose changes the next one continues, if it is whole.
+    fn previous<'a>(&self, backups: &'a [Manifest]) -> Option<&'a Manifest> {
+        let full = backups.iter().rfind(|one| one.previous.is_none())?;
+        let is_recent = full.began > ago(FULL_EVERY) && !full.is_in_future();
+        backups.last().filter(|_| is_recent && !self.full)
     }
 
     /// Writes all data to a new folder, or the changes since the previous backup.
@@ -165,13 +191,15 @@ impl CreateArgs {
         &self,
         (client, status): (&Client, &Status),
         folder: &Path,
-        previous: Option<(&String, &Manifest)>,
-    ) -> Result<Manifest, CommandError> {
-        fs::create_dir(folder).map_err(CommandError::file("create", folder))?;
+        previous: Option<&Manifest>,
+        notes: &mut dyn Write,
+    ) -> Result<(Draft, Manifest), CommandError> {
+        create_folder(folder).map_err(CommandError::file("create", folder))?;
         let began = ago(Duration::ZERO);
         let mut draft = Draft {
             folder: folder.to_owned(),
-            bytes_per_second: self.rate.map(|rate| rate * 1e6),
+            bytes_per_second: self.bytes_per_second,
+            may_lack: self.consistency != Consistency::AllRegions,
             sums: BTreeMap::new(),
             start: Instant::now(),
             read_bytes: 0.0,
@@ -179,7 +207,7 @@ impl CreateArgs {
         };
         let mut copies = Vec::new();
         for KeyspaceEntry { name, merge, .. } in &status.keyspaces {
-            let before = previous.and_then(|(_, manifest)| manifest.keyspaces.get(name));
+            let before = previous.and_then(|manifest| manifest.keyspaces.get(name));
             // It may have been dropped and created again.
             let before = before.filter(|before| before.merge == *merge);
             let after = before.map(|before| before.position.clone());
@@ -194,6 +222,7 @@ impl CreateArgs {
                     ..Keyspace::default()
                 },
                 file: None,
+                failure: None,
             });
         }
         draft.read(&mut copies).await?;
@@ -202,23 +231,29 @@ impl CreateArgs {
             copy.feed.catch_up(self.consistency);
         }
         draft.read(&mut copies).await?;
-        let mut keyspaces = BTreeMap::new();
+        let (mut keyspaces, mut failures) = (BTreeMap::new(), BTreeMap::new());
         for mut copy in copies {
+            if let Some(error) = copy.failure {
+                writeln!(
+                    notes,
+                    "note: keyspace {} cannot be read: {error}",
+                    copy.name
+                )?;
+                failures.insert(copy.name, error);
+                continue;
+            }
             let closed = draft.close(&mut copy);
             closed.map_err(CommandError::file("write", folder))?;
             copy.entry.position = copy.feed.position;
             keyspaces.insert(copy.name, copy.entry);
         }
-        match current(client).await {
-            Ok(topology) => draft.add("topology.toml", topology.text.as_bytes())?,
-            Err(error) if error.is_code("forbidden") => {
-                tracing::warn!(
-                    "the backup lacks topology.toml, which only an administrator may read"
-                );
-            }
-            Err(error) => return Err(error.into()),
+        if keyspaces.is_empty()
+            && let Some((_, error)) = failures.pop_first()
+        {
+            return Err(error.into());
         }
         let manifest = Manifest {
+            name: String::new(),
             // Below that level, the operator may still go back to a release that reads only format 1.
             format: if status.level >= Some(Feature::FeedKeyExpiry.level()) {
                 FORMAT
@@ -229,13 +264,12 @@ impl CreateArgs {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             began,
             ended: ago(Duration::ZERO),
-            previous: previous.map(|(name, _)| name.clone()),
+            previous: previous.map(|previous| previous.name.clone()),
+            follows: BTreeSet::new(),
             keyspaces,
+            missing: failures.into_keys().collect(),
         };
-        let text = serde_json::to_vec_pretty(&manifest).map_err(io::Error::from)?;
-        draft.add(MANIFEST, &text)?;
-        replace(&folder.join(SUMS), sums_text(&draft.sums).as_bytes())?;
-        Ok(manifest)
+        Ok((draft, manifest))
     }
 }
 
@@ -245,8 +279,23 @@ impl Draft {
         let mut is_current = false;
         while !is_current {
             is_current = true;
-            for copy in &mut *copies {
-                let page = copy.feed.next().await?;
+            for copy in copies.iter_mut().filter(|copy| copy.failure.is_none()) {
+                let page = match copy.feed.next().await {
+                    Ok(page) => page,
+                    Err(error) if self.may_lack && error.outcome() != Outcome::Refused => {
+                        self.discard(copy)
+                            .map_err(CommandError::file("delete", &self.folder))?;
+                        if error.is_code("not_yet") && copy.feed.position != START {
+                            // The copy has changes of a region that is down. Take all that the others have instead.
+                            START.clone_into(&mut copy.feed.position);
+                            is_current = false;
+                        } else {
+                            copy.failure = Some(error);
+                        }
+                        continue;
+                    }
+                    Err(error) => return Err(error.into()),
+                };
                 let text = page.text();
                 let written = self.write(copy, &text);
                 written.map_err(CommandError::file("write", &self.folder))?;
@@ -271,8 +320,8 @@ impl Draft {
             Some(file) => file,
             None => {
                 let number = copy.entry.files.len() + 1;
-                let name = format!("{}.{number:04}.ndjson.zst", copy.name);
-                let mut file = Encoder::new(File::create(self.folder.join(&name))?, ZSTD_LEVEL)?;
+                let name = format!("{}.{number:04}{LINES}", copy.name);
+                let mut file = Encoder::new(create_file(&self.folder.join(&name))?, ZSTD_LEVEL)?;
                 file.include_checksum(true)?;
                 copy.entry.files.push(name);
                 copy.file.insert(file)
@@ -303,12 +352,46 @@ impl Draft {
         Ok(())
     }
 
-    /// Adds a small file.
-    fn add(&mut self, name: &str, text: &[u8]) -> Result<(), CommandError> {
-        let path = self.folder.join(name);
-        replace(&path, text)?;
-        let sum = sum(&path).map_err(CommandError::file("read", &path))?;
-        self.sums.insert(name.to_owned(), sum);
+    /// Deletes what was read of a keyspace.
+    fn discard(&mut self, copy: &mut KeyspaceCopy) -> io::Result<()> {
+        copy.file = None;
+        let entry = mem::take(&mut copy.entry);
+        copy.entry.merge = entry.merge;
+        for name in entry.files {
+            self.sums.remove(&name);
+            fs::remove_file(self.folder.join(name))?;
+        }
         Ok(())
     }
+
+    /// Adds the small files, and renames the folder when all of it is on disk.
+    fn finish(&mut self, manifest: &Manifest, topology: Option<&str>, to: &Path) -> io::Result<()> {
+        if let Some(topology) = topology {
+            self.add(TOPOLOGY, topology.as_bytes())?;
+        }
+        self.add(MANIFEST, &serde_json::to_vec_pretty(manifest)?)?;
+        self.add(SUMS, sums_text(&self.sums).as_bytes())?;
+        File::open(&self.folder)?.sync_all()?;
+        fs::rename(&self.folder, to)?;
+        File::open(to.join(".."))?.sync_all()
+    }
+
+    fn add(&mut self, name: &str, text: &[u8]) -> io::Result<()> {
+        let path = self.folder.join(name);
+        let mut file = create_file(&path)?;
+        file.write_all(text)?;
+        file.sync_all()?;
+        self.sums.insert(name.to_owned(), sum(&path)?);
+        Ok(())
+    }
+}
+
+/// Parses megabytes, and returns bytes.
+fn rate(text: &str) -> Result<f64, String> {
+    let bytes = text.parse().map(|megabytes: f64| megabytes * 1e6);
+    let help = "write a number above 0, such as 20 or 0.5, or leave out --rate for no limit";
+    bytes
+        .ok()
+        .filter(|bytes| *bytes >= 1.0)
+        .ok_or_else(|| help.to_owned())
 }

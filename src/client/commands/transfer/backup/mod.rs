@@ -3,16 +3,19 @@
 mod catalog;
 mod create;
 mod restore;
+mod selection;
 mod survey;
+mod target;
 #[cfg(test)]
 mod tests;
+mod verify;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use indicatif::ProgressBar;
 use sterna_core::Wall;
 use sterna_wire::Utc;
 
@@ -21,8 +24,9 @@ use crate::wall_clock;
 use super::super::options::duration;
 use super::super::table::{scaled, write};
 use super::super::{CommandError, Exit};
-use catalog::{Manifest, delete, folders, load, lock, problems};
+use catalog::{ancestors, delete, load, lock};
 use create::CreateArgs;
+use verify::{damage, verify};
 
 pub use restore::RestoreArgs;
 
@@ -38,7 +42,7 @@ pub use restore::RestoreArgs;
 Examples:
   sterna backup /backups
   sterna backup /backups --full --rate 50
-  sterna backup list /backups --max-age 1d      exit code 1 if the newest one is older
+  sterna backup list /backups --max-age 1d      exit code 1 if the newest one is older, or damaged
   sterna backup verify /backups
   sterna backup prune /backups --keep 14d
   sterna restore /backups")]
@@ -59,7 +63,8 @@ pub enum BackupAction {
     List {
         /// The directory of the backups
         dir: PathBuf,
-        /// Exit with 1 if the newest backup ended longer ago than this, such as 36h or 7d
+        /// Exit with 1 if the newest backup ended longer ago than this, such as 36h or 7d, or if it lacks a keyspace or cannot be
+        /// restored. This reads its files, and those of the backups that it needs
         #[arg(long, value_parser = duration, value_name = "TIME")]
         max_age: Option<Duration>,
     },
@@ -105,75 +110,100 @@ impl BackupArgs {
 impl BackupAction {
     fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit, CommandError> {
         match self {
-            Self::List { dir, max_age } => {
-                let backups = load(dir)?;
-                let newest = backups.values().next_back().map(|one| one.ended.clone());
-                let rows = backups.into_iter().map(|(name, one)| {
-                    let lines = one.lines();
-                    let size = format!("{}B", scaled(one.bytes() as f64));
-                    let kind = one.kind().to_owned();
-                    vec![name, kind, one.ended, lines.to_string(), size]
-                });
-                write(out, &["backup", "kind", "ended", ">lines", ">size"], rows)?;
-                let is_recent = max_age.is_none_or(|age| newest >= Some(ago(age)));
-                if !is_recent {
-                    writeln!(notes, "note: no backup is as recent as --max-age demands")?;
-                }
-                Ok(Exit::success_if(is_recent))
-            }
-            Self::Verify { dir } => {
-                let (backups, names) = (load(dir)?, folders(dir, "")?);
-                let bar = ProgressBar::new_spinner();
-                let mut wrong = 0;
-                for name in &names {
-                    bar.set_message(name.clone());
-                    for problem in problems(dir, name, &backups, &bar) {
-                        wrong += 1;
-                        bar.suspend(|| writeln!(out, "{name}: {problem}"))?;
-                    }
-                }
-                bar.finish_and_clear();
-                match (names.len(), wrong) {
-                    (0, _) => writeln!(out, "there are no backups")?,
-                    (count, 0) => writeln!(out, "{count} backups can be restored")?,
-                    (_, count) => {
-                        writeln!(out, "{count} problems")?;
-                        writeln!(
-                            notes,
-                            "note: the backups after a damaged one need it, up to the next full one: make one with --full"
-                        )?;
-                    }
-                }
-                Ok(Exit::success_if(wrong == 0 && !names.is_empty()))
-            }
-            Self::Prune { dir, keep } => prune(dir, *keep, out),
+            Self::List { dir, max_age } => list(dir, *max_age, out, notes),
+            Self::Verify { dir } => verify(dir, out, notes),
+            Self::Prune { dir, keep } => prune(dir, *keep, out, notes),
         }
     }
 }
 
-fn prune(dir: &Path, keep: Duration, out: &mut dyn Write) -> Result<Exit, CommandError> {
+fn list(
+    dir: &Path,
+    max_age: Option<Duration>,
+    out: &mut dyn Write,
+    notes: &mut dyn Write,
+) -> Result<Exit, CommandError> {
+    let backups = load(dir, notes)?;
+    let rows = backups.iter().map(|one| {
+        let size = format!("{}B", scaled(one.bytes() as f64));
+        let (kind, lines) = (one.kind().to_owned(), one.lines().to_string());
+        vec![one.name.clone(), kind, one.ended.clone(), lines, size]
+    });
+    write(out, &["backup", "kind", "ended", ">lines", ">size"], rows)?;
+    for one in backups.iter().filter(|one| !one.missing.is_empty()) {
+        writeln!(
+            notes,
+            "note: backup {} lacks {}",
+            one.name,
+            one.missing.join(", ")
+        )?;
+    }
+    let Some(max_age) = max_age else {
+        return Ok(Exit::Success);
+    };
+    let newest = backups
+        .last()
+        .filter(|one| one.ended >= ago(max_age) && !one.is_in_future());
+    let problem = match newest {
+        None => Some("no backup is as recent as --max-age demands".to_owned()),
+        Some(one) if !one.missing.is_empty() => {
+            Some("the newest backup lacks keyspaces".to_owned())
+        }
+        Some(one) => damage(dir, &backups, one),
+    };
+    if let Some(problem) = &problem {
+        writeln!(notes, "note: {problem}")?;
+    }
+    Ok(Exit::success_if(problem.is_none()))
+}
+
+fn prune(
+    dir: &Path,
+    keep: Duration,
+    out: &mut dyn Write,
+    notes: &mut dyn Write,
+) -> Result<Exit, CommandError> {
     let _lock = lock(dir)?;
-    let backups = load(dir)?;
-    let mut chains: Vec<Vec<(&String, &Manifest)>> = Vec::new();
-    for (name, one) in &backups {
-        match chains.last_mut().filter(|_| one.previous.is_some()) {
-            Some(chain) => chain.push((name, one)),
-            None => chains.push(vec![(name, one)]),
+    let backups = load(dir, notes)?;
+    let Some(newest) = backups.last() else {
+        return Ok(Exit::Success);
+    };
+    // What a restore of the newest one reads.
+    let lacking = newest.missing.iter();
+    let earlier =
+        lacking.filter_map(|name| backups.iter().rfind(|one| one.keyspaces.contains_key(name)));
+    let needed: Vec<_> = earlier.chain([newest]).collect();
+    // One with a date in the future is as old as the next one.
+    let (oldest, mut is_recent) = (ago(keep), true);
+    let recent = backups.iter().rev().filter(|one| {
+        if !one.is_in_future() {
+            is_recent = one.ended >= oldest;
         }
+        is_recent
+    });
+    let first = |one| ancestors(&backups, one).pop().map(|first| &first.name);
+    let kept: BTreeSet<_> = recent.chain(needed.iter().copied()).map(first).collect();
+    let old: Vec<_> = backups
+        .iter()
+        .rev()
+        .filter(|one| !kept.contains(&first(one)))
+        .collect();
+    if old.is_empty() {
+        return Ok(Exit::Success);
     }
-    let newest = chains.pop().unwrap_or_default();
-    let oldest = ago(keep);
-    chains.retain(|chain| chain.iter().all(|(_, one)| one.ended < oldest));
-    for (name, _) in newest.iter().filter(|_| !chains.is_empty()) {
-        if let Some(problem) = problems(dir, name, &backups, &ProgressBar::hidden()).first() {
-            return Err(CommandError::Negative(format!(
-                "nothing was deleted, because backup {name} cannot be restored: {problem}\nmake a new one with --full"
-            )));
-        }
+    let in_future = newest
+        .is_in_future()
+        .then(|| "the newest backup has a date in the future".to_owned());
+    if let Some(problem) =
+        in_future.or_else(|| needed.iter().find_map(|one| damage(dir, &backups, one)))
+    {
+        return Err(CommandError::Negative(format!(
+            "nothing was deleted, because {problem}\nmake a new one with --full"
+        )));
     }
-    for (name, _) in chains.iter().flat_map(|chain| chain.iter().rev()) {
-        delete(dir, name)?;
-        writeln!(out, "deleted {name}")?;
+    for backup in old {
+        delete(dir, &backup.name)?;
+        writeln!(out, "deleted {}", backup.name)?;
     }
     Ok(Exit::Success)
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::try_join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use sterna_core::Consistency;
@@ -17,10 +18,12 @@ use crate::http::{Client, keyspace_path};
 
 use super::super::super::options::{NodeArgs, duration};
 use super::super::super::{CommandError, Exit};
-use super::super::feed::{Feed, START, check_feed_level, nearest};
+use super::super::feed::{START, check_feed_level};
 use super::super::sender::{RecordError, Row, Sender};
-use super::catalog::{Backups, Keyspace, chain, check_lines, is_name, lines, load};
+use super::catalog::{Keyspace, Manifest, chain, check_lines, is_name, lines, load};
+use super::selection::{Selection, SelectionArgs};
 use super::survey::Survey;
+use super::target::Target;
 
 /// Requests that are sent at the same time.
 const CONCURRENCY: u16 = 64;
@@ -36,12 +39,16 @@ const SHOWN_MAX: usize = 20;
 /// The cluster may have other regions, nodes and partitions than before. Its keyspaces must exist, with the same `merge` policy,
 /// and be empty. The whole backup is checked before anything is written.
 ///
-/// If a restore was interrupted, repeat it with --replace.
+/// With --key or --prefix, only these keys are made as they were, and all others stay as they are.
+///
+/// The command ends when all regions have the data. If one lacks it, it is named, and the exit code is 1. If a restore was
+/// interrupted, repeat it with --replace.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
   sterna restore /backups
   sterna restore /backups --at 2026-11-23T09:30
+  sterna restore /backups --keyspace users --key user:1       undo a mistake
   sterna restore /backups --keyspace users --as users-old     beside the present data
   sterna restore /backups --keyspace users --replace          instead of the present data")]
 pub struct RestoreArgs {
@@ -50,15 +57,20 @@ pub struct RestoreArgs {
     /// Take the last backup that ended before this time, in UTC, or the one with this name [default: the newest]
     #[arg(long, value_parser = time, value_name = "TIME")]
     at: Option<String>,
-    /// Restore only this keyspace
+    /// Restore only this keyspace [default: all; with --key or --prefix, `default`]
     #[arg(long, short = 'k', value_name = "NAME")]
     keyspace: Option<String>,
     /// Write it to this keyspace
     #[arg(long = "as", requires = "keyspace", value_name = "NAME")]
     target: Option<String>,
+    #[command(flatten)]
+    keys: SelectionArgs,
     /// First delete everything that the keyspaces have
     #[arg(long)]
     replace: bool,
+    /// With `regional`, restore although another region cannot be reached. What only that region has is not deleted
+    #[arg(long, default_value = "all_regions", value_name = "LEVEL")]
+    consistency: Consistency,
     /// Give up if the cluster accepts nothing for this long
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     patience: Duration,
@@ -68,42 +80,44 @@ pub struct RestoreArgs {
 
 /// A keyspace to restore.
 struct Job<'a> {
-    target: &'a str,
-    /// Its merge policy.
-    merge: String,
+    target: Target<'a>,
+    keys: &'a Selection,
     /// Where its lines are, the oldest first.
     chain: Vec<(&'a str, &'a Keyspace)>,
     sender: Sender,
 }
 
 impl RestoreArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
-        let client = self.node.client()?;
+    /// `notes` gets what is no result.
+    pub(crate) async fn run(
+        &self,
+        out: &mut dyn Write,
+        notes: &mut dyn Write,
+    ) -> Result<Exit, CommandError> {
+        let (client, keys) = (self.node.client()?, self.keys.selection()?);
         let status = client.status().await?;
         // Before the backups are read, which may take long.
         check_feed_level(&status)?;
-        let (backups, start) = (load(&self.dir)?, Instant::now());
-        let mut by_then = backups
+        let (mut backups, start) = (load(&self.dir, notes)?, Instant::now());
+        let backup = &self.choose(&mut backups)?;
+        let (mut sources, mut errors) = (Vec::new(), Vec::new());
+        for name in self.keyspaces(backup, &keys)? {
+            match backups.iter().rfind(|one| one.keyspaces.contains_key(name)) {
+                Some(source) => sources.push((name, source)),
+                None => errors.push(format!("keyspace {name}: no backup up to this one has it")),
+            }
+        }
+        for (name, source) in sources
             .iter()
-            .filter(|(name, backup)| match self.at.as_deref() {
-                None => true,
-                Some(at) if is_name(at) => at == *name,
-                Some(at) => backup.ended.trim_end_matches('Z') <= at,
-            });
-        let Some((name, backup)) = by_then.next_back() else {
-            let dir = self.dir.display();
-            let reason = if backups.is_empty() {
-                format!(
-                    "{dir} has no backups: give the directory that `sterna backup` got, and choose one with --at"
-                )
-            } else {
-                format!(
-                    "no backup had ended by then, or has that name: see `sterna backup list {dir}`"
-                )
-            };
-            return Err(CommandError::Negative(reason));
-        };
-        let jobs = self.jobs((&client, &status), &backups, name)?;
+            .filter(|(_, source)| source.name != backup.name)
+        {
+            writeln!(
+                notes,
+                "note: the backup lacks `{name}`, so that comes from backup {}",
+                source.name
+            )?;
+        }
+        let jobs = self.jobs((&client, &status), (&backups, &sources), &keys)?;
         let bytes = jobs
             .iter()
             .flat_map(|job| &job.chain)
@@ -115,71 +129,118 @@ impl RestoreArgs {
         }
         let surveys = jobs.iter().map(|job| self.check(job, status.limits, &bar));
         let surveys = surveys.collect::<Result<Vec<_>, _>>()?;
-        // Other replicas may lack what was written just before.
-        let exact = client.with_consistency(Some(Consistency::Regional));
-        for job in &jobs {
-            let mut feed = Feed::new((&exact, &status), job.target, START, self.patience)?;
-            self.make_empty(job, &mut feed).await?;
+        for Job { target, .. } in &jobs {
+            target.check_disks().await?;
+            if self.consistency == Consistency::AllRegions {
+                target.catch_up().await?;
+            }
         }
-        let mut refused = Vec::new();
+        for job in &jobs {
+            self.make_empty(job).await?;
+        }
         for (job, survey) in jobs.iter().zip(&surveys) {
-            let (count, errors) = self.write(job, survey, &bar).await?;
-            writeln!(out, "{}: {count} lines", job.target)?;
-            refused.extend(errors);
+            let (count, refused) = self.write(job, survey, &bar).await?;
+            writeln!(out, "{}: {count} lines", job.target.keyspace.name)?;
+            errors.extend(refused.into_iter().map(|(_, reason)| reason));
         }
         bar.finish_and_clear();
-        for (_, reason) in refused.iter().take(SHOWN_MAX) {
+        for reason in errors.iter().take(SHOWN_MAX) {
             writeln!(out, "  not restored: {reason}")?;
         }
-        let (count, seconds) = (refused.len(), start.elapsed().as_secs_f64());
+        let is_everywhere = self.await_regions(&jobs, out).await?;
+        let (count, seconds) = (errors.len(), start.elapsed().as_secs_f64());
         writeln!(
             out,
-            "restored {name}, which ended at {}: {seconds:.1} s, {count} errors",
-            backup.ended
+            "restored {}, which ended at {}: {seconds:.1} s, {count} errors",
+            backup.name, backup.ended
         )?;
-        Ok(Exit::success_if(refused.is_empty()))
+        Ok(Exit::success_if(errors.is_empty() && is_everywhere))
     }
 
-    /// The keyspaces to restore. It is an error if the cluster does not have them.
-    fn jobs<'a>(
+    /// Returns the backup to restore, and drops the later ones.
+    fn choose(&self, backups: &mut Vec<Manifest>) -> Result<Manifest, CommandError> {
+        let dir = self.dir.display();
+        if backups.is_empty() {
+            return Err(CommandError::Negative(format!(
+                "{dir} has no backups: give the directory that `sterna backup` got, and choose one with --at"
+            )));
+        }
+        let found = backups.iter().rposition(|backup| match self.at.as_deref() {
+            None => true,
+            Some(at) if is_name(at) => at == backup.name,
+            Some(at) => backup.ended.trim_end_matches('Z') <= at,
+        });
+        backups.truncate(found.map_or(0, |index| index + 1));
+        backups.last().cloned().ok_or_else(|| {
+            CommandError::Negative(format!(
+                "no backup had ended by then, or has that name: see `sterna backup list {dir}`"
+            ))
+        })
+    }
+
+    /// The names of the keyspaces to restore.
+    fn keyspaces<'a>(
         &'a self,
-        (client, status): (&Client, &Status),
-        backups: &'a Backups,
-        name: &'a str,
+        backup: &'a Manifest,
+        keys: &Selection,
+    ) -> Result<Vec<&'a str>, CommandError> {
+        let mut all = backup
+            .keyspaces
+            .keys()
+            .chain(&backup.missing)
+            .map(String::as_str);
+        let only = match self.keyspace.as_deref() {
+            Some(only) => only,
+            None if *keys == Selection::All => return Ok(all.collect()),
+            None => "default",
+        };
+        if all.any(|name| name == only) {
+            return Ok(vec![only]);
+        }
+        let reason = format!("backup {} has no keyspace `{only}`", backup.name);
+        Err(CommandError::Negative(reason))
+    }
+
+    /// `sources` has each keyspace with its last backup. It is an error if the cluster does not have them.
+    fn jobs<'a>(
+        &self,
+        (client, status): (&'a Client, &'a Status),
+        (backups, sources): (&'a [Manifest], &[(&str, &'a Manifest)]),
+        keys: &'a Selection,
     ) -> Result<Vec<Job<'a>>, CommandError> {
         let (mut jobs, mut missing) = (Vec::new(), String::new());
-        let keyspaces = backups
-            .get(name)
-            .into_iter()
-            .flat_map(|backup| &backup.keyspaces);
-        for (source, Keyspace { merge, .. }) in keyspaces {
-            if self.keyspace.as_ref().is_some_and(|only| only != source) {
-                continue;
-            }
-            let target = self.target.as_ref().unwrap_or(source);
-            let mut known = status.keyspaces.iter();
-            let Some(found) = known.find(|keyspace| keyspace.name == *target) else {
-                missing += &format!("\n[[keyspace]]\nname = \"{target}\"\nmerge = \"{merge}\"\n");
+        for &(source, backup) in sources {
+            let chain = chain(backups, backup, source).map_err(CommandError::Stopped)?;
+            let merge = chain.last().map_or("", |(_, part)| &part.merge);
+            let name = self.target.as_deref().unwrap_or(source);
+            let Some(found) = status
+                .keyspaces
+                .iter()
+                .find(|keyspace| keyspace.name == name)
+            else {
+                missing += &format!("\n[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\n");
                 continue;
             };
-            if found.merge != *merge {
+            if found.merge != merge {
                 return Err(CommandError::usage(format!(
-                    "keyspace `{target}` merges by \"{}\", and the data of `{source}` needs \"{merge}\": restore it to another \
+                    "keyspace `{name}` merges by \"{}\", and the data of `{source}` needs \"{merge}\": restore it to another \
                      keyspace, with --keyspace {source} --as NAME",
                     found.merge
                 )));
             }
+            let target = Target::new((client, status), found, self.patience)?;
+            let sender = Sender {
+                client: target.client.clone().with_timeout(Some(TIMEOUT)),
+                path: keyspace_path("changes", name),
+                batch: BATCH,
+                concurrency: CONCURRENCY,
+                patience: self.patience,
+            };
             jobs.push(Job {
                 target,
-                merge: merge.clone(),
-                chain: chain(backups, name, source).map_err(CommandError::Stopped)?,
-                sender: Sender {
-                    client: nearest((client, status), target)?.with_timeout(Some(TIMEOUT)),
-                    path: keyspace_path("changes", target),
-                    batch: BATCH,
-                    concurrency: CONCURRENCY,
-                    patience: self.patience,
-                },
+                keys,
+                chain,
+                sender,
             });
         }
         if !missing.is_empty() {
@@ -187,11 +248,6 @@ impl RestoreArgs {
                 "the cluster lacks keyspaces. Add these lines to its topology file, run `sterna topology apply FILE`, and repeat \
                  this command:\n{missing}"
             )));
-        }
-        if jobs.is_empty() {
-            let keyspace = self.keyspace.as_deref().unwrap_or_default();
-            let reason = format!("backup {name} has no keyspace `{keyspace}`");
-            return Err(CommandError::Negative(reason));
         }
         Ok(jobs)
     }
@@ -206,7 +262,11 @@ impl RestoreArgs {
         let mut survey = Survey::default();
         for (folder, part) in &job.chain {
             let folder = self.dir.join(folder);
-            let checked = check_lines(folder.clone(), part, bar, |line| survey.add(&line));
+            let checked = check_lines(folder.clone(), part, bar, |line| {
+                if job.keys.contains(&line) {
+                    survey.add(&line);
+                }
+            });
             checked.map_err(CommandError::file("read", &folder))?;
         }
         for (name, found, most) in [
@@ -221,7 +281,7 @@ impl RestoreArgs {
                 return Err(CommandError::usage(format!(
                     "`{}` has {found} bytes where the cluster takes {most}: set `{name} = {found}` in `[limits]` of its topology \
                      file, apply it, and restart the nodes",
-                    job.target
+                    job.target.keyspace.name
                 )));
             }
         }
@@ -229,33 +289,35 @@ impl RestoreArgs {
     }
 
     /// Deletes what a keyspace has, if that is wanted. Otherwise it is an error if it has anything.
-    async fn make_empty(&self, job: &Job<'_>, feed: &mut Feed) -> Result<(), CommandError> {
+    async fn make_empty(&self, job: &Job<'_>) -> Result<(), CommandError> {
+        let mut feed = job.target.feed(START)?;
+        feed.parameters = job.keys.feed_parameters();
         loop {
             let page = feed.next().await?;
             let mut rows = Vec::new();
             for text in &page.items {
                 let line: Line = serde_json::from_str(text.get()).map_err(io::Error::from)?;
-                let Some(content) = line.content() else {
+                let Some(content) = line.content().filter(|_| job.keys.contains(&line)) else {
                     continue;
                 };
-                if !self.replace {
+                if !self.replace && *job.keys == Selection::All {
                     return Err(CommandError::usage(format!(
                         "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
                          with --replace",
-                        job.target
+                        job.target.keyspace.name
                     )));
                 }
                 let (key, change) = (
                     Blob(line.key.clone()),
-                    Change::Delete(deletion(content, &job.merge)),
+                    Change::Delete(deletion(content, &job.target.keyspace.merge)),
                 );
                 let item = json!(Line { change, ..line }).to_string();
                 if rows.last().is_none_or(|last: &Row| last.item != item) {
                     rows.push(Row { line: 0, key, item });
                 }
             }
-            if let Some((_, reason)) = job.sender.send(rows).await?.pop() {
-                return Err(CommandError::Stopped(reason));
+            if let Some((_, reason)) = job.send(rows).await?.pop() {
+                return Err(job.stopped(&reason));
             }
             if page.is_current {
                 return Ok(());
@@ -278,7 +340,8 @@ impl RestoreArgs {
             while !job.sender.is_full(rows.len(), bytes)
                 && let Some(line) = all.next()
             {
-                let Some(line) = line.map_err(CommandError::file("read", &self.dir))? else {
+                let line = line.map_err(CommandError::file("read", &self.dir))?;
+                let Some(line) = line.filter(|line| job.keys.contains(line)) else {
                     continue;
                 };
                 count += 1;
@@ -296,11 +359,56 @@ impl RestoreArgs {
             if rows.is_empty() {
                 return Ok((count, refused));
             }
-            let sent = job.sender.send(rows).await;
-            refused.extend(sent.map_err(|error| {
-                CommandError::Stopped(format!("{error}\nto begin again, add --replace"))
-            })?);
+            refused.extend(job.send(rows).await?);
         }
+    }
+
+    /// Waits until all regions have the data, and names those that do not. Returns whether all have it.
+    async fn await_regions(
+        &self,
+        jobs: &[Job<'_>],
+        out: &mut dyn Write,
+    ) -> Result<bool, CommandError> {
+        let is_patient = self.consistency == Consistency::AllRegions;
+        let patience = if is_patient {
+            self.patience
+        } else {
+            Duration::ZERO
+        };
+        let lacking =
+            try_join_all(jobs.iter().map(|job| job.target.lacking_regions(patience))).await?;
+        for (job, regions) in jobs.iter().zip(&lacking) {
+            for (region, error) in regions {
+                writeln!(
+                    out,
+                    "  {region} lacks `{}` so far: {error}",
+                    job.target.keyspace.name
+                )?;
+            }
+        }
+        let is_everywhere = lacking.iter().all(Vec::is_empty);
+        if !is_everywhere {
+            writeln!(
+                out,
+                "  The data arrives by itself. Do not restore there as well: counters would double"
+            )?;
+        }
+        Ok(is_everywhere)
+    }
+}
+
+impl Job<'_> {
+    async fn send(&self, rows: Vec<Row>) -> Result<Vec<RecordError>, CommandError> {
+        let sent = self.sender.send(rows).await;
+        sent.map_err(|error| self.stopped(&error.to_string()))
+    }
+
+    fn stopped(&self, reason: &str) -> CommandError {
+        CommandError::Stopped(format!(
+            "the restore has stopped, and `{}` may have only a part of its data. Its last request failed: {reason}\n\
+             to begin again, repeat the command in the same region, with --replace",
+            self.target.keyspace.name
+        ))
     }
 }
 

@@ -1,10 +1,14 @@
 //! Backups of an in-memory cluster, and what they bring back.
 
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
 use super::super::tests::{LINES, Setup};
+use super::catalog::{MANIFEST, SUMS, sum, sums_text};
 
 /// The folders of all backups.
 fn folders(setup: &Setup) -> Vec<PathBuf> {
@@ -201,4 +205,112 @@ async fn commands_that_need_the_feed_refuse_a_lower_level_at_once() {
             "{line}: {output}"
         );
     }
+}
+
+/// Changes the manifest of a backup, and writes its sums again.
+fn edit_manifest(folder: &Path, edit: impl FnOnce(&mut Value)) {
+    let mut manifest = serde_json::from_slice(&fs::read(folder.join(MANIFEST)).unwrap()).unwrap();
+    edit(&mut manifest);
+    fs::write(folder.join(MANIFEST), manifest.to_string()).unwrap();
+    let names = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let sums = names
+        .filter(|name| name != SUMS)
+        .map(|name| (name.clone(), sum(&folder.join(name)).unwrap()));
+    fs::write(folder.join(SUMS), sums_text(&sums.collect())).unwrap();
+}
+
+#[tokio::test]
+async fn a_backup_with_a_date_in_the_future_does_not_stay_the_newest() {
+    const FUTURE: &str = "2999-01-01T00-00-00.000Z";
+    for (wrong, next) in [
+        ("", ""),
+        ("", " --full"),
+        (" --full", ""),
+        (" --full", " --full"),
+    ] {
+        let setup = backed_up().await;
+        setup.run(&format!("backup @backups{wrong}")).await;
+        let folder = folders(&setup).pop().unwrap();
+        edit_manifest(&folder, |manifest| {
+            manifest["began"] = json!("2999-01-01T00:00:00.000Z");
+            manifest["ended"] = json!("2999-01-01T00:00:01.000Z");
+        });
+        fs::rename(&folder, folder.with_file_name(FUTURE)).unwrap();
+        let alert = "backup list @backups --max-age 1h";
+        let notes = setup.notes(alert).await;
+        assert!(
+            notes.contains(&format!("{FUTURE} has a date in the future")),
+            "{notes}"
+        );
+        assert!(notes.contains("no backup is as recent"), "{notes}");
+        for (value, options) in [(b"2", next), (b"3", "")] {
+            setup.fake.put("eu", "default", b"a", Some(value));
+            setup.run(&format!("backup @backups{options}")).await;
+        }
+        assert!(!setup.notes(alert).await.contains("no backup is as recent"));
+        let pruned = setup.run("backup prune @backups --keep 1us").await;
+        assert_eq!(
+            pruned.contains(FUTURE),
+            !(wrong.is_empty() && next.is_empty()),
+            "{pruned}"
+        );
+        let wanted = setup.fake.lines("default");
+        setup.fake.put("eu", "default", b"a", Some(b"wrong"));
+        let output = setup.run("restore @backups --replace").await;
+        assert_eq!(setup.fake.lines("default"), wanted, "{output}");
+    }
+}
+
+#[tokio::test]
+async fn backups_are_private_and_tolerate_files_of_other_programs() {
+    let setup = backed_up().await;
+    let (dir, folder) = (setup.dir.path().join("backups"), folders(&setup).remove(0));
+    let files = fs::read_dir(&folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    for path in files.chain([dir.clone(), folder.clone()]) {
+        let mode = fs::metadata(&path).unwrap().permissions().mode();
+        assert_eq!(mode & 0o077, 0, "{}", path.display());
+    }
+    for name in [".DS_Store", "._carts.0001.ndjson.zst", "notes.txt"] {
+        fs::write(dir.join(name), "x").unwrap();
+        fs::write(folder.join(name), "x").unwrap();
+    }
+    assert_eq!(
+        setup.run("backup verify @backups").await,
+        "2 backups can be restored\n"
+    );
+    assert!(setup.run("backup @backups").await.contains(": changes"));
+}
+
+#[tokio::test]
+async fn a_rate_must_be_above_zero() {
+    let setup = Setup::new().await;
+    for rate in ["0", "-1", "NaN", "1e-300"] {
+        let output = setup.run(&format!("backup @backups --rate={rate}")).await;
+        assert!(output.contains("write a number above 0"), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn a_bare_line_of_an_earlier_release_is_skipped() {
+    let setup = backed_up().await;
+    let folder = folders(&setup).pop().unwrap();
+    let lines = "{\"key\":\"k\"}\n{\"key\":\"a\",\"value\":\"1\"}\n";
+    let file = zstd::encode_all(lines.as_bytes(), 1).unwrap();
+    fs::write(folder.join("default.0001.ndjson.zst"), file).unwrap();
+    edit_manifest(&folder, |manifest| {
+        manifest["keyspaces"]["default"]["lines"] = json!(2)
+    });
+    assert_eq!(
+        setup.run("backup verify @backups").await,
+        "2 backups can be restored\n"
+    );
+    let output = setup.run("restore @backups -k default --replace").await;
+    assert!(
+        output.contains("default: 1 lines") && output.ends_with(" 0 errors\n"),
+        "{output}"
+    );
 }
