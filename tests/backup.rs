@@ -496,9 +496,9 @@ async fn the_commands_of_the_manual_work() {
     let mut dev = sterna();
     dev.args(["dev", "--plain", "--port-offset", "2500"]);
     dev.current_dir(cluster.path(""));
-    cluster.spawn("dev", dev);
+    cluster.spawn("cluster", dev);
     until("the cluster is ready", async || {
-        fs::read_to_string(cluster.log_path("dev")).is_ok_and(|log| log.contains("\nready"))
+        fs::read_to_string(cluster.log_path("cluster")).is_ok_and(|log| log.contains("\nready"))
     })
     .await;
     let mut printed = String::new();
@@ -561,7 +561,9 @@ fn shell(cluster: &ProcessCluster, endpoint: &str, script: &str) -> Output {
     let program = sterna().get_program().to_owned();
     let folder = Path::new(&program).parent().unwrap();
     let mut shell = Command::new("bash");
-    shell.args(["-euo", "pipefail", "-c", script]);
+    // If a command fails, one in the background would keep the pipes open.
+    let script = format!("trap 'jobs -p | xargs -r kill' EXIT\n{script}");
+    shell.args(["-euo", "pipefail", "-c", &script]);
     shell.env(
         "PATH",
         format!("{}:{}", folder.display(), std::env::var("PATH").unwrap()),
