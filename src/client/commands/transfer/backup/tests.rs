@@ -302,7 +302,7 @@ async fn a_bare_line_of_an_earlier_release_is_skipped() {
     let file = zstd::encode_all(lines.as_bytes(), 1).unwrap();
     fs::write(folder.join("default.0001.ndjson.zst"), file).unwrap();
     edit_manifest(&folder, |manifest| {
-        manifest["keyspaces"]["default"]["lines"] = json!(2)
+        manifest["keyspaces"]["default"]["lines"] = json!(2);
     });
     assert_eq!(
         setup.run("backup verify @backups").await,
