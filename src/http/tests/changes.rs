@@ -397,7 +397,7 @@ async fn a_key_that_has_expired_gives_no_bare_line() {
             let page = server
                 .get(&format!("{REDIS}?after={after}&expiry={expiry}"))
                 .await;
-            let page: Changes = serde_json::from_str(&page.text()).expect("only valid lines");
+            let page: Changes = serde_json::from_str(page.text()).expect("only valid lines");
             assert!(after == "start" || !page.items.is_empty());
         }
     }
