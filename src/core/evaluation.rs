@@ -127,6 +127,8 @@ pub enum BatchOutcome {
     Evaluated(Evaluation),
     /// It has evaluated nothing. It needs the programs again when the store has the effects of all earlier batches.
     Postponed,
+    /// The same, and it must forget what it remembers, because the clock was set back.
+    Outdated,
 }
 
 impl BatchOutcome {
@@ -134,13 +136,14 @@ impl BatchOutcome {
     pub fn evaluation(self) -> Option<Evaluation> {
         match self {
             Self::Evaluated(evaluation) => Some(evaluation),
-            Self::Postponed => None,
+            Self::Postponed | Self::Outdated => None,
         }
     }
 }
 
 /// The result of a [`Batch`].
 #[derive(Clone, PartialEq, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Evaluation {
     /// For the first programs, in order. The others were not evaluated.
     pub results: Vec<Evaluated>,
@@ -150,6 +153,13 @@ pub struct Evaluation {
     pub ready: Vec<(Bytes, usize)>,
     /// Messages for the subscribers of channels.
     pub published: Vec<(Bytes, Bytes)>,
+    /// Whether a large key is being loaded. Each batch loads a slice of it.
+    pub is_loading: bool,
+    /// Whether parts of a key are left to be removed. A batch removes a slice of them if the last slice is applied. Nothing may be merged
+    /// meanwhile.
+    pub is_removing: bool,
+    /// Whether deferred programs may find what they need now.
+    pub retries_deferred: bool,
 }
 
 /// The result of a program.
@@ -157,6 +167,10 @@ pub struct Evaluation {
 pub enum Evaluated {
     /// Its reply, in the client's protocol.
     Done(Bytes),
+    /// The same, but it holds only after a batch that ends without [`Evaluation::is_removing`].
+    Removing(Bytes),
+    /// It has had no effect, and must be evaluated again after [`Evaluation::retries_deferred`].
+    Deferred,
     /// There is nothing to take: ask again when one of these keys has something.
     Waits(Vec<Bytes>),
     /// It has done a part of its work: its client must send it again.

@@ -46,6 +46,8 @@ pub enum Feature {
     Founding,
     /// Times to live run by the leader's clock, even if timestamps are ahead of it after a clock error.
     ExpiryByClock,
+    /// Members and fields of Redis keys may be as long as values.
+    LongNames,
 }
 
 impl Feature {
@@ -57,7 +59,7 @@ impl Feature {
             Self::Redis | Self::PubSub => 4,
             Self::Feed => 5,
             Self::FeedKeyExpiry | Self::StreamOrigins | Self::SelectInTransaction => 6,
-            Self::KeyLife | Self::Founding | Self::ExpiryByClock => 7,
+            Self::KeyLife | Self::Founding | Self::ExpiryByClock | Self::LongNames => 7,
         }
     }
 

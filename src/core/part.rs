@@ -44,6 +44,43 @@ pub enum Part {
     Item(Bytes),
 }
 
+impl Part {
+    /// The name of its member, field or position. Other parts have an empty one.
+    pub fn name(&self) -> &[u8] {
+        match self {
+            Self::FieldCounter(name)
+            | Self::Field(name)
+            | Self::Member(name)
+            | Self::AddedScore(name)
+            | Self::Score(name)
+            | Self::Item(name) => name,
+            Self::Value | Self::Clear(_) | Self::Counter | Self::Conflict(_) | Self::Expiry => &[],
+        }
+    }
+
+    /// Parses what follows [`stored_key`] in the stored form of a [`RecordKey`].
+    pub(crate) fn of_stored(stored: &[u8]) -> Option<Self> {
+        let Some((&tag, name)) = stored.split_first() else {
+            return Some(Self::Value);
+        };
+        let name_bytes = || Bytes::copy_from_slice(name);
+        Some(match (tag, name.is_empty()) {
+            (CLEAR_SET, true) => Self::Clear(Collection::Set),
+            (CLEAR_MAP, true) => Self::Clear(Collection::Map),
+            (COUNTER, true) => Self::Counter,
+            (CONFLICT, false) => Self::Conflict(parse_dot(name)?),
+            (FIELD_COUNTER, _) => Self::FieldCounter(name_bytes()),
+            (FIELD, _) => Self::Field(name_bytes()),
+            (MEMBER, _) => Self::Member(name_bytes()),
+            (EXPIRY, true) => Self::Expiry,
+            (ADDED_SCORE, _) => Self::AddedScore(name_bytes()),
+            (SCORE, _) => Self::Score(name_bytes()),
+            (ITEM, _) => Self::Item(name_bytes()),
+            _ => return None,
+        })
+    }
+}
+
 /// The key of a record within its keyspace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct RecordKey {
@@ -82,16 +119,7 @@ impl RecordKey {
 
     /// Its approximate size, in bytes.
     pub fn size(&self) -> usize {
-        let part = match &self.part {
-            Part::FieldCounter(name)
-            | Part::Field(name)
-            | Part::Member(name)
-            | Part::AddedScore(name)
-            | Part::Score(name)
-            | Part::Item(name) => name.len(),
-            Part::Value | Part::Clear(_) | Part::Counter | Part::Conflict(_) | Part::Expiry => 0,
-        };
-        self.key.len() + part + 16
+        self.key.len() + self.part.name().len() + 16
     }
 
     /// The stored form: keyspace, token, key, part. So the records of a partition, of a digest leaf and of a key are adjacent.
@@ -138,26 +166,7 @@ impl RecordKey {
                 (byte, _) => key.push(byte),
             }
         }
-        let part = match rest.as_slice().split_first() {
-            None => Part::Value,
-            Some((&tag, name)) => {
-                let name_bytes = || Bytes::copy_from_slice(name);
-                match (tag, name.is_empty()) {
-                    (CLEAR_SET, true) => Part::Clear(Collection::Set),
-                    (CLEAR_MAP, true) => Part::Clear(Collection::Map),
-                    (COUNTER, true) => Part::Counter,
-                    (CONFLICT, false) => Part::Conflict(parse_dot(name)?),
-                    (FIELD_COUNTER, _) => Part::FieldCounter(name_bytes()),
-                    (FIELD, _) => Part::Field(name_bytes()),
-                    (MEMBER, _) => Part::Member(name_bytes()),
-                    (EXPIRY, true) => Part::Expiry,
-                    (ADDED_SCORE, _) => Part::AddedScore(name_bytes()),
-                    (SCORE, _) => Part::Score(name_bytes()),
-                    (ITEM, _) => Part::Item(name_bytes()),
-                    _ => return None,
-                }
-            }
-        };
+        let part = Part::of_stored(rest.as_slice())?;
         Some(Self {
             key: Bytes::from(key),
             part,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::db::DATABASES;
+use crate::databases::DATABASES;
 use crate::error::{Error, Result};
 use crate::number::{parse_float, parse_integer};
 

@@ -96,6 +96,12 @@ impl Counted {
         self.text.as_ref().map_or(0, Bytes::len) + 96
     }
 
+    /// The length of the text that must be written.
+    pub(crate) fn written_bytes(&self) -> usize {
+        let text = self.text.as_ref().filter(|_| self.is_set);
+        text.map_or(0, Bytes::len)
+    }
+
     /// Passes on what has changed.
     pub(crate) fn take_change(&mut self, text: Part, counter: Part, change: &mut KeyChange) {
         if std::mem::take(&mut self.is_reset) {

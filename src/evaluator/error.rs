@@ -18,6 +18,8 @@ pub(crate) enum Error {
     Wait(Vec<Bytes>),
     /// The command has done a part of its work, and goes on when its client sends it again.
     Again,
+    /// The command needs a key that is being loaded or trimmed aside. Its program must be evaluated again after that.
+    Deferred,
     /// The client gets this error, and nothing that its command or transaction has changed is written.
     Stopped(Bytes),
     /// The data cannot be read.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use sterna_core::Token;
 
-use crate::parts::client_key;
+use crate::databases::client_key;
 
 /// If keys of more bytes are written between two pages, the client has probably left. Otherwise it begins again.
 const WRITTEN_BYTES_MAX: usize = 4 << 20;

@@ -9,7 +9,8 @@ use sterna_core::{KeyChange, Part};
 use crate::counted::Counted;
 use crate::hash_ordered::HashOrdered;
 use crate::list::Author;
-use crate::value::{Kind, Value};
+use crate::long_names::is_long;
+use crate::value::{Kind, Value, named_removal_bytes, part_bytes};
 
 /// The fields of a hash.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +21,7 @@ pub(crate) struct Hash {
     /// Fields that were removed, and perhaps set again.
     removed: BTreeSet<Bytes>,
     bytes: usize,
+    written: usize,
     edits: u64,
 }
 
@@ -75,16 +77,24 @@ impl Hash {
     pub(crate) fn add(&mut self, name: &Bytes, delta: i64) -> Option<i64> {
         let field = self.fields.get(name);
         let value = field.map_or(Some(0), Counted::integer)?;
-        value.checked_add(delta)?;
+        let sum = value.checked_add(delta)?;
+        if is_long(name) {
+            self.set(name, sum.to_string().into());
+            return Some(sum);
+        }
         self.change(name, |field| field.add(delta))
     }
 
     fn change<T>(&mut self, name: &Bytes, change: impl FnOnce(&mut Counted) -> T) -> T {
         let field = self.fields.entry(name);
-        let before = cost(name, field);
+        let (before, written) = (cost(name, field), field.written_bytes());
         let result = change(field);
         self.bytes = (self.bytes + cost(name, field)).saturating_sub(before);
-        self.changed.insert(name.clone());
+        self.written += if self.changed.insert(name.clone()) {
+            part_bytes(name.len() + field.written_bytes())
+        } else {
+            field.written_bytes().saturating_sub(written)
+        };
         self.edits += 1;
         result
     }
@@ -96,7 +106,9 @@ impl Hash {
         };
         self.bytes = self.bytes.saturating_sub(cost(name, &field));
         self.changed.remove(name);
-        self.removed.insert(name.clone());
+        if self.removed.insert(name.clone()) {
+            self.written += named_removal_bytes(name);
+        }
         self.edits += 1;
         true
     }
@@ -153,7 +165,12 @@ impl Kind for Hash {
         self.bytes + 64
     }
 
+    fn written(&self) -> usize {
+        self.written
+    }
+
     fn take_change(&mut self, change: &mut KeyChange) {
+        self.written = 0;
         for name in std::mem::take(&mut self.removed) {
             change.remove.push(Part::Field(name.clone()));
             change.remove.push(Part::FieldCounter(name));

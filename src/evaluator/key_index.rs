@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
+use hashlink::DefaultHashBuilder;
 use sterna_core::state::key_tokens;
 use sterna_core::{KeyspaceId, Read, StoreError, Token};
-use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
 /// The tokens are divided into `1 << RANGE_BITS` equal ranges.
 const RANGE_BITS: u32 = 12;
@@ -23,7 +23,7 @@ enum Listed {
 
 /// See the module. A range is listed when one of its keys is needed.
 #[derive(Debug, Default)]
-pub(crate) struct KeyIndex(HashMap<usize, Listed, Xxh3DefaultBuilder>);
+pub(crate) struct KeyIndex(HashMap<usize, Listed, DefaultHashBuilder>);
 
 fn range_of(token: Token) -> usize {
     usize::try_from(token.0 >> (u64::BITS - RANGE_BITS)).unwrap_or(usize::MAX)

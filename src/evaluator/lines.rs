@@ -4,12 +4,24 @@ use bytes::Bytes;
 use sterna_core::{Part, RecordKey, Shown, Wall};
 use sterna_wire::line::{Change, Content, Deletion, EntryId, Line, LineError};
 
-use crate::db::DATABASES;
-use crate::parts::{PartView, client_key, entry_id_text, entry_origin, position_text};
+use crate::databases::{DATABASES, client_key};
+use crate::long_names;
+use crate::parts::{PartView, entry_id_text, entry_origin, position_text};
 
 /// The line for what a part of a key has. `None` if clients do not see it.
-pub fn line_of(key: &RecordKey, shown: Shown) -> Option<Line> {
-    let part = deletion_of(&key.part)?;
+///
+/// The deletion of a member or field with a long name has its alias.
+pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
+    let mut stored = key.part.clone();
+    if let Some(name) = long_names::name_of(&mut stored).filter(|it| long_names::is_alias(it))
+        && let Shown::Object {
+            written: Some(value),
+            ..
+        } = &mut shown
+    {
+        (*name, *value) = long_names::split(value.clone())?;
+    }
+    let part = deletion_of(&stored)?;
     let change = match shown {
         Shown::Object { expires, .. } if part == Deletion::Expiry => {
             expires.map_or(Change::Delete(part), Change::Expire)
@@ -19,7 +31,7 @@ pub fn line_of(key: &RecordKey, shown: Shown) -> Option<Line> {
             added,
             expires,
         } => Change::Put {
-            content: content_of(part, PartView::new(&key.part, written, added)?)?,
+            content: content_of(part, PartView::new(&stored, written, added)?)?,
             expires,
             version: None,
         },
@@ -114,6 +126,9 @@ fn put(key: &Bytes, content: &Content) -> Result<Vec<Bytes>, LineError> {
 
 fn delete(key: &Bytes, deletion: &Deletion) -> Vec<Vec<Bytes>> {
     vec![match deletion {
+        Deletion::Member(name) | Deletion::Field(name) if long_names::is_alias(name) => {
+            command("PLACE", key, &[&"ALIAS".into(), name])
+        }
         Deletion::Member(member) => {
             return ["SREM", "ZREM"]
                 .map(|name| command(name, key, &[member]))

@@ -3,14 +3,15 @@
 //! Each item has a position, which is the name of its record. Positions sort like bytes. None is used twice: otherwise a region
 //! that changes an old item could replace the new one at its position.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_core::state::{KeyType, PartValue};
 use sterna_core::{KeyChange, Part, RegionId, Wall};
 
-use crate::value::{Kind, Value};
+use crate::sequence::Sequence;
+use crate::value::{Kind, Value, part_bytes};
 
 /// What an item costs in memory beside its value, in bytes.
 const ITEM_BYTES: usize = 112;
@@ -23,9 +24,10 @@ const MIDDLE: u64 = 1 << 63;
 /// The items of a list, with their positions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct List {
-    items: VecDeque<(Bytes, Bytes)>,
+    items: Sequence<(Bytes, Bytes)>,
     changed: BTreeSet<Bytes>,
     bytes: usize,
+    written: usize,
     edits: u64,
 }
 
@@ -85,9 +87,6 @@ fn between(before: &[u8], after: &[u8], author: Author) -> Bytes {
 }
 
 impl List {
-    /// The usual length of a position.
-    pub(crate) const POSITION_BYTES: usize = 2 * STEP_BYTES;
-
     pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
@@ -97,20 +96,20 @@ impl List {
     }
 
     /// The items, from left to right.
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Bytes> + ExactSizeIterator {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Bytes> {
         self.items.iter().map(|(_, value)| value)
     }
 
     /// The items with these indexes. They must exist.
-    pub(crate) fn range(&self, indexes: Range<usize>) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn range(&self, indexes: Range<usize>) -> impl DoubleEndedIterator<Item = &Bytes> {
         self.items.range(indexes).map(|(_, value)| value)
     }
 
     /// The item at an end.
     pub(crate) fn last(&self, end: End) -> Option<&Bytes> {
         let last = match end {
-            End::Left => self.items.front(),
-            End::Right => self.items.back(),
+            End::Left => self.items.first(),
+            End::Right => self.items.last(),
         };
         last.map(|(_, value)| value)
     }
@@ -124,46 +123,42 @@ impl List {
     }
 
     pub(crate) fn pop(&mut self, end: End) -> Option<Bytes> {
-        let last = match end {
-            End::Left => self.items.pop_front(),
-            End::Right => self.items.pop_back(),
+        let index = match end {
+            End::Left => 0,
+            End::Right => self.len().checked_sub(1)?,
         };
-        last.map(|(position, value)| self.forget(position, value))
+        let (position, value) = self.remove(index)?;
+        self.note(position, 0);
+        Some(value)
     }
 
-    /// Removes the items with these indexes.
-    pub(crate) fn remove_all(&mut self, indexes: &BTreeSet<usize>) {
-        if let (Some(index), 1) = (indexes.first(), indexes.len()) {
-            if let Some((position, value)) = self.items.remove(*index) {
-                self.forget(position, value);
-            }
-        } else if !indexes.is_empty() {
-            for (index, (position, value)) in
-                std::mem::take(&mut self.items).into_iter().enumerate()
-            {
-                if indexes.contains(&index) {
-                    self.forget(position, value);
-                } else {
-                    self.items.push_back((position, value));
-                }
-            }
-        }
+    /// Removes items, each by the index that it has when it is its turn. Returns their parts, which [`Kind::take_change`] may not name.
+    pub(crate) fn cut(&mut self, indexes: impl Iterator<Item = usize>) -> Vec<Part> {
+        let removed = indexes.filter_map(|index| self.remove(index));
+        removed.map(|(position, _)| Part::Item(position)).collect()
     }
 
-    fn forget(&mut self, position: Bytes, value: Bytes) -> Bytes {
+    fn remove(&mut self, index: usize) -> Option<(Bytes, Bytes)> {
+        let (position, value) = self.items.remove(index)?;
         self.bytes = self.bytes.saturating_sub(value.len() + ITEM_BYTES);
         self.edits += 1;
+        Some((position, value))
+    }
+
+    /// The item at a position is gone, or has a new value with so many bytes.
+    fn note(&mut self, position: Bytes, bytes: usize) {
+        self.written += part_bytes(position.len() + bytes);
+        self.edits += 1;
         self.changed.insert(position);
-        value
     }
 
     /// Replaces an item, if it exists.
     pub(crate) fn set(&mut self, index: usize, value: Bytes) {
         if let Some((position, item)) = self.items.get_mut(index) {
             self.bytes = (self.bytes + value.len()).saturating_sub(item.len());
-            self.edits += 1;
-            self.changed.insert(position.clone());
+            let (position, bytes) = (position.clone(), value.len());
             *item = value;
+            self.note(position, bytes);
         }
     }
 
@@ -179,17 +174,15 @@ impl List {
             author,
         );
         self.bytes += value.len() + ITEM_BYTES;
-        self.edits += 1;
-        self.changed.insert(position.clone());
+        self.note(position.clone(), value.len());
         self.items.insert(index, (position, value));
     }
 
     /// Replaces the item at a position, or inserts it there. Without a value, removes it.
     pub(crate) fn place(&mut self, position: Bytes, value: Option<Bytes>) {
         let part = Part::Item(position.clone());
+        self.note(position, value.as_ref().map_or(0, Bytes::len));
         self.load(&part, value.map(PartValue::Bytes));
-        self.edits += 1;
-        self.changed.insert(position);
     }
 
     /// Whether items can have this position.
@@ -197,9 +190,17 @@ impl List {
         !position.is_empty() && position.len().is_multiple_of(STEP_BYTES)
     }
 
+    /// The index that an item at this position has, or would get.
     fn find(&self, position: &Bytes) -> Result<usize, usize> {
-        self.items
-            .binary_search_by(|(other, _)| other.cmp(position))
+        // Items are loaded in order.
+        if self.items.last().is_none_or(|(last, _)| last < position) {
+            return Err(self.len());
+        }
+        let index = self.items.partition_point(|(other, _)| other < position);
+        match self.items.get(index) {
+            Some((found, _)) if found == position => Ok(index),
+            Some(_) | None => Err(index),
+        }
     }
 }
 
@@ -226,19 +227,20 @@ impl Kind for List {
 
     fn load(&mut self, part: &Part, value: Option<PartValue>) {
         let Part::Item(position) = part else { return };
-        if let Ok(index) = self.find(position)
+        let found = self.find(position);
+        if let Ok(index) = found
             && let Some((_, item)) = self.items.remove(index)
         {
             self.bytes = self.bytes.saturating_sub(item.len() + ITEM_BYTES);
         }
-        if let (Some(PartValue::Bytes(value)), Err(index)) = (value, self.find(position)) {
+        if let (Some(PartValue::Bytes(value)), Ok(index) | Err(index)) = (value, found) {
             self.bytes += value.len() + ITEM_BYTES;
             self.items.insert(index, (position.clone(), value));
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.items.is_empty()
+        self.len() == 0
     }
 
     fn edits(&self) -> u64 {
@@ -249,7 +251,12 @@ impl Kind for List {
         self.bytes + 64
     }
 
+    fn written(&self) -> usize {
+        self.written
+    }
+
     fn take_change(&mut self, change: &mut KeyChange) {
+        self.written = 0;
         for position in std::mem::take(&mut self.changed) {
             let item = self
                 .find(&position)

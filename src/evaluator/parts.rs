@@ -5,7 +5,6 @@ use sterna_core::state::{PartValue, STREAM_POSITION_BYTES};
 use sterna_core::{Part, RegionId};
 
 use crate::counted::Counted;
-use crate::db::DATABASE_MARK;
 use crate::entry_id::EntryId;
 use crate::number::format_float;
 use crate::sorted_set::SortedSet;
@@ -82,14 +81,6 @@ pub(crate) fn entry_origin(position: &Bytes) -> Option<RegionId> {
     let is_entry = entry_id(position).is_some_and(|id| id != EntryId::ZERO);
     let (_, region) = stream::place(position).filter(|_| is_entry)?;
     Some(region)
-}
-
-/// The number of the database, and the key in it, from a stored key.
-pub(crate) fn client_key(stored: &Bytes) -> (u8, Bytes) {
-    match stored.strip_prefix(DATABASE_MARK) {
-        Some([database, ..]) => (*database, stored.slice(DATABASE_MARK.len() + 1..)),
-        Some(_) | None => (0, stored.clone()),
-    }
 }
 
 /// The position of an item in a list as a text. Positions sort like these texts.

@@ -8,7 +8,8 @@ use sterna_core::{KeyChange, Part};
 
 use crate::hash_ordered::HashOrdered;
 use crate::list::Author;
-use crate::value::{Kind, Value};
+use crate::long_names::stored_bytes;
+use crate::value::{Kind, Value, part_bytes};
 
 /// What a member costs in memory beside its name, in bytes.
 const MEMBER_BYTES: usize = 48;
@@ -19,6 +20,7 @@ pub(crate) struct Set {
     members: HashOrdered<()>,
     changed: BTreeSet<Bytes>,
     bytes: usize,
+    written: usize,
     edits: u64,
 }
 
@@ -53,7 +55,9 @@ impl Set {
             self.edits += 1;
         }
         // Also one that was there already: the addition wins over a removal in another region.
-        self.changed.insert(member.clone());
+        if self.changed.insert(member.clone()) || is_new {
+            self.written += part_bytes(member.len());
+        }
         is_new
     }
 
@@ -64,7 +68,9 @@ impl Set {
         }
         self.bytes = self.bytes.saturating_sub(member.len() + MEMBER_BYTES);
         self.edits += 1;
-        self.changed.insert(member.clone());
+        if self.changed.insert(member.clone()) {
+            self.written += part_bytes(stored_bytes(member));
+        }
         true
     }
 }
@@ -114,7 +120,12 @@ impl Kind for Set {
         self.bytes + 64
     }
 
+    fn written(&self) -> usize {
+        self.written
+    }
+
     fn take_change(&mut self, change: &mut KeyChange) {
+        self.written = 0;
         for member in std::mem::take(&mut self.changed) {
             if self.members.contains(&member) {
                 change.put.push((Part::Member(member), Bytes::new()));

@@ -10,12 +10,19 @@ use sterna_core::{KeyChange, Part};
 
 use crate::hash_ordered::HashOrdered;
 use crate::list::{Author, End};
-use crate::value::{Kind, Value};
+use crate::long_names::is_long;
+use crate::sequence::Sequence;
+use crate::value::{Kind, Value, named_removal_bytes, part_bytes};
 
-/// What a member costs in memory beside twice its name, in bytes.
-const MEMBER_BYTES: usize = 160;
+/// What a member costs in memory beside its name, in bytes.
+const MEMBER_BYTES: usize = 192;
 /// Up to this, integers are exact in a score. A sum of two halves is, too.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+
+/// What a member costs in memory, in bytes.
+fn cost(member: &Bytes) -> usize {
+    member.len() + MEMBER_BYTES
+}
 
 /// A score: what was written, and what regions have added to it since.
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,11 +104,12 @@ impl Eq for Place {}
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SortedSet {
     scores: HashOrdered<Score>,
-    order: BTreeSet<Place>,
+    order: Sequence<Place>,
     changed: BTreeSet<Bytes>,
     /// Members that were removed, and perhaps added again.
     removed: BTreeSet<Bytes>,
     bytes: usize,
+    written: usize,
     edits: u64,
 }
 
@@ -115,7 +123,7 @@ impl SortedSet {
     }
 
     /// All members by score, then by name.
-    pub(crate) fn order(&self) -> &BTreeSet<Place> {
+    pub(crate) fn order(&self) -> &Sequence<Place> {
         &self.order
     }
 
@@ -131,27 +139,14 @@ impl SortedSet {
         Some(Place(score.value(), member.clone()))
     }
 
-    /// The members from a place on, up to another one, which does not belong to them.
-    pub(crate) fn range(&self, places: &Range<Place>) -> impl DoubleEndedIterator<Item = &Place> {
-        let is_valid = places.start < places.end;
-        let found = is_valid.then(|| self.order.range(&places.start..&places.end));
-        found.into_iter().flatten()
-    }
-
-    /// The member with this rank. It is found by walking there from the nearer end.
-    pub(crate) fn at(&self, rank: usize) -> Option<&Place> {
-        let from_end = self.len().checked_sub(rank + 1)?;
-        if rank < from_end {
-            self.order.iter().nth(rank)
-        } else {
-            self.order.iter().nth_back(from_end)
-        }
+    /// How many members come before a place.
+    pub(crate) fn rank_of(&self, place: &Place) -> usize {
+        self.order.partition_point(|other| other < place)
     }
 
     /// How many members come before this one.
     pub(crate) fn rank(&self, member: &Bytes) -> Option<usize> {
-        let place = Place(self.score(member)?, member.clone());
-        Some(self.order.range(..place).count())
+        Some(self.rank_of(&Place(self.score(member)?, member.clone())))
     }
 
     /// Takes the member with the lowest score from the left, or the one with the highest from the right.
@@ -165,6 +160,26 @@ impl SortedSet {
         Some(place)
     }
 
+    /// Removes the members with these ranks, from the outside in. Returns their parts, which [`Kind::take_change`] will not name.
+    pub(crate) fn cut(&mut self, ranks: Range<usize>) -> Vec<Part> {
+        let mut parts = Vec::with_capacity(ranks.len());
+        let is_at_end = ranks.end == self.len();
+        for rank in ranks.clone().rev() {
+            let outermost = if is_at_end { rank } else { ranks.start };
+            let Some(Place(_, member)) = self.order.remove(outermost) else {
+                break;
+            };
+            let score = self.scores.remove(&member).unwrap_or_default();
+            self.bytes = self.bytes.saturating_sub(cost(&member));
+            self.edits += 1;
+            if score.added.is_some() || score.is_reset {
+                parts.push(Part::AddedScore(member.clone()));
+            }
+            parts.push(Part::Score(member));
+        }
+        parts
+    }
+
     /// Sets the score of a member. Returns whether it is new.
     pub(crate) fn set(&mut self, member: &Bytes, score: f64) -> bool {
         self.change(member, |entry| entry.set(score))
@@ -172,6 +187,9 @@ impl SortedSet {
 
     /// Adds to the score of a member, or creates it. The sum must be a number.
     pub(crate) fn add(&mut self, member: &Bytes, delta: f64) -> bool {
+        if is_long(member) {
+            return self.set(member, self.score(member).unwrap_or(0.0) + delta);
+        }
         self.change(member, |entry| entry.add(delta))
     }
 
@@ -180,7 +198,9 @@ impl SortedSet {
         let mut score = before.unwrap_or_default();
         change(&mut score);
         self.replace(member, before, Some(score));
-        self.changed.insert(member.clone());
+        if self.changed.insert(member.clone()) {
+            self.written += part_bytes(member.len() + size_of::<f64>());
+        }
         let place = |score: Score| Place(score.value(), Bytes::new());
         if before.map(place) != Some(place(score)) {
             self.edits += 1;
@@ -195,21 +215,27 @@ impl SortedSet {
         };
         self.replace(member, Some(before), None);
         self.changed.remove(member);
-        self.removed.insert(member.clone());
+        if self.removed.insert(member.clone()) {
+            self.written += named_removal_bytes(member);
+        }
         self.edits += 1;
         true
     }
 
     fn replace(&mut self, member: &Bytes, before: Option<Score>, after: Option<Score>) {
-        let cost = member.len() * 2 + MEMBER_BYTES;
+        // The copy of the name that the set has already, so that it keeps only one.
+        let mut member = member.clone();
         if let Some(before) = before {
-            self.order.remove(&Place(before.value(), member.clone()));
-            self.bytes = self.bytes.saturating_sub(cost);
+            let rank = self.rank_of(&Place(before.value(), member.clone()));
+            member = self.order.remove(rank).map_or(member, |place| place.1);
+            self.bytes = self.bytes.saturating_sub(cost(&member));
         }
+        let member = &member;
         if let Some(after) = after {
-            self.order.insert(Place(after.value(), member.clone()));
+            let place = Place(after.value(), member.clone());
+            self.order.insert(self.rank_of(&place), place);
             self.scores.insert(member, after);
-            self.bytes += cost;
+            self.bytes += cost(member);
         } else {
             self.scores.remove(member);
         }
@@ -268,7 +294,12 @@ impl Kind for SortedSet {
         self.bytes + 64
     }
 
+    fn written(&self) -> usize {
+        self.written
+    }
+
     fn take_change(&mut self, change: &mut KeyChange) {
+        self.written = 0;
         for name in std::mem::take(&mut self.removed) {
             change.remove.push(Part::Score(name.clone()));
             change.remove.push(Part::AddedScore(name));
@@ -293,7 +324,7 @@ impl Kind for SortedSet {
 
     fn copy(&self, _: Author) -> Self {
         let mut copy = Self::default();
-        for Place(score, member) in &self.order {
+        for Place(score, member) in self.order.iter() {
             copy.set(member, *score);
         }
         copy

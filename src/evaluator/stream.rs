@@ -13,7 +13,7 @@ use sterna_core::{KeyChange, Part, RegionId};
 
 use crate::entry_id::EntryId;
 use crate::list::Author;
-use crate::value::{Kind, Value};
+use crate::value::{Kind, Value, part_bytes};
 
 /// What an entry costs in memory beside its value, in bytes.
 const ENTRY_BYTES: usize = 112;
@@ -51,6 +51,7 @@ pub(crate) struct Stream {
     history: History,
     is_history_changed: bool,
     bytes: usize,
+    written: usize,
     edits: u64,
 }
 
@@ -228,6 +229,7 @@ impl Stream {
             entry.put_slice(text);
         }
         self.bytes += entry.len() + ENTRY_BYTES;
+        self.written += part_bytes(STREAM_POSITION_BYTES + entry.len());
         self.edits += 1;
         self.changed.insert((id, region));
         self.entries.insert((id, region), entry.freeze());
@@ -247,7 +249,6 @@ impl Stream {
         if let Some(entry) = self.entries.remove(&place) {
             self.bytes = self.bytes.saturating_sub(entry.len() + ENTRY_BYTES);
             self.edits += 1;
-            self.changed.insert(place);
         }
     }
 
@@ -258,6 +259,7 @@ impl Stream {
         };
         for (place, entry) in self.entries.extract_if(places(id), is_meant) {
             self.bytes = self.bytes.saturating_sub(entry.len() + ENTRY_BYTES);
+            self.written += part_bytes(STREAM_POSITION_BYTES);
             self.edits += 1;
             self.changed.insert(place);
         }
@@ -272,6 +274,8 @@ impl Stream {
             .collect();
         for place in &places {
             self.remove(*place);
+            self.written += part_bytes(STREAM_POSITION_BYTES);
+            self.changed.insert(*place);
         }
         let history = self.history();
         if !places.is_empty() && id > history.deleted {
@@ -283,9 +287,9 @@ impl Stream {
         places.len()
     }
 
-    /// Removes entries from the beginning. Returns how many.
-    pub(crate) fn trim(&mut self, trim: Trim) -> usize {
-        let mut removed = 0;
+    /// Removes entries from the beginning. Returns their parts, which [`Kind::take_change`] may not name.
+    pub(crate) fn trim(&mut self, trim: Trim) -> Vec<Part> {
+        let mut removed = Vec::new();
         while let Some((_, first)) = self.entries.first_key_value() {
             // The usual case, without a look at the first block.
             if matches!(trim.kept, Kept::Last(count) if self.len() <= count) {
@@ -300,12 +304,12 @@ impl Stream {
                 Kept::Last(count) => self.len() - places.len() < count,
                 Kept::From(id) => places.last().is_some_and(|(last, _)| *last >= id),
             };
-            if is_needed || removed + places.len() > trim.most {
+            if is_needed || removed.len() + places.len() > trim.most {
                 break;
             }
-            removed += places.len();
             for place in places {
                 self.remove(place);
+                removed.push(Part::Item(position(place)));
             }
         }
         removed
@@ -366,7 +370,12 @@ impl Kind for Stream {
         self.bytes + 128
     }
 
+    fn written(&self) -> usize {
+        self.written
+    }
+
     fn take_change(&mut self, change: &mut KeyChange) {
+        self.written = 0;
         for place in std::mem::take(&mut self.changed) {
             let part = Part::Item(position(place));
             match self.entries.get(&place) {
@@ -387,7 +396,9 @@ impl Kind for Stream {
 
     /// The entries keep their ids, and so their places.
     fn copy(&self, _: Author) -> Self {
+        let bytes = |entry: &Bytes| part_bytes(STREAM_POSITION_BYTES + entry.len());
         Self {
+            written: self.entries.values().map(bytes).sum(),
             changed: self.entries.keys().copied().collect(),
             is_history_changed: self.history != History::default(),
             edits: 1,

@@ -7,9 +7,31 @@ use sterna_core::{KeyChange, Part};
 use crate::counted::Counted;
 use crate::hash::Hash;
 use crate::list::{Author, List};
+use crate::long_names;
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
 use crate::stream::Stream;
+
+/// What a part takes in the log beside its name and value, in bytes.
+const PART_BYTES: usize = 4;
+/// A part counts with at least so many bytes, because a change of very many takes long.
+const PART_BYTES_MIN: usize = 32;
+
+/// What a part counts in the size of a change, if its name and value have so many bytes.
+pub(crate) fn part_bytes(bytes: usize) -> usize {
+    (bytes + PART_BYTES).max(PART_BYTES_MIN)
+}
+
+/// The same for the removal of a member or field.
+pub(crate) fn named_removal_bytes(name: &[u8]) -> usize {
+    // It has a value and a counter.
+    part_bytes(2 * long_names::stored_bytes(name) + PART_BYTES)
+}
+
+/// The same for the removal of a stored part.
+pub(crate) fn removal_bytes(part: &Part) -> usize {
+    part_bytes(part.name().len())
+}
 
 /// A type of objects. It remembers which of its parts have changed.
 pub(crate) trait Kind: Default {
@@ -32,6 +54,9 @@ pub(crate) trait Kind: Default {
 
     /// Its approximate size in memory, in bytes.
     fn size(&self) -> usize;
+
+    /// The size of what has changed since [`Kind::take_change`], in bytes. It may count a part several times.
+    fn written(&self) -> usize;
 
     /// Passes on what has changed since the last call.
     fn take_change(&mut self, change: &mut KeyChange);
@@ -102,6 +127,34 @@ impl Value {
 
     pub(crate) fn size(&self) -> usize {
         each!(self, inner => inner.size())
+    }
+
+    /// The number of its elements.
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::String(_) => 1,
+            Self::Hash(hash) => hash.len(),
+            Self::Set(set) => set.len(),
+            Self::SortedSet(set) => set.len(),
+            Self::List(list) => list.len(),
+            // It may have only a history.
+            Self::Stream(stream) => stream.len().max(1),
+        }
+    }
+
+    /// The parts of its member or field with this stored name.
+    pub(crate) fn parts_named(&self, name: &Bytes) -> Vec<Part> {
+        let parts: &[fn(Bytes) -> Part] = match self {
+            Self::Hash(_) => &[Part::FieldCounter, Part::Field],
+            Self::Set(_) => &[Part::Member],
+            Self::SortedSet(_) => &[Part::AddedScore, Part::Score],
+            Self::String(_) | Self::List(_) | Self::Stream(_) => &[],
+        };
+        parts.iter().map(|part| part(name.clone())).collect()
+    }
+
+    pub(crate) fn written(&self) -> usize {
+        each!(self, inner => inner.written())
     }
 
     pub(crate) fn take_change(&mut self, change: &mut KeyChange) {
@@ -196,6 +249,10 @@ impl Kind for Text {
 
     fn size(&self) -> usize {
         self.value.size()
+    }
+
+    fn written(&self) -> usize {
+        self.value.written_bytes()
     }
 
     fn take_change(&mut self, change: &mut KeyChange) {

@@ -5,9 +5,10 @@ use std::sync::{Arc, LazyLock, mpsc};
 use sterna_core::evaluation::{Batch, Evaluate as _};
 use sterna_core::node::Input;
 use sterna_core::{PartitionId, Time};
-use sterna_evaluator::Evaluator;
+use sterna_evaluator::{Evaluator, Sizes};
 use tokio::time::Instant;
 
+use super::memory::CacheSize;
 use super::store::StoreState;
 
 /// Work for the [`EvaluatorThread`].
@@ -37,15 +38,34 @@ impl EvaluatorThread {
                 Ok(evaluation) => {
                     let result = Input::Evaluated(number, partition, evaluation);
                     self.shared.send(result);
+                    self.free_discarded();
                 }
                 Err(error) => return self.shared.fail(&error.into()),
             }
         }
     }
+
+    /// Has another thread free the memory of large keys. Without one, this thread does.
+    fn free_discarded(&mut self) {
+        let discarded = self.evaluator.take_discarded();
+        if !discarded.is_empty() {
+            let thread = std::thread::Builder::new().name("sterna-free".to_owned());
+            drop(thread.spawn(move || drop(discarded)));
+        }
+    }
+}
+
+/// The evaluator of a store. With the variable `STERNA_TEST_LARGE_KEYS`, nearly all keys count as large; see `docs/reliability.md`.
+pub(super) fn evaluator(cache: CacheSize) -> Evaluator {
+    let sizes = match std::env::var_os("STERNA_TEST_LARGE_KEYS") {
+        Some(_) => Sizes::TINY,
+        None => Sizes::DEFAULT.with_cache(cache.key_bytes()),
+    };
+    Evaluator::with_clock(script_clock).with_sizes(sizes)
 }
 
 /// The clock that limits scripts.
-pub(super) fn script_clock() -> Time {
+fn script_clock() -> Time {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     Time(0).after(START.elapsed())
 }

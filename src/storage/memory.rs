@@ -33,6 +33,11 @@ impl CacheSize {
         self.bytes() - 2 * self.buffer_bytes()
     }
 
+    /// The memory for the Redis keys that the node leads. It comes in addition.
+    pub(super) fn key_bytes(self) -> usize {
+        usize::try_from(self.bytes()).unwrap_or(usize::MAX)
+    }
+
     fn bytes(self) -> u64 {
         u64::from(self.mebibytes) << 20
     }

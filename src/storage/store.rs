@@ -18,7 +18,6 @@ use sterna_core::{
     ColumnFamily, Disk, Limits, NodeId, PartitionId, Read, Span, State, StoreError, Visit,
     evaluation,
 };
-use sterna_evaluator::Evaluator;
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
@@ -27,7 +26,7 @@ use super::checkpoint::{CheckpointThread, Waiting};
 use super::compaction::{COMPACTION_THREAD, CompactionThread};
 use super::damage::{DataState, STORE, mark};
 use super::engine::{Engine, EngineSnapshot};
-use super::evaluate::{EvaluateRequest, EvaluatorThread, script_clock};
+use super::evaluate::{EvaluateRequest, EvaluatorThread, evaluator};
 use super::scrub::{Scrub, ScrubStats};
 use super::snapshot::{Published, Snapshot};
 use super::supervise::watch_thread;
@@ -442,7 +441,7 @@ impl Store {
         }
         let (programs, program_receiver) = mpsc::channel();
         let evaluator = EvaluatorThread {
-            evaluator: Evaluator::with_clock(script_clock),
+            evaluator: evaluator(options.cache),
             shared: Arc::clone(&shared),
         };
         threads.push(spawn("sterna-evaluate", data, move || {

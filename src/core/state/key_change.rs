@@ -49,15 +49,7 @@ impl KeyChange {
 
     /// The size of its names and values, in bytes.
     pub(crate) fn size(&self) -> usize {
-        let name = |part: &Part| match part {
-            Part::FieldCounter(name)
-            | Part::Field(name)
-            | Part::Member(name)
-            | Part::AddedScore(name)
-            | Part::Score(name)
-            | Part::Item(name) => name.len() + 2,
-            Part::Value | Part::Clear(_) | Part::Counter | Part::Conflict(_) | Part::Expiry => 2,
-        };
+        let name = |part: &Part| part.name().len() + 2;
         let removed = self.remove.iter().map(name);
         let put = self
             .put

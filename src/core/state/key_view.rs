@@ -130,6 +130,16 @@ pub struct PartShown {
     pub has_expired: bool,
 }
 
+impl PartShown {
+    /// What it counts in a budget of records: one, and one more for each KiB.
+    pub fn cost(&self) -> usize {
+        match &self.value {
+            Some(PartValue::Bytes(value)) => 1 + value.len() / 1024,
+            Some(PartValue::Number(_)) | None => 1,
+        }
+    }
+}
+
 /// What [`KeyView::parts`] has found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Contents {
@@ -315,13 +325,69 @@ impl KeyView {
         Ok(found)
     }
 
+    /// Visits the parts after one, also hidden ones, until the visitor breaks or the budget of records is used up. Then returns the
+    /// last part that it has read.
+    pub fn page(
+        &self,
+        after: Option<Part>,
+        budget: &mut usize,
+        store: &(impl Read + ?Sized),
+        visit: &mut dyn FnMut(KeyType, Part, PartShown) -> ControlFlow<()>,
+    ) -> Result<Option<Part>, StoreError> {
+        let (mut span, mut clears) = (self.span(), Clears::default());
+        let part_start = span.from.len();
+        if let Some(after) = after {
+            (span, clears) = (span.after(&self.name(after)), self.clears(store)?);
+        }
+        let mut last = None;
+        let records = |name: &[u8], record: Record| {
+            let Some(part) = name.get(part_start..).and_then(Part::of_stored) else {
+                return ControlFlow::Continue(());
+            };
+            *budget = budget.saturating_sub(1 + (name.len() + record.size()) / 1024);
+            let live = clears.live(&part, record);
+            let flow = live.map(|(of, record)| visit(of, part, self.show(record)));
+            if *budget > 0 && flow.is_none_or(|flow| flow.is_continue()) {
+                return ControlFlow::Continue(());
+            }
+            last = name.get(part_start..).and_then(Part::of_stored);
+            ControlFlow::Break(())
+        };
+        entries(store, ColumnFamily::Records, &span, records)?;
+        Ok(last)
+    }
+
+    /// The visible type, or `Some(None)` if the key does not exist. `None` if the budget of records is too small to tell.
+    pub fn type_within(
+        &self,
+        budget: &mut usize,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Option<Option<KeyType>>, StoreError> {
+        let mut found = None;
+        let rest = self.page(None, budget, store, &mut |key_type, _, shown| {
+            found = shown.value.map(|_| key_type);
+            found.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
+        })?;
+        Ok((found.is_some() || rest.is_none()).then_some(found))
+    }
+
+    fn clears(&self, store: &(impl Read + ?Sized)) -> Result<Clears, StoreError> {
+        let mut clears = Clears::default();
+        for part in [Collection::Set, Collection::Map].map(Part::Clear) {
+            if let Some(clear) = load(store, ColumnFamily::Records, &self.name(part.clone()))? {
+                clears.live(&part, clear);
+            }
+        }
+        Ok(clears)
+    }
+
     /// Finds the visible type.
     pub fn first(&self, store: &(impl Read + ?Sized)) -> Result<Contents, StoreError> {
         self.parts(store, &mut |_, _, _| ControlFlow::Break(()))
     }
 
     /// Whether anything is hidden beside this type. Until the deadline has passed, it need not read the parts of that type.
-    pub(super) fn has_hidden(
+    pub fn has_hidden(
         &self,
         visible: Option<KeyType>,
         store: &(impl Read + ?Sized),
@@ -337,12 +403,7 @@ impl KeyView {
                 KeyType::Stream => Part::Item(Bytes::from_static(&[0x40])),
                 KeyType::List => return Ok(false),
             };
-            span = span.starting_at(&self.name(next));
-            for part in [Collection::Set, Collection::Map].map(Part::Clear) {
-                if let Some(clear) = load(store, ColumnFamily::Records, &self.name(part.clone()))? {
-                    clears.live(&part, clear);
-                }
-            }
+            (span, clears) = (span.starting_at(&self.name(next)), self.clears(store)?);
         }
         let mut has_hidden = false;
         self.records(&span, clears, store, |key_type, _, shown| {

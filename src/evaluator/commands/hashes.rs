@@ -72,7 +72,8 @@ pub(super) const COMMANDS: &[Command] = &[
 /// Reads a key and a field, and returns its value.
 fn field(db: &mut Db<'_>, arguments: &mut Arguments<'_>) -> Result<Option<Bytes>> {
     let (key, name) = (arguments.next()?, arguments.next()?);
-    Ok(db.read::<Hash>(key)?.and_then(|hash| hash.get(name)))
+    let hash = db.read_named::<Hash>(key, [name])?;
+    Ok(hash.and_then(|hash| hash.get(name)))
 }
 
 /// All fields of a key.
@@ -88,10 +89,11 @@ fn hset(db: &mut Db<'_>, mut arguments: Arguments<'_>, command: &str) -> Result<
     if arguments.len() % 2 == 1 {
         return Err(Error::wrong_count(command));
     }
-    for (name, _) in arguments.pairs() {
+    for (name, value) in arguments.pairs() {
         db.check_name(name)?;
+        db.check_length(value.len())?;
     }
-    let hash = db.write::<Hash>(key)?;
+    let hash = db.write_named::<Hash>(key, arguments.rest().iter().step_by(2))?;
     let mut added = 0;
     for (name, value) in arguments.pairs() {
         added += usize::from(hash.set(name, value.clone()));
@@ -100,25 +102,27 @@ fn hset(db: &mut Db<'_>, mut arguments: Arguments<'_>, command: &str) -> Result<
 }
 
 fn hsetnx(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let (key, name) = (arguments.next()?, arguments.next()?);
+    let (key, name, value) = (arguments.next()?, arguments.next()?, arguments.next()?);
     db.check_name(name)?;
-    let hash = db.read::<Hash>(key)?;
+    db.check_length(value.len())?;
+    let hash = db.read_named::<Hash>(key, [name])?;
     if hash.is_some_and(|hash| hash.get(name).is_some()) {
         return Ok(Reply::ZERO);
     }
-    db.write::<Hash>(key)?.set(name, arguments.next()?.clone());
+    db.write_named::<Hash>(key, [name])?
+        .set(name, value.clone());
     Ok(Reply::ONE)
 }
 
 fn hmget(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let hash = db.read::<Hash>(arguments.next()?)?;
+    let hash = db.read_named::<Hash>(arguments.next()?, arguments.rest())?;
     let names = arguments.rest().iter();
     let values = names.map(|name| hash.and_then(|hash| hash.get(name)));
     Ok(Reply::Array(values.map(Reply::bulk_or_null).collect()))
 }
 
 fn hdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let Some(hash) = db.edit::<Hash>(arguments.next()?)? else {
+    let Some(hash) = db.edit_named::<Hash>(arguments.next()?, arguments.rest())? else {
         return Ok(Reply::ZERO);
     };
     let names = arguments.rest().iter();
@@ -128,7 +132,7 @@ fn hdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 fn hincrby(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (key, name, delta) = (arguments.next()?, arguments.next()?, arguments.integer()?);
     db.check_name(name)?;
-    let hash = db.write::<Hash>(key)?;
+    let hash = db.write_named::<Hash>(key, [name])?;
     if !hash.is_integer(name) {
         return Err(Error::new("ERR hash value is not an integer"));
     }
@@ -143,8 +147,8 @@ fn hincrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> 
         return Err(Error::new("ERR value is NaN or Infinity"));
     }
     db.check_name(name)?;
-    let value = db.read::<Hash>(key)?.and_then(|hash| hash.get(name));
-    let value = match value {
+    let hash = db.read_named::<Hash>(key, [name])?;
+    let value = match hash.and_then(|hash| hash.get(name)) {
         Some(text) => {
             LongDouble::parse(&text).ok_or(Error::new("ERR hash value is not a float"))?
         }
@@ -152,7 +156,7 @@ fn hincrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> 
     };
     let sum = value.add(delta).ok_or(Error::INFINITE)?;
     let sum = Bytes::from(sum.to_string());
-    db.write::<Hash>(key)?.set(name, sum.clone());
+    db.write_named::<Hash>(key, [name])?.set(name, sum.clone());
     Ok(Reply::Bulk(sum))
 }
 

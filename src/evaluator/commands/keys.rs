@@ -8,7 +8,6 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::reply::Reply;
-use crate::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("del", -2, Effect::Remove, Keys::EACH, delete),
@@ -54,9 +53,7 @@ fn exists(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn key_type(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let name = db
-        .value(arguments.next()?)?
-        .map_or("none", |value| type_name(value.key_type()));
+    let name = db.key_type(arguments.next()?)?.map_or("none", type_name);
     Ok(Reply::Status(name.into()))
 }
 
@@ -82,10 +79,13 @@ enum Target {
 /// Returns whether the key was renamed.
 fn rename(db: &mut Db<'_>, mut arguments: Arguments<'_>, target: Target) -> Result<bool> {
     let (from, to) = (arguments.next()?, arguments.next()?);
-    let value = db.copy(from)?.ok_or(Error::NO_SUCH_KEY)?;
+    if !db.exists(from)? {
+        return Err(Error::NO_SUCH_KEY);
+    }
     if from == to || target == Target::New && db.exists(to)? {
         return Ok(false);
     }
+    let value = db.copy(from)?.ok_or(Error::NO_SUCH_KEY)?;
     let expires = db.expires(from)?;
     // This can fail, so it comes first.
     db.replace(to, value)?;
@@ -123,33 +123,30 @@ fn copy_to(
     (database, to): (u8, &Bytes),
     target: Target,
 ) -> Result<bool> {
-    let current = db.database();
-    if from == to && database == current {
+    if from == to && database == db.database() {
         return Err(Error::new(
             "ERR source and destination objects are the same",
         ));
     }
-    let Some(value) = db.copy(from)? else {
-        return Ok(false);
-    };
-    let expires = db.expires(from)?;
-    db.select(database);
-    let result = put_copy(db, to, target, value, expires);
-    db.select(current);
-    result
-}
-
-fn put_copy(
-    db: &mut Db<'_>,
-    key: &Bytes,
-    target: Target,
-    value: Value,
-    expires: Option<u64>,
-) -> Result<bool> {
-    if target == Target::New && db.exists(key)? {
+    if !db.exists(from)? {
         return Ok(false);
     }
-    db.replace(key, value)?;
-    db.set_expires(key, expires)?;
+    if target == Target::New && in_database(db, database, |db| db.exists(to))? {
+        return Ok(false);
+    }
+    let value = db.copy(from)?.ok_or(Error::NO_SUCH_KEY)?;
+    let expires = db.expires(from)?;
+    in_database(db, database, |db| {
+        db.replace(to, value)?;
+        db.set_expires(to, expires)
+    })?;
     Ok(true)
+}
+
+fn in_database<T>(db: &mut Db<'_>, database: u8, work: impl FnOnce(&mut Db<'_>) -> T) -> T {
+    let current = db.database();
+    db.select(database);
+    let result = work(db);
+    db.select(current);
+    result
 }

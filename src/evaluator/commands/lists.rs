@@ -1,5 +1,6 @@
 //! Lists.
 
+use std::iter::repeat_n;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -97,9 +98,7 @@ pub(super) fn take(
     let Some(list) = db.edit::<List>(key)? else {
         return Ok(None);
     };
-    let items: Vec<Bytes> = (0..count).map_while(|_| list.pop(end)).collect();
-    db.count_effects(items.len() * List::POSITION_BYTES);
-    Ok(Some(items))
+    Ok(Some((0..count).map_while(|_| list.pop(end)).collect()))
 }
 
 fn llen(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -157,12 +156,14 @@ fn lindex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 
 /// The indexes of an element among the first `most` items, counted from an end.
 fn find(list: &List, element: &Bytes, (from, most): (End, usize)) -> impl Iterator<Item = usize> {
-    let len = list.len();
-    let indexes = (0..len.min(most)).map(move |step| match from {
-        Left => step,
-        Right => len - 1 - step,
-    });
-    indexes.filter(|index| list.get(*index) == Some(element))
+    let (len, mut items) = (list.len(), list.iter());
+    (0..len.min(most)).filter_map(move |step| {
+        let (index, item) = match from {
+            Left => (step, items.next()),
+            Right => (len - 1 - step, items.next_back()),
+        };
+        (item == Some(element)).then_some(index)
+    })
 }
 
 fn lpos(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -246,9 +247,14 @@ fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         0 => usize::MAX,
         _ => usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX),
     };
-    let found = find(list, element, (from, usize::MAX)).take(most).collect();
-    list.remove_all(&found);
-    db.count_effects(found.len() * List::POSITION_BYTES);
+    let mut found: Vec<usize> = find(list, element, (from, usize::MAX)).take(most).collect();
+    found.sort_unstable();
+    if found.len() == list.len() {
+        db.delete(key)?;
+    } else {
+        let parts = list.cut(found.iter().rev().copied());
+        db.remove_cut(key, parts)?;
+    }
     Ok(Reply::count(found.len()))
 }
 
@@ -260,9 +266,10 @@ fn ltrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if kept.is_empty() {
         // Otherwise each item would be removed by itself.
         db.delete(key)?;
-    } else {
-        take(db, key, Left, kept.start)?;
-        take(db, key, Right, len - kept.end)?;
+    } else if kept.len() < len {
+        let outside_in = (kept.end..len).rev().chain(repeat_n(0, kept.start));
+        let parts = db.write::<List>(key)?.cut(outside_in);
+        db.remove_cut(key, parts)?;
     }
     Ok(Reply::OK)
 }
@@ -304,8 +311,7 @@ pub(super) fn move_item(
     // First add it: a list that became empty in between would lose its expiry.
     db.write::<List>(target)?.push(to, item.clone(), author);
     // A key that is too large to grow may shrink.
-    db.effect = Effect::Remove;
+    db.needs_room = false;
     take(db, source, from, 1)?;
-    db.count_effects(item.len());
     Ok(Some(item))
 }

@@ -272,12 +272,11 @@ pub(crate) fn call(db: &mut Db<'_>, command: &[Bytes]) -> Result<Reply> {
     let mut arguments = command.get(1..).unwrap_or_default();
     let mut copies: Vec<Bytes> = Vec::new();
     if found.effect == Effect::Write {
-        db.count_effects(command.iter().map(|argument| argument.len() + 32).sum());
         // They are parts of what the client has sent, and what is remembered of them must not keep all of that in memory.
         copies.extend(arguments.iter().map(|part| Bytes::copy_from_slice(part)));
         arguments = &copies;
     }
-    db.effect = found.effect;
+    db.needs_room = found.effect == Effect::Write;
     let reply = (found.run)(db, Arguments::new(arguments));
     db.settle();
     match reply {

@@ -1,24 +1,42 @@
 //! `PLACE`, a command of Sterna: puts an item or an entry where it was when the change feed showed it. To repeat it changes nothing.
 
 use sterna_core::RegionId;
+use sterna_core::state::KeyType;
 
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
+use crate::hash::Hash;
 use crate::list::List;
 use crate::number::parse_integer;
 use crate::parts::parse_position;
 use crate::reply::Reply;
+use crate::set::Set;
+use crate::sorted_set::SortedSet;
 use crate::stream::{History, Stream, UNKNOWN_ORIGIN};
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("place", -4, Effect::Write, Keys::FIRST, place)];
 
 /// `PLACE key ITEM position [value]` or `PLACE key [ORIGIN region] ENTRY id field value …`. Without a value, removes what is there.
+///
+/// `PLACE key ALIAS alias` removes the member or field with a [long name](crate::long_names).
 fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
+    if arguments.accept("alias") {
+        if let Some(name) = db.long_name(key, arguments.next()?)? {
+            db.needs_room = false;
+            match db.key_type(key)? {
+                Some(KeyType::Hash) => db.write::<Hash>(key)?.remove(&name),
+                Some(KeyType::Set) => db.write::<Set>(key)?.remove(&name),
+                Some(KeyType::SortedSet) => db.write::<SortedSet>(key)?.remove(&name),
+                Some(KeyType::String | KeyType::List | KeyType::Stream) | None => false,
+            };
+        }
+        return Ok(Reply::OK);
+    }
     if arguments.accept("item") {
         let position =
             parse_position(arguments.next()?).filter(|position| List::is_position(position));

@@ -1,5 +1,7 @@
 //! Random fields and members, as `HRANDFIELD` and `SRANDMEMBER` choose them.
 
+use std::collections::BTreeSet;
+
 use crate::arguments::Arguments;
 use crate::error::Result;
 
@@ -18,14 +20,21 @@ pub(super) fn random_count(arguments: &mut Arguments<'_>) -> Result<i64> {
 }
 
 /// Chooses some of `all`, of which there are `len`.
-pub(super) fn choose<T>(
+pub(super) fn choose<T: Ord>(
     count: i64,
     (all, len): (impl Iterator<Item = T>, usize),
     rng: &mut fastrand::Rng,
     random: impl Fn(&mut fastrand::Rng) -> Option<T>,
 ) -> Result<Vec<T>> {
     if let Ok(count) = usize::try_from(count) {
-        return Ok(rng.choose_multiple(all, count.min(len)));
+        if count > len / 3 {
+            return Ok(rng.choose_multiple(all, count.min(len)));
+        }
+        let mut chosen = BTreeSet::new();
+        while chosen.len() < count {
+            chosen.extend(random(rng));
+        }
+        return Ok(chosen.into_iter().collect());
     }
     let count = count.unsigned_abs();
     if count > REPEATED_MAX {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::lists::indexes;
-use super::sorted_sets::{members, removal_bytes};
+use super::sorted_sets::members;
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
@@ -162,30 +162,24 @@ impl Span {
         })
     }
 
-    fn places(&self, set: &SortedSet) -> Range<Place> {
-        let at = |rank| set.at(rank).cloned().unwrap_or(Place::END);
-        match self {
-            Self::Ranks(start, end) => {
-                let ranks = indexes((*start, *end), set.len());
-                at(ranks.start)..at(ranks.end)
+    /// The ranks of its members.
+    fn ranks(&self, set: &SortedSet) -> Range<usize> {
+        let Range { start, end } = match self {
+            Self::Ranks(start, end) => indexes((*start, *end), set.len()),
+            Self::Scores(min, max) => {
+                let rank = |score: &f64| set.rank_of(&Place(*score, Bytes::new()));
+                rank(min)..rank(max)
             }
-            Self::Scores(min, max) => Place(*min, Bytes::new())..Place(*max, Bytes::new()),
             // With different scores, the result is defined only if the names rise with them.
             Self::Names(min, max) => {
-                let order = set.order();
-                let score = order.first().map(|first| first.0);
-                let only_score = score.filter(|_| order.last().map(|last| last.0) == score);
-                let place = |name: &Option<Bytes>| match (name, only_score) {
-                    (Some(name), Some(score)) => Place(score, name.clone()),
-                    (Some(name), None) => {
-                        let first = order.iter().find(|place| place.1 >= name);
-                        first.cloned().unwrap_or(Place::END)
-                    }
-                    (None, _) => Place::END,
+                let rank = |name: &Option<Bytes>| match name {
+                    Some(name) => set.order().partition_point(|place| place.1 < name),
+                    None => set.len(),
                 };
-                place(min)..place(max)
+                rank(min)..rank(max)
             }
-        }
+        };
+        start..end.max(start)
     }
 }
 
@@ -293,11 +287,17 @@ impl<'a> Query<'a> {
             return Ok(Vec::new());
         };
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
-        let places = self.span.places(set);
-        let found = set.range(&places);
+        let Range { start, end } = self.span.ranks(set);
+        let offset = offset.min(end - start);
         Ok(match self.direction {
-            Direction::Up => found.skip(offset).take(limit).cloned().collect(),
-            Direction::Down => found.rev().skip(offset).take(limit).cloned().collect(),
+            Direction::Up => {
+                let found = set.order().range(start + offset..end);
+                found.take(limit).cloned().collect()
+            }
+            Direction::Down => {
+                let found = set.order().range(start..end - offset);
+                found.rev().take(limit).cloned().collect()
+            }
         })
     }
 }
@@ -337,7 +337,7 @@ fn count(db: &mut Db<'_>, mut arguments: Arguments<'_>, by: By) -> Result<Reply>
     let key = arguments.next()?;
     let span = Span::parse(by, arguments.next()?, arguments.next()?)?;
     let set = db.read::<SortedSet>(key)?;
-    let count = set.map_or(0, |set| set.range(&span.places(set)).count());
+    let count = set.map_or(0, |set| span.ranks(set).len());
     Ok(Reply::count(count))
 }
 
@@ -347,15 +347,14 @@ fn remove(db: &mut Db<'_>, mut arguments: Arguments<'_>, by: By) -> Result<Reply
     let Some(set) = db.edit::<SortedSet>(key)? else {
         return Ok(Reply::ZERO);
     };
-    let found: Vec<Place> = set.range(&span.places(set)).cloned().collect();
-    if found.len() == set.len() {
+    let ranks = span.ranks(set);
+    let count = ranks.len();
+    if count == set.len() {
         // Otherwise each member would be removed by itself.
         db.delete(key)?;
     } else {
-        for Place(_, member) in &found {
-            set.remove(member);
-        }
-        db.count_effects(removal_bytes(&found));
+        let parts = set.cut(ranks);
+        db.remove_cut(key, parts)?;
     }
-    Ok(Reply::count(found.len()))
+    Ok(Reply::count(count))
 }

@@ -1,14 +1,13 @@
 //! Commands on all keys, and the options of all scans.
 
 use bytes::Bytes;
-use sterna_core::Token;
+use sterna_core::{Token, glob};
 
 use super::keys::type_name;
 use super::{Blocks, Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::{Databases, Db, Waiting};
 use crate::error::{Error, Result};
-use crate::patterns;
 use crate::reply::Reply;
 
 /// The number of keys that are listed at a time.
@@ -95,7 +94,7 @@ impl<'a> ScanOptions<'a> {
 
     pub(super) fn fits(&self, name: &[u8]) -> bool {
         self.pattern
-            .is_none_or(|pattern| patterns::matches(pattern, name))
+            .is_none_or(|pattern| glob::matches(pattern, name))
     }
 }
 
@@ -138,7 +137,7 @@ fn keys(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let names;
         (names, next) = db.names(from, PAGE)?;
         let names = names.into_iter().map(|name| name.key);
-        found.extend(names.filter(|name| patterns::matches(pattern, name)));
+        found.extend(names.filter(|name| glob::matches(pattern, name)));
     }
     Ok(Reply::bulks(found))
 }

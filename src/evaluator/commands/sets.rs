@@ -1,7 +1,5 @@
 //! Sets.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::random::{choose, random_count};
@@ -35,7 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
         Effect::Read,
         Keys::FIRST,
         |db, mut arguments| {
-            let set = db.read::<Set>(arguments.next()?)?;
+            let set = db.read_named::<Set>(arguments.next()?, arguments.rest())?;
             Ok(is_member(set, arguments.next()?))
         },
     ),
@@ -45,7 +43,7 @@ pub(super) const COMMANDS: &[Command] = &[
         Effect::Read,
         Keys::FIRST,
         |db, mut arguments| {
-            let set = db.read::<Set>(arguments.next()?)?;
+            let set = db.read_named::<Set>(arguments.next()?, arguments.rest())?;
             let members = arguments.rest().iter();
             Ok(Reply::Array(
                 members.map(|member| is_member(set, member)).collect(),
@@ -112,7 +110,7 @@ fn sadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     for member in arguments.rest() {
         db.check_name(member)?;
     }
-    let set = db.write::<Set>(key)?;
+    let set = db.write_named::<Set>(key, arguments.rest())?;
     let members = arguments.rest().iter();
     Ok(Reply::count(
         members.filter(|member| set.add(member)).count(),
@@ -120,7 +118,7 @@ fn sadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn srem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let Some(set) = db.edit::<Set>(arguments.next()?)? else {
+    let Some(set) = db.edit_named::<Set>(arguments.next()?, arguments.rest())? else {
         return Ok(Reply::ZERO);
     };
     let members = arguments.rest().iter();
@@ -184,17 +182,17 @@ fn srandmember(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 
 fn smove(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (from, to, member) = (arguments.next()?, arguments.next()?, arguments.next()?);
-    let Some(set) = db.read::<Set>(from)? else {
+    let Some(set) = db.read_named::<Set>(from, [member])? else {
         return Ok(Reply::ZERO);
     };
     let is_there = set.contains(member);
-    db.read::<Set>(to)?;
+    db.read_named::<Set>(to, [member])?;
     if is_there && from != to {
         // This can fail, so it comes first.
-        db.write::<Set>(to)?.add(member);
+        db.write_named::<Set>(to, [member])?.add(member);
         // A key that is too large to grow may shrink.
-        db.effect = Effect::Remove;
-        db.write::<Set>(from)?.remove(member);
+        db.needs_room = false;
+        db.write_named::<Set>(from, [member])?.remove(member);
     }
     Ok(Reply::count(usize::from(is_there)))
 }
@@ -208,23 +206,31 @@ enum Operation {
 }
 
 /// The intersection or union of the sets, or what only the first one has.
-fn combine(db: &mut Db<'_>, operation: Operation, keys: &[Bytes]) -> Result<BTreeSet<Bytes>> {
-    let mut result = BTreeSet::new();
-    for (index, key) in keys.iter().enumerate() {
+fn combine(db: &mut Db<'_>, operation: Operation, keys: &[Bytes]) -> Result<Vec<Bytes>> {
+    let all = |db: &mut Db<'_>, key| -> Result<Vec<Bytes>> {
         let set = db.read::<Set>(key)?;
-        let all = set.into_iter().flat_map(Set::iter);
-        match operation {
-            Operation::Difference if index > 0 => all.for_each(|member| {
-                result.remove(member);
-            }),
-            Operation::Intersection if index > 0 => {
-                result.retain(|member| set.is_some_and(|set| set.contains(member)));
-            }
-            Operation::Difference | Operation::Intersection | Operation::Union => {
-                result.extend(all.cloned());
-            }
+        Ok(set.into_iter().flat_map(Set::iter).cloned().collect())
+    };
+    let mut others: Vec<(usize, &Bytes)> = Vec::with_capacity(keys.len());
+    for key in keys {
+        others.push((db.len_if_known::<Set>(key)?.unwrap_or(usize::MAX), key));
+    }
+    if operation == Operation::Intersection {
+        others.sort_by_key(|(len, _)| *len);
+    }
+    let mut others = others.into_iter().map(|(_, key)| key);
+    let mut result = others.next().map_or(Ok(Vec::new()), |key| all(db, key))?;
+    for key in others {
+        if operation == Operation::Union {
+            result.append(&mut all(db, key)?);
+        } else {
+            let set = db.read_named::<Set>(key, &result)?;
+            let stays = operation == Operation::Intersection;
+            result.retain(|member| set.is_some_and(|set| set.contains(member)) == stays);
         }
     }
+    result.sort_unstable();
+    result.dedup();
     Ok(result)
 }
 

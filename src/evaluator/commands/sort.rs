@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
+use super::strings::text_if_string;
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
@@ -12,7 +13,7 @@ use crate::hash::Hash;
 use crate::list::{End, List};
 use crate::number::parse_weight;
 use crate::reply::{Reply, SIZE_MIN};
-use crate::value::{Kind as _, Text, Value};
+use crate::value::{Kind as _, Value};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -96,12 +97,13 @@ fn look_up(db: &mut Db<'_>, pattern: &Bytes, element: &Bytes) -> Result<Option<B
     let name = after.slice(..arrow.unwrap_or(after.len()));
     let key = Bytes::from([before, element.clone(), name].concat());
     let value = match arrow {
-        Some(arrow) => {
+        Some(arrow) if db.key_type(&key)? == Some(Hash::TYPE) => {
             let field = after.slice(arrow + 2..);
-            let hash = db.value(&key)?.and_then(Hash::of);
+            let hash = db.read_named::<Hash>(&key, [&field])?;
             hash.and_then(|hash| hash.get(&field))
         }
-        None => db.value(&key)?.and_then(Text::of).map(Text::get),
+        Some(_) => None,
+        None => text_if_string(db, &key)?,
     };
     Ok(value)
 }

@@ -18,12 +18,15 @@ use crate::sorted_set::{Place, SortedSet};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("zadd", -4, Effect::Write, Keys::FIRST, |db, arguments| {
-        zadd(db, arguments, [false; 6])
+        zadd(db, arguments, Options::default())
     })
     .reading_if(permissions::zadd_has_incr),
     Command::new("zincrby", 4, Effect::Write, Keys::FIRST, |db, arguments| {
-        // It is a `ZADD` with the option `INCR`.
-        zadd(db, arguments, [false, false, false, false, false, true])
+        let options = Options {
+            adds: true,
+            ..Options::default()
+        };
+        zadd(db, arguments, options)
     })
     .reading(),
     Command::new("zrem", -3, Effect::Remove, Keys::FIRST, zrem),
@@ -78,26 +81,49 @@ pub(super) fn members(
 }
 
 /// The options of `ZADD`.
-const OPTIONS: [&str; 6] = ["nx", "xx", "gt", "lt", "ch", "incr"];
+#[derive(Clone, Copy, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is a word of the command"
+)]
+struct Options {
+    only_new: bool,
+    only_old: bool,
+    only_greater: bool,
+    only_less: bool,
+    counts_changes: bool,
+    adds: bool,
+}
 
-/// `options` says which of the [`OPTIONS`] are given by the name of the command.
-fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, mut options: [bool; 6]) -> Result<Reply> {
-    let key = arguments.next()?;
-    while let Some((_, option)) = OPTIONS
-        .iter()
-        .zip(&mut options)
-        .find(|(word, _)| arguments.accept(word))
-    {
-        *option = true;
+impl Options {
+    /// Adds those with which the arguments begin.
+    fn read(mut self, arguments: &mut Arguments<'_>) -> Self {
+        let mut words = [
+            ("nx", &mut self.only_new),
+            ("xx", &mut self.only_old),
+            ("gt", &mut self.only_greater),
+            ("lt", &mut self.only_less),
+            ("ch", &mut self.counts_changes),
+            ("incr", &mut self.adds),
+        ];
+        while let Some((_, option)) = words.iter_mut().find(|(word, _)| arguments.accept(word)) {
+            **option = true;
+        }
+        self
     }
-    let [
+}
+
+/// `given` are the options that the name of the command implies.
+fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result<Reply> {
+    let key = arguments.next()?;
+    let Options {
         only_new,
         only_old,
         only_greater,
         only_less,
         counts_changes,
         adds,
-    ] = options;
+    } = given.read(&mut arguments);
     if arguments.is_empty() || !arguments.len().is_multiple_of(2) {
         return Err(Error::SYNTAX);
     }
@@ -129,7 +155,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, mut options: [bool; 6]) -
         db.check_name(member)?;
     }
 
-    let set = db.write::<SortedSet>(key)?;
+    let set = db.write_named::<SortedSet>(key, given.iter().map(|(_, member)| *member))?;
     let (mut new, mut changed, mut sum) = (0, 0, Reply::Null);
     for (number, member) in given {
         let before = set.score(member);
@@ -172,7 +198,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, mut options: [bool; 6]) -
 }
 
 fn zrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let Some(set) = db.edit::<SortedSet>(arguments.next()?)? else {
+    let Some(set) = db.edit_named::<SortedSet>(arguments.next()?, arguments.rest())? else {
         return Ok(Reply::ZERO);
     };
     let members = arguments.rest().iter();
@@ -191,12 +217,12 @@ fn score(set: Option<&SortedSet>, member: &Bytes) -> Reply {
 }
 
 fn zscore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let set = db.read::<SortedSet>(arguments.next()?)?;
+    let set = db.read_named::<SortedSet>(arguments.next()?, arguments.rest())?;
     Ok(score(set, arguments.next()?))
 }
 
 fn zmscore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let set = db.read::<SortedSet>(arguments.next()?)?;
+    let set = db.read_named::<SortedSet>(arguments.next()?, arguments.rest())?;
     let members = arguments.rest().iter();
     Ok(Reply::Array(
         members.map(|member| score(set, member)).collect(),
@@ -245,16 +271,7 @@ pub(super) fn take(
     let Some(set) = db.edit::<SortedSet>(key)? else {
         return Ok(None);
     };
-    let places: Vec<Place> = (0..count).map_while(|_| set.pop(end)).collect();
-    db.count_effects(removal_bytes(&places));
-    Ok(Some(places))
-}
-
-/// The size of the effect of removing these members.
-pub(super) fn removal_bytes(places: &[Place]) -> usize {
-    // Each member has two parts.
-    let names = places.iter().map(|Place(_, member)| member.len() + 2);
-    names.sum::<usize>() * 2
+    Ok(Some((0..count).map_while(|_| set.pop(end)).collect()))
 }
 
 fn zrandmember(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

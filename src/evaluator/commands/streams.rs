@@ -39,8 +39,6 @@ const XINFO_HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-/// What removing an entry adds to the log, in bytes.
-const REMOVED_BYTES: usize = 32;
 /// How many entries are removed at most when a stream is trimmed approximately, unless a limit is given.
 const TRIMMED_MAX: usize = 10_000;
 
@@ -197,8 +195,8 @@ fn xadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     db.check_length(fields.iter().map(Bytes::len).sum())?;
     let stream = db.write::<Stream>(key)?;
     stream.add(id, fields, region);
-    let removed = trim.map_or(0, |trim| stream.trim(trim));
-    db.count_effects(removed * REMOVED_BYTES);
+    let removed = trim.map_or_else(Vec::new, |trim| stream.trim(trim));
+    db.remove_cut(key, removed)?;
     Ok(Reply::Bulk(id.into()))
 }
 
@@ -215,11 +213,10 @@ fn xtrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         ));
     }
     let (trim, stream) = (options.trim()?, db.edit::<Stream>(key)?);
-    let removed = stream
-        .zip(trim)
-        .map_or(0, |(stream, trim)| stream.trim(trim));
-    db.count_effects(removed * REMOVED_BYTES);
-    Ok(Reply::count(removed))
+    let removed = stream.zip(trim).map(|(stream, trim)| stream.trim(trim));
+    let count = removed.as_ref().map_or(0, Vec::len);
+    db.remove_cut(key, removed.unwrap_or_default())?;
+    Ok(Reply::count(count))
 }
 
 fn xdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -230,7 +227,6 @@ fn xdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let ids = arguments.rest().iter().map(|id| EntryId::parse(id, 0));
     let ids: Vec<EntryId> = ids.collect::<Result<_>>()?;
     let removed = ids.into_iter().map(|id| stream.delete(id)).sum();
-    db.count_effects(removed * REMOVED_BYTES);
     Ok(Reply::count(removed))
 }
 

@@ -71,6 +71,14 @@ pub(super) fn text(db: &mut Db<'_>, key: &Bytes) -> Result<Bytes> {
     Ok(text.unwrap_or_default())
 }
 
+/// A string. `None` if the key does not exist, or has another type.
+pub(super) fn text_if_string(db: &mut Db<'_>, key: &Bytes) -> Result<Option<Bytes>> {
+    if db.key_type(key)? != Some(Text::TYPE) {
+        return Ok(None);
+    }
+    Ok(db.read::<Text>(key)?.map(Text::get))
+}
+
 fn get(db: &mut Db<'_>, key: &Bytes) -> Result<Reply> {
     let text = db.read::<Text>(key)?.map(Text::get);
     Ok(Reply::bulk_or_null(text))
@@ -209,8 +217,7 @@ fn getex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 fn mget(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let values = arguments.rest().iter().map(|key| {
         // A key of another type counts as missing.
-        let text = db.value(key)?.and_then(Text::of);
-        Ok(Reply::bulk_or_null(text.map(Text::get)))
+        text_if_string(db, key).map(Reply::bulk_or_null)
     });
     Ok(Reply::Array(values.collect::<Result<_>>()?))
 }

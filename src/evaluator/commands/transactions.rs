@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[Command] = &[
 /// Replies with the versions of the keys. The endpoint keeps them for [`transaction`].
 fn watch(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let versions = arguments.rest().iter().map(|key| {
-        let version = i64::try_from(db.version(key)?).unwrap_or(i64::MAX);
+        let version = i64::try_from(db.watch(key)?).unwrap_or(i64::MAX);
         Ok(Reply::Integer(version))
     });
     Ok(Reply::Array(versions.collect::<Result<_>>()?))
@@ -37,9 +37,9 @@ pub(crate) fn transaction(
             continue;
         };
         db.select(*database);
-        let found = db.version(&name.slice(1..))?;
+        let is_same = db.has_version(&name.slice(1..), *version);
         db.select(current);
-        if found != *version {
+        if !is_same {
             return Ok(Reply::NullArray);
         }
     }

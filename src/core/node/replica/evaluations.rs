@@ -36,8 +36,8 @@ const MERGES_MAX: usize = 8;
 const ENTRY_BYTES_MAX: usize = 18 << 20;
 /// The most batches that are not answered yet.
 const RUNNING_MAX: usize = 64;
-/// With more changes than this since the last batch, the evaluator reads everything again.
-const CHANGED_MAX: usize = 10_000;
+/// With so many records that were merged since the last batch, a batch comes first, too.
+const CHANGED_FULL: usize = 10_000;
 /// The answer to a program that was woken, has waited for long enough, or has done a part of its work.
 const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
 
@@ -55,6 +55,8 @@ struct Running {
     evaluation: Option<Evaluation>,
     /// Where its effects are in the log, if it has any.
     position: Option<Position>,
+    /// See [`Evaluations::generation`].
+    generation: u64,
 }
 
 impl Running {
@@ -67,7 +69,7 @@ impl Running {
         };
         let mut has_dismissed = false;
         for (result, pending) in evaluation.results.iter().zip(&mut self.programs) {
-            if matches!(result, Evaluated::Done(_))
+            if matches!(result, Evaluated::Done(_) | Evaluated::Removing(_))
                 && let Some(late) = pending.take_if(is_late)
             {
                 late.reply(SEND_AGAIN, &mut turn.services.outputs);
@@ -86,7 +88,16 @@ struct Waiting {
     until: Time,
 }
 
-/// See the module.
+/// A program whose reply holds when the evaluator has removed what it has left to be removed.
+#[derive(Debug)]
+struct Removing {
+    program: Pending,
+    reply: Bytes,
+    /// See [`Evaluations::generation`].
+    generation: u64,
+}
+
+/// The programs of a partition.
 #[derive(Debug)]
 pub(super) struct Evaluations {
     partition: PartitionId,
@@ -94,6 +105,14 @@ pub(super) struct Evaluations {
     /// In order. Only the last one may still be evaluated.
     running: VecDeque<Running>,
     waiting: Vec<Waiting>,
+    /// They need keys that the evaluator loads or trims aside.
+    deferred: Vec<Pending>,
+    removing: Vec<Removing>,
+    /// See [`Evaluation`].
+    is_loading: bool,
+    is_removing: bool,
+    /// How often the evaluator has forgotten everything, and with it what was left to be removed.
+    generation: u64,
     /// What other regions have changed since the last batch. `None` if the evaluator has to read everything again.
     changed: Option<Vec<RecordKey>>,
     /// The term of the last batch.
@@ -114,6 +133,11 @@ impl Evaluations {
             queue: VecDeque::new(),
             running: VecDeque::new(),
             waiting: Vec::new(),
+            deferred: Vec::new(),
+            removing: Vec::new(),
+            is_loading: false,
+            is_removing: false,
+            generation: 0,
             changed: None,
             term: 0,
             last: None,
@@ -129,7 +153,8 @@ impl Evaluations {
 
     /// Whether any may still take effect.
     pub(super) fn are_open(&self) -> bool {
-        !self.running.is_empty() || !self.queue.is_empty()
+        let are_aside = !self.deferred.is_empty() || !self.removing.is_empty();
+        !self.running.is_empty() || !self.queue.is_empty() || are_aside
     }
 
     fn is_evaluating(&self) -> bool {
@@ -137,9 +162,15 @@ impl Evaluations {
         last.is_some_and(|running| running.evaluation.is_none())
     }
 
-    /// Whether changes of other regions must wait: a batch is being evaluated, or has waited for many of them.
+    /// Whether changes of other regions must wait: effects are not in the log yet, or a batch has waited for many of them.
     pub(super) fn must_merges_wait(&self) -> bool {
-        self.is_evaluating() || !self.queue.is_empty() && self.merges >= MERGES_MAX
+        let has_waited = (!self.queue.is_empty() || self.is_loading) && self.merges >= MERGES_MAX;
+        self.is_evaluating() || self.is_removing || has_waited || self.has_many_changes()
+    }
+
+    fn has_many_changes(&self) -> bool {
+        let changed = self.changed.as_ref();
+        changed.is_some_and(|changed| changed.len() >= CHANGED_FULL)
     }
 
     /// Whether a command that is older than [`COMMAND_MICROS_MAX`] may still be applied. Then the leader must send no status. A new
@@ -165,7 +196,9 @@ impl Evaluations {
         let applied = local.state;
         let now = turn.present.time;
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
-        let has_work = !self.queue.is_empty() || is_sweep_due;
+        let has_slice = self.is_loading || self.is_removing && self.running.is_empty();
+        let has_work =
+            !self.queue.is_empty() || is_sweep_due || has_slice || self.has_many_changes();
         let is_busy = self.is_evaluating() || self.running.len() >= RUNNING_MAX;
         let is_cache_valid = self.changed.is_some() && self.term == raft.term();
         let store_has_log = applied.last_applied.index == raft.last().index
@@ -193,6 +226,7 @@ impl Evaluations {
             self.swept_at = now;
         }
         let changed = self.changed.take().filter(|_| is_cache_valid);
+        self.generation += u64::from(changed.is_none());
         (self.changed, self.term) = (Some(Vec::new()), raft.term());
         let layout = &turn.context.config.layout;
         let batch = Batch {
@@ -217,6 +251,7 @@ impl Evaluations {
             read,
             evaluation: None,
             position: None,
+            generation: self.generation,
         });
         let output = Output::Evaluate(number, self.partition, Box::new(batch));
         turn.services.outputs.push(output);
@@ -237,8 +272,15 @@ impl Evaluations {
         if raft.term() != self.term {
             return self.take_back_running();
         }
-        let BatchOutcome::Evaluated(evaluation) = outcome else {
-            return self.take_back_running();
+        let evaluation = match outcome {
+            BatchOutcome::Evaluated(evaluation) => evaluation,
+            BatchOutcome::Outdated => return self.take_back_running(),
+            BatchOutcome::Postponed => {
+                let programs = std::mem::take(&mut running.programs);
+                self.running.pop_back();
+                self.last = None;
+                return self.requeue(programs.into_iter().flatten());
+            }
         };
         if !evaluation.writes.is_empty() {
             if running.dismiss_late_takers(&evaluation, turn) {
@@ -263,7 +305,26 @@ impl Evaluations {
             running.position = Some(position);
             self.last = Some(position);
         }
+        for (result, program) in evaluation.results.iter().zip(&mut running.programs) {
+            if *result == Evaluated::Deferred {
+                self.deferred.extend(program.take());
+            }
+        }
+        (self.is_loading, self.is_removing) = (evaluation.is_loading, evaluation.is_removing);
+        let retried = evaluation.retries_deferred.then_some(&mut self.deferred);
+        let retried = retried.map(std::mem::take).unwrap_or_default();
+        // Those that were not evaluated need not wait for the effects of the others.
+        let done = evaluation.results.len().min(running.programs.len());
+        let left = running.programs.split_off(done).into_iter().flatten();
         running.evaluation = Some(evaluation);
+        self.requeue(retried.into_iter().chain(left));
+    }
+
+    /// Puts programs before those in the queue.
+    fn requeue(&mut self, programs: impl DoubleEndedIterator<Item = Pending>) {
+        for program in programs.rev() {
+            self.queue.push_front(program);
+        }
     }
 
     /// Answers batches without effects once ReadIndex has confirmed them, after those before them.
@@ -312,9 +373,6 @@ impl Evaluations {
     fn on_changed(&mut self, records: &[RecordKey], turn: &mut Turn<'_>) {
         if let Some(changed) = &mut self.changed {
             changed.extend_from_slice(records);
-            if changed.len() > CHANGED_MAX {
-                self.changed = None;
-            }
         }
         for record in records {
             self.wake(&record.key, usize::MAX, turn);
@@ -325,14 +383,19 @@ impl Evaluations {
         let Some(evaluation) = running.evaluation else {
             return;
         };
-        let mut programs = running.programs.into_iter();
-        for (result, program) in evaluation.results.into_iter().zip(programs.by_ref()) {
+        for (result, program) in evaluation.results.into_iter().zip(running.programs) {
             let Some(program) = program else { continue };
             match result {
                 Evaluated::Done(reply) => {
                     let outcome = Outcome::Evaluated(ProgramOutcome::Replies(reply));
                     program.reply(outcome, &mut turn.services.outputs);
                 }
+                Evaluated::Removing(reply) => self.removing.push(Removing {
+                    program,
+                    reply,
+                    generation: running.generation,
+                }),
+                Evaluated::Deferred => self.deferred.push(program),
                 Evaluated::Waits(keys) => self.waiting.push(Waiting {
                     until: turn.present.time.after(WAIT_MAX.min(program.request.wait)),
                     program,
@@ -344,8 +407,12 @@ impl Evaluations {
                 }
             }
         }
-        for program in programs.rev().flatten() {
-            self.queue.push_front(program);
+        if !evaluation.is_removing {
+            let is_done = |removing: &mut Removing| removing.generation == running.generation;
+            for Removing { program, reply, .. } in self.removing.extract_if(.., is_done) {
+                let outcome = Outcome::Evaluated(ProgramOutcome::Replies(reply));
+                program.reply(outcome, &mut turn.services.outputs);
+            }
         }
         for (channel, message) in evaluation.published {
             let publication = Publication {
@@ -384,11 +451,10 @@ impl Evaluations {
     fn take_back(&mut self, lost: VecDeque<Running>) {
         // The evaluator remembers changes that were not written.
         self.changed = None;
+        (self.is_loading, self.is_removing) = (false, false);
+        let deferred = std::mem::take(&mut self.deferred).into_iter();
         let programs = lost.into_iter().flat_map(|running| running.programs);
-        let programs = programs.flatten();
-        for program in programs.collect::<Vec<_>>().into_iter().rev() {
-            self.queue.push_front(program);
-        }
+        self.requeue(deferred.chain(programs.flatten()));
     }
 
     /// Takes back those that had no effect, and never will.
@@ -416,9 +482,15 @@ impl Evaluations {
                 late.reply_unknown(outputs);
             }
         }
+        let is_forgotten = |generation| self.changed.is_none() || generation != self.generation;
+        let is_unknown = |it: &mut Removing| is_late(&it.program) || is_forgotten(it.generation);
+        for removing in self.removing.extract_if(.., is_unknown) {
+            removing.program.reply_unknown(outputs);
+        }
         let queue = std::mem::take(&mut self.queue).into_iter();
-        let (expired, left): (Vec<_>, Vec<_>) = queue.partition(is_late);
+        let (mut expired, left): (Vec<_>, Vec<_>) = queue.partition(is_late);
         self.queue = left.into();
+        expired.extend(self.deferred.extract_if(.., |program| is_late(program)));
         expired
     }
 

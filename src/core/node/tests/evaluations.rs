@@ -205,7 +205,7 @@ fn a_postponed_batch_begins_again_when_the_store_has_all_effects() {
     cluster.advance(100 * MILLISECOND);
     assert!(cluster.machine(A).batches.is_empty());
     cluster.resume_writer(A);
-    assert_eq!(cluster.evaluate(A, adds(1)).changed, None);
+    assert_eq!(cluster.evaluate(A, adds(1)).changed, Some(Vec::new()));
     assert_eq!(cluster.outcome(request), Some(DONE));
     assert_eq!(cluster.counter(A), 2);
 }
@@ -487,4 +487,77 @@ fn no_status_overtakes_a_command_of_an_earlier_leader() {
     cluster.advance(2 * SECOND);
     assert!(cluster.complete_as_of() > limit);
     assert_eq!(cluster.counter(D), 1);
+}
+
+/// A batch without programs that goes on with work aside.
+fn aside(is_removing: bool) -> Evaluation {
+    Evaluation {
+        results: Vec::new(),
+        is_removing,
+        ..adds(1)
+    }
+}
+
+/// Sends a program that leaves parts to be removed.
+fn trim(cluster: &mut Cluster) -> RequestId {
+    let request = cluster.send_program(A);
+    let results = vec![Evaluated::Removing(REPLY)];
+    cluster.evaluate(
+        A,
+        Evaluation {
+            results,
+            ..aside(true)
+        },
+    );
+    request
+}
+
+#[test]
+fn a_deferred_program_waits_for_its_key_and_others_do_not() {
+    let mut cluster = start(&[A, B, C], &[]);
+    let loading = |results| Evaluation {
+        results,
+        is_loading: true,
+        ..Evaluation::default()
+    };
+    let deferred = cluster.send_program(A);
+    cluster.evaluate(A, loading(vec![Evaluated::Deferred]));
+    let other = cluster.send_program(A);
+    assert!(cluster.evaluate(A, loading(Vec::new())).programs.is_empty());
+    let batch = cluster.evaluate(A, loading(vec![Evaluated::Done(REPLY)]));
+    assert_eq!(batch.programs.len(), 1);
+    assert_eq!(
+        (cluster.outcome(deferred), cluster.outcome(other)),
+        (None, Some(DONE))
+    );
+    let loaded = Evaluation {
+        retries_deferred: true,
+        ..Evaluation::default()
+    };
+    cluster.evaluate(A, loaded);
+    cluster.evaluate(A, reads(1));
+    assert_eq!(cluster.outcome(deferred), Some(DONE));
+}
+
+#[test]
+fn a_removal_is_acknowledged_when_its_last_slice_is_applied() {
+    let mut cluster = start(&[A, B, C], &[]);
+    let request = trim(&mut cluster);
+    cluster.evaluate(A, aside(true));
+    cluster.pause_writer(A);
+    cluster.evaluate(A, aside(false));
+    assert_eq!(cluster.outcome(request), None);
+    cluster.resume_writer(A);
+    assert_eq!(cluster.outcome(request), Some(DONE));
+}
+
+#[test]
+fn a_removal_that_the_evaluator_has_forgotten_is_not_acknowledged() {
+    let mut cluster = start(&[A, B, C], &[]);
+    let request = trim(&mut cluster);
+    cluster.end_batch(A, BatchOutcome::Outdated);
+    cluster.send_program(A);
+    assert_eq!(cluster.evaluate(A, adds(1)).changed, None);
+    cluster.advance(100 * MILLISECOND);
+    assert_eq!(cluster.outcome(request), Some(Outcome::Unknown));
 }

@@ -1,0 +1,178 @@
+//! Work on large keys that is spread over many batches, so that only the clients of these keys wait for it.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use sterna_core::{KeyChange, Part, StoreError};
+
+use super::Cache;
+use crate::error::{Error, Result};
+use crate::object::{Need, Source};
+use crate::value::removal_bytes;
+
+/// A key that a deferred program needs.
+#[derive(Debug)]
+struct Load {
+    key: Bytes,
+    need: Need,
+    /// The keys that were used with it. They stay in memory, or a program with several large keys might never have all.
+    beside: Vec<Bytes>,
+}
+
+/// Parts of a key that are gone in memory, and not yet in the log. Until they are, nobody may use the key.
+#[derive(Debug)]
+struct Removal {
+    key: Bytes,
+    parts: VecDeque<Part>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Aside {
+    /// They take turns.
+    loads: VecDeque<Load>,
+    /// Those that this batch has finished.
+    loaded: Vec<Load>,
+    removals: VecDeque<Removal>,
+    /// Those of the current batch.
+    new_removals: Vec<Removal>,
+    /// Whether something was finished since deferred programs were last tried.
+    has_finished: bool,
+}
+
+impl Aside {
+    /// The keys with removals of earlier batches.
+    pub(super) fn locked(&self) -> impl Iterator<Item = &Bytes> {
+        self.removals.iter().map(|removal| &removal.key)
+    }
+
+    /// The keys that must stay in memory.
+    pub(super) fn pinned(&self) -> BTreeSet<&Bytes> {
+        let loads = self.loads.iter().chain(&self.loaded);
+        let needed = loads.flat_map(|load| &load.beside);
+        needed.chain(self.locked()).collect()
+    }
+
+    /// Takes back the removals of the current batch.
+    pub(super) fn undo(&mut self, key: &Bytes) -> Vec<Part> {
+        let undone = self.new_removals.extract_if(.., |it| it.key == key);
+        undone.flat_map(|removal| removal.parts).collect()
+    }
+
+    /// A part that the current batch has written again must be removed before that, and not later.
+    pub(super) fn order_before(&mut self, key: &Bytes, change: &mut KeyChange) {
+        for removal in self.new_removals.iter_mut().filter(|it| it.key == key) {
+            let put = change.put.iter().map(|(part, _)| part);
+            let added = change.add.iter().map(|(part, _)| part);
+            let written: BTreeSet<&Part> = put.chain(added).collect();
+            let parts = std::mem::take(&mut removal.parts).into_iter();
+            let now: VecDeque<Part>;
+            (now, removal.parts) = parts.partition(|part| written.contains(part));
+            change.remove.extend(now);
+        }
+    }
+
+    /// From now on, the keys with new removals are locked.
+    pub(super) fn end_batch(&mut self) {
+        self.removals.extend(self.new_removals.drain(..));
+    }
+}
+
+impl Cache {
+    /// Has a key loaded for a program that is deferred.
+    pub(super) fn load_aside(&mut self, key: &Bytes, need: Need) {
+        let used = self.entries.iter().rev();
+        let used = used.take_while(|(_, entry)| entry.used == self.number);
+        let beside = used.map(|(key, _)| key.clone()).collect();
+        let loads = &mut self.aside.loads;
+        match loads.iter_mut().find(|it| it.key == key && it.need == need) {
+            Some(load) => {
+                load.beside.extend::<Vec<Bytes>>(beside);
+                load.beside.sort_unstable();
+                load.beside.dedup();
+            }
+            None => loads.push_back(Load {
+                key: Bytes::copy_from_slice(key),
+                need,
+                beside,
+            }),
+        }
+    }
+
+    /// Loads a slice of a key.
+    pub(crate) fn load_slice(
+        &mut self,
+        source: &Source<'_>,
+    ) -> std::result::Result<(), StoreError> {
+        self.aside.loaded.clear();
+        let Some(load) = self.aside.loads.pop_front() else {
+            return Ok(());
+        };
+        let prepared = self.prepare(&load.key, load.need, source.sizes.slice, source);
+        match prepared {
+            Err(Error::Store(error)) => return Err(error),
+            Ok(false) => self.aside.loads.push_back(load),
+            // Its programs will get the error.
+            Ok(true) | Err(_) => {
+                self.aside.loaded.push(load);
+                self.aside.has_finished = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Has parts removed by the next batches.
+    pub(crate) fn remove_aside(&mut self, key: Bytes, parts: Vec<Part>) {
+        let parts = parts.into();
+        self.aside.new_removals.push(Removal { key, parts });
+    }
+
+    /// Whether the current batch has called [`Cache::remove_aside`].
+    pub(crate) fn has_new_removals(&self) -> bool {
+        !self.aside.new_removals.is_empty()
+    }
+
+    /// Defers a command on all keys while any is locked.
+    pub(crate) fn check_unlocked(&self) -> Result<()> {
+        if self.is_removing() {
+            return Err(Error::Deferred);
+        }
+        Ok(())
+    }
+
+    /// The next parts to remove, once the store has the previous ones. Otherwise other clients would wait for many slices.
+    pub(super) fn removal_slice(&mut self, most: usize) -> Option<(Bytes, Vec<Part>)> {
+        let removal = self.aside.removals.front_mut()?;
+        let entry = self.entries.get_mut(&removal.key)?;
+        if entry.written > self.applied {
+            return None;
+        }
+        entry.written = self.number;
+        let (mut parts, mut cost) = (Vec::new(), 0);
+        while cost < most
+            && let Some(part) = removal.parts.pop_front()
+        {
+            cost += 1 + removal_bytes(&part) / 1024;
+            parts.push(part);
+        }
+        let key = removal.key.clone();
+        if removal.parts.is_empty() {
+            self.aside.removals.pop_front();
+            self.aside.has_finished = true;
+        }
+        Some((key, parts))
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        !self.aside.loads.is_empty()
+    }
+
+    pub(crate) fn is_removing(&self) -> bool {
+        !self.aside.removals.is_empty()
+    }
+
+    /// Whether something was finished since the last call, so that deferred programs should be tried again.
+    pub(crate) fn take_retry(&mut self) -> bool {
+        std::mem::take(&mut self.aside.has_finished)
+    }
+}

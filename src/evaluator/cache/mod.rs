@@ -1,0 +1,413 @@
+//! The objects of a partition that were used last, and what the store does not have of them yet.
+
+mod aside;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use hashlink::LinkedHashMap;
+use hashlink::linked_hash_map::RawEntryMut;
+use sterna_core::state::{Keep, KeyTime, KeyUpdate, Ttl};
+use sterna_core::{KeyChange, RecordKey};
+
+use crate::error::{Error, Result};
+use crate::flushes::Flushes;
+use crate::key_index::KeyIndex;
+use crate::object::{Need, Object, Source};
+use crate::sizes::Sizes;
+use crate::watches::Watches;
+
+use aside::Aside;
+
+/// To free more memory than this, in bytes, takes long.
+const DISCARDED_BYTES_MIN: usize = 1 << 20;
+/// A key counts at most with this part of the cache. So a few keys that are larger than the cache can be used in turn.
+const LARGEST_SHARE: usize = 4;
+
+/// Memory that is no longer needed, and takes long to free.
+pub type Discarded = Vec<Box<dyn Send>>;
+
+/// An object in the cache.
+#[derive(Debug, Default)]
+struct Entry {
+    object: Object,
+    /// What is counted of it in [`Cache::bytes`].
+    bytes: usize,
+    /// What is counted of it in [`Cache::effects_bytes`].
+    effects_bytes: usize,
+    /// The numbers of the last batches that have used it, and that have written it.
+    used: u64,
+    written: u64,
+    /// Whether the current batch may have changed it.
+    is_in_batch: bool,
+    /// How many of its parts are stale because changes were undone. To read them again costs no more than those have.
+    undone: usize,
+}
+
+/// The memory of all entries.
+#[derive(Default)]
+struct Memory {
+    bytes: usize,
+    entry_bytes_max: usize,
+    discarded: Discarded,
+}
+
+impl Memory {
+    /// Counts an entry anew, and takes what it has discarded.
+    fn count(&mut self, key: &Bytes, entry: &mut Entry) {
+        let bytes = (entry.object.size() + key.len()).min(self.entry_bytes_max);
+        self.bytes = self.bytes + bytes - std::mem::replace(&mut entry.bytes, bytes);
+        if let Some(value) = entry.object.take_discarded() {
+            self.discard(value.size(), value);
+        }
+    }
+
+    fn remove(&mut self, entry: Entry) {
+        self.bytes -= entry.bytes;
+        self.discard(entry.object.size(), entry);
+    }
+
+    fn discard(&mut self, bytes: usize, what: impl Send + 'static) {
+        if bytes >= DISCARDED_BYTES_MIN {
+            self.discarded.push(Box::new(what));
+        }
+    }
+}
+
+impl std::fmt::Debug for Memory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} bytes", self.bytes)
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Cache {
+    /// The one that was used last is at the back.
+    entries: LinkedHashMap<Bytes, Entry>,
+    memory: Memory,
+    /// The number of the current batch.
+    number: u64,
+    /// The store has the changes of the batches up to this number.
+    applied: u64,
+    /// The keys that later batches have changed, by the numbers of these batches.
+    unapplied: BTreeMap<u64, Vec<Bytes>>,
+    /// The keys that the current batch may have changed.
+    changed: Vec<Bytes>,
+    /// The size of these changes in the log, in bytes.
+    effects_bytes: usize,
+    /// How many records the current batch has read.
+    records_read: usize,
+    aside: Aside,
+    index: KeyIndex,
+    pub(crate) flushes: Flushes,
+    pub(crate) watches: Watches,
+    /// The time of the last batch.
+    time: KeyTime,
+}
+
+impl Cache {
+    /// Forgets everything.
+    pub(crate) fn clear(&mut self) {
+        let bytes = std::mem::take(&mut self.memory.bytes);
+        let entries = std::mem::take(&mut self.entries);
+        self.memory.discard(bytes, entries);
+        self.unapplied.clear();
+        self.aside = Aside::default();
+        self.index = KeyIndex::default();
+        self.flushes = Flushes::default();
+        self.watches.clear();
+    }
+
+    /// Takes over the time of a batch. Returns false if the clock was set back: then keys may have expired here and not in the store,
+    /// or only there.
+    pub(crate) fn advance(&mut self, time: KeyTime) -> bool {
+        let before = std::mem::replace(&mut self.time, time);
+        time.now >= before.now && time.closed <= time.now.max(before.closed)
+    }
+
+    /// Begins the batch with this number.
+    pub(crate) fn begin_batch(&mut self, number: u64, applied: u64, sizes: Sizes) {
+        (self.number, self.applied, self.records_read) = (number, applied, 0);
+        self.unapplied = self.unapplied.split_off(&(applied + 1));
+        self.memory.entry_bytes_max = sizes.cache_bytes / LARGEST_SHARE;
+    }
+
+    /// Others have changed these records. The store has them, and all changes of earlier batches.
+    pub(crate) fn on_merged(&mut self, changed: &[RecordKey]) {
+        for records in changed.chunk_by(|a, b| a.key == b.key) {
+            let Some(RecordKey { key, .. }) = records.first() else {
+                continue;
+            };
+            self.index.add(key);
+            self.flushes.on_written(key);
+            self.watches.on_changed(key);
+            let Some(entry) = self.entries.get_mut(key) else {
+                continue;
+            };
+            if records.iter().all(|it| entry.object.mark_stale(&it.part)) {
+                self.memory.count(key, entry);
+            } else {
+                self.forget(key);
+            }
+        }
+        self.watches.commit();
+    }
+
+    /// The keys that this and earlier batches have changed, and whose changes the store does not have yet.
+    pub(crate) fn unapplied(&self) -> impl Iterator<Item = &Bytes> {
+        let earlier = self.unapplied.values().flatten();
+        earlier.chain(self.aside.locked()).chain(&self.changed)
+    }
+
+    /// The size of what the current batch changes, in bytes.
+    pub(crate) fn effects_bytes(&self) -> usize {
+        self.effects_bytes
+    }
+
+    /// How many records the current batch has read.
+    pub(crate) fn records_read(&self) -> usize {
+        self.records_read
+    }
+
+    /// The object of a key, with what a command needs of it. If that takes long to read, the command is deferred.
+    pub(crate) fn object(
+        &mut self,
+        key: &Bytes,
+        need: Need,
+        source: &Source<'_>,
+    ) -> Result<&mut Object> {
+        if self.aside.locked().any(|locked| locked == key) {
+            return Err(Error::Deferred);
+        }
+        if !self.prepare(key, need, source.sizes.large, source)? {
+            self.load_aside(key, need);
+            return Err(Error::Deferred);
+        }
+        // It is the one that was used last.
+        let last = self.entries.values_mut().next_back();
+        last.map(|entry| &mut entry.object).ok_or(Error::Deferred)
+    }
+
+    /// See [`Object::prepare`].
+    fn prepare(
+        &mut self,
+        key: &Bytes,
+        need: Need,
+        most: usize,
+        source: &Source<'_>,
+    ) -> Result<bool> {
+        let entry = match self.entries.raw_entry_mut().from_key(key) {
+            RawEntryMut::Occupied(mut found) => {
+                found.to_back();
+                found.into_mut()
+            }
+            RawEntryMut::Vacant(free) => {
+                let (unapplied, keyspace) = (self.unapplied.values().flatten(), source.keyspace);
+                let mut entry = Entry::default();
+                if self
+                    .index
+                    .may_have(keyspace, key, unapplied, source.store)?
+                {
+                    entry.object = Object::unread();
+                }
+                // The key may be a part of a large buffer.
+                free.insert(Bytes::copy_from_slice(key), entry).1
+            }
+        };
+        entry.used = self.number;
+        if entry.written <= self.applied && !entry.is_in_batch {
+            entry.object.forget_names();
+        }
+        let most = most + std::mem::take(&mut entry.undone);
+        let mut budget = most;
+        let is_ready = entry.object.prepare(key, need, &mut budget, source);
+        self.records_read += most - budget;
+        self.memory.count(key, entry);
+        is_ready
+    }
+
+    /// Deletes a key that exists. It need not be loaded for that.
+    pub(crate) fn delete(&mut self, key: &Bytes) {
+        let entry = self.entries.entry(Bytes::copy_from_slice(key));
+        let unread = || Entry {
+            object: Object::unread(),
+            ..Entry::default()
+        };
+        entry.or_insert_with(unread).object.delete_unread();
+    }
+
+    /// Ends a command that may have changed an object.
+    pub(crate) fn settle(&mut self, key: &Bytes) {
+        let Some(entry) = self.entries.get_mut(key) else {
+            return;
+        };
+        if entry.object.has_changed() {
+            self.watches.on_changed(key);
+        }
+        self.memory.count(key, entry);
+        let bytes = entry.object.effects_bytes() + key.len();
+        self.effects_bytes += bytes;
+        self.effects_bytes -= std::mem::replace(&mut entry.effects_bytes, bytes);
+        if !std::mem::replace(&mut entry.is_in_batch, true) {
+            self.changed.push(key.clone());
+        }
+    }
+
+    /// Ends a batch that has swept these keys. Passes on the objects that it may have changed, each with its update if it has one.
+    pub(crate) fn end_batch(
+        &mut self,
+        mut written: Vec<Bytes>,
+        (level, sizes): (u16, Sizes),
+        mut visit: impl FnMut(&Bytes, Option<&Object>, Option<KeyUpdate>),
+    ) {
+        if let Some((key, remove)) = self.removal_slice(sizes.slice) {
+            let parts = KeyChange {
+                remove,
+                ..KeyChange::default()
+            };
+            let update = KeyUpdate {
+                time: self.time,
+                keep: Keep::All,
+                ttl: Ttl::Untouched,
+                parts,
+            };
+            visit(&key, None, Some(update));
+            written.push(key);
+        }
+        for key in std::mem::take(&mut self.changed) {
+            let Some(entry) = self.entries.get_mut(&key) else {
+                continue;
+            };
+            (entry.is_in_batch, entry.effects_bytes) = (false, 0);
+            let mut update = entry.object.take_update(self.time, level);
+            self.memory.count(&key, entry);
+            if entry.object.value().is_some() {
+                self.flushes.on_written(&key);
+            }
+            if let Some(update) = &mut update {
+                self.aside.order_before(&key, &mut update.parts);
+                self.index.add(&key);
+                entry.written = self.number;
+                written.push(key.clone());
+            }
+            visit(&key, Some(&entry.object), update);
+        }
+        if !written.is_empty() {
+            self.unapplied.insert(self.number, written);
+        }
+        self.effects_bytes = 0;
+        self.aside.end_batch();
+        self.watches.commit();
+    }
+
+    /// Undoes what the current batch has changed: it will be read from the store again. Returns false if that must wait until the store
+    /// has the changes of earlier batches.
+    pub(crate) fn undo_batch(&mut self) -> bool {
+        let mut is_stored = true;
+        for key in std::mem::take(&mut self.changed) {
+            let Some(entry) = self.entries.get_mut(&key) else {
+                continue;
+            };
+            (entry.is_in_batch, entry.effects_bytes) = (false, 0);
+            if let Some(cost) = entry.object.undo(self.aside.undo(&key)) {
+                entry.undone += cost;
+                is_stored &= entry.written <= self.applied;
+            }
+            self.memory.count(&key, entry);
+        }
+        self.effects_bytes = 0;
+        self.flushes = Flushes::default();
+        self.watches.undo();
+        is_stored
+    }
+
+    /// Forgets an object of which the store has all changes.
+    pub(crate) fn forget(&mut self, key: &Bytes) {
+        if let Some(entry) = self.entries.remove(key) {
+            self.memory.remove(entry);
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.memory.bytes
+    }
+
+    /// The last batch that has used the object which was not used for longest.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        self.entries.front().map(|(_, entry)| entry.used)
+    }
+
+    /// Forgets the objects that were not used for longest, to free so many bytes. Returns how many it could not free.
+    pub(crate) fn evict(&mut self, mut bytes: usize) -> usize {
+        let pinned = self.aside.pinned();
+        for _ in 0..self.entries.len() {
+            let Some((key, entry)) = self.entries.pop_front() else {
+                break;
+            };
+            if entry.written > self.applied || pinned.contains(&key) {
+                self.entries.insert(key, entry);
+                continue;
+            }
+            bytes = bytes.saturating_sub(entry.bytes);
+            self.memory.remove(entry);
+            if bytes == 0 {
+                break;
+            }
+        }
+        bytes
+    }
+
+    pub(crate) fn take_discarded(&mut self) -> Discarded {
+        std::mem::take(&mut self.memory.discarded)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sterna_core::evaluation::{Access, Batch, Evaluate as _, Program, Step};
+    use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId};
+
+    use super::*;
+    use crate::Evaluator;
+
+    #[test]
+    fn values_do_not_keep_what_came_with_them() {
+        let received = Bytes::from(b"SET key value and much more".to_vec());
+        let command = vec![
+            received.slice(..3),
+            received.slice(4..7),
+            received.slice(8..13),
+        ];
+        let step = Step {
+            database: 0,
+            watched: None,
+            commands: vec![command],
+        };
+        let batch = Batch {
+            region: RegionId(1),
+            programs: vec![Program {
+                protocol: 2,
+                access: Access::default(),
+                may_wait: false,
+                steps: [step].into(),
+            }],
+            level: LEVEL,
+            time: KeyTime::default(),
+            changed: None,
+            applied: 0,
+            sweep: None,
+            is_space_low: false,
+            key_bytes_max: 100,
+            value_bytes_max: 100,
+        };
+        let partition = PartitionId {
+            keyspace: KeyspaceId(1),
+            index: PartitionId::ONLY,
+        };
+        let mut evaluator = Evaluator::default();
+        let evaluation = evaluator.evaluate(partition, 1, batch, &Memory::default());
+        assert_eq!(evaluation.unwrap().evaluation().unwrap().writes.len(), 1);
+        assert!(received.is_unique());
+    }
+}

@@ -1,0 +1,61 @@
+//! Which keys, names and values a client may use.
+
+use bytes::Bytes;
+use sterna_core::Feature;
+
+use super::Db;
+use crate::error::{Error, Result};
+use crate::long_names::is_long;
+
+impl Db<'_> {
+    /// Checks whether the client may use a key.
+    pub(crate) fn check_key(&self, key: &Bytes) -> Result<()> {
+        if key.len() > self.key_bytes_max {
+            return Err(Error::refused(format!(
+                "ERR the key is too long: at most {} bytes (key_bytes_max)",
+                self.key_bytes_max
+            )));
+        }
+        if let Some(prefix) = &self.access.prefix
+            && !key.starts_with(prefix)
+        {
+            return Err(Error::refused("NOPERM this token may not use this key"));
+        }
+        Ok(())
+    }
+
+    /// Only a token for all keys may use commands on all keys.
+    pub(crate) fn check_all_keys(&self) -> Result<()> {
+        if self.access.prefix.is_some() {
+            return Err(Error::refused(
+                "NOPERM this token may only use keys with a prefix, and no commands on all keys",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks the length of a value.
+    pub(crate) fn check_length(&self, bytes: usize) -> Result<()> {
+        if bytes > self.value_bytes_max {
+            return Err(Error::refused(format!(
+                "ERR string exceeds maximum allowed size: at most {} bytes (value_bytes_max)",
+                self.value_bytes_max
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks the length of a new member or field.
+    pub(crate) fn check_name(&self, name: &Bytes) -> Result<()> {
+        let most = self.key_bytes_max.max(self.value_bytes_max);
+        let text = if name.len() > most {
+            format!("ERR a member or field is too long: at most {most} bytes (value_bytes_max)")
+        } else if is_long(name) && !Feature::LongNames.is_in(self.level) {
+            "ERR a member or field is too long: at most 8192 bytes until `sterna upgrade finish`"
+                .to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Error::refused(text))
+    }
+}

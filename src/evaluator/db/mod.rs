@@ -1,0 +1,415 @@
+//! What commands read and change: the databases of a partition, while a batch is evaluated.
+
+mod all_keys;
+mod limits;
+mod sweep;
+
+use bytes::Bytes;
+use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program};
+use sterna_core::state::KeyType;
+use sterna_core::{Part, PartitionId, RegionId, Write};
+
+use crate::EFFECTS_BYTES_MAX;
+use crate::cache::Cache;
+use crate::databases::stored_key;
+use crate::error::{Error, Result};
+use crate::list::Author;
+use crate::object::{Need, Object, Source};
+use crate::reply::Reply;
+use crate::scripts::Scripts;
+use crate::value::{Kind, Text, Value, removal_bytes};
+
+pub(crate) use all_keys::Databases;
+
+/// Whether a command that finds nothing to take may wait.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Waiting {
+    Possible,
+    /// Its timeout has passed.
+    Over,
+    /// It is in a transaction or a script.
+    Never,
+}
+
+/// See the module.
+pub(crate) struct Db<'a> {
+    partition: PartitionId,
+    source: Source<'a>,
+    cache: &'a mut Cache,
+    pub(crate) scripts: &'a mut Scripts,
+    /// The time of the batch, in milliseconds since 1970.
+    pub(crate) now: u64,
+    level: u16,
+    pub(crate) region: RegionId,
+    pub(crate) author: Author,
+    pub(crate) rng: fastrand::Rng,
+    pub(crate) is_space_low: bool,
+    pub(crate) key_bytes_max: usize,
+    pub(crate) value_bytes_max: usize,
+    /// Keys that the current command may have changed, as they are stored.
+    touched: Vec<Bytes>,
+    /// The deletions of expired keys.
+    swept: Vec<Write>,
+    /// How often a command may have changed or published something.
+    changes: usize,
+    published: Vec<(Bytes, Bytes)>,
+    published_bytes: usize,
+    database: u8,
+    /// What the current program may do.
+    pub(crate) access: Access,
+    /// The version of the protocol that its client reads.
+    pub(crate) protocol: u8,
+    pub(crate) waiting: Waiting,
+    /// Whether the current command may make keys larger.
+    pub(crate) needs_room: bool,
+}
+
+impl<'a> Db<'a> {
+    pub(crate) fn new(
+        partition: PartitionId,
+        (number, batch): (u64, &Batch),
+        (cache, scripts): (&'a mut Cache, &'a mut Scripts),
+        source: Source<'a>,
+    ) -> Self {
+        Self {
+            partition,
+            source,
+            cache,
+            scripts,
+            now: batch.time.now.0 / 1000,
+            level: batch.level,
+            region: batch.region,
+            author: Author::new(batch.region, batch.time.now, number),
+            rng: fastrand::Rng::with_seed(batch.time.now.0),
+            is_space_low: batch.is_space_low,
+            key_bytes_max: batch.key_bytes_max,
+            value_bytes_max: batch.value_bytes_max,
+            touched: Vec::new(),
+            swept: Vec::new(),
+            changes: 0,
+            published_bytes: 0,
+            published: Vec::new(),
+            database: 0,
+            access: Access::default(),
+            protocol: 2,
+            waiting: Waiting::Never,
+            needs_room: false,
+        }
+    }
+
+    /// Begins a program.
+    pub(crate) fn begin(&mut self, program: &Program) {
+        self.scripts.begin_program();
+        self.access = program.access.clone();
+        self.protocol = program.protocol;
+        self.waiting = if program.may_wait {
+            Waiting::Possible
+        } else {
+            Waiting::Over
+        };
+    }
+
+    /// Chooses a database.
+    pub(crate) fn select(&mut self, database: u8) {
+        self.database = database;
+    }
+
+    /// The number of the current database.
+    pub(crate) fn database(&self) -> u8 {
+        self.database
+    }
+
+    /// The size of what this batch changes, in bytes.
+    pub(crate) fn effects_bytes(&self) -> usize {
+        self.cache.effects_bytes() + self.published_bytes
+    }
+
+    /// How many records this batch has read.
+    pub(crate) fn records_read(&self) -> usize {
+        self.cache.records_read()
+    }
+
+    /// Another number after a command may have changed or published something.
+    pub(crate) fn changes(&self) -> usize {
+        self.changes
+    }
+
+    /// Whether a command has left parts to be removed aside. Its reply must wait for that.
+    pub(crate) fn has_left_removals(&self) -> bool {
+        self.cache.has_new_removals()
+    }
+
+    /// A key as it is stored.
+    fn stored(&self, key: &Bytes) -> Bytes {
+        stored_key(self.database, key)
+    }
+
+    fn object(&mut self, key: &Bytes, need: Need) -> Result<&mut Object> {
+        self.check_key(key)?;
+        self.cache.object(&self.stored(key), need, &self.source)
+    }
+
+    /// The object of a key that the current command changes.
+    fn object_mut(&mut self, key: &Bytes, need: Need) -> Result<&mut Object> {
+        self.check_key(key)?;
+        let stored = self.stored(key);
+        let object = self.cache.object(&stored, need, &self.source)?;
+        self.touched.push(stored);
+        self.changes += 1;
+        Ok(object)
+    }
+
+    /// The current command changes a stored key.
+    fn touch(&mut self, stored: Bytes) {
+        self.touched.push(stored);
+        self.changes += 1;
+    }
+
+    /// What is needed of a key to use so many of its members or fields. Very many are not read one by one.
+    fn need_for<K: Kind>(&self, names: usize) -> Need {
+        let are_few = names <= self.source.sizes.large;
+        Need {
+            elements: if are_few { names } else { usize::MAX },
+            of: Some(K::TYPE),
+        }
+    }
+
+    /// The type of a key, if it exists.
+    pub(crate) fn key_type(&mut self, key: &Bytes) -> Result<Option<KeyType>> {
+        Ok(self.object(key, Need::HEAD)?.value().map(Value::key_type))
+    }
+
+    pub(crate) fn exists(&mut self, key: &Bytes) -> Result<bool> {
+        Ok(self.key_type(key)?.is_some())
+    }
+
+    /// All of the value of a key, whatever its type.
+    pub(crate) fn value(&mut self, key: &Bytes) -> Result<Option<&Value>> {
+        Ok(self.object(key, Need::ALL)?.value())
+    }
+
+    /// The number of elements in a key of this type. `None` if it is large and not in memory.
+    pub(crate) fn len_if_known<K: Kind>(&mut self, key: &Bytes) -> Result<Option<usize>> {
+        let object = self.object(key, self.need_for::<K>(self.source.sizes.large / 2))?;
+        of_type::<K>(object)?;
+        Ok((!object.is_partial()).then(|| object.value().map_or(0, Value::len)))
+    }
+
+    /// All of the value of a key, if it exists. Fails if it has another type.
+    pub(crate) fn read<K: Kind>(&mut self, key: &Bytes) -> Result<Option<&K>> {
+        of_type(self.object(key, self.need_for::<K>(usize::MAX))?)
+    }
+
+    /// Like [`Db::read`], but the value may have no more than these members or fields.
+    pub(crate) fn read_named<'n, K: Kind>(
+        &mut self,
+        key: &Bytes,
+        names: impl IntoIterator<Item = &'n Bytes, IntoIter: Clone>,
+    ) -> Result<Option<&K>> {
+        let (names, store) = (names.into_iter(), self.source.store);
+        let object = self.object(key, self.need_for::<K>(names.clone().count()))?;
+        of_type::<K>(object)?;
+        for name in names {
+            object.read_named(name, false, store)?;
+        }
+        of_type(object)
+    }
+
+    /// All of the value of a key, to change it. Creates it if it does not exist. A value without any parts disappears again.
+    pub(crate) fn write<K: Kind>(&mut self, key: &Bytes) -> Result<&mut K> {
+        self.write_with(key, self.need_for::<K>(usize::MAX), [])
+    }
+
+    /// Like [`Db::write`], to change only these members or fields.
+    pub(crate) fn write_named<'n, K: Kind>(
+        &mut self,
+        key: &Bytes,
+        names: impl IntoIterator<Item = &'n Bytes, IntoIter: Clone>,
+    ) -> Result<&mut K> {
+        let names = names.into_iter();
+        self.write_with(key, self.need_for::<K>(names.clone().count()), names)
+    }
+
+    fn write_with<'n, K: Kind>(
+        &mut self,
+        key: &Bytes,
+        need: Need,
+        names: impl IntoIterator<Item = &'n Bytes>,
+    ) -> Result<&mut K> {
+        let (needs_room, store) = (self.needs_room, self.source.store);
+        let object = self.object_mut(key, need)?;
+        of_type::<K>(object)?;
+        if needs_room && !object.may_grow() {
+            return Err(Error::refused(
+                "ERR the key takes more than 512 MiB of memory: divide it among several keys",
+            ));
+        }
+        for name in names {
+            object.read_named(name, true, store)?;
+        }
+        K::of_mut(object.value_or(K::TYPE)).ok_or(Error::WRONG_TYPE)
+    }
+
+    /// Like [`Db::write`], for a key that exists.
+    pub(crate) fn edit<K: Kind>(&mut self, key: &Bytes) -> Result<Option<&mut K>> {
+        if !self.exists(key)? {
+            return Ok(None);
+        }
+        self.write(key).map(Some)
+    }
+
+    /// Like [`Db::write_named`], for a key that exists.
+    pub(crate) fn edit_named<K: Kind>(
+        &mut self,
+        key: &Bytes,
+        names: &[Bytes],
+    ) -> Result<Option<&mut K>> {
+        if !self.exists(key)? {
+            return Ok(None);
+        }
+        self.write_named(key, names).map(Some)
+    }
+
+    /// Removes parts that were cut from the value of a key.
+    ///
+    /// Many are removed aside, in their order, and some stay if the leader fails meanwhile. A transaction or script removes them at
+    /// once as long as they fit into its change.
+    pub(crate) fn remove_cut(&mut self, key: &Bytes, mut parts: Vec<Part>) -> Result<()> {
+        if parts.is_empty() {
+            return Ok(());
+        }
+        let is_bulk = parts.len() > self.source.sizes.bulk && self.waiting != Waiting::Never;
+        let room = EFFECTS_BYTES_MAX.saturating_sub(self.effects_bytes());
+        let object = self.object_mut(key, Need::HEAD)?;
+        object.shorten_removed(&mut parts);
+        if is_bulk || parts.iter().map(removal_bytes).sum::<usize>() > room {
+            self.cache.remove_aside(self.stored(key), parts);
+        } else {
+            object.remove_stored(parts);
+        }
+        Ok(())
+    }
+
+    /// The member or field of a key that has this alias.
+    pub(crate) fn long_name(&mut self, key: &Bytes, alias: &Bytes) -> Result<Option<Bytes>> {
+        Ok(self.object(key, Need::ALL)?.long_name(alias))
+    }
+
+    /// A copy of the value of a key, for [`Db::replace`].
+    pub(crate) fn copy(&mut self, key: &Bytes) -> Result<Option<Value>> {
+        let author = self.author;
+        Ok(self.value(key)?.map(|value| value.copy(author)))
+    }
+
+    /// Replaces the value of a key, whatever type it had, by one that was made with this batch. It does not expire.
+    pub(crate) fn replace(&mut self, key: &Bytes, value: Value) -> Result<()> {
+        self.object_mut(key, Need::HEAD)?.replace(value);
+        Ok(())
+    }
+
+    /// Writes a string, whatever type the key had.
+    pub(crate) fn set_text(&mut self, key: &Bytes, text: Bytes, keeps_expiry: bool) -> Result<()> {
+        self.check_length(text.len())?;
+        let object = self.object_mut(key, Need::HEAD)?;
+        let expires = object.expires().filter(|_| keeps_expiry);
+        let value = object.value_or(KeyType::String);
+        if let Some(string) = Text::of_mut(value) {
+            string.set(text);
+        }
+        object.set_expires(expires);
+        Ok(())
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub(crate) fn delete(&mut self, key: &Bytes) -> Result<bool> {
+        Ok(self.object_mut(key, Need::HEAD)?.delete())
+    }
+
+    /// When a key expires, in milliseconds since 1970.
+    pub(crate) fn expires(&mut self, key: &Bytes) -> Result<Option<u64>> {
+        Ok(self.object(key, Need::HEAD)?.expires())
+    }
+
+    /// Sets when an existing key expires. If that has passed, the key is deleted.
+    pub(crate) fn set_expires(&mut self, key: &Bytes, expires: Option<u64>) -> Result<()> {
+        let now = self.now;
+        let object = self.object_mut(key, Need::HEAD)?;
+        if expires.is_some_and(|expires| expires <= now) {
+            object.delete();
+        } else {
+            object.set_expires(expires);
+        }
+        Ok(())
+    }
+
+    /// Returns a version that the key has until it changes.
+    pub(crate) fn watch(&mut self, key: &Bytes) -> Result<u64> {
+        let (deadline, stored) = (self.expires(key)?, self.stored(key));
+        Ok(self.cache.watches.watch(&stored, deadline, self.now))
+    }
+
+    /// Whether a key still has a version from [`Db::watch`].
+    pub(crate) fn has_version(&self, key: &Bytes, version: u64) -> bool {
+        self.cache.watches.version(&self.stored(key), self.now) == Some(version)
+    }
+
+    /// Sends a message to the subscribers of a channel, if the batch is committed.
+    pub(crate) fn publish(&mut self, channel: Bytes, message: Bytes) {
+        self.published_bytes += channel.len() + message.len();
+        self.changes += 1;
+        self.published.push((channel, message));
+    }
+
+    /// There is nothing to take from these keys: waits, or replies with `instead` where no command may wait.
+    pub(crate) fn wait(&self, keys: &[Bytes], instead: Reply) -> Result<Reply> {
+        match self.waiting {
+            Waiting::Possible => {
+                let keys = keys.iter().map(|key| self.stored(key));
+                Err(Error::Wait(keys.collect()))
+            }
+            Waiting::Over => Ok(Reply::NullArray),
+            Waiting::Never => Ok(instead),
+        }
+    }
+
+    /// Ends a command: notes what it has changed.
+    pub(crate) fn settle(&mut self) {
+        for key in self.touched.drain(..) {
+            self.cache.settle(&key);
+        }
+    }
+
+    /// Undoes what the batch has changed. Returns false if it cannot begin again before the store has the changes of earlier batches.
+    pub(crate) fn undo(mut self) -> bool {
+        self.settle();
+        self.cache.undo_batch()
+    }
+
+    /// Ends the batch.
+    pub(crate) fn finish(self, results: Vec<Evaluated>) -> Evaluation {
+        let mut writes = self.swept;
+        let swept = writes.iter().map(|write| write.key.clone()).collect();
+        let mut ready = Vec::new();
+        let rules = (self.level, self.source.sizes);
+        self.cache.end_batch(swept, rules, |key, object, update| {
+            let takeable = object.and_then(Object::takeable);
+            ready.extend(takeable.map(|count| (key.clone(), count)));
+            writes.extend(update.map(|update| update.into_write(key.clone(), self.level)));
+        });
+        Evaluation {
+            results,
+            writes,
+            ready,
+            published: self.published,
+            is_loading: self.cache.is_loading(),
+            is_removing: self.cache.is_removing(),
+            retries_deferred: self.cache.take_retry(),
+        }
+    }
+}
+
+/// The value of an object, if the key exists. Fails if it has another type.
+fn of_type<K: Kind>(object: &Object) -> Result<Option<&K>> {
+    let value = object.value().map(|it| K::of(it).ok_or(Error::WRONG_TYPE));
+    value.transpose()
+}

@@ -1,0 +1,72 @@
+//! Members and fields that are too long for the name of a record. Since level 7.
+//!
+//! The record is named by an *alias*, which has the SHA-256 of the name, and its value begins with the name. A counter has no such value,
+//! so these members and fields have none: an addition writes the sum.
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+use sterna_core::Part;
+
+/// The longest name that is stored as it is. Earlier releases accept no longer ones.
+const SHORT_BYTES_MAX: usize = 8 << 10;
+/// An alias begins with these random bytes.
+const MARK: &[u8; 16] = b"\xff\x8e\x1b\xd4\x67\x00\xa9\x3c\xf2\x55\x91\x0d\xc8\x7a\xe3\x26";
+const ALIAS_BYTES: usize = MARK.len() + SHA256_OUTPUT_LEN;
+
+/// Whether a name is stored under an alias. So is one that looks like an alias.
+pub(crate) fn is_long(name: &[u8]) -> bool {
+    name.len() > SHORT_BYTES_MAX || is_alias(name)
+}
+
+/// Whether a stored name is an alias.
+pub(crate) fn is_alias(stored: &[u8]) -> bool {
+    stored.len() == ALIAS_BYTES && stored.starts_with(MARK)
+}
+
+/// The length of a name in the store.
+pub(crate) fn stored_bytes(name: &[u8]) -> usize {
+    if is_long(name) {
+        ALIAS_BYTES
+    } else {
+        name.len()
+    }
+}
+
+/// The name of a member or field.
+pub(crate) fn name_of(part: &mut Part) -> Option<&mut Bytes> {
+    match part {
+        Part::Field(name)
+        | Part::FieldCounter(name)
+        | Part::Member(name)
+        | Part::Score(name)
+        | Part::AddedScore(name) => Some(name),
+        Part::Value
+        | Part::Clear(_)
+        | Part::Counter
+        | Part::Conflict(_)
+        | Part::Expiry
+        | Part::Item(_) => None,
+    }
+}
+
+/// Replaces a long name by its alias. Then returns both.
+pub(crate) fn shorten(part: &mut Part) -> Option<(Bytes, Bytes)> {
+    let name = name_of(part).filter(|name| is_long(name))?;
+    let alias = Bytes::from([MARK, digest(&SHA256, name).as_ref()].concat());
+    Some((alias.clone(), std::mem::replace(name, alias)))
+}
+
+/// The stored value of a member or field with a long name.
+pub(crate) fn join(name: &[u8], value: &[u8]) -> Bytes {
+    let mut stored = BytesMut::with_capacity(4 + name.len() + value.len());
+    stored.put_u32(u32::try_from(name.len()).unwrap_or(u32::MAX));
+    stored.put_slice(name);
+    stored.put_slice(value);
+    stored.freeze()
+}
+
+/// The inverse of [`join`].
+pub(crate) fn split(mut stored: Bytes) -> Option<(Bytes, Bytes)> {
+    let length = usize::try_from(stored.try_get_u32().ok()?).ok()?;
+    (length <= stored.len()).then(|| (stored.split_to(length), stored))
+}

@@ -1,0 +1,263 @@
+//! A key in memory: its value, its expiry, and what has changed since the last batch.
+
+mod load;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use sterna_core::state::{Keep, KeyTime, KeyType, KeyUpdate, Ttl};
+use sterna_core::{Feature, KeyChange, Part};
+
+use crate::long_names;
+use crate::value::{Value, removal_bytes};
+
+use load::Unread;
+pub(crate) use load::{Need, Source};
+
+/// A key that takes more memory than this, in bytes, can only shrink.
+const GROWS_BYTES_MAX: usize = 512 << 20;
+/// What an update takes in the log beside its key and its parts, in bytes.
+const UPDATE_BYTES: usize = 64;
+
+/// See the module. Also exists for a key that does not.
+#[derive(Debug, Default)]
+pub(crate) struct Object {
+    /// It may be empty after its last part was removed. Then the key does not exist.
+    value: Option<Value>,
+    /// In milliseconds since 1970.
+    expires: Option<u64>,
+    /// `None` if the value has all parts.
+    unread: Option<Box<Unread>>,
+    /// The store has these parts in another state.
+    stale: BTreeSet<Part>,
+    /// The long names of its members or fields, by their aliases.
+    long_names: BTreeMap<Bytes, Bytes>,
+    /// What the next update keeps of what the store has.
+    keep: Keep,
+    /// Whether the store may have a deadline, even if the key shows none.
+    has_stored_expiry: bool,
+    /// Whether it was deleted, or has another expiry, since the last update.
+    is_changed: bool,
+    /// The deadline that it was given since the last update. It is written even if the key is deleted then.
+    new_deadline: Option<u64>,
+    /// Stored parts that the next update removes, of which the value knows nothing, and their size.
+    trimmed: (Vec<Part>, usize),
+    /// [`Value::edits`] when [`Object::has_changed`] was last called.
+    seen_edits: u64,
+    /// What it was before the current batch deleted it, unless that is cheap to read again.
+    deleted: Option<Box<Self>>,
+    /// A value that may take long to free.
+    discarded: Option<Box<Value>>,
+}
+
+impl Object {
+    /// Hides what has expired. The next update removes it.
+    fn expire(&mut self, now: u64) {
+        if self.expires.is_some_and(|expires| expires <= now) {
+            let old = std::mem::take(self);
+            (self.keep, self.has_stored_expiry) = (Keep::Nothing, old.has_stored_expiry);
+            self.discarded = old.value.map(Box::new);
+        }
+    }
+
+    pub(crate) fn take_discarded(&mut self) -> Option<Box<Value>> {
+        self.discarded.take()
+    }
+
+    /// The value, if the key exists.
+    pub(crate) fn value(&self) -> Option<&Value> {
+        self.value.as_ref().filter(|value| !value.is_empty())
+    }
+
+    /// The value, or an empty one of this type.
+    pub(crate) fn value_or(&mut self, key_type: KeyType) -> &mut Value {
+        if self
+            .value
+            .as_ref()
+            .is_some_and(|value| value.key_type() != key_type)
+        {
+            self.delete();
+        } else if self.value().is_none() {
+            self.set_expires(None);
+        }
+        self.value.get_or_insert_with(|| Value::new(key_type))
+    }
+
+    /// Replaces the value by a new one, which does not expire.
+    pub(crate) fn replace(&mut self, value: Value) {
+        self.delete();
+        self.value = Some(value);
+        self.set_expires(None);
+    }
+
+    /// Deletes the key. Returns whether it existed.
+    pub(crate) fn delete(&mut self) -> bool {
+        let is_there = self.value().is_some();
+        if self.value.is_some() {
+            self.replace_by_nothing();
+        }
+        is_there
+    }
+
+    /// Deletes everything that the store has of the key, whatever was read of it.
+    pub(crate) fn delete_unread(&mut self) {
+        let is_current = self.unread.is_none() && self.stale.is_empty();
+        if is_current {
+            self.delete();
+        } else {
+            self.replace_by_nothing();
+            self.has_stored_expiry = true;
+        }
+    }
+
+    fn replace_by_nothing(&mut self) {
+        let mut old = std::mem::take(self);
+        (self.keep, self.is_changed, self.seen_edits) = (Keep::Nothing, true, u64::MAX);
+        (self.has_stored_expiry, self.new_deadline) = (old.has_stored_expiry, old.new_deadline);
+        let is_collection = |value: &Value| value.key_type() != KeyType::String;
+        let first = old.deleted.take();
+        self.deleted = first.or_else(|| {
+            let is_dear = old.value.as_ref().is_some_and(is_collection);
+            is_dear.then(|| Box::new(old))
+        });
+    }
+
+    /// Replaces the long names in parts that were cut from the value by their aliases.
+    pub(crate) fn shorten_removed(&mut self, parts: &mut [Part]) {
+        for (alias, _) in parts.iter_mut().filter_map(long_names::shorten) {
+            self.long_names.remove(&alias);
+        }
+    }
+
+    /// Has the next update remove stored parts that were cut from the value.
+    pub(crate) fn remove_stored(&mut self, mut parts: Vec<Part>) {
+        self.trimmed.1 += parts.iter().map(removal_bytes).sum::<usize>();
+        self.trimmed.0.append(&mut parts);
+    }
+
+    pub(crate) fn expires(&self) -> Option<u64> {
+        self.expires.filter(|_| self.value().is_some())
+    }
+
+    pub(crate) fn set_expires(&mut self, expires: Option<u64>) {
+        if self.expires != expires {
+            (self.expires, self.new_deadline) = (expires, expires);
+            self.is_changed = true;
+            self.seen_edits = u64::MAX;
+        }
+    }
+
+    /// How many waiting programs it could serve.
+    pub(crate) fn takeable(&self) -> Option<usize> {
+        let count = self.value()?.takeable()?;
+        Some(if self.is_partial() { usize::MAX } else { count })
+    }
+
+    /// Whether it may get more parts.
+    pub(crate) fn may_grow(&self) -> bool {
+        self.size() < GROWS_BYTES_MAX
+    }
+
+    /// Whether it has changed since the last call.
+    pub(crate) fn has_changed(&mut self) -> bool {
+        let edits = self.value.as_ref().map_or(0, Value::edits);
+        std::mem::replace(&mut self.seen_edits, edits) != edits
+    }
+
+    /// Its approximate size in memory, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.value.as_ref().map_or(0, Value::size) + self.unread_bytes() + size_of::<Self>()
+    }
+
+    /// The size of its next update, in bytes.
+    pub(crate) fn effects_bytes(&self) -> usize {
+        self.value.as_ref().map_or(0, Value::written) + self.trimmed.1 + UPDATE_BYTES
+    }
+
+    /// The parts that have changed since the last call, as they are stored.
+    fn take_change(&mut self) -> KeyChange {
+        let mut change = KeyChange::default();
+        if let Some(value) = &mut self.value {
+            value.take_change(&mut change);
+        }
+        self.shorten_removed(&mut change.remove);
+        change
+            .remove
+            .append(&mut std::mem::take(&mut self.trimmed).0);
+        for (part, value) in &mut change.put {
+            if let Some((alias, name)) = long_names::shorten(part) {
+                *value = long_names::join(&name, value);
+                self.long_names.insert(alias, name);
+            }
+        }
+        change
+    }
+
+    /// Undoes what has changed since the last update, and the removal of these stored parts: they will be read again. Returns how many
+    /// records that are. `None` if nothing has changed.
+    pub(crate) fn undo(&mut self, removed: Vec<Part>) -> Option<usize> {
+        let is_changed = self.is_changed;
+        if let Some(deleted) = self.deleted.take() {
+            *self = *deleted;
+        }
+        let change = self.take_change();
+        if !is_changed && change.is_empty() && removed.is_empty() {
+            // A command may have made an empty value before it failed.
+            if self.value().is_none() {
+                self.value = None;
+            }
+            return None;
+        }
+        (self.is_changed, self.new_deadline) = (false, None);
+        self.has_changed();
+        let bytes: usize = change.put.iter().map(|(_, value)| value.len()).sum();
+        let put = change.put.into_iter().map(|(part, _)| part);
+        let added = change.add.into_iter().map(|(part, _)| part);
+        let parts = put.chain(added).chain(change.remove).chain(removed);
+        let mut parts = parts.chain([Part::Expiry]);
+        if !parts.all(|part| self.mark_stale(&part)) {
+            self.begin_anew();
+        }
+        Some(self.stale.len() + bytes / 1024)
+    }
+
+    /// What has changed since the last call, for a partition of this level. `None` if nothing has: then what is hidden stays, too.
+    pub(crate) fn take_update(&mut self, time: KeyTime, level: u16) -> Option<KeyUpdate> {
+        let parts = self.take_change();
+        if let Some(deleted) = self.deleted.take() {
+            self.discarded = deleted.value.map(Box::new);
+        }
+        if self.value().is_none() {
+            (self.value, self.expires, self.seen_edits) = (None, None, 0);
+            if self.keep != Keep::All {
+                self.keep = Keep::Nothing;
+            }
+        }
+        let is_changed = std::mem::take(&mut self.is_changed);
+        if !is_changed && parts.is_empty() {
+            return None;
+        }
+        // A value that is later than the expiry would cancel it.
+        let has_value = parts.put.iter().any(|(part, _)| *part == Part::Value);
+        let new_deadline = self.new_deadline.take().filter(|_| self.value.is_none());
+        let deadline = self.expires.or(new_deadline);
+        let ttl = match deadline {
+            Some(deadline) if is_changed || has_value => Ttl::Until(deadline),
+            Some(_) => Ttl::Same,
+            None if self.value.is_some() && self.has_stored_expiry => Ttl::None,
+            None => Ttl::Untouched,
+        };
+        self.has_stored_expiry |= deadline.is_some();
+        let keep = self.keep;
+        // At earlier levels, only a deletion removes what is hidden.
+        if keep == Keep::Nothing || Feature::KeyLife.is_in(level) {
+            self.keep = Keep::All;
+        }
+        Some(KeyUpdate {
+            time,
+            keep,
+            ttl,
+            parts,
+        })
+    }
+}

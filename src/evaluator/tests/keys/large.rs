@@ -1,0 +1,267 @@
+//! What large keys and long names cost, in records that are read and in batches.
+
+use bytes::Bytes;
+use sterna_core::evaluation::Evaluated;
+use sterna_evaluator::Sizes;
+
+use crate::region::{Region, Regions, pipeline, program, shown, transaction, words};
+
+const NOW: u64 = 1_000_000_000_000;
+const ELEMENTS: usize = 20_000;
+/// Far fewer than [`ELEMENTS`]. A range of the index of keys is listed, too.
+const FEW_READS: usize = 1_200;
+
+/// Repeats the arguments of a command, with a number for each `#`.
+fn fill(region: &mut Region, command: &str, arguments: &str, count: usize) {
+    let numbers: Vec<usize> = (0..count).collect();
+    for some in numbers.chunks(5_000) {
+        let numbered = |number: &usize| arguments.replace('#', &number.to_string());
+        let arguments: Vec<String> = some.iter().map(numbered).collect();
+        region.run(NOW, &format!("{command} {}", arguments.join(" ")));
+    }
+}
+
+/// A region with the hash `h`, the set `s`, the sorted set `z` and the list `l`.
+fn large_keys(sizes: Sizes) -> Region {
+    let mut region = Region::new("us-east", sizes);
+    fill(&mut region, "HSET h", "m# #", ELEMENTS);
+    fill(&mut region, "SADD s", "m#", ELEMENTS);
+    fill(&mut region, "ZADD z", "# m#", ELEMENTS);
+    fill(&mut region, "RPUSH l", "#", ELEMENTS);
+    region
+}
+
+/// The reply to a command, and how many records were read for it.
+fn reads(region: &mut Region, command: &str) -> (String, usize) {
+    region.reads.set(0);
+    (region.run(NOW, command), region.reads.get())
+}
+
+#[test]
+fn small_answers_read_little_of_a_large_key() {
+    let mut region = large_keys(Sizes::DEFAULT);
+    region.run(NOW, "SADD small m5 other");
+    for (command, expected) in [
+        ("EXISTS l", "1"),
+        ("TYPE z", "zset"),
+        ("EXPIRE z 100", "1"),
+        ("TTL z", "100"),
+        ("MGET h", ""),
+        ("HGET h m9999", "9999"),
+        ("HINCRBY h m9999 1", "10000"),
+        ("HDEL h m9998 other", "1"),
+        ("SADD s m7 new", "1"),
+        ("ZINCRBY z 1 m9999", "10000"),
+        ("ZSCORE z m9999", "10000"),
+        ("SINTER s small", "m5"),
+        ("SDIFF small s", "other"),
+        ("RENAMENX h s", "0"),
+        ("UNLINK h", "1"),
+        ("SET l text", "OK"),
+    ] {
+        region.restart();
+        let (reply, reads) = reads(&mut region, command);
+        assert_eq!(reply, expected, "{command}");
+        assert!(reads < 2 * FEW_READS, "{command} has read {reads} records");
+    }
+}
+
+#[test]
+fn only_the_clients_of_a_large_key_wait_while_it_is_loaded() {
+    let mut region = large_keys(Sizes::DEFAULT);
+    region.restart();
+    let both = vec![program(0, "ZCARD z"), program(0, "INCR n")];
+    let mut evaluation = region.evaluate(NOW, both, false);
+    let one = Evaluated::Done(":1\r\n".into());
+    assert_eq!(evaluation.results, [Evaluated::Deferred, one]);
+    while !evaluation.retries_deferred {
+        region.reads.set(0);
+        evaluation = region.evaluate(NOW, vec![program(0, "ZREM z m9999")], false);
+        assert!(matches!(evaluation.results[..], [Evaluated::Done(_)]));
+        assert!(region.reads.get() < 2 * FEW_READS);
+    }
+    assert_eq!(reads(&mut region, "ZCARD z"), ("19999".to_owned(), 0));
+}
+
+#[test]
+fn a_key_is_loaded_once() {
+    // Each key is larger than the cache.
+    let mut region = large_keys(Sizes::DEFAULT.with_cache(1 << 20));
+    let mut other = Region::new("eu-west", Sizes::DEFAULT);
+    region.run(NOW, "ZCARD z");
+    region.run(NOW, "SCARD s");
+    fill(&mut other, "SADD s", "other#", 500);
+    fill(&mut other, "ZADD z", "# other#", 1);
+    other.run(NOW, "EXPIRE z 100");
+    region.merge(&other);
+    let refused = format!(
+        "redis.call('DEL','s')redis.call('ZREM','z','m1')redis.call('GET','{}')",
+        "k".repeat(101)
+    );
+    assert!(
+        region
+            .run(NOW, &format!("EVAL {refused} 0"))
+            .contains("too long")
+    );
+    for (command, expected) in [("ZCARD z", "20001"), ("SCARD s", "20500"), ("TTL z", "100")] {
+        let (reply, reads) = reads(&mut region, command);
+        assert_eq!(reply, expected);
+        assert!(reads < FEW_READS, "{command} has read {reads} records");
+    }
+}
+
+#[test]
+fn the_cache_keeps_to_its_size() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT.with_cache(100_000));
+    for number in 0..2_000 {
+        region.run(NOW, &format!("SET k{number} value"));
+        assert!(region.evaluator.cached_bytes() <= 100_000);
+    }
+    assert_eq!(reads(&mut region, "GET k1990"), ("value".to_owned(), 0));
+    assert_eq!(region.run(NOW, "GET k0"), "value");
+}
+
+#[test]
+fn only_a_change_makes_a_watch_fail() {
+    let mut regions = Regions::new(Sizes::DEFAULT.with_cache(10_000));
+    let mut succeeds = |between: &dyn Fn(&mut Regions)| {
+        let now = regions.now;
+        regions.a.run(now, "SET a 1 PX 1000");
+        regions.exchange();
+        let version = regions.a.run(now, "WATCH a").parse().unwrap();
+        between(&mut regions);
+        let exec = transaction(vec![("\0a".into(), version)], vec![words("PING")]);
+        shown("", &regions.a.finish(regions.now, &exec)) == "PONG"
+    };
+    assert!(succeeds(&|regions| {
+        for number in 0..100 {
+            regions.a.run(regions.now, &format!("SET k{number} value"));
+        }
+        let refused = format!(
+            "redis.call('INCR','a')redis.call('GET','{}')",
+            "k".repeat(101)
+        );
+        regions.a.run(regions.now, &format!("EVAL {refused} 0"));
+    }));
+    assert!(!succeeds(&|regions| drop(
+        regions.a.run(regions.now, "INCR a")
+    )));
+    assert!(!succeeds(&|regions| regions.now += 1_000_000));
+    assert!(!succeeds(&|regions| {
+        regions.b.run(regions.now, "INCR a");
+        regions.exchange();
+    }));
+}
+
+#[test]
+fn large_removals_are_written_in_slices_while_their_key_is_locked() {
+    let mut region = large_keys(Sizes::DEFAULT);
+    for (trim, count) in [
+        ("LTRIM l 5 104", "LLEN l"),
+        ("ZREMRANGEBYSCORE z 100 +inf", "ZCARD z"),
+    ] {
+        let mut evaluation = region.evaluate(NOW, vec![program(0, trim)], false);
+        assert!(matches!(evaluation.results[..], [Evaluated::Removing(_)]));
+        let mut slices = 0;
+        while evaluation.is_removing {
+            let both = vec![program(0, count), program(0, "GET other")];
+            evaluation = region.evaluate(NOW, both, false);
+            assert!(matches!(
+                evaluation.results[..],
+                [Evaluated::Deferred, Evaluated::Done(_)]
+            ));
+            slices += 1;
+        }
+        assert_eq!(slices, 10);
+        assert_eq!(region.copy().run(NOW, count), "100");
+    }
+}
+
+#[test]
+fn a_transaction_removes_at_once_what_fits_into_its_change_and_the_rest_aside() {
+    let mut region = large_keys(Sizes::DEFAULT);
+    fill(
+        &mut region,
+        "ZADD jobs",
+        &format!("# #{}", "x".repeat(2_000)),
+        5_000,
+    );
+    fill(
+        &mut region,
+        "ZADD jobs",
+        &format!("# #{}", "y".repeat(2_000)),
+        5_000,
+    );
+    let exec = |command| transaction(Vec::new(), vec![words(command)]);
+    assert!(
+        !region
+            .evaluate(NOW, vec![exec("LTRIM l 0 0")], false)
+            .is_removing
+    );
+    let reply = region.finish(NOW, &exec("ZREMRANGEBYRANK jobs 1 -1"));
+    assert_eq!(shown("", &reply), "9999");
+    assert_eq!(region.copy().run(NOW, "ZCARD jobs"), "1");
+}
+
+#[test]
+fn the_limit_of_a_change_counts_what_is_written() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    fill(&mut region, "ZADD z", "# member:#", 70_000);
+    let megabyte = "x".repeat(1 << 20);
+    region.run(NOW, &format!("SET bits {megabyte}"));
+    let setbits = (0..13).map(|bit| words(&format!("SETBIT bits {bit} 1")));
+    let replies = region.finish(NOW, &transaction(Vec::new(), setbits.collect()));
+    assert!(replies.starts_with(b"*13"), "{replies:?}");
+    let mset =
+        |count| (0..count).fold("MSET".to_owned(), |all, n| format!("{all} k{n} {megabyte}"));
+    assert_eq!(region.run(NOW, &mset(11)), "OK");
+    assert!(region.run(NOW, &mset(13)).contains("too much at once"));
+    for _ in 0..14 {
+        region.run(NOW, &format!("RPUSH list {megabyte}"));
+        region.run(NOW, &format!("RPUSH expires {megabyte}"));
+    }
+    region.run(NOW, "PEXPIRE expires 1");
+    assert_eq!(region.run(NOW, "SET list text"), "OK");
+    assert_eq!(region.run(NOW + 1_000, "RPUSH expires item"), "1");
+    assert_eq!(region.run(NOW + 1_000, "RENAME z renamed"), "OK");
+    assert_eq!(region.copy().run(NOW + 1_000, "ZCARD renamed"), "70000");
+}
+
+#[test]
+fn members_and_fields_may_be_as_long_as_values() {
+    let mut regions = Regions::new(Sizes::DEFAULT);
+    let long = "j".repeat(100_000);
+    let run = |region: &mut Region, command: &str| {
+        let reply = region.run(NOW, &command.replace("LONG", &long));
+        reply.replace(&long, "LONG")
+    };
+    for command in [
+        "ZADD z 1 LONG 2 k",
+        "ZINCRBY z 2 LONG",
+        "SADD s LONG k",
+        "HSET h LONG 1 k 2",
+        "HINCRBY h LONG 4",
+    ] {
+        run(&mut regions.a, command);
+    }
+    regions.exchange();
+    assert_eq!(
+        run(&mut regions.b, "ZRANGE z 0 -1 WITHSCORES"),
+        "k 2 LONG 3"
+    );
+    assert_eq!(run(&mut regions.b, "SMEMBERS s"), "LONG k");
+    assert_eq!(run(&mut regions.b, "HGET h LONG"), "5");
+    for command in ["ZREM z LONG", "SREM s LONG", "HDEL h LONG"] {
+        assert_eq!(run(&mut regions.b, command), "1");
+    }
+    regions.exchange();
+    for command in ["ZRANGE z 0 -1", "SMEMBERS s", "HKEYS h"] {
+        assert_eq!(run(&mut regions.a, command), "k");
+    }
+    let too_long = pipeline([vec![
+        "SADD".into(),
+        "s".into(),
+        Bytes::from(vec![0; 3 << 20]),
+    ]]);
+    assert!(shown("", &regions.a.finish(NOW, &too_long)).contains("value_bytes_max"));
+}

@@ -1,0 +1,226 @@
+//! What the evaluator remembers, reads in part or does aside never changes a result.
+//!
+//! Two regions take nearly all keys for large. Their writers lag, they merge each other's changes while they load, and clients leave. Each
+//! program is also given to a new evaluator that reads whole keys. `STERNA_SEED` repeats a run, and `STERNA_SEEDS` says how many to do.
+
+use bytes::Bytes;
+use fastrand::Rng;
+use sterna_core::evaluation::Program;
+use sterna_evaluator::Sizes;
+
+use crate::region::{Region, Regions, pipeline, transaction, words};
+
+/// `K` stands for a key, which mostly has the type of the command, `M` for a member, and `N` for a small number.
+const COMMANDS: [(&str, &[&str]); 5] = [
+    (
+        "h",
+        &[
+            "HSET K M N M N M N",
+            "HSET K M N",
+            "HGET K M",
+            "HDEL K M M",
+            "HINCRBY K M N",
+            "HMGET K M M M",
+            "HSETNX K M N",
+            "HLEN K",
+        ],
+    ),
+    (
+        "s",
+        &[
+            "SADD K M M M",
+            "SADD K M",
+            "SREM K M M",
+            "SISMEMBER K M",
+            "SMOVE K K M",
+            "SINTER K K",
+            "SDIFFSTORE K K K",
+            "SCARD K",
+        ],
+    ),
+    (
+        "z",
+        &[
+            "ZADD K N M N M N M",
+            "ZINCRBY K N M",
+            "ZREM K M",
+            "ZSCORE K M",
+            "ZADD K XX N M",
+            "ZREMRANGEBYSCORE K 0 N",
+            "ZREVRANK K M",
+        ],
+    ),
+    (
+        "l",
+        &[
+            "RPUSH K N N N N",
+            "LPUSH K N N",
+            "LPOP K",
+            "LTRIM K N -2",
+            "LTRIM K 0 N",
+            "LREM K 0 N",
+            "LMOVE K K LEFT RIGHT",
+            "LSET K 1 N",
+        ],
+    ),
+    (
+        "x",
+        &[
+            "XADD K * f N",
+            "XADD K * f N",
+            "XADD K * f N",
+            "XTRIM K MAXLEN 1",
+            "XLEN K",
+        ],
+    ),
+];
+const ON_ANY_KEY: [&str; 12] = [
+    "EXISTS K",
+    "TYPE K",
+    "PTTL K",
+    "PEXPIRE K 1N",
+    "PEXPIRE K 10N",
+    "PERSIST K",
+    "DEL K",
+    "SET K N",
+    "INCR K",
+    "RENAME K K",
+    "DBSIZE",
+    "EXISTS K",
+];
+/// Calls the commands in its arguments, which `;` separates.
+const SCRIPT: &str = "
+local replies, command = {}, {}
+for _, word in ipairs(ARGV) do
+  if word ~= ';' then command[#command + 1] = word else
+    replies[#replies + 1] = (#(command[2] or '') > 100 and redis.call or redis.pcall)(unpack(command))
+    command = {}
+  end
+end
+return replies";
+
+fn keys() -> impl Iterator<Item = String> {
+    COMMANDS
+        .iter()
+        .flat_map(|(kind, _)| [format!("{kind}0"), format!("{kind}1")])
+}
+
+fn command(rng: &mut Rng, kinds: &[usize]) -> Vec<Bytes> {
+    let (kind, of_kind) = COMMANDS[*rng.choice(kinds).unwrap()];
+    let all = if rng.u8(..5) == 0 {
+        &ON_ANY_KEY
+    } else {
+        of_kind
+    };
+    let form = rng.choice(all).unwrap();
+    let word = |word: &str| match word {
+        "K" if rng.u8(..20) == 0 => format!("{}0", COMMANDS[*rng.choice(kinds).unwrap()].0),
+        "K" => format!("{kind}{}", rng.u8(..3) / 2),
+        "M" if rng.u8(..30) == 0 => rng.u8(..2).to_string().repeat(9_000),
+        "M" => format!("m{}", rng.u8(..12)),
+        _ if word.trim_start_matches(['0', '1']) == "N" => {
+            word.replace('N', &rng.u8(..8).to_string())
+        }
+        _ => word.to_owned(),
+    };
+    form.split(' ').map(word).map(Bytes::from).collect()
+}
+
+/// Commands alone, in a transaction, or in a script that may be refused in the end.
+fn draw(rng: &mut Rng, kinds: &[usize]) -> Program {
+    let count = if rng.bool() { 1 } else { rng.usize(2..6) };
+    let mut commands: Vec<Vec<Bytes>> = (0..count).map(|_| command(rng, kinds)).collect();
+    match rng.u8(..8) {
+        0 => transaction(Vec::new(), commands),
+        is_refused @ (1 | 2) => {
+            if is_refused == 2 {
+                commands.push(words(&format!("GET {}", "k".repeat(101))));
+            }
+            let mut eval = vec!["EVAL".into(), SCRIPT.into(), "0".into()];
+            for command in commands {
+                eval.extend(command.into_iter().chain([";".into()]));
+            }
+            pipeline([eval])
+        }
+        _ => pipeline(commands),
+    }
+}
+
+/// Everything that clients see in the store.
+fn contents(region: &Region, now: u64) -> String {
+    let reads = [
+        "GET K",
+        "HGETALL K",
+        "SMEMBERS K",
+        "ZRANGE K 0 -1 WITHSCORES",
+        "LRANGE K 0 -1",
+        "XRANGE K - +",
+        "PTTL K",
+    ];
+    let all =
+        keys().flat_map(|key| reads.map(|read| words(&read.replacen(" K", &format!(" {key}"), 1))));
+    short(&region.copy().finish(now, &pipeline(all)))
+}
+
+fn short(replies: &[u8]) -> String {
+    let text = String::from_utf8_lossy(replies);
+    let lines = text.lines().map(|line| line.get(..16).unwrap_or(line));
+    lines.collect::<Vec<_>>().join(" ")
+}
+
+fn run(seed: u64) {
+    println!("seed {seed}");
+    let mut rng = Rng::with_seed(seed);
+    let sizes = if rng.bool() {
+        Sizes::TINY
+    } else {
+        Sizes::TINY.with_cache(1 << 20)
+    };
+    let Regions {
+        mut a,
+        mut b,
+        mut now,
+    } = Regions::new(sizes);
+    let kinds = [rng.usize(..COMMANDS.len()), rng.usize(..COMMANDS.len())];
+    for _ in 0..150 {
+        let (region, other) = if rng.u8(..3) > 0 {
+            (&mut a, &b)
+        } else {
+            (&mut b, &a)
+        };
+        let program = draw(&mut rng, &kinds);
+        for attempt in 0.. {
+            assert!(attempt < 1_000, "{program:?} is deferred again and again");
+            now += 1_000;
+            match rng.u8(..60) {
+                0 if attempt < 10 => region.restart(),
+                1..6 => region.merge(other),
+                6..12 => region.lag(),
+                12..15 => region.catch_up(),
+                15 => drop(region.evaluate(now, Vec::new(), true)),
+                16..20 if attempt > 0 => break,
+                _ => {}
+            }
+            let mut whole = region.copy();
+            if let Some(replies) = region.attempt(now, &program) {
+                let expected = whole.finish(now, &program);
+                assert_eq!(short(&replies), short(&expected), "{program:?}");
+                assert_eq!(contents(region, now), contents(&whole, now), "{program:?}");
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn large_keys_behave_like_small_ones() {
+    let number = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|text| text.parse::<u64>().unwrap())
+    };
+    match number("STERNA_SEED") {
+        Some(seed) => run(seed),
+        None => (0..number("STERNA_SEEDS").unwrap_or(40)).for_each(|_| run(fastrand::u64(..))),
+    }
+}

@@ -1,0 +1,301 @@
+//! Regions with one replica each, in memory.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use sterna_consensus::Position;
+use sterna_core::evaluation::{
+    Access, Batch, BatchOutcome, Evaluate as _, Evaluated, Evaluation, Program, Step,
+};
+use sterna_core::state::{KeyTime, Sweepable};
+use sterna_core::{
+    ColumnFamily, Command, KeyspaceId, LEVEL, Memory, Origin, PageQuery, PartitionId, Read,
+    RecordKey, RegionId, Reply, Rules, Span, StateMachine, StoreError, Timestamp, Visit, Wall,
+};
+use sterna_evaluator::{Evaluator, Sizes};
+
+const REGIONS: [&str; 2] = ["us-east", "eu-west"];
+const PARTITION: PartitionId = PartitionId {
+    keyspace: KeyspaceId(1),
+    index: PartitionId::ONLY,
+};
+const RULES: Rules = Rules {
+    has_siblings: false,
+    siblings_max: 1,
+    siblings_bytes_max: 1 << 20,
+    conflicts_kept_s: 0,
+};
+
+/// Counts the records that are read.
+struct Counting<'a>(&'a Memory, &'a Cell<usize>);
+
+impl Read for Counting<'_> {
+    fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.1.set(self.1.get() + 1);
+        self.0.get(space, name)
+    }
+
+    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
+        self.0.range(space, span, &mut |name, value| {
+            self.1.set(self.1.get() + 1);
+            visit(name, value)
+        })
+    }
+}
+
+/// A region with one replica.
+pub(crate) struct Region {
+    origin: Origin,
+    store: Memory,
+    machine: StateMachine,
+    pub(crate) evaluator: Evaluator,
+    index: u64,
+    /// The number of the last batch.
+    pub(crate) batches: u64,
+    /// What the evaluator sees while the writer lags, and the last batch in that.
+    lagging: Option<(Memory, u64)>,
+    /// What the other region has changed since the last batch.
+    changed: Option<Vec<RecordKey>>,
+    /// How many records the evaluator has read.
+    pub(crate) reads: Cell<usize>,
+}
+
+impl Region {
+    pub(crate) fn new(name: &str, sizes: Sizes) -> Self {
+        let origin = Origin {
+            region: RegionId::of(name),
+            incarnation: 1,
+        };
+        let mut region = Self::open(origin, Memory::default(), sizes);
+        region.apply(&Command::StartIncarnation { origin });
+        let all = REGIONS.map(|name| (RegionId::of(name), 1));
+        region.apply(&Command::Incarnations(all.into()));
+        region.apply(&Command::Raise { level: LEVEL });
+        region
+    }
+
+    fn open(origin: Origin, store: Memory, sizes: Sizes) -> Self {
+        let machine = StateMachine::open(PARTITION, 1, &store).unwrap();
+        Self {
+            origin,
+            index: machine.state().last_applied.index,
+            machine,
+            store,
+            evaluator: Evaluator::default().with_sizes(sizes),
+            batches: 0,
+            lagging: None,
+            changed: None,
+            reads: Cell::new(0),
+        }
+    }
+
+    /// A region with the same data, the usual sizes, and nothing in memory.
+    pub(crate) fn copy(&self) -> Self {
+        Self::open(self.origin, self.store.clone(), Sizes::DEFAULT)
+    }
+
+    /// The evaluator forgets everything.
+    pub(crate) fn restart(&mut self) {
+        (self.changed, self.lagging) = (None, None);
+    }
+
+    /// From now on, the evaluator does not find in the store what it has changed.
+    pub(crate) fn lag(&mut self) {
+        self.lagging = Some((self.store.clone(), self.batches));
+    }
+
+    pub(crate) fn catch_up(&mut self) {
+        self.lagging = None;
+    }
+
+    fn apply(&mut self, command: &Command) -> Reply {
+        self.index += 1;
+        let position = Position {
+            term: 1,
+            index: self.index,
+        };
+        let applied = self.machine.apply(position, command, &mut self.store);
+        self.machine.save(&mut self.store);
+        applied.unwrap()
+    }
+
+    /// Evaluates a batch as the leader does. With `sweep`, also deletes what has expired.
+    pub(crate) fn evaluate(&mut self, now: u64, programs: Vec<Program>, sweep: bool) -> Evaluation {
+        let lagging = self.lagging.as_ref();
+        let (store, applied) = lagging.map_or((&self.store, self.batches), |(it, to)| (it, *to));
+        let batch = Batch {
+            region: self.origin.region,
+            programs: programs.clone(),
+            level: LEVEL,
+            time: KeyTime {
+                now: Wall(now),
+                closed: Wall(0),
+            },
+            changed: self.changed.replace(Vec::new()),
+            applied,
+            sweep: sweep.then(|| Sweepable {
+                deadlines: Wall(0)..=Wall(now),
+                stable: self.machine.state().coverage.applied.clone(),
+            }),
+            is_space_low: false,
+            key_bytes_max: 100,
+            value_bytes_max: 2 << 20,
+        };
+        self.batches += 1;
+        let store = Counting(store, &self.reads);
+        let outcome = self
+            .evaluator
+            .evaluate(PARTITION, self.batches, batch, &store);
+        let BatchOutcome::Evaluated(mut evaluation) = outcome.unwrap() else {
+            assert!(self.lagging.take().is_some(), "postponed without a reason");
+            return self.evaluate(now, programs, sweep);
+        };
+        if !evaluation.writes.is_empty() {
+            let clock = Timestamp {
+                micros: now,
+                logical: 0,
+            };
+            self.apply(&Command::Write {
+                clock,
+                rules: RULES,
+                writes: std::mem::take(&mut evaluation.writes),
+            });
+        }
+        evaluation
+    }
+
+    /// Evaluates a program once. Returns its replies when they hold, unless it is deferred.
+    pub(crate) fn attempt(&mut self, now: u64, program: &Program) -> Option<Bytes> {
+        match self
+            .evaluate(now, vec![program.clone()], false)
+            .results
+            .pop()
+        {
+            Some(Evaluated::Done(reply)) => Some(reply),
+            Some(Evaluated::Removing(reply)) => {
+                while self.evaluate(now, Vec::new(), false).is_removing {
+                    self.catch_up();
+                }
+                Some(reply)
+            }
+            Some(Evaluated::Deferred) => None,
+            other => panic!("{program:?}: {other:?}"),
+        }
+    }
+
+    /// Returns the replies to a program.
+    pub(crate) fn finish(&mut self, now: u64, program: &Program) -> Bytes {
+        for _ in 0..100 {
+            if let Some(reply) = self.attempt(now, program) {
+                return reply;
+            }
+            while !self.evaluate(now, Vec::new(), false).retries_deferred {}
+        }
+        panic!("{program:?} is deferred again and again");
+    }
+
+    /// The reply to a command as the manual has it.
+    pub(crate) fn run(&mut self, now: u64, command: &str) -> String {
+        shown(command, &self.finish(now, &program(0, command)))
+    }
+
+    /// Takes over what another region has changed.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        let query = PageQuery {
+            origin: other.origin,
+            after: self.machine.state().coverage.applied.get(other.origin),
+            bytes_max: usize::MAX,
+        };
+        let page = other.machine.state().page(PARTITION, query, &other.store);
+        let page = page.unwrap().unwrap();
+        let merged = self.apply(&Command::Merge { page, rules: RULES });
+        let Reply::Merged { changed, .. } = merged else {
+            panic!("{merged:?}");
+        };
+        self.catch_up();
+        if let Some(known) = &mut self.changed {
+            known.extend(changed);
+        }
+    }
+}
+
+pub(crate) fn words(command: &str) -> Vec<Bytes> {
+    let words = command.split(' ');
+    words.map(|word| Bytes::from(word.to_owned())).collect()
+}
+
+pub(crate) fn program(database: u8, command: &str) -> Program {
+    let step = Step {
+        database,
+        watched: None,
+        commands: vec![words(command)],
+    };
+    program_of([step])
+}
+
+pub(crate) fn program_of(steps: impl IntoIterator<Item = Step>) -> Program {
+    Program {
+        protocol: 2,
+        access: Access::default(),
+        may_wait: false,
+        steps: steps.into_iter().collect(),
+    }
+}
+
+/// Commands, of which each is a step.
+pub(crate) fn pipeline(commands: impl IntoIterator<Item = Vec<Bytes>>) -> Program {
+    program_of(commands.into_iter().map(|command| Step {
+        database: 0,
+        watched: None,
+        commands: vec![command],
+    }))
+}
+
+pub(crate) fn transaction(watched: Vec<(Bytes, u64)>, commands: Vec<Vec<Bytes>>) -> Program {
+    program_of([Step {
+        database: 0,
+        watched: Some(watched),
+        commands,
+    }])
+}
+
+/// A reply as the manual has it.
+pub(crate) fn shown(command: &str, reply: &[u8]) -> String {
+    let text = String::from_utf8_lossy(reply);
+    match text.trim_end() {
+        "$-1" | "*-1" => return "(nil)".to_owned(),
+        "*0" => return "(empty array)".to_owned(),
+        _ => {}
+    }
+    let lines = text.lines().filter(|line| !line.starts_with(['*', '$']));
+    let mut words: Vec<&str> = lines
+        .map(|line| line.trim_start_matches([':', '+']))
+        .collect();
+    if command.starts_with("SMEMBERS") {
+        words.sort_unstable();
+    }
+    words.join(" ")
+}
+
+/// Two regions, and the time in microseconds.
+pub(crate) struct Regions {
+    pub(crate) a: Region,
+    pub(crate) b: Region,
+    pub(crate) now: u64,
+}
+
+impl Regions {
+    pub(crate) fn new(sizes: Sizes) -> Self {
+        Self {
+            a: Region::new(REGIONS[0], sizes),
+            b: Region::new(REGIONS[1], sizes),
+            now: 1_000_000_000_000,
+        }
+    }
+
+    pub(crate) fn exchange(&mut self) {
+        self.a.merge(&self.b);
+        self.b.merge(&self.a);
+        assert_eq!(self.a.machine.digest(), self.b.machine.digest());
+    }
+}

@@ -1,0 +1,91 @@
+//! The keys that clients watch. A key has a version from `WATCH` until it changes, whether it stays in the cache or not.
+
+use bytes::Bytes;
+use hashlink::LinkedHashMap;
+
+/// Nobody says when a client no longer watches a key. Beyond so many bytes, those that were watched first count as changed.
+const BYTES_MAX: usize = 16 << 20;
+/// What a key costs in memory beside its name, in bytes.
+const KEY_BYTES: usize = 96;
+
+#[derive(Clone, Copy, Debug)]
+struct Watch {
+    version: u64,
+    /// When the key expires, in milliseconds since 1970. That is a change, too.
+    deadline: Option<u64>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Watches {
+    keys: LinkedHashMap<Bytes, Watch>,
+    bytes: usize,
+    /// What the current batch has replaced, in order.
+    replaced: Vec<(Bytes, Option<Watch>)>,
+    last_version: u64,
+}
+
+impl Watches {
+    /// Returns the version of a key, and gives it one if it has none.
+    pub(crate) fn watch(&mut self, key: &[u8], deadline: Option<u64>, now: u64) -> u64 {
+        let version = self.version(key, now).unwrap_or_else(|| {
+            // The time keeps the versions of different leaders apart.
+            self.last_version = (now << 10).max(self.last_version + 1);
+            self.last_version
+        });
+        let key = Bytes::copy_from_slice(key);
+        let before = self.set(&key, Some(Watch { version, deadline }));
+        self.replaced.push((key, before));
+        version
+    }
+
+    /// The version of a key, unless it has changed since it was last watched.
+    pub(crate) fn version(&self, key: &[u8], now: u64) -> Option<u64> {
+        let watch = self.keys.get(key)?;
+        let has_expired = watch.deadline.is_some_and(|deadline| deadline <= now);
+        (!has_expired).then_some(watch.version)
+    }
+
+    pub(crate) fn on_changed(&mut self, key: &Bytes) {
+        if !self.keys.is_empty()
+            && let Some(before) = self.set(key, None)
+        {
+            self.replaced.push((key.clone(), Some(before)));
+        }
+    }
+
+    /// What has happened so far is final.
+    pub(crate) fn commit(&mut self) {
+        self.replaced.clear();
+        while self.bytes > BYTES_MAX
+            && let Some((key, _)) = self.keys.pop_front()
+        {
+            self.bytes -= key.len() + KEY_BYTES;
+        }
+    }
+
+    /// Undoes what has happened since [`Watches::commit`].
+    pub(crate) fn undo(&mut self) {
+        while let Some((key, before)) = self.replaced.pop() {
+            self.set(&key, before);
+        }
+    }
+
+    /// Counts all keys as changed.
+    pub(crate) fn clear(&mut self) {
+        *self = Self {
+            last_version: self.last_version,
+            ..Self::default()
+        };
+    }
+
+    fn set(&mut self, key: &Bytes, watch: Option<Watch>) -> Option<Watch> {
+        let before = match watch {
+            Some(watch) => self.keys.insert(key.clone(), watch),
+            None => self.keys.remove(key),
+        };
+        let bytes = |watch: Option<Watch>| watch.map_or(0, |_| key.len() + KEY_BYTES);
+        self.bytes = self.bytes + bytes(watch) - bytes(before);
+        before
+    }
+}
