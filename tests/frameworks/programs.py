@@ -33,6 +33,11 @@ def install(name, kind):
     if path.suffix == ".js":
         install_node(path.with_name("package.json"))
         return ["node", path]
+    if path.suffix == ".rb":
+        if not shutil.which(name):
+            sys.exit(f"there is no `{name}`: install the gem, or Debian's ruby-{name}")
+        INSTALLED.mkdir(parents=True, exist_ok=True)
+        return ["ruby", path]
     binary = INSTALLED / "go.test"
     run("Go", ["go", "test", "-c", "-o", binary, "."], cwd=path.parent)
     return [binary, "-test.run", f"^Test{name.title().replace('_', '')}$"]
