@@ -158,6 +158,8 @@ pub struct Evaluation {
     /// Whether parts of a key are left to be removed. A batch removes a slice of them if the last slice is applied. Nothing may be merged
     /// meanwhile.
     pub is_removing: bool,
+    /// Whether expired keys are left. A batch with [`Batch::sweep`] deletes the next ones.
+    pub is_sweeping: bool,
     /// Whether deferred programs may find what they need now.
     pub retries_deferred: bool,
 }

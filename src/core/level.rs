@@ -48,6 +48,8 @@ pub enum Feature {
     ExpiryByClock,
     /// Members and fields of Redis keys may be as long as values.
     LongNames,
+    /// A sweep deletes the members of several cleared collections, and reads a limited amount.
+    BoundedSweep,
 }
 
 impl Feature {
@@ -59,7 +61,11 @@ impl Feature {
             Self::Redis | Self::PubSub => 4,
             Self::Feed => 5,
             Self::FeedKeyExpiry | Self::StreamOrigins | Self::SelectInTransaction => 6,
-            Self::KeyLife | Self::Founding | Self::ExpiryByClock | Self::LongNames => 7,
+            Self::KeyLife
+            | Self::Founding
+            | Self::ExpiryByClock
+            | Self::LongNames
+            | Self::BoundedSweep => 7,
         }
     }
 

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::compare::{Comparison, DigestData, DigestRequest, DigestResponse};
 use crate::evaluation::COMMAND_MICROS_MAX;
 use crate::expired::{ExpiredPage, ExpiredQuery, ExpiredValues};
-use crate::state::{ChangePage, Command, PageQuery, Rules, State, Sweepable};
+use crate::state::{
+    ChangePage, Command, PageQuery, Rules, SWEEP_BUDGET, State, SweepProgress, Sweepable,
+};
 use crate::{
     Coverage, Dot, Duration, Feature, Origin, RegionId, Time, Timestamp, VersionVector, Wall,
 };
@@ -25,7 +27,11 @@ const TRIM_CHANGES: u64 = 4_096;
 const TRIM_BYTES: u64 = 1 << 20;
 /// The most changes that one command trims, so that clients' writes need not wait long.
 pub(crate) const TRIM_STEP: u64 = 1_024;
-/// Between two sweeps.
+/// Nor does it trim more than about so many bytes.
+const TRIM_STEP_BYTES: u64 = 4 << 20;
+/// The most sweeps, and the most trims of one log, that are proposed and not applied.
+const STEPS_MAX: usize = 64;
+/// Between two sweeps, unless the first has left garbage that is due.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
 /// Between two collections of garbage, in microseconds.
 const COLLECT_EVERY: u64 = 1_000_000;
@@ -108,6 +114,8 @@ pub struct Local<'a> {
     pub garbage_at: Option<Wall>,
     /// See [`StateMachine::first_deadline`](crate::StateMachine::first_deadline).
     pub first_deadline: Option<Wall>,
+    /// How the sweeps keep up with the writes.
+    pub sweeps: SweepProgress,
 }
 
 /// What a leader reports to the leaders of other regions.
@@ -231,6 +239,41 @@ struct GarbageCollectionCandidate {
     incarnations: BTreeMap<RegionId, u32>,
 }
 
+/// Paces [`Command::Sweep`]. While garbage is left, the next sweep follows when the last is applied. More follow in proportion to what
+/// is written meanwhile, so that garbage goes as fast as it comes, and takes about half of the writer's time at most.
+#[derive(Debug, Default)]
+struct Sweeps {
+    /// Proposed, but not applied.
+    unapplied: usize,
+    proposed_at: Time,
+    /// The progress at the last look.
+    seen: Option<SweepProgress>,
+    /// What was written while garbage was left, and has led to no sweep yet.
+    owed: usize,
+}
+
+impl Sweeps {
+    /// How many sweeps to propose now.
+    fn next(&mut self, now: Time, is_due: bool, progress: SweepProgress) -> usize {
+        let seen = self.seen.replace(progress).unwrap_or(progress);
+        let applied = progress.sweeps.saturating_sub(seen.sweeps);
+        self.unapplied = self.unapplied.saturating_sub(applied);
+        self.owed += progress.written.saturating_sub(seen.written);
+        if !is_due || !progress.is_behind {
+            self.owed = 0;
+        }
+        let is_paused = !progress.is_behind && now.since(self.proposed_at) < SWEEP_EVERY;
+        let first = usize::from(is_due && !is_paused && self.unapplied == 0);
+        let count = (first + self.owed / SWEEP_BUDGET).min(STEPS_MAX - self.unapplied);
+        self.owed %= SWEEP_BUDGET;
+        self.unapplied += count;
+        if count > 0 {
+            self.proposed_at = now;
+        }
+        count
+    }
+}
+
 /// Remembers which changes there were at earlier times, to trim only what is older than [`Settings::changes_kept`].
 #[derive(Debug, Default)]
 struct KeptChanges(VecDeque<(Time, VersionVector)>);
@@ -269,6 +312,8 @@ pub struct Replicator {
     proposed: BTreeMap<Origin, (u64, Time)>,
     /// Up to where this leader has proposed to trim the change logs.
     trimmed: VersionVector,
+    /// The last change in each log when no trim of it was under way.
+    untrimmed: BTreeMap<Origin, u64>,
     kept: KeptChanges,
     last_status: Option<Status>,
     status_at: Time,
@@ -277,9 +322,7 @@ pub struct Replicator {
     candidate: Option<GarbageCollectionCandidate>,
     comparison: Option<Comparison>,
     expired: ExpiredValues,
-    /// The last applied log index when [`Command::Sweep`] was last proposed.
-    sweep_proposed_after: Option<u64>,
-    swept_at: Time,
+    sweeps: Sweeps,
     /// Removed regions for which this leader has proposed a new incarnation.
     retired: BTreeSet<RegionId>,
 }
@@ -313,6 +356,7 @@ impl Replicator {
                 .collect(),
             proposed: BTreeMap::new(),
             trimmed: VersionVector::default(),
+            untrimmed: BTreeMap::new(),
             kept: KeptChanges::default(),
             last_status: None,
             status_at: Time(0),
@@ -320,8 +364,7 @@ impl Replicator {
             candidate: None,
             comparison: None,
             expired: ExpiredValues::default(),
-            sweep_proposed_after: None,
-            swept_at: Time(0),
+            sweeps: Sweeps::default(),
             retired: BTreeSet::new(),
         }
     }
@@ -522,6 +565,7 @@ impl Replicator {
     pub fn on_proposal_rejected(&mut self) {
         self.proposed.clear();
         self.trimmed = VersionVector::default();
+        self.sweeps.unapplied = 0;
         self.expired = ExpiredValues::default();
         // It may have been a repair, without which the comparison is incomplete.
         self.comparison = None;
@@ -885,6 +929,9 @@ impl Replicator {
     fn collect(&mut self, moment: Moment, local: &Local<'_>, effects: &mut Vec<Effect>) {
         let own = &local.state.coverage;
         let garbage_at = local.garbage_at.unwrap_or(Wall(u64::MAX));
+        let is_due = garbage_at.0 <= own.collected_at.micros;
+        let sweeps = self.sweeps.next(moment.time, is_due, local.sweeps);
+        effects.extend(std::iter::repeat_n(Effect::Propose(Command::Sweep), sweeps));
         // Expired keys wait for a collection, too.
         let deadline = local.first_deadline.unwrap_or(Wall(u64::MAX));
         let due_at = garbage_at
@@ -894,19 +941,10 @@ impl Replicator {
             return;
         }
         let is_garbage = |at: Timestamp| due_at <= at.micros;
-        if garbage_at.0 <= own.collected_at.micros {
-            // One sweep at a time, and with pauses, because each reads hundreds of records.
-            let is_paused = moment.time.since(self.swept_at) < SWEEP_EVERY;
-            if !is_paused && self.sweep_proposed_after != Some(local.state.last_applied.index) {
-                self.swept_at = moment.time;
-                self.sweep_proposed_after = Some(local.state.last_applied.index);
-                effects.push(Effect::Propose(Command::Sweep));
-            }
-            self.expired = ExpiredValues::default();
-            return;
-        }
         let is_overdue = moment.wall.0.saturating_sub(garbage_at.0) > micros(GARBAGE_OVERDUE);
-        if is_overdue && Feature::ExpiryWithoutAllRegions.is_in(local.state.level) {
+        if is_due {
+            self.expired = ExpiredValues::default();
+        } else if is_overdue && Feature::ExpiryWithoutAllRegions.is_in(local.state.level) {
             // A region that is away holds up the collection.
             let reachable = self
                 .peers
@@ -986,6 +1024,7 @@ impl Replicator {
                 continue;
             }
             let applied = state.coverage.applied.get(origin);
+            let before = self.untrimmed.insert(origin, applied).unwrap_or(applied);
             let peers = self.peers.values().map(|peer| peer.applied(origin));
             let all_have = peers.fold(applied, u64::min);
             let is_replaced = self
@@ -1003,8 +1042,15 @@ impl Replicator {
             // Not for every change, because trimming is a command, too.
             let is_worth_it =
                 count > TRIM_CHANGES || log.bytes > TRIM_BYTES || is_replaced && count > TRIM_STEP;
-            if count > 0 && is_worth_it {
-                let upto = upto.min(log.start + TRIM_STEP);
+            if count == 0 || !is_worth_it {
+                continue;
+            }
+            let change_bytes = log.bytes / applied.saturating_sub(log.start).max(1);
+            let step = (TRIM_STEP_BYTES / change_bytes.max(1)).clamp(1, TRIM_STEP);
+            // One step more than it takes to trim what has come since the last steps.
+            let steps = (applied.saturating_sub(before) / step + 1).min(count.div_ceil(step));
+            for number in (1..=steps).take(STEPS_MAX) {
+                let upto = upto.min(log.start + number * step);
                 self.trimmed.add(Dot {
                     origin,
                     number: upto,

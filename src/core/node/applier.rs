@@ -8,7 +8,7 @@ use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
 
 use crate::codec::{self, CodingError};
 use crate::replicate::Local;
-use crate::state::{Command, Reply, State, StateMachine};
+use crate::state::{Command, Reply, State, StateMachine, SweepProgress};
 use crate::store::{ColumnFamily, Disk, Read, Store, StoreError};
 use crate::{PartitionId, Wall};
 
@@ -80,6 +80,8 @@ pub struct Applied {
     pub garbage_at: Option<Wall>,
     /// See [`StateMachine::first_deadline`].
     pub first_deadline: Option<Wall>,
+    /// See [`StateMachine::sweep_progress`].
+    pub sweeps: SweepProgress,
     /// The result of each command.
     pub replies: Vec<(Position, Reply)>,
 }
@@ -93,6 +95,7 @@ impl Applied {
             root: 0,
             garbage_at: None,
             first_deadline: None,
+            sweeps: SweepProgress::default(),
             replies: Vec::new(),
         }
     }
@@ -104,6 +107,7 @@ impl Applied {
             root: self.root,
             garbage_at: self.garbage_at,
             first_deadline: self.first_deadline,
+            sweeps: self.sweeps,
         }
     }
 
@@ -114,6 +118,7 @@ impl Applied {
             root: machine.digest().root(),
             garbage_at: machine.garbage_at(),
             first_deadline: machine.first_deadline(),
+            sweeps: machine.sweep_progress(),
             replies,
         }
     }

@@ -69,6 +69,11 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether it only frees space, and changes nothing that clients see.
+    pub fn is_cleanup(&self) -> bool {
+        matches!(self, Self::Collect { .. } | Self::Sweep | Self::Trim { .. })
+    }
+
     /// About as many bytes as it takes when encoded.
     pub(crate) fn size_hint(&self) -> usize {
         64 + match self {

@@ -9,7 +9,7 @@ use crate::store::{ColumnFamily, Span, Store, StoreError};
 use crate::{Collection, Part, RecordKey, Timestamp, Wall};
 
 use super::StateMachine;
-use super::garbage::names_in;
+use super::index::names_in;
 use super::key_view::expiry;
 use super::write::Change;
 

@@ -1,6 +1,6 @@
 //! Finds the keys of a `redis` keyspace: all that exist, and those whose deadlines have passed.
 
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -9,13 +9,13 @@ use crate::record::Record;
 use crate::store::{ColumnFamily, Span, StoreError, decode_value};
 use crate::{KeyspaceId, Part, PartitionId, Read, RecordKey, Token, VersionVector, Wall};
 
-use super::garbage::names_in;
+use super::index::names_in;
 use super::key_view::{Clears, KeyTime, KeyType, KeyView, expiry, latest};
-use super::merge::partition_span;
 use super::names;
+use super::walk::{Next, walk};
 
-/// After so many records that a listing does not need, it seeks the next one that it may need.
-const STEPS_MAX: usize = 32;
+/// Keys whose tokens differ only in so many of the lowest bits are in one page. A cursor of `SCAN` does not have these.
+const UNORDERED_BITS: u32 = 12;
 
 /// A key in a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,75 +28,93 @@ pub struct KeyName {
     pub key_type: Option<KeyType>,
 }
 
-/// Up to `most` keys of a partition, of `partitions` in its keyspace, from a token on. Keys with equal upper 52 bits of their tokens
-/// are never separated.
+/// Asks for a page of the keys of a partition. A record counts once more for each KiB.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NamesQuery {
+    /// The first token.
+    pub from: Token,
+    /// The page ends after so many keys.
+    pub keys_max: usize,
+    /// It also ends after so many records, perhaps without any key.
+    pub records_max: usize,
+    /// The most records to read of one key.
+    pub key_records_max: usize,
+}
+
+/// The answer to a [`NamesQuery`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct NamesPage {
+    /// The keys that have anything, in order.
+    pub names: Vec<KeyName>,
+    /// Keys that may exist. They begin with too many records that are deleted or have expired.
+    pub unknown: Vec<Bytes>,
+    /// Where to go on, if there may be more.
+    pub next: Option<Token>,
+}
+
+/// Lists keys of a partition, of `partitions` in its keyspace.
 pub fn key_names(
     partition: PartitionId,
     partitions: u16,
-    (from, most): (Token, usize),
+    query: NamesQuery,
     time: KeyTime,
     store: &(impl Read + ?Sized),
-) -> Result<Vec<KeyName>, StoreError> {
-    let mut found: Vec<KeyName> = Vec::new();
-    let mut clears = Clears::default();
-    // The stored key of the current client key.
-    let mut current: Vec<u8> = Vec::new();
-    let mut needed = partition.keyspace.0.to_be_bytes().to_vec();
-    needed.extend(from.0.to_be_bytes());
-    let mut visit = |name: &[u8], stored: &Bytes, needed: &mut Vec<u8>| {
-        let (Some((prefix, _)), Some(key)) = (split_stored(name), RecordKey::of_stored(name))
+) -> Result<NamesPage, StoreError> {
+    let mut page = NamesPage::default();
+    // The stored key that is being read, with what is known of it.
+    let (mut current, mut clears, mut budget) = (Vec::new(), Clears::default(), 0);
+    let (mut records, mut last_start) = (0, None);
+    let from = token_name(partition.keyspace, query.from);
+    walk((partition, partitions), &from, store, |name, stored, _| {
+        let (Some((prefix, _)), Some(RecordKey { key, part })) =
+            (split_stored(name), RecordKey::of_stored(name))
         else {
-            return Ok(ControlFlow::Continue(()));
+            return Ok(Next::Record);
         };
-        let token = Token::of(&key.key);
+        let token = Token::of(&key);
         if prefix != current {
-            let is_apart = |last: &KeyName| last.token.0 >> 12 != token.0 >> 12;
-            if found.len() >= most && found.last().is_some_and(is_apart) {
-                return Ok(ControlFlow::Break(()));
+            let start = Token(token.0 >> UNORDERED_BITS << UNORDERED_BITS);
+            let is_full = page.names.len() >= query.keys_max || records >= query.records_max;
+            if last_start.replace(start).is_some_and(|last| last != start) && is_full {
+                page.next = Some(start);
+                return Ok(Next::Stop);
             }
-            (current, clears) = (prefix.to_vec(), Clears::default());
+            (current, clears, budget) = (prefix.to_vec(), Clears::default(), query.key_records_max);
         }
+        let cost = 1 + stored.len() / 1024;
+        (records, budget) = (records + cost, budget.saturating_sub(cost));
         let record = decode_value(ColumnFamily::Records, name, stored)?;
-        if let Some((first, record)) = clears.live(&key.part, record) {
-            let view = KeyView::open(partition.keyspace, &key.key, time, store)?;
-            let key_type = match view.show(record).value {
-                Some(_) => Some(first),
-                None => view.first(store)?.key_type,
-            };
-            let key = key.key;
-            found.push(KeyName {
+        let found = match clears.live(&part, record) {
+            None if budget > 0 => return Ok(Next::Record),
+            None => None,
+            Some((first, record)) => {
+                let view = KeyView::open(partition.keyspace, &key, time, store)?;
+                if view.show(record).value.is_some() {
+                    Some(Some(first))
+                } else {
+                    let mut left = query.key_records_max;
+                    let found = view.type_within(&mut left, store)?;
+                    records += query.key_records_max - left;
+                    found
+                }
+            }
+        };
+        match found {
+            Some(key_type) => page.names.push(KeyName {
                 token,
                 key,
                 key_type,
-            });
-            *needed = view.span().to.unwrap_or_default();
+            }),
+            None => page.unknown.push(key),
         }
-        Ok(ControlFlow::Continue(()))
-    };
-    let mut span = partition_span(partition, partitions);
-    let mut failed = Ok(());
-    loop {
-        span = span.starting_at(&needed);
-        let mut steps = 0;
-        store.range(ColumnFamily::Records, &span, &mut |name, stored| {
-            if name < needed.as_slice() {
-                steps += 1;
-                return if steps < STEPS_MAX {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                };
-            }
-            steps = 0;
-            visit(name, stored, &mut needed).unwrap_or_else(|error| {
-                failed = Err(error);
-                ControlFlow::Break(())
-            })
-        })?;
-        if steps < STEPS_MAX {
-            return failed.map(|()| found);
-        }
-    }
+        Ok(Next::after_key(prefix))
+    })?;
+    Ok(page)
+}
+
+/// What the names of all records with this token begin with.
+fn token_name(keyspace: KeyspaceId, token: Token) -> Vec<u8> {
+    [&keyspace.0.to_be_bytes()[..], &token.0.to_be_bytes()].concat()
 }
 
 /// The tokens of all keys that have any records, from one token to another. `None` if there are more than `most` records.
@@ -106,10 +124,9 @@ pub fn key_tokens(
     most: usize,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<Vec<Token>>, StoreError> {
-    let name = |token: Token| [&keyspace.0.to_be_bytes()[..], &token.0.to_be_bytes()].concat();
     let span = Span {
-        from: name(first),
-        to: Span::prefix(&name(last)).to,
+        from: token_name(keyspace, first),
+        to: Span::prefix(&token_name(keyspace, last)).to,
     };
     let names = names_in(ColumnFamily::Records, &span, most + 1, store)?;
     if names.len() > most {
@@ -133,35 +150,46 @@ pub struct Sweepable {
     pub stable: VersionVector,
 }
 
-/// Keys that can be deleted. It looks at up to `most`.
-pub fn expired_keys(
-    partition: PartitionId,
-    Sweepable { deadlines, stable }: &Sweepable,
-    most: usize,
-    store: &(impl Read + ?Sized),
-) -> Result<Vec<Bytes>, StoreError> {
-    let span = names::deadlines(partition, *deadlines.start(), *deadlines.end());
-    let names = names_in(ColumnFamily::Meta, &span, most, store)?;
-    let mut keys = Vec::new();
-    for (_, key) in names.iter().filter_map(|name| names::key_of_deadline(name)) {
-        let key = Bytes::copy_from_slice(key);
-        let expiry = latest(partition.keyspace, &key, Part::Expiry, store)?;
-        if expiry.is_some_and(|expiry| stable.covers(expiry.dot)) {
-            keys.push(key);
-        }
-    }
-    Ok(keys)
+/// A key that expires.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Deadline {
+    /// When it does.
+    pub at: Wall,
+    /// The key.
+    pub key: Bytes,
 }
 
-/// The first deadline of any key from a time on.
-pub(super) fn first_deadline(
-    partition: PartitionId,
-    from: Wall,
-    store: &impl Read,
-) -> Result<Option<Wall>, StoreError> {
-    let span = names::deadlines(partition, from, Wall(u64::MAX));
-    let first = names_in(ColumnFamily::Meta, &span, 1, store)?.pop();
-    Ok(first.and_then(|name| Some(names::key_of_deadline(&name)?.0)))
+impl Sweepable {
+    /// The next keys with these deadlines, in order, at most `most`.
+    pub fn due(
+        &self,
+        partition: PartitionId,
+        after: Option<&Deadline>,
+        most: usize,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Vec<Deadline>, StoreError> {
+        let mut span = names::deadlines(partition, *self.deadlines.start(), *self.deadlines.end());
+        if let Some(Deadline { at, key }) = after {
+            span = span.after(&names::deadline(partition, *at, key));
+        }
+        let found = names_in(ColumnFamily::Meta, &span, most, store)?.into_iter();
+        let deadlines = found.map(|name| Deadline {
+            at: names::time_of(&name),
+            key: Bytes::copy_from_slice(names::key_of_deadline(&name)),
+        });
+        Ok(deadlines.collect())
+    }
+
+    /// Whether all regions have the expiry of a key.
+    pub fn is_stable(
+        &self,
+        keyspace: KeyspaceId,
+        key: &Bytes,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
+        let expiry = latest(keyspace, key, Part::Expiry, store)?;
+        Ok(expiry.is_some_and(|expiry| self.stable.covers(expiry.dot)))
+    }
 }
 
 /// The deadline in a stored [`Part::Expiry`].

@@ -1,7 +1,5 @@
 //! Listings of a partition, in the order of stored keys: by the hashes of the keys, and the records of a key together.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -10,13 +8,11 @@ use crate::record::{Clear, Conflict, Record};
 use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Collection, PartitionId, Read, RecordKey, Wall};
 
-use super::merge::partition_span;
 use super::read::{Value, clear_of, etag_of, visible_counter, visible_part, visible_value};
+use super::walk::{Next, walk};
 
 /// The length of the keyspace, with which stored keys begin.
 const KEYSPACE_BYTES: usize = 4;
-/// After so many records that a listing does not need, it seeks the next one that it may need. To read a few is faster.
-const STEPS_MAX: usize = 32;
 
 /// What a listing shows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -202,72 +198,47 @@ fn scan(
         now,
         clear: None,
     };
-    let (mut items, mut bytes, mut visits) = (Vec::new(), 0, 0);
+    let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut last, mut next) = (Vec::new(), None);
-    // The listing needs no record before this one.
-    let mut needed = partition.keyspace.0.to_be_bytes().to_vec();
-    needed.extend_from_slice(&query.from);
-    let mut span = partition_span(partition, partitions);
-    let mut failed = Ok(());
-    loop {
-        span = span.starting_at(&needed);
-        let mut steps = 0;
-        store.range(ColumnFamily::Records, &span, &mut |name, stored| {
-            visits += 1;
-            if name < needed.as_slice() {
-                steps += 1;
-                return if steps < STEPS_MAX {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                };
-            }
-            steps = 0;
+    let from = [&partition.keyspace.0.to_be_bytes()[..], &query.from].concat();
+    walk(
+        (partition, partitions),
+        &from,
+        store,
+        |name, stored, visits| {
             if items.len() >= query.most || bytes >= query.bytes_max || visits > query.visits_max {
                 next = Some(name.to_vec());
-                return ControlFlow::Break(());
+                return Ok(Next::Stop);
             }
             last.clear();
             last.extend_from_slice(name);
             let Some((key, part)) = split_stored(name) else {
-                return ControlFlow::Continue(());
+                return Ok(Next::Record);
             };
             let tag = part.first().copied().unwrap_or(0);
             let has_prefix = key
                 .get(HASH_END..)
                 .is_some_and(|key| key.starts_with(&prefix));
             let mut is_done = !has_prefix || tag > last_tag;
-            if !is_done && tag >= first_tag {
-                match viewer.show(name, stored, store) {
-                    Ok(None) => {}
-                    Ok(Some(item)) => {
-                        bytes += name.len() + stored.len();
-                        items.push(item);
-                        // A key may have several conflicts.
-                        is_done = query.listed != Listed::Conflicts;
-                    }
-                    Err(error) => {
-                        failed = Err(error);
-                        return ControlFlow::Break(());
-                    }
-                }
+            if !is_done
+                && tag >= first_tag
+                && let Some(item) = viewer.show(name, stored, store)?
+            {
+                bytes += name.len() + stored.len();
+                items.push(item);
+                // A key may have several conflicts.
+                is_done = query.listed != Listed::Conflicts;
             }
-            if is_done || tag < first_tag {
-                needed.clear();
-                needed.extend_from_slice(key);
-                match needed.last_mut() {
-                    // After all records of this key, which end with 1.
-                    Some(end) if is_done => *end += 1,
-                    Some(_) | None => needed.push(first_tag),
-                }
-            }
-            ControlFlow::Continue(())
-        })?;
-        if steps < STEPS_MAX {
-            failed?;
-            return Ok((items, next.map(|next| Stop { last, next })));
-        }
-    }
+            Ok(if is_done {
+                Next::after_key(key)
+            } else if tag < first_tag {
+                Next::From([key, &[first_tag]].concat())
+            } else {
+                Next::Record
+            })
+        },
+    )?;
+    Ok((items, next.map(|next| Stop { last, next })))
 }
 
 /// Finds out what a listing shows of a record.

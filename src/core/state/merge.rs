@@ -277,7 +277,7 @@ impl StateMachine {
             && is_stored
         {
             let entry = names::cleared(self.partition, &key.stored(keyspace));
-            self.garbage.add(entry, store);
+            self.garbage.cleared.add(entry, store);
         }
         Ok(has_changed)
     }
@@ -443,7 +443,12 @@ pub(super) fn partition_span(partition: PartitionId, partitions: u16) -> Span {
     leaves_span(partition, partitions, (0, DIGEST_LEAVES - 1))
 }
 
-fn leaves_span(partition: PartitionId, partitions: u16, (first, last): (u16, u16)) -> Span {
+/// The names of the records in some leaves of the digest.
+pub(super) fn leaves_span(
+    partition: PartitionId,
+    partitions: u16,
+    (first, last): (u16, u16),
+) -> Span {
     let (index, count) = partition.range(partitions);
     // Another region may have sent the numbers.
     let last = last.min(DIGEST_LEAVES - 1);

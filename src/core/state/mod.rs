@@ -7,6 +7,7 @@ mod collect;
 mod command;
 mod feed;
 mod garbage;
+mod index;
 mod key_change;
 mod key_names;
 mod key_update;
@@ -15,8 +16,10 @@ mod list;
 mod merge;
 mod names;
 mod read;
+mod sweep;
 #[cfg(test)]
 mod tests;
+mod walk;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,15 +41,15 @@ use crate::{
     RegionId, Timestamp, Token, VersionVector, Wall,
 };
 
-use collect::SweptMembers;
 use garbage::GarbageIndexes;
-use key_names::{first_deadline, stored_expiry};
+use key_names::stored_expiry;
+use sweep::{SweptMembers, sweep_cost};
 
 pub use collect::expired_values;
 pub use command::{ChangePage, Command, Reply, Rules};
 pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
 pub use key_change::{Deletion, KeyChange};
-pub use key_names::{KeyName, Sweepable, expired_keys, key_names, key_tokens};
+pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_names, key_tokens};
 pub use key_update::{Keep, KeyUpdate, Ttl};
 pub use key_view::{
     Contents, KeyTime, KeyType, KeyView, PartShown, PartValue, STREAM_POSITION_BYTES, expiry,
@@ -56,6 +59,8 @@ pub use merge::{LeafRecords, PageQuery, leaf_records, read_record};
 pub use read::{
     FieldValue, LiveValue, MembersPage, Value, counter, fields, members, part, size, value,
 };
+pub(crate) use sweep::SWEEP_BUDGET;
+pub use sweep::SweepProgress;
 
 /// The state of a partition, except its records.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -139,7 +144,7 @@ pub struct StateMachine {
     changed_leaves: BTreeSet<u16>,
     garbage: GarbageIndexes,
     swept: Option<SweptMembers>,
-    first_deadline: Option<Wall>,
+    progress: SweepProgress,
 }
 
 impl StateMachine {
@@ -157,7 +162,7 @@ impl StateMachine {
             changed_leaves: BTreeSet::new(),
             garbage: GarbageIndexes::load(partition, store)?,
             swept: None,
-            first_deadline: first_deadline(partition, Wall(0), store)?,
+            progress: SweepProgress::default(),
         })
     }
 
@@ -167,9 +172,14 @@ impl StateMachine {
         self.garbage.due_at(self.state.responses_until())
     }
 
-    /// No Redis key has an earlier deadline. `None` if none has any. Each collection finds the first one again.
+    /// The first deadline of any Redis key.
     pub fn first_deadline(&self) -> Option<Wall> {
-        self.first_deadline
+        self.garbage.deadlines.first().map(names::time_of)
+    }
+
+    /// How the sweeps keep up with the writes.
+    pub fn sweep_progress(&self) -> SweepProgress {
+        self.progress
     }
 
     /// The state, except the records.
@@ -221,9 +231,6 @@ impl StateMachine {
             }
             Command::Collect { collected, at } => {
                 self.collect(collected, *at);
-                if let Some(from) = self.first_deadline {
-                    self.first_deadline = first_deadline(self.partition, from, store)?;
-                }
                 Reply::Done
             }
             Command::Sweep => {
@@ -244,6 +251,7 @@ impl StateMachine {
                 Reply::Done
             }
         };
+        self.garbage.refill(store)?;
         self.state.last_applied = at;
         Ok(reply)
     }
@@ -312,20 +320,20 @@ impl StateMachine {
         self.digest
             .add(leaf, hash(&after).wrapping_sub(hash(&before)));
         self.changed_leaves.insert(leaf);
+        self.progress.written += sweep_cost(&key.part, after.as_ref().map_or(0, Bytes::len));
         if key.part == Part::Expiry {
             if let Some(at) = stored_expiry(&name, before.as_ref()) {
                 let entry = names::deadline(self.partition, at, &key.key);
-                store.set(ColumnFamily::Meta, entry, None);
+                self.garbage.deadlines.remove(entry, store);
             }
             if let Some(at) = stored_expiry(&name, after.as_ref()) {
                 let entry = names::deadline(self.partition, at, &key.key);
-                store.set(ColumnFamily::Meta, entry, Some(Bytes::new()));
-                self.first_deadline = Some(self.first_deadline.map_or(at, |first| first.min(at)));
+                self.garbage.deadlines.add(entry, store);
             }
         }
         if let Some(at) = garbage_at {
             let entry = names::garbage(self.partition, at, &name);
-            self.garbage.add(entry, store);
+            self.garbage.records.add(entry, store);
         }
         store.set(ColumnFamily::Records, name, after);
         true

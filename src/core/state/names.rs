@@ -65,16 +65,14 @@ pub(super) fn garbage_until(partition: PartitionId, at: Wall) -> Span {
     }
 }
 
-/// The indexes of what may be deleted later.
-pub(super) fn garbage_indexes(partition: PartitionId) -> [Span; 3] {
-    [GARBAGE, CLEARED, IDEMPOTENCY_EXPIRES].map(|tag| Span::prefix(&tagged(tag, partition)))
+/// The indexes that are ordered by time: of [`garbage`], [`idempotency_expires`] and [`deadline`].
+pub(super) fn timed_indexes(partition: PartitionId) -> [Span; 3] {
+    [GARBAGE, IDEMPOTENCY_EXPIRES, DEADLINE].map(|tag| Span::prefix(&tagged(tag, partition)))
 }
 
-/// When an entry of [`garbage_indexes`] is due. Cleared collections always are.
-pub(super) fn due_at(name: &[u8]) -> Wall {
-    let is_timed = name.first() != Some(&CLEARED);
+/// The time in an entry of [`timed_indexes`].
+pub(super) fn time_of(name: &[u8]) -> Wall {
     let micros = name.get(7..).and_then(<[u8]>::first_chunk::<8>);
-    let micros = micros.filter(|_| is_timed);
     Wall(micros.map_or(0, |micros| u64::from_be_bytes(*micros)))
 }
 
@@ -83,12 +81,8 @@ pub(super) fn record_of_garbage(name: &[u8]) -> Option<&[u8]> {
     name.get(15..)
 }
 
-/// Whether an entry of [`garbage_indexes`] is one of [`idempotency_expires`].
-pub(super) fn is_response(name: &[u8]) -> bool {
-    name.first() == Some(&IDEMPOTENCY_EXPIRES)
-}
-
-/// An index entry: the members or fields of a cleared collection must be deleted. `record` is the name of the clear.
+/// An index entry: the members or fields of a cleared collection must be deleted. `record` is the name of the clear. Since
+/// level 7, its value may be the name of the last record that was swept.
 pub(super) fn cleared(partition: PartitionId, record: &[u8]) -> Vec<u8> {
     let mut out = tagged(CLEARED, partition);
     out.extend(record);
@@ -121,10 +115,9 @@ pub(super) fn deadlines(partition: PartitionId, from: Wall, upto: Wall) -> Span 
     }
 }
 
-/// The time and the key in a name of [`deadline`].
-pub(super) fn key_of_deadline(name: &[u8]) -> Option<(Wall, &[u8])> {
-    let (at, key) = name.get(7..)?.split_first_chunk::<8>()?;
-    Some((Wall(u64::from_be_bytes(*at)), key))
+/// The key in a name of [`deadline`].
+pub(super) fn key_of_deadline(name: &[u8]) -> &[u8] {
+    name.get(15..).unwrap_or_default()
 }
 
 /// The result of a write with an idempotency key.

@@ -6,10 +6,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use sterna_consensus::Position;
 
-use super::{ChangePage, Command, PageQuery, Reply, Rules, StateMachine, read_record};
+use super::{
+    ChangePage, Command, KeyChange, KeyTime, NamesQuery, PageQuery, Reply, Rules, SWEEP_BUDGET,
+    StateMachine, key_names, read_record,
+};
 use crate::{
-    Collection, ColumnFamily, Dot, KeyspaceId, Memory, Origin, Part, PartitionId, Read, RecordKey,
-    RegionId, Span, Store, StoreError, Timestamp, Wall, Write, WriteOp,
+    Collection, ColumnFamily, KeyspaceId, LEVEL, Origin, Part, PartitionId, Read, RecordKey,
+    RegionId, Span, Store, StoreError, Timestamp, Token, Wall, Write, WriteOp,
 };
 
 const PARTITION: PartitionId = PartitionId {
@@ -32,13 +35,13 @@ fn rules(has_siblings: bool) -> Rules {
 
 struct Region {
     machine: StateMachine,
-    store: Memory,
+    store: SlowStore,
     index: u64,
 }
 
 impl Region {
     fn new() -> Self {
-        let store = Memory::default();
+        let store = SlowStore::default();
         let machine = StateMachine::open(PARTITION, 1, &store).unwrap();
         let mut region = Self {
             machine,
@@ -47,6 +50,40 @@ impl Region {
         };
         region.apply(&Command::StartIncarnation { origin: ORIGIN });
         region
+    }
+
+    fn at_level(level: u16) -> Self {
+        let mut region = Self::new();
+        region.apply(&Command::Raise { level });
+        region
+    }
+
+    /// Another replica, which remembers nothing.
+    fn reopened(&self) -> Self {
+        Self {
+            machine: StateMachine::open(PARTITION, 1, &self.store).unwrap(),
+            store: self.store.clone(),
+            index: self.index,
+        }
+    }
+
+    /// Applies a command, and returns how many entries of the store its searches have passed.
+    fn cost_of(&mut self, command: &Command) -> usize {
+        self.store.passed.set(0);
+        self.apply(command);
+        self.store.passed.get()
+    }
+
+    fn is_sweep_due(&self) -> bool {
+        let now = self.machine.state().coverage.collected_at.micros;
+        self.machine.garbage_at().is_some_and(|at| at.0 <= now)
+    }
+
+    /// Collects all that was written so far.
+    fn collect(&mut self) {
+        let state = self.machine.state();
+        let (collected, at) = (state.coverage.applied.clone(), state.closed_timestamp);
+        self.apply(&Command::Collect { collected, at });
     }
 
     fn apply(&mut self, command: &Command) -> Reply {
@@ -145,7 +182,7 @@ fn a_log_can_be_trimmed_inside_an_entry() {
 }
 
 /// A store that passes over deleted entries one by one, as the engine does.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct SlowStore {
     values: BTreeMap<(ColumnFamily, Vec<u8>), Option<Bytes>>,
     /// The entries that searches have passed, deleted ones included.
@@ -184,67 +221,141 @@ impl Store for SlowStore {
     }
 }
 
-/// The work of deleting grows with what is deleted, not with its square.
-#[test]
-fn a_large_delete_costs_in_proportion_to_its_size() {
-    const COUNT: usize = 20_000;
-    let mut store = SlowStore::default();
-    let mut machine = StateMachine::open(PARTITION, 1, &store).unwrap();
-    let mut index = 0;
-    let mut apply = |command: Command, store: &mut SlowStore| {
-        index += 1;
-        let at = Position { term: 1, index };
-        machine.apply(at, &command, store).unwrap();
-        machine.save(store);
-        machine.garbage_at()
-    };
-    apply(Command::StartIncarnation { origin: ORIGIN }, &mut store);
-    let mut write = |key: String, op: WriteOp, store: &mut SlowStore| {
-        let command = Command::Write {
-            clock: Timestamp::ZERO,
-            rules: rules(false),
-            writes: vec![Write::new(Bytes::from(key), op)],
-        };
-        apply(command, store)
-    };
-    let members = |numbers: std::ops::Range<usize>| WriteOp::ChangeSet {
+fn members(numbers: std::ops::Range<usize>) -> WriteOp {
+    WriteOp::ChangeSet {
         add: numbers
             .map(|number| format!("{number:06}").into())
             .collect(),
         remove: Vec::new(),
-    };
-    write("set".to_owned(), members(0..COUNT), &mut store);
-    for number in 0..COUNT {
-        write(
-            format!("key-{number}"),
-            WriteOp::Delete { context: None },
-            &mut store,
-        );
     }
-    write(
-        "set".to_owned(),
-        WriteOp::Clear(Collection::Set),
-        &mut store,
-    );
-    // These stay. They must not be searched again and again.
-    write("set".to_owned(), members(0..COUNT / 2), &mut store);
-    let collected = [Dot {
-        origin: ORIGIN,
-        number: u64::MAX,
-    }];
-    let collect = Command::Collect {
-        collected: collected.into_iter().collect(),
-        at: Timestamp {
-            micros: 1_000_000,
-            logical: 0,
-        },
-    };
-    let mut garbage_at = apply(collect, &mut store);
-    store.passed.set(0);
-    while garbage_at.is_some_and(|at| at.0 <= 1_000_000) {
-        garbage_at = apply(Command::Sweep, &mut store);
+}
+
+const CLEAR: WriteOp = WriteOp::Clear(Collection::Set);
+const DELETE: WriteOp = WriteOp::Delete { context: None };
+
+fn put(part: Part, value: Bytes) -> WriteOp {
+    WriteOp::Change(Box::new(KeyChange {
+        put: vec![(part, value)],
+        ..KeyChange::default()
+    }))
+}
+
+/// The work of deleting grows with what is deleted, not with its square.
+#[test]
+fn a_large_delete_costs_in_proportion_to_its_size() {
+    const COUNT: usize = 20_000;
+    for level in [1, LEVEL] {
+        let mut region = Region::at_level(level);
+        region.write("set".into(), members(0..COUNT), false);
+        for number in 0..COUNT {
+            region.write(format!("key-{number}"), DELETE, false);
+        }
+        region.write("set".into(), CLEAR, false);
+        // These stay. They must not be searched again and again.
+        region.write("set".into(), members(0..COUNT / 2), false);
+        region.collect();
+        let mut passed = 0;
+        while region.is_sweep_due() {
+            passed += region.cost_of(&Command::Sweep);
+        }
+        assert!((COUNT..10 * COUNT).contains(&passed), "{passed}");
     }
-    let passed = store.passed.get();
-    assert!(passed > COUNT, "{passed}");
-    assert!(passed < 10 * COUNT, "{passed}");
+}
+
+#[test]
+fn a_sweep_takes_many_cleared_collections_and_never_passes_those_that_have_gone() {
+    let mut region = Region::at_level(LEVEL);
+    for round in 0..50 {
+        for number in 0..30 {
+            let key = format!("{round}-{number}");
+            region.write(key.clone(), members(0..9), false);
+            region.write(key, CLEAR, false);
+        }
+        assert_eq!(region.cost_of(&Command::Sweep), 30 * 9);
+        assert!(!region.is_sweep_due());
+    }
+}
+
+#[test]
+fn sweeps_are_short_and_the_same_whatever_a_replica_remembers() {
+    let mut region = Region::at_level(LEVEL);
+    for (key, count) in [("a", 700), ("b", 9), ("c", 3_000), ("d", 400)] {
+        region.write(key.into(), members(0..count), false);
+        region.write(key.into(), CLEAR, false);
+        region.write(key.into(), members(0..count * 2 / 3), false);
+    }
+    let mut sweeps = 0;
+    while region.is_sweep_due() {
+        let mut other = region.reopened();
+        assert!(region.cost_of(&Command::Sweep) <= SWEEP_BUDGET);
+        other.apply(&Command::Sweep);
+        assert!(region.store.values == other.store.values);
+        sweeps += 1;
+    }
+    assert_eq!(sweeps, 9);
+    let records = region.store.values.iter();
+    let records =
+        records.filter(|((space, _), value)| *space == ColumnFamily::Records && value.is_some());
+    assert_eq!(records.count(), 4 + 466 + 6 + 2_000 + 266);
+}
+
+#[test]
+fn a_second_clear_is_swept_from_the_first_member_on() {
+    let mut region = Region::at_level(LEVEL);
+    for _ in 0..2 {
+        region.write("set".into(), members(0..2_000), false);
+        region.write("set".into(), CLEAR, false);
+        region.apply(&Command::Sweep);
+    }
+    region.collect();
+    while region.is_sweep_due() {
+        region.apply(&Command::Sweep);
+    }
+    let key = RecordKey::new(Bytes::from("set"), Part::Member(Bytes::from("000000")));
+    let stored = region
+        .store
+        .get(ColumnFamily::Records, &key.stored(PARTITION.keyspace));
+    assert_eq!(stored, Ok(None));
+}
+
+#[test]
+fn deadlines_that_have_gone_are_not_read_again() {
+    let mut region = Region::at_level(LEVEL);
+    let expire = |millis: u64| put(Part::Expiry, millis.to_be_bytes().to_vec().into());
+    for number in 1..=1_000 {
+        region.write(number.to_string(), expire(number), false);
+    }
+    region.store.passed.set(0);
+    for number in 1..=1_000 {
+        assert_eq!(region.machine.first_deadline(), Some(Wall(number * 1_000)));
+        region.write(number.to_string(), expire(1 << 40), false);
+    }
+    assert_eq!(region.machine.first_deadline(), Some(Wall(1_000 << 40)));
+    assert!(region.store.passed.get() <= 2_000);
+}
+
+#[test]
+fn a_listing_does_not_pass_what_the_engine_keeps_of_swept_keys() {
+    let mut region = Region::at_level(LEVEL);
+    for number in 0..20_000 {
+        region.write(number.to_string(), put(Part::Value, Bytes::new()), false);
+        if number >= 3 {
+            region.write(number.to_string(), DELETE, false);
+        }
+    }
+    region.collect();
+    while region.is_sweep_due() {
+        region.apply(&Command::Sweep);
+    }
+    region.store.passed.set(0);
+    let query = NamesQuery {
+        from: Token(0),
+        keys_max: 10,
+        records_max: 100,
+        key_records_max: 100,
+    };
+    let page = key_names(PARTITION, 1, query, KeyTime::default(), &region.store).unwrap();
+    assert_eq!((page.names.len(), page.next), (3, None));
+    let passed = region.store.passed.get();
+    assert!(passed < 2 * usize::from(crate::DIGEST_LEAVES), "{passed}");
 }

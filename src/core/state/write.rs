@@ -220,7 +220,7 @@ impl StateMachine {
             let ahead = timestamp.micros.saturating_sub(now.micros);
             let kept_until = Wall(key.expires.0.saturating_add(ahead));
             let expires = names::idempotency_expires(self.partition, kept_until, key.id);
-            self.garbage.add(expires, store);
+            self.garbage.responses.add(expires, store);
             let response = Response {
                 written,
                 hash: Feature::WriteHash
@@ -634,7 +634,7 @@ impl StateMachine {
             ahead,
         };
         let entry = names::cleared(self.partition, &key.stored(self.partition.keyspace));
-        self.garbage.add(entry, store);
+        self.garbage.cleared.add(entry, store);
         self.put(key, Some(&Record::Clear(clear)), change, store)
     }
 }

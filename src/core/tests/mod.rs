@@ -2,6 +2,7 @@
 //! `tests/cluster` look for unknown ones.
 
 mod anti_entropy;
+mod cleanup;
 mod clock_errors;
 mod deletes;
 mod feed;
@@ -367,6 +368,7 @@ impl Cluster {
             root: region.machine.digest().root(),
             garbage_at: region.machine.garbage_at(),
             first_deadline: region.machine.first_deadline(),
+            sweeps: region.machine.sweep_progress(),
         };
         region.replicator.on_state(now, &local, &mut effects);
         self.run_effects(id, effects);

@@ -1,6 +1,7 @@
 //! The objects of a partition that were used last, and what the store does not have of them yet.
 
 mod aside;
+mod expiring;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use crate::sizes::Sizes;
 use crate::watches::Watches;
 
 use aside::Aside;
+use expiring::Expiring;
 
 /// To free more memory than this, in bytes, takes long.
 const DISCARDED_BYTES_MIN: usize = 1 << 20;
@@ -99,6 +101,7 @@ pub(crate) struct Cache {
     /// How many records the current batch has read.
     records_read: usize,
     aside: Aside,
+    expiring: Expiring,
     index: KeyIndex,
     pub(crate) flushes: Flushes,
     pub(crate) watches: Watches,
@@ -114,6 +117,7 @@ impl Cache {
         self.memory.discard(bytes, entries);
         self.unapplied.clear();
         self.aside = Aside::default();
+        self.expiring = Expiring::default();
         self.index = KeyIndex::default();
         self.flushes = Flushes::default();
         self.watches.clear();
@@ -288,6 +292,7 @@ impl Cache {
             if let Some(update) = &mut update {
                 self.aside.order_before(&key, &mut update.parts);
                 self.index.add(&key);
+                self.expiring.on_written();
                 entry.written = self.number;
                 written.push(key.clone());
             }

@@ -4,11 +4,18 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sterna_core::Token;
-use sterna_core::state::{KeyName, key_names};
+use sterna_core::state::{KeyName, NamesPage, NamesQuery, key_names};
 
 use super::Db;
 use crate::databases::client_key;
 use crate::error::Result;
+use crate::object::Need;
+use crate::value::Value;
+
+/// A page reads so many records for each key that it may have. Those of deleted and expired keys count, too.
+const RECORDS_PER_KEY: usize = 10;
+/// It may always read so many.
+const RECORDS_MIN: usize = 1_024;
 
 /// Which databases a command means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,18 +31,16 @@ impl Db<'_> {
         self.cache.check_unlocked()?;
         let database = (databases == Databases::Current).then_some(self.database);
         let flush = self.cache.flushes.resume(database);
-        let found = key_names(
-            self.partition,
-            1,
-            (flush.next, most),
-            self.source.time,
-            self.source.store,
-        )?;
-        let next = next_page(&found, most);
+        let NamesPage {
+            names,
+            unknown,
+            next,
+        } = self.stored_names(flush.next, most)?;
         if let Some(next) = next {
             self.cache.flushes.pause(database, next);
         }
-        let found = found.into_iter().map(|name| name.key).chain(flush.written);
+        let found = names.into_iter().map(|name| name.key);
+        let found = found.chain(unknown).chain(flush.written);
         let all: BTreeSet<Bytes> = found.chain(self.cache.unapplied().cloned()).collect();
         for stored in all {
             if databases == Databases::All || self.unstored(&stored).is_some() {
@@ -47,35 +52,32 @@ impl Db<'_> {
     }
 
     /// Up to `most` keys of the current database, in the order of their tokens, from one on. Returns the token to go on with, if there
-    /// may be more. Keys whose tokens have the same upper 52 bits are never separated.
+    /// may be more. A page may be short, or empty. Keys whose tokens have the same upper 52 bits are never separated.
     pub(crate) fn names(
         &mut self,
         from: Token,
         most: usize,
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
         self.check_all_keys()?;
-        let found = key_names(
-            self.partition,
-            1,
-            (from, most),
-            self.source.time,
-            self.source.store,
-        )?;
-        let next = next_page(&found, most);
+        let page = self.stored_names(from, most)?;
+        let next = page.next;
         let is_in_page = |token: Token| token >= from && next.is_none_or(|next| token < next);
-        let changed: BTreeSet<Bytes> = self.cache.unapplied().cloned().collect();
+        // The cache knows these, or loads them aside.
+        let unapplied = self.cache.unapplied().cloned();
+        let cached: BTreeSet<Bytes> = unapplied.chain(page.unknown).collect();
         let mut names: Vec<KeyName> = Vec::new();
-        for name in found {
-            if !changed.contains(&name.key) && name.key_type.is_some() {
+        for name in page.names {
+            if !cached.contains(&name.key) && name.key_type.is_some() {
                 names.extend(self.unstored(&name.key).map(|key| KeyName { key, ..name }));
             }
         }
-        for stored in changed {
+        for stored in cached {
             let (token, Some(key)) = (Token::of(&stored), self.unstored(&stored)) else {
                 continue;
             };
             if is_in_page(token)
-                && let key_type @ Some(_) = self.key_type(&key)?
+                && let object = self.cache.object(&stored, Need::HEAD, &self.source)?
+                && let key_type @ Some(_) = object.value().map(Value::key_type)
             {
                 names.push(KeyName {
                     token,
@@ -88,15 +90,21 @@ impl Db<'_> {
         Ok((names, next))
     }
 
+    /// A page of the keys that the store has, in all databases.
+    fn stored_names(&self, from: Token, most: usize) -> Result<NamesPage> {
+        let query = NamesQuery {
+            from,
+            keys_max: most,
+            records_max: most.saturating_mul(RECORDS_PER_KEY).max(RECORDS_MIN),
+            key_records_max: self.source.sizes.large,
+        };
+        let (time, store) = (self.source.time, self.source.store);
+        Ok(key_names(self.partition, 1, query, time, store)?)
+    }
+
     /// The key in the current database that is stored like this. `None` if it is in another one.
     fn unstored(&self, stored: &Bytes) -> Option<Bytes> {
         let (database, key) = client_key(stored);
         (database == self.database).then_some(key)
     }
-}
-
-/// The token after a page of up to `most` keys, if more may follow.
-fn next_page(found: &[KeyName], most: usize) -> Option<Token> {
-    let last = found.last().filter(|_| found.len() >= most)?;
-    ((last.token.0 >> 12) + 1).checked_mul(1 << 12).map(Token)
 }

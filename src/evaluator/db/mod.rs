@@ -403,6 +403,7 @@ impl<'a> Db<'a> {
             published: self.published,
             is_loading: self.cache.is_loading(),
             is_removing: self.cache.is_removing(),
+            is_sweeping: self.cache.is_sweeping(),
             retries_deferred: self.cache.take_retry(),
         }
     }

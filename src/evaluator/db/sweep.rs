@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::state::{Keep, KeyType, KeyUpdate, KeyView, Sweepable, Ttl, expired_keys};
+use sterna_core::state::{Keep, KeyType, KeyUpdate, KeyView, Sweepable, Ttl};
 use sterna_core::{Feature, KeyChange};
 
 use super::Db;
@@ -11,43 +11,57 @@ use crate::error::{Error, Result};
 use crate::object::Need;
 use crate::value::Value;
 
-/// The most expired keys that one batch deletes.
-const KEYS_MAX: usize = 1_000;
-/// After it has read so many records, a batch deletes no further keys.
-const RECORDS_FULL: usize = 10_000;
+/// A batch deletes no further keys when it has read so many records for each that it may delete.
+const RECORDS_PER_KEY: usize = 16;
 
 impl Db<'_> {
-    /// Removes what has expired of some keys, and their expiries. Must be called before any program has changed something.
+    /// Deletes the next expired keys. Must be called before any program has changed something.
     pub(crate) fn sweep(&mut self, sweepable: &Sweepable) -> Result<()> {
-        let due = expired_keys(self.partition, sweepable, KEYS_MAX, self.source.store)?;
-        if due.is_empty() {
-            return Ok(());
-        }
+        let (mut after, most) = self.cache.resume_sweep();
+        let (keyspace, store) = (self.partition.keyspace, self.source.store);
+        // One more shows whether any are left.
+        let due = sweepable.due(self.partition, after.as_ref(), most + 1, store)?;
         // Perhaps these no longer expire.
-        let unapplied: BTreeSet<Bytes> = self.cache.unapplied().cloned().collect();
+        let mut unapplied = BTreeSet::new();
+        if most > 0 && !due.is_empty() {
+            unapplied.extend(self.cache.unapplied().cloned());
+        }
         let mut records = 0;
-        for key in due.into_iter().filter(|key| !unapplied.contains(key)) {
-            if records + self.cache.records_read() >= RECORDS_FULL {
+        let records_full = self.cache.records_read() + most * RECORDS_PER_KEY;
+        for (number, deadline) in due.into_iter().enumerate() {
+            let is_full = number == most || records + self.cache.records_read() >= records_full;
+            if let Some(after) = after.take_if(|_| is_full) {
+                self.cache.pause_sweep(after);
                 break;
             }
-            let view = self.source.view(&key)?;
-            let key_type = match self.visible_type(&key, &view, &mut records) {
-                Err(Error::Deferred) => continue,
-                found => found?,
-            };
-            if view.has_passed() && key_type.is_some() && !Feature::KeyLife.is_in(self.level) {
-                // A region with a higher level has written it again, and will sweep it. This one could only delete all of it.
-                continue;
+            let key = &deadline.key;
+            if !unapplied.contains(key) && sweepable.is_stable(keyspace, key, store)? {
+                self.sweep_key(key, &mut records)?;
             }
-            let update = KeyUpdate {
-                time: self.source.time,
-                keep: key_type.map_or(Keep::Nothing, Keep::Only),
-                ttl: Ttl::Swept,
-                parts: KeyChange::default(),
-            };
-            self.cache.forget(&key);
-            self.swept.push(update.into_write(key, self.level));
+            after = Some(deadline);
         }
+        Ok(())
+    }
+
+    /// Removes what has expired of a key, and its expiry. A key that must be loaded first is left to the next pass.
+    fn sweep_key(&mut self, key: &Bytes, records: &mut usize) -> Result<()> {
+        let view = self.source.view(key)?;
+        let key_type = match self.visible_type(key, &view, records) {
+            Err(Error::Deferred) => return Ok(()),
+            found => found?,
+        };
+        if view.has_passed() && key_type.is_some() && !Feature::KeyLife.is_in(self.level) {
+            // A region with a higher level has written it again, and will sweep it. This one could only delete all of it.
+            return Ok(());
+        }
+        let update = KeyUpdate {
+            time: self.source.time,
+            keep: key_type.map_or(Keep::Nothing, Keep::Only),
+            ttl: Ttl::Swept,
+            parts: KeyChange::default(),
+        };
+        self.cache.forget(key);
+        self.swept.push(update.into_write(key.clone(), self.level));
         Ok(())
     }
 

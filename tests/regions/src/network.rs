@@ -384,6 +384,7 @@ fn local(machine: &StateMachine) -> Local<'_> {
         root: machine.digest().root(),
         garbage_at: machine.garbage_at(),
         first_deadline: machine.first_deadline(),
+        sweeps: machine.sweep_progress(),
     }
 }
 

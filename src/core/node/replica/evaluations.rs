@@ -28,7 +28,7 @@ const BATCH_MAX: usize = 16;
 const BATCH_BYTES_FULL: usize = 4 << 20;
 /// A program waits at most this long for something to take. Then its client must ask again, because it may have left.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// How often some expired keys are deleted.
+/// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
 /// After so many merges, a batch of programs comes first.
 const MERGES_MAX: usize = 8;
@@ -99,6 +99,7 @@ struct Removing {
 
 /// The programs of a partition.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Evaluations {
     partition: PartitionId,
     queue: VecDeque<Pending>,
@@ -121,7 +122,11 @@ pub(super) struct Evaluations {
     last: Option<Position>,
     /// The number of the last batch whose effects are applied.
     applied: u64,
+    /// The entry before the last cleanups in a row, and the last of these. No batch waits for them.
+    cleanups: Option<(Position, Position)>,
     swept_at: Time,
+    /// See [`Evaluation`].
+    is_sweeping: bool,
     /// Merges since the last batch began.
     merges: usize,
 }
@@ -142,7 +147,9 @@ impl Evaluations {
             term: 0,
             last: None,
             applied: 0,
+            cleanups: None,
             swept_at: Time(0),
+            is_sweeping: false,
             merges: 0,
         }
     }
@@ -185,6 +192,17 @@ impl Evaluations {
         self.merges += 1;
     }
 
+    /// A command that changes nothing visible is in the log, after the entry `before`.
+    pub(super) fn on_cleanup_proposed(&mut self, before: Position, position: Position) {
+        self.cleanups = Some((self.without_cleanups(before), position));
+    }
+
+    /// The last entry that is no cleanup, in a log with this end.
+    fn without_cleanups(&self, end: Position) -> Position {
+        let at_end = self.cleanups.filter(|(_, last)| *last == end);
+        at_end.map_or(end, |(before, _)| before)
+    }
+
     /// Begins the next batch, if there is something to do, and the evaluator knows or can read everything in the log.
     pub(super) fn begin(
         &mut self,
@@ -196,15 +214,17 @@ impl Evaluations {
         let applied = local.state;
         let now = turn.present.time;
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
-        let has_slice = self.is_loading || self.is_removing && self.running.is_empty();
+        let has_slice =
+            self.is_loading || (self.is_removing || self.is_sweeping) && self.running.is_empty();
         let has_work =
             !self.queue.is_empty() || is_sweep_due || has_slice || self.has_many_changes();
         let is_busy = self.is_evaluating() || self.running.len() >= RUNNING_MAX;
         let is_cache_valid = self.changed.is_some() && self.term == raft.term();
-        let store_has_log = applied.last_applied.index == raft.last().index
-            && applied.last_applied.term == raft.term();
-        // After any other entry, no batch begins until that is applied. So all unapplied entries are batches, too.
-        let cache_has_log = is_cache_valid && self.last == Some(raft.last());
+        let last = self.without_cleanups(raft.last());
+        let store_has_log =
+            applied.last_applied.index >= last.index && applied.last_applied.term == raft.term();
+        // After any other entry, no batch begins until that is applied. So all unapplied entries are batches or cleanups.
+        let cache_has_log = is_cache_valid && self.last == Some(last);
         let is_current = store_has_log || cache_has_log;
         if is_busy || !has_work || !is_current {
             return;
@@ -238,7 +258,7 @@ impl Evaluations {
             applied: self.applied,
             sweep: replicator
                 .sweepable(time.now, local)
-                .filter(|_| is_sweep_due),
+                .filter(|_| is_sweep_due || self.is_sweeping),
             is_space_low: turn.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
             value_bytes_max: layout.limits.value_bytes_max,
@@ -311,6 +331,7 @@ impl Evaluations {
             }
         }
         (self.is_loading, self.is_removing) = (evaluation.is_loading, evaluation.is_removing);
+        self.is_sweeping = evaluation.is_sweeping;
         let retried = evaluation.retries_deferred.then_some(&mut self.deferred);
         let retried = retried.map(std::mem::take).unwrap_or_default();
         // Those that were not evaluated need not wait for the effects of the others.

@@ -238,7 +238,11 @@ impl Replica {
         } else {
             self.raft.as_mut()
         };
+        let before = raft.as_ref().map(|raft| raft.last());
         let proposed = raft.and_then(|raft| raft.propose(encode(command)).ok());
+        if let Some((before, position)) = before.zip(proposed).filter(|_| command.is_cleanup()) {
+            self.evaluations.on_cleanup_proposed(before, position);
+        }
         if proposed.is_some() && matches!(command, Command::Merge { .. } | Command::Repair { .. }) {
             self.evaluations.on_merge_proposed();
         }

@@ -561,3 +561,42 @@ fn a_removal_that_the_evaluator_has_forgotten_is_not_acknowledged() {
     cluster.advance(100 * MILLISECOND);
     assert_eq!(cluster.outcome(request), Some(Outcome::Unknown));
 }
+
+#[test]
+fn sweeps_follow_each_other_and_no_batch_waits_for_them() {
+    let mut cluster = start(&[A], &[]);
+    let members = WriteOp::ChangeSet {
+        add: (0..2_000).map(|it| it.to_string().into()).collect(),
+        remove: Vec::new(),
+    };
+    let writes = [members, WriteOp::Clear(crate::Collection::Set)];
+    let writes = writes.map(|op| Write::new(KEY, op)).into();
+    cluster.pause_writer(A);
+    cluster.send_program(A);
+    cluster.evaluate(A, Evaluation { writes, ..reads(1) });
+    let machine = cluster.machine(A);
+    let ops = machine.unapplied.take().unwrap();
+    let applied = machine.write(ops);
+    cluster.pause_writer(A);
+    cluster.input(A, Input::Applied(applied));
+    assert_eq!(cluster.machine(A).unapplied.as_ref().unwrap().len(), 1);
+    cluster.send_program(A);
+    cluster.evaluate(A, reads(1));
+    cluster.resume_writer(A);
+    let applied = cluster.machine(A).node.replicas[&PROGRAMS].applied();
+    assert_eq!(applied.sweeps.sweeps, 4);
+}
+
+#[test]
+fn a_batch_follows_at_once_while_expired_keys_are_left() {
+    let mut cluster = start(&[A], &[]);
+    cluster.send_program(A);
+    let (first, _) = cluster.machine(A).batches[0];
+    let evaluation = Evaluation {
+        is_sweeping: true,
+        ..adds(1)
+    };
+    cluster.evaluate(A, evaluation);
+    cluster.send_program(A);
+    assert_eq!(cluster.machine(A).batches[0].0, first + 2);
+}

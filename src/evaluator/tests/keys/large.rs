@@ -6,13 +6,13 @@ use sterna_evaluator::Sizes;
 
 use crate::region::{Region, Regions, pipeline, program, shown, transaction, words};
 
-const NOW: u64 = 1_000_000_000_000;
+pub(crate) const NOW: u64 = 1_000_000_000_000;
 const ELEMENTS: usize = 20_000;
 /// Far fewer than [`ELEMENTS`]. A range of the index of keys is listed, too.
 const FEW_READS: usize = 1_200;
 
 /// Repeats the arguments of a command, with a number for each `#`.
-fn fill(region: &mut Region, command: &str, arguments: &str, count: usize) {
+pub(crate) fn fill(region: &mut Region, command: &str, arguments: &str, count: usize) {
     let numbers: Vec<usize> = (0..count).collect();
     for some in numbers.chunks(5_000) {
         let numbered = |number: &usize| arguments.replace('#', &number.to_string());

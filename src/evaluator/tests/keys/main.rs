@@ -1,6 +1,7 @@
 //! Tests the evaluator together with the state machine.
 #![cfg(test)]
 
+mod garbage;
 mod large;
 mod manual;
 mod random;

@@ -122,10 +122,12 @@ impl Regions {
         kind: Kind,
         delay: u64,
     ) -> SimResult {
-        // The evaluator knows the writes of its own batches, but nothing else that is not applied.
+        // The evaluator knows the writes of its own batches, but nothing else that is not applied. Cleanups do not matter to it.
         let is_known = self.leader(id)?.changed.is_some();
         let mut log = self.network.region(id)?.log.iter();
-        if !is_known || !log.all(|command| matches!(command, Command::Write { .. })) {
+        if !is_known
+            || !log.all(|command| matches!(command, Command::Write { .. }) || command.is_cleanup())
+        {
             self.commit_all(id)?;
         }
         self.make_time(delay)?;

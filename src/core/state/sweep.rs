@@ -1,0 +1,221 @@
+//! [`Command::Sweep`](super::Command::Sweep): deletes some of the garbage that is due. See [`super::collect`] for when it is.
+//!
+//! All replicas delete the same. So what ends a sweep is counted in stored records, never in time or in what a replica remembers.
+
+use std::ops::ControlFlow;
+
+use crate::part::{cleared_tags, stored_key};
+use crate::record::{Clear, Record};
+use crate::store::{ColumnFamily, Span, Store, StoreError, decode_value, save};
+use crate::{Feature, Part, RecordKey, Wall};
+
+use super::{StateMachine, entries, names};
+
+/// What one sweep spends on each kind of garbage, so that client writes need not wait long. See [`sweep_cost`].
+pub(crate) const SWEEP_BUDGET: usize = 512;
+/// The cost of finding the members of a cleared collection.
+const CLEAR_COST: usize = 4;
+
+/// What it costs to sweep a record of this size, in bytes.
+pub(super) fn sweep_cost(part: &Part, bytes: usize) -> usize {
+    if matches!(part, Part::Clear(_)) {
+        CLEAR_COST
+    } else {
+        1 + bytes / 4_096
+    }
+}
+
+/// Lets the leader pace its sweeps. The numbers count from when the partition was opened.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SweepProgress {
+    /// The sweeps that were applied.
+    pub(crate) sweeps: usize,
+    /// Whether the last of them has left garbage that is due.
+    pub(crate) is_behind: bool,
+    /// What it would cost to sweep all that other commands have written.
+    pub(crate) written: usize,
+}
+
+/// Up to level 6: how far the members of a cleared collection were searched. Nothing before this point is covered by the clear, because
+/// what it covers is never written again. So this saves time, but changes no result.
+#[derive(Clone, Debug)]
+pub(super) struct SweptMembers {
+    /// The entry of the garbage index that led to the clear.
+    entry: Vec<u8>,
+    clear: Clear,
+    /// The name of the last record that was read.
+    upto: Vec<u8>,
+}
+
+impl StateMachine {
+    /// Deletes some garbage.
+    pub(super) fn sweep(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
+        let before = self.progress;
+        self.sweep_records(store)?;
+        self.sweep_responses(store)?;
+        let mut budget = SWEEP_BUDGET;
+        while budget > 0
+            && let Some(entry) = self.garbage.cleared.first().map(<[u8]>::to_vec)
+        {
+            if self.sweep_cleared(&entry, &mut budget, store)? {
+                self.garbage.cleared.remove(entry, store);
+                self.garbage.cleared.refill(store)?;
+            }
+            if !self.has_bounded_sweeps() {
+                break;
+            }
+        }
+        self.garbage.refill(store)?;
+        let now = Wall(self.state.coverage.collected_at.micros);
+        self.progress = SweepProgress {
+            sweeps: before.sweeps + 1,
+            is_behind: self.garbage_at().is_some_and(|at| at <= now),
+            written: before.written,
+        };
+        Ok(())
+    }
+
+    /// Otherwise a sweep takes one cleared collection, and counts only what it deletes, whatever its size.
+    fn has_bounded_sweeps(&self) -> bool {
+        Feature::BoundedSweep.is_in(self.state.level)
+    }
+
+    /// Deletes tombstones and expired versions.
+    fn sweep_records(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
+        let now = Wall(self.state.coverage.collected_at.micros);
+        let later = Wall(now.0.saturating_add(1));
+        let due = names::garbage_until(self.partition, now);
+        let mut spent = 0;
+        for name in self.garbage.records.entries(due, SWEEP_BUDGET, store)? {
+            if spent >= SWEEP_BUDGET && self.has_bounded_sweeps() {
+                break;
+            }
+            let stored = names::record_of_garbage(&name).unwrap_or_default().to_vec();
+            self.garbage.records.remove(name, store);
+            let Some(key) = RecordKey::of_stored(&stored) else {
+                continue;
+            };
+            let record = self.load(&key, store)?;
+            spent += sweep_cost(&key.part, record.as_ref().map_or(0, Record::size));
+            // Without their clear, members that are not deleted yet would come back.
+            let has_members = matches!(key.part, Part::Clear(_)) && {
+                let cleared = names::cleared(self.partition, &stored);
+                store.get(ColumnFamily::Meta, &cleared)?.is_some()
+            };
+            let is_too_new = record
+                .as_ref()
+                .is_some_and(|it| self.is_too_new_to_expire(it));
+            let left = if is_too_new || has_members {
+                record
+            } else {
+                record.and_then(|record| record.collect(&self.state.coverage))
+            };
+            self.replace(&key, left.as_ref(), later, store)?;
+            // Check again later what cannot be deleted yet.
+            if let Some(at) = left.and_then(|left| left.garbage_at(later)) {
+                let again = names::garbage(self.partition, at.max(later), &stored);
+                self.garbage.records.add(again, store);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a version that was written after the last collection expires before its time. That time may be from clocks that
+    /// were far ahead, so the version may still be live. The next collection covers it.
+    fn is_too_new_to_expire(&self, record: &Record) -> bool {
+        let Record::Siblings(siblings) = record else {
+            return false;
+        };
+        let coverage = &self.state.coverage;
+        let at = Wall(coverage.collected_at.micros);
+        let mut expired = siblings.versions.iter().filter(|one| !one.is_live(at));
+        Feature::ExpiryByClock.is_in(self.state.level)
+            && expired.any(|version| !coverage.collected.covers(version.dot))
+    }
+
+    /// Deletes expired responses to writes with idempotency keys.
+    fn sweep_responses(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
+        let due = names::idempotency_expired(self.partition, self.state.responses_until());
+        for name in self.garbage.responses.entries(due, SWEEP_BUDGET, store)? {
+            let response = names::idempotency(self.partition, names::id_of(&name));
+            store.set(ColumnFamily::Meta, response, None);
+            self.garbage.responses.remove(name, store);
+        }
+        Ok(())
+    }
+
+    /// Deletes members or fields of a cleared collection until the budget is spent. Returns whether none are left.
+    fn sweep_cleared(
+        &mut self,
+        entry: &[u8],
+        budget: &mut usize,
+        store: &mut impl Store,
+    ) -> Result<bool, StoreError> {
+        let is_bounded = self.has_bounded_sweeps();
+        let stored = names::record_of_cleared(entry).unwrap_or_default();
+        let Some(key) = RecordKey::of_stored(stored) else {
+            return Ok(true);
+        };
+        let (Part::Clear(collection), Some(Record::Clear(clear))) =
+            (&key.part, self.load(&key, store)?)
+        else {
+            return Ok(true);
+        };
+        let mut upto: Option<Vec<u8>> = if is_bounded {
+            let value = store.get(ColumnFamily::Meta, entry)?;
+            let value = value.filter(|value| !value.is_empty());
+            let upto = value.map(|value| decode_value(ColumnFamily::Meta, entry, &value));
+            upto.transpose()?
+        } else {
+            let swept = self.swept.take();
+            let swept = swept.filter(|swept| swept.entry == entry && swept.clear == clear);
+            swept.map(|swept| swept.upto)
+        };
+        let prefix = stored_key(self.partition.keyspace, &key.key);
+        let mut covered = Vec::new();
+        for &tag in cleared_tags(*collection) {
+            if *budget == 0 {
+                break;
+            }
+            let mut span = Span::prefix(&[prefix.as_slice(), &[tag]].concat());
+            if let Some(upto) = &upto {
+                span = span.after(upto);
+            }
+            let visit = |name: &[u8], record: Record| {
+                let Some(member) = RecordKey::of_stored(name) else {
+                    return ControlFlow::Continue(());
+                };
+                let left = record.clone().without_cleared(&clear);
+                let is_covered = left.as_ref() != Some(&record);
+                *budget = budget.saturating_sub(if is_bounded {
+                    sweep_cost(&member.part, name.len() + record.size())
+                } else {
+                    usize::from(is_covered)
+                });
+                covered.extend(is_covered.then_some((member, left)));
+                if *budget > 0 {
+                    return ControlFlow::Continue(());
+                }
+                upto = Some(name.to_vec());
+                ControlFlow::Break(())
+            };
+            entries(store, ColumnFamily::Records, &span, visit)?;
+        }
+        let now = Wall(self.state.closed_timestamp.micros);
+        for (key, left) in &covered {
+            self.replace(key, left.as_ref(), now, store)?;
+        }
+        let Some(upto) = upto.filter(|_| *budget == 0) else {
+            *budget = budget.saturating_sub(CLEAR_COST);
+            return Ok(true);
+        };
+        let entry = entry.to_vec();
+        if is_bounded {
+            // A later clear adds the entry again, without this.
+            save(store, ColumnFamily::Meta, entry, &upto);
+        } else {
+            self.swept = Some(SweptMembers { entry, clear, upto });
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,111 @@
+//! Reads the records of a partition in order, for listings, and leaves out what they do not need.
+//!
+//! The engine passes over deleted records one by one, and no limit of a listing sees them. So a walk reads only where the digest has
+//! a leaf: there is a record for each.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use crate::digest::DIGEST_LEAVES;
+use crate::store::{ColumnFamily, Span, StoreError};
+use crate::{PartitionId, Read, Token};
+
+use super::merge::{leaves_span, partition_span};
+use super::names;
+
+/// After so many records that a listing does not need, it seeks the next one that it may need. To read a few is faster.
+const STEPS_MAX: usize = 32;
+/// The most leaves whose records are read with one search.
+const LEAVES_MAX: u16 = 32;
+
+/// How a walk goes on after a record.
+pub(super) enum Next {
+    Record,
+    /// No record before this name is needed.
+    From(Vec<u8>),
+    Stop,
+}
+
+impl Next {
+    /// After all records of a stored key.
+    pub(super) fn after_key(key: &[u8]) -> Self {
+        Span::prefix(key).to.map_or(Self::Stop, Self::From)
+    }
+}
+
+/// Visits the records of a partition, of `partitions` in its keyspace, from a name on. The visitor also gets the number of records that
+/// were read so far.
+pub(super) fn walk(
+    (partition, partitions): (PartitionId, u16),
+    from: &[u8],
+    store: &(impl Read + ?Sized),
+    mut visit: impl FnMut(&[u8], &Bytes, usize) -> Result<Next, StoreError>,
+) -> Result<(), StoreError> {
+    let all = partition_span(partition, partitions);
+    let mut needed = from.max(all.from.as_slice()).to_vec();
+    let mut read = 0;
+    while all.contains(&needed) {
+        let leaf = token_of(&needed).leaf_index(partition.range(partitions).1, DIGEST_LEAVES);
+        let Some(leaves) = next_leaves(partition, leaf, store)? else {
+            break;
+        };
+        let span = leaves_span(partition, partitions, leaves).starting_at(&needed);
+        let (mut steps, mut end) = (0, None);
+        store.range(ColumnFamily::Records, &span, &mut |name, stored| {
+            read += 1;
+            if name < needed.as_slice() {
+                steps += 1;
+            } else {
+                steps = 0;
+                match visit(name, stored, read) {
+                    Ok(Next::Record) => {}
+                    Ok(Next::From(name)) => needed = name,
+                    Ok(Next::Stop) => end = Some(Ok(())),
+                    Err(error) => end = Some(Err(error)),
+                }
+            }
+            if steps < STEPS_MAX && end.is_none() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        match (end, span.to) {
+            (Some(end), _) => return end,
+            (None, _) if steps == STEPS_MAX => {}
+            (None, Some(to)) => needed = to,
+            (None, None) => break,
+        }
+    }
+    Ok(())
+}
+
+/// The token in the name of a record, or the lowest one with a name that begins like this.
+fn token_of(name: &[u8]) -> Token {
+    let mut token = [0; 8];
+    for (to, byte) in token.iter_mut().zip(name.iter().skip(size_of::<u32>())) {
+        *to = *byte;
+    }
+    Token(u64::from_be_bytes(token))
+}
+
+/// The first and the last of the next leaves in a row that have records.
+fn next_leaves(
+    partition: PartitionId,
+    from: u16,
+    store: &(impl Read + ?Sized),
+) -> Result<Option<(u16, u16)>, StoreError> {
+    let mut found: Option<(u16, u16)> = None;
+    let span = names::leaves(partition, &(from..DIGEST_LEAVES));
+    store.range(ColumnFamily::Meta, &span, &mut |name, _| {
+        let leaf = names::leaf_of(name);
+        let (first, last) = found.get_or_insert((leaf, leaf));
+        if leaf > *last + 1 || leaf - *first >= LEAVES_MAX {
+            return ControlFlow::Break(());
+        }
+        *last = leaf;
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}

@@ -1,0 +1,81 @@
+//! How fast expired keys go, and what deleted and expired data costs a scan.
+
+use sterna_core::evaluation::Program;
+use sterna_evaluator::Sizes;
+
+use crate::large::{NOW, fill};
+use crate::region::{Region, pipeline, program, shown, words};
+
+const LATER: u64 = NOW + 2_000_000;
+
+/// Sets keys that expire in the same millisecond, before [`LATER`].
+fn expiring(prefix: &str, count: usize) -> Program {
+    pipeline((0..count).map(|number| words(&format!("SET {prefix}{number} v PX 1000"))))
+}
+
+/// Scans all keys. Returns them, and the most records that a batch has read.
+fn scan(region: &mut Region) -> (Vec<String>, usize) {
+    let (mut keys, mut cursor, mut most) = (Vec::new(), "0".to_owned(), 0);
+    loop {
+        let reply = region.attempt(LATER, &program(0, &format!("SCAN {cursor}")));
+        most = most.max(region.reads.take());
+        let Some(reply) = reply else { continue };
+        let reply = shown("SCAN", &reply);
+        let mut found = reply.split(' ').map(str::to_owned);
+        cursor = found.next().unwrap();
+        keys.extend(found);
+        if cursor == "0" {
+            keys.sort();
+            return (keys, most);
+        }
+    }
+}
+
+#[test]
+fn expired_keys_go_in_short_steps_and_as_fast_as_keys_are_written() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    region.finish(NOW, &expiring("old", 3_000));
+    // The writer lags, so that only the first batch has a step of its own.
+    region.lag();
+    for round in 0..3 {
+        let programs = vec![expiring(&format!("new{round}-"), 1_000)];
+        assert!(region.evaluate(LATER, programs, true).is_sweeping);
+    }
+    assert!(!region.evaluate(LATER, Vec::new(), true).is_sweeping);
+    region.catch_up();
+    assert_eq!(region.copy().run(NOW, "DBSIZE"), "3000", "only new ones");
+    let mut steps = 1;
+    while region.evaluate(2 * LATER, Vec::new(), true).is_sweeping {
+        steps += 1;
+    }
+    assert_eq!(steps, 3_000_usize.div_ceil(256));
+}
+
+#[test]
+fn a_step_of_a_scan_reads_little_of_what_has_gone() {
+    const COUNT: usize = 20_000;
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    fill(&mut region, "MSET", "deleted# v", COUNT);
+    fill(&mut region, "DEL", "deleted#", COUNT);
+    region.finish(NOW, &expiring("expired", 5_000));
+    for key in ["cleared", "expired", "again"] {
+        fill(&mut region, &format!("SADD {key}"), "m#", COUNT);
+    }
+    for command in [
+        "DEL cleared again",
+        "PEXPIRE expired 1000",
+        "SADD again z",
+        "SET live v",
+    ] {
+        region.run(NOW, command);
+    }
+    region.restart();
+    region.reads.set(0);
+    let (keys, most) = scan(&mut region);
+    assert_eq!(keys, ["again", "live"]);
+    assert!(most < COUNT / 3, "{most}");
+    assert_eq!(region.run(LATER, "DBSIZE"), "2");
+    region.restart();
+    region.run(LATER, "FLUSHDB");
+    assert_eq!(region.copy().run(LATER, "RANDOMKEY"), "(nil)");
+}
