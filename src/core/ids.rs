@@ -76,18 +76,36 @@ impl Token {
     }
 }
 
+/// The data model of a keyspace. See [`PartitionId::kind`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyspaceKind {
+    /// Values, counters, sets and maps. The writes of clients go into the log as they are.
+    Http,
+    /// Redis keys. The leader evaluates programs, and logs their effects.
+    Redis,
+}
+
 /// A partition: a range of the tokens of one keyspace. Each has its own placement, Raft groups and digests.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct PartitionId {
     /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// The index, from 0. [`PartitionId::ONLY`] is the only partition of a keyspace; all others have the same number of them.
+    /// The index, from 0, or [`PartitionId::ONLY`]. It also says which kind the keyspace has.
     pub index: u16,
 }
 
 impl PartitionId {
-    /// The index of a partition that has all keys of its keyspace, however many partitions others have.
+    /// The index of the partition that has all keys of a Redis keyspace, however many partitions others have.
     pub const ONLY: u16 = u16::MAX;
+
+    /// The kind of its keyspace. It follows from the index, so that stored data can be read without the topology.
+    pub fn kind(self) -> KeyspaceKind {
+        if self.index == Self::ONLY {
+            KeyspaceKind::Redis
+        } else {
+            KeyspaceKind::Http
+        }
+    }
 
     /// Its index among the partitions of its keyspace, and their number, if others have `partitions`.
     pub fn range(self, partitions: u16) -> (u16, u16) {

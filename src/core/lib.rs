@@ -27,7 +27,7 @@ mod time;
 
 pub use causality::{Coverage, Dot, Origin, VersionVector};
 pub use digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode, Tree};
-pub use ids::{KeyspaceId, NodeId, PartitionId, RegionId, Token};
+pub use ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 pub use level::{FIRST_LEVEL, Feature, LEVEL, NO_LEVEL};
 pub use limits::Limits;
 pub use part::{Collection, Part, RecordKey};

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_core::{NodeId, PartitionId, RegionId, Token};
+use sterna_core::{KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 
 use super::score::Score;
 use super::topology::{Keyspace, NodeDescriptor, Region, Topology};
@@ -44,11 +44,12 @@ impl Placement {
                     keyspace: keyspace.id,
                     index,
                 };
-                let ranking = if index == PartitionId::ONLY {
+                let ranking = match partition.kind() {
+                    KeyspaceKind::Http => index,
                     // Otherwise all such keyspaces would be on the same nodes.
-                    Token::of(keyspace.name.as_bytes()).partition_index(topology.partitions)
-                } else {
-                    index
+                    KeyspaceKind::Redis => {
+                        Token::of(keyspace.name.as_bytes()).partition_index(topology.partitions)
+                    }
                 };
                 let regions = replicas_of(keyspace, &rankings, ranking);
                 for node in regions.iter().flat_map(|(_, nodes)| nodes) {

@@ -6,7 +6,7 @@ use sterna_consensus::ReplicaId;
 
 use crate::request::{Consistency, Operation, Request};
 use crate::state::Rules;
-use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Token};
+use crate::{Duration, KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 
 /// The cluster as one node sees it.
 #[derive(Clone, PartialEq, Debug)]
@@ -79,16 +79,16 @@ impl Layout {
         replicas.map_or(&[], Vec::as_slice)
     }
 
-    /// Whether all keys of a keyspace are in [`PartitionId::ONLY`], where programs are evaluated.
-    pub(super) fn has_one_partition(&self, keyspace: KeyspaceId) -> bool {
-        let keyspace = self.keyspaces.get(&keyspace);
-        keyspace.is_some_and(|keyspace| keyspace.replicas.contains_key(&PartitionId::ONLY))
+    /// The kind of a keyspace, if it exists.
+    pub(super) fn kind(&self, keyspace: KeyspaceId) -> Option<KeyspaceKind> {
+        let index = *self.keyspaces.get(&keyspace)?.replicas.keys().next()?;
+        Some(PartitionId { keyspace, index }.kind())
     }
 
     /// The partition that a request is about.
     pub(super) fn partition_of(&self, request: &Request) -> PartitionId {
         let index = match &request.operation {
-            _ if self.has_one_partition(request.keyspace) => PartitionId::ONLY,
+            _ if self.kind(request.keyspace) == Some(KeyspaceKind::Redis) => PartitionId::ONLY,
             Operation::Evaluate(_) | Operation::FeedWithKeyExpiry(_) => PartitionId::ONLY,
             Operation::Write(write) => Token::of(&write.key).partition_index(self.partitions),
             Operation::Read { key, .. } => Token::of(key).partition_index(self.partitions),

@@ -8,7 +8,7 @@ use crate::node::pending::{Pending, ReplyTo};
 use crate::node::replica::Replica;
 use crate::node::services::Turn;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, WriteOp};
-use crate::{Duration, NodeId, PartitionId, Time, Wall};
+use crate::{Duration, KeyspaceKind, NodeId, PartitionId, Time, Wall};
 
 /// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
 const RELAY_AFTER: Duration = Duration::from_millis(500);
@@ -40,7 +40,7 @@ impl Node {
         }
         let is_program = matches!(request.operation, Operation::Evaluate(_));
         let may_write = request.operation.may_write();
-        if may_write && is_program != layout.has_one_partition(request.keyspace) {
+        if may_write && is_program != (partition.kind() == KeyspaceKind::Redis) {
             return Err(Refusal::MergePolicy);
         }
         let Operation::Write(write) = &request.operation else {

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::record::{Clear, Record};
 use crate::request::Etag;
 use crate::store::{ColumnFamily, StoreError, decode_value, load};
-use crate::{Collection, Dot, Part, PartitionId, Read, RecordKey, VersionVector, Wall};
+use crate::{
+    Collection, Dot, KeyspaceKind, Part, PartitionId, Read, RecordKey, VersionVector, Wall,
+};
 
 use super::key_view::{KeyTime, KeyType, KeyView, PartValue, wall};
 use super::merge::partition_span;
@@ -290,7 +292,7 @@ struct Page<'a, S> {
 
 impl<S: Read> Page<'_, S> {
     fn has_objects(&self) -> bool {
-        self.partition.index == PartitionId::ONLY
+        self.partition.kind() == KeyspaceKind::Redis
     }
 
     /// Adds what a part of a key has now, unless the page has it.

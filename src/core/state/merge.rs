@@ -11,8 +11,8 @@ use crate::part::stored_leaf;
 use crate::record::{Conflict, Record, Version, merge};
 use crate::store::{ColumnFamily, Span, Store, StoreError, load};
 use crate::{
-    Collection, Coverage, Dot, Feature, KeyspaceId, Origin, Part, PartitionId, Read, RecordKey,
-    RegionId, Wall,
+    Collection, Coverage, Dot, Feature, KeyspaceId, KeyspaceKind, Origin, Part, PartitionId, Read,
+    RecordKey, RegionId, Wall,
 };
 
 use super::key_view::{KeyTime, KeyView, expiry, latest};
@@ -93,7 +93,7 @@ impl StateMachine {
 
     /// The keys of records, for the evaluator of programs.
     pub(super) fn noted(&self, records: &[(RecordKey, Option<Record>)]) -> Vec<RecordKey> {
-        let has_programs = self.partition.index == PartitionId::ONLY;
+        let has_programs = self.partition.kind() == KeyspaceKind::Redis;
         let records = records.iter().filter(|_| has_programs);
         records.map(|(key, _)| key.clone()).collect()
     }

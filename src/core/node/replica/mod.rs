@@ -32,7 +32,7 @@ use crate::node::services::Turn;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Unavailable, Written};
 use crate::state::{Command, Rules, State};
-use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::{KeyspaceKind, NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use disk_order::{AfterSync, DiskOrder};
 use evaluations::Evaluations;
@@ -605,7 +605,7 @@ impl Replica {
 
     /// Answers programs, and has the next ones evaluated.
     fn evaluate(&mut self, turn: &mut Turn<'_>) {
-        if self.partition.index != PartitionId::ONLY {
+        if self.partition.kind() != KeyspaceKind::Redis {
             return;
         }
         if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {

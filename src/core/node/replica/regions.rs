@@ -15,7 +15,7 @@ use crate::node::services::Turn;
 use crate::replicate::{Effect, Moment, RegionMessage, Replicator};
 use crate::request::{Outcome, Unavailable, WhenBehind};
 use crate::state::{Command, Reply};
-use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector};
+use crate::{KeyspaceKind, NodeId, RegionId, Time, Timestamp, VersionVector};
 
 use super::Replica;
 use super::queries::QueryPurpose;
@@ -166,7 +166,7 @@ impl Replica {
                 }
                 // It may have to wait for a batch of programs.
                 Effect::Propose(repair @ Command::Repair { .. })
-                    if self.partition.index == PartitionId::ONLY =>
+                    if self.partition.kind() == KeyspaceKind::Redis =>
                 {
                     if !turn.services.merges.push(self.partition, repair)
                         && let Some(replicator) = &mut self.replicator
