@@ -87,7 +87,7 @@ pub(crate) const RULES: &[Rule] = &[
     ),
     rule(
         "5: a sweep waits for a collection",
-        "core/replicate.rs",
+        "core/replicate/garbage.rs",
         "Wall(until).min(now)",
         "now",
     ),

@@ -1,0 +1,135 @@
+//! What the leader knows of other regions: whether they are reachable, and how far each is behind the other.
+
+use crate::state::State;
+use crate::{Duration, RegionId, Time, Wall};
+
+use super::{Moment, Peer, Replicator, Status};
+
+/// Whether a region has all data that it should have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Completeness {
+    /// It has.
+    Complete,
+    /// This leader must first hear from other regions. Clients wait for that.
+    Unknown,
+    /// Other regions have data that this one never had, because it is new or has lost its disks. Its clients would not find keys that
+    /// exist.
+    Missing,
+}
+
+impl Replicator {
+    /// The last status of a region.
+    pub fn status(&self, region: RegionId) -> Option<&Status> {
+        self.peers.get(&region)?.status.as_ref()
+    }
+
+    /// Whether a region is reachable, or this leader is too new to know.
+    pub fn may_be_reachable(&self, now: Time, region: RegionId) -> bool {
+        let peer = self.peers.get(&region);
+        peer.is_some_and(|peer| now.since(peer.heard_at) < self.settings.silence_max)
+    }
+
+    /// Whether a region is reachable.
+    pub fn is_reachable(&self, now: Time, region: RegionId) -> bool {
+        self.may_be_reachable(now, region) && self.status(region).is_some()
+    }
+
+    /// The replication lag behind another region: the delay of its last status, or the time since this region last had
+    /// everything. `None` while this leader is too new to know.
+    ///
+    /// If this leader has never heard of the region, the lag counts from `last_change`, the last change of it that is here.
+    pub fn lag(&self, moment: Moment, region: RegionId, last_change: Wall) -> Option<Duration> {
+        let peer = self.peers.get(&region)?;
+        if peer.as_of.0 == 0 {
+            let since_start = moment.time.since(self.began_at);
+            let since_change = moment.wall.0.saturating_sub(last_change.0);
+            let is_known = last_change.0 > 0 && peer.status.is_none();
+            let lag = if is_known {
+                since_start.max(Duration::from_micros(since_change))
+            } else {
+                since_start
+            };
+            return (since_start >= self.settings.silence_max).then_some(lag);
+        }
+        let is_current = peer
+            .status
+            .as_ref()
+            .is_some_and(|status| status.sent_at <= peer.as_of);
+        if is_current && self.is_reachable(moment.time, region) {
+            return Some(peer.delay);
+        }
+        Some(Duration::from_micros(
+            moment.wall.0.saturating_sub(peer.as_of.0),
+        ))
+    }
+
+    /// The regions whose changes are refused until their timestamps are no longer far ahead, and for how many milliseconds.
+    pub fn refused(&self, now: Time, wall: Wall) -> impl Iterator<Item = (RegionId, i64)> {
+        let peers = self.peers.iter();
+        peers.filter_map(move |(region, peer)| {
+            // The sender repeats them every few seconds.
+            let (at, latest) = peer.refused?;
+            let left = latest.saturating_sub(wall.0) / 1_000;
+            let is_current = now.since(at) < self.settings.silence_max && left > 0;
+            is_current.then(|| (*region, i64::try_from(left).unwrap_or(i64::MAX)))
+        })
+    }
+
+    /// All changes that a region had made by this time have been applied here.
+    pub fn as_of(&self, region: RegionId) -> Wall {
+        self.peers.get(&region).map_or(Wall(0), |peer| peer.as_of)
+    }
+
+    /// Whether all other regions have all changes that this one has made.
+    pub fn has_handed_over(&self, state: &State) -> bool {
+        let own = state.coverage.applied.iter();
+        let mut own = own.filter(|dot| dot.origin.region == self.region);
+        own.all(|dot| {
+            let mut peers = self.peers.values();
+            peers.all(|peer| peer.applied(dot.origin) >= dot.number)
+        })
+    }
+
+    /// Whether this region has all changes that the others had when this leader began.
+    pub fn has_caught_up(&self, state: &State) -> bool {
+        self.peers.values().all(|peer| peer.status.is_some())
+            && state.coverage.applied.includes(&self.first_seen)
+    }
+
+    /// Whether a new region has all data that it should have. One that `is_joining` must have heard from another region. `may_answer`
+    /// says whether a region that this leader has not heard yet is probably there.
+    pub fn completeness(
+        &self,
+        now: Time,
+        is_joining: bool,
+        state: &State,
+        may_answer: impl Fn(RegionId) -> bool,
+    ) -> Completeness {
+        let is_silent = |(region, peer): (&RegionId, &Peer)| {
+            peer.status.is_none() && self.may_be_reachable(now, *region) && may_answer(*region)
+        };
+        let mut statuses = self.peers.values().map(|peer| &peer.status);
+        let hears_nobody = !self.peers.is_empty() && statuses.all(Option::is_none);
+        if !state.coverage.applied.includes(&self.first_seen) {
+            Completeness::Missing
+        } else if is_joining && hears_nobody || self.peers.iter().any(is_silent) {
+            Completeness::Unknown
+        } else {
+            Completeness::Complete
+        }
+    }
+
+    pub(super) fn update_as_of(&mut self, state: &State) {
+        for (region, peer) in &mut self.peers {
+            let Some(status) = &peer.status else { continue };
+            let mut own = status
+                .coverage
+                .applied
+                .iter()
+                .filter(|dot| dot.origin.region == *region);
+            if status.sent_at > peer.as_of && own.all(|dot| state.coverage.applied.covers(dot)) {
+                peer.as_of = status.sent_at;
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Decides how far the change logs are trimmed.
+
+use std::collections::VecDeque;
+
+use crate::state::{Command, State};
+use crate::{Dot, Duration, Time, VersionVector};
+
+use super::{Effect, Peer, Replicator, STEPS_MAX};
+
+/// The changes that every region has are trimmed from a change log when there are more than this, or when the log is
+/// larger than [`TRIM_BYTES`].
+const TRIM_CHANGES: u64 = 4_096;
+/// See [`TRIM_CHANGES`].
+const TRIM_BYTES: u64 = 1 << 20;
+/// The most changes that one command trims, so that clients' writes need not wait long.
+pub(crate) const TRIM_STEP: u64 = 1_024;
+/// Nor does it trim more than about so many bytes.
+const TRIM_STEP_BYTES: u64 = 4 << 20;
+
+/// Remembers which changes there were at earlier times, to trim only what is older than [`super::Settings::changes_kept`].
+#[derive(Debug, Default)]
+pub(super) struct KeptChanges(VecDeque<(Time, VersionVector)>);
+
+impl KeptChanges {
+    /// A change is kept this much longer at most, as a part of the time that it should be.
+    const SAMPLES: u32 = 16;
+
+    /// Notes what there is now. Returns what there was at the end of the time for which changes are kept.
+    fn update(&mut self, now: Time, kept: Duration, applied: &VersionVector) -> VersionVector {
+        if kept.is_zero() {
+            return applied.clone();
+        }
+        let is_due = |(at, _): &(Time, _)| now.since(*at) >= kept / Self::SAMPLES;
+        if self.0.back().is_none_or(is_due) {
+            self.0.push_back((now, applied.clone()));
+        }
+        while self.0.get(1).is_some_and(|(at, _)| now.since(*at) >= kept) {
+            self.0.pop_front();
+        }
+        let first = self.0.front().filter(|(at, _)| now.since(*at) >= kept);
+        first.map_or_else(VersionVector::default, |(_, had)| had.clone())
+    }
+}
+
+impl Replicator {
+    /// Trims the changes that all regions have received. If a change log is too large, trims more.
+    pub(super) fn trim(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
+        // A region that runs anti-entropy will need the changes that follow.
+        let is_comparing = |peer: &Peer| {
+            let requested_at = peer.requested_at;
+            requested_at.is_some_and(|asked| now.since(asked) < self.settings.silence_max)
+        };
+        let is_any_comparing = self.peers.values().any(is_comparing);
+        let bytes_max = self.settings.log_bytes_max * if is_any_comparing { 2 } else { 1 };
+        let kept = self.settings.changes_kept;
+        let outdated = self.kept.update(now, kept, &state.coverage.applied);
+        for (&origin, log) in &state.logs {
+            if self.trimmed.get(origin) > log.start {
+                // The last step is not applied yet.
+                continue;
+            }
+            let applied = state.coverage.applied.get(origin);
+            let before = self.untrimmed.insert(origin, applied).unwrap_or(applied);
+            let peers = self.peers.values().map(|peer| peer.applied(origin));
+            let all_have = peers.fold(applied, u64::min);
+            let is_replaced = self
+                .comparison
+                .as_ref()
+                .is_some_and(|comparison| comparison.replaces_log(origin, applied));
+            let upto = if is_replaced {
+                applied
+            } else if log.bytes > bytes_max {
+                all_have.max(log.start.midpoint(applied))
+            } else {
+                all_have.min(outdated.get(origin))
+            };
+            let count = upto.saturating_sub(log.start);
+            // Not for every change, because trimming is a command, too.
+            let is_worth_it =
+                count > TRIM_CHANGES || log.bytes > TRIM_BYTES || is_replaced && count > TRIM_STEP;
+            if count == 0 || !is_worth_it {
+                continue;
+            }
+            let change_bytes = log.bytes / applied.saturating_sub(log.start).max(1);
+            let step = (TRIM_STEP_BYTES / change_bytes.max(1)).clamp(1, TRIM_STEP);
+            // One step more than it takes to trim what has come since the last steps.
+            let steps = (applied.saturating_sub(before) / step + 1).min(count.div_ceil(step));
+            for number in (1..=steps).take(STEPS_MAX) {
+                let upto = upto.min(log.start + number * step);
+                self.trimmed.add(Dot {
+                    origin,
+                    number: upto,
+                });
+                effects.push(Effect::Propose(Command::Trim { origin, upto }));
+            }
+        }
+    }
+}
