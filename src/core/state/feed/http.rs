@@ -1,0 +1,122 @@
+//! What the feed shows of values, counters, sets and maps.
+
+use bytes::Bytes;
+
+use crate::record::Record;
+use crate::request::Etag;
+use crate::state::read::{
+    FieldValue, clear_of, fields, members, visible_counter, visible_part, visible_value,
+};
+use crate::store::{ColumnFamily, StoreError, decode_value, load};
+use crate::{Collection, Part, Read, RecordKey};
+
+use super::{PAGE_BYTES_MAX, Page, Shown};
+
+impl<S: Read> Page<'_, S> {
+    /// Adds what a changed record has now.
+    pub(super) fn add_value_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
+        if let Part::Clear(collection) = changed.part {
+            self.add(changed.clone(), Shown::Nothing);
+            return self.add_collection(&changed.key, collection);
+        }
+        let record = load(
+            self.store,
+            ColumnFamily::Records,
+            &changed.stored(self.partition.keyspace),
+        )?;
+        let shown = self.show(&changed, record)?;
+        self.add(changed, shown);
+        Ok(())
+    }
+
+    /// Adds a record of the scan, if it shows anything.
+    pub(super) fn add_value_record(
+        &mut self,
+        key: RecordKey,
+        name: &[u8],
+        stored: &[u8],
+    ) -> Result<(), StoreError> {
+        let record = decode_value(ColumnFamily::Records, name, stored)?;
+        let shown = self.show(&key, Some(record))?;
+        if shown != Shown::Nothing {
+            self.add(key, shown);
+        }
+        Ok(())
+    }
+
+    /// Adds all members or fields of a collection.
+    fn add_collection(&mut self, key: &Bytes, collection: Collection) -> Result<(), StoreError> {
+        let keyspace = self.partition.keyspace;
+        let query = (None, usize::MAX, self.now);
+        let named = |part| RecordKey::new(key.clone(), part);
+        match collection {
+            Collection::Set => {
+                let found = members(keyspace, key, query, PAGE_BYTES_MAX, self.store)?;
+                for member in found.items {
+                    let member = named(Part::Member(member));
+                    let record = load(self.store, ColumnFamily::Records, &member.stored(keyspace))?;
+                    let shown = self.show(&member, record)?;
+                    self.add(member, shown);
+                }
+            }
+            Collection::Map => {
+                let found = fields(keyspace, key, query, PAGE_BYTES_MAX, self.store)?;
+                for (name, value) in found.items {
+                    match value {
+                        FieldValue::Value(value) => {
+                            self.add(named(Part::Field(name)), Shown::Values(vec![value]));
+                        }
+                        FieldValue::Counter(sum) => {
+                            self.add(named(Part::FieldCounter(name)), Shown::Counter(sum));
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// What a record shows.
+    fn show(&mut self, key: &RecordKey, record: Option<Record>) -> Result<Shown, StoreError> {
+        let Some(record) = record else {
+            return Ok(Shown::Nothing);
+        };
+        let collection = match key.part {
+            Part::Value => {
+                let live = visible_value(&record, Etag(0), self.now).live;
+                let shown = Some(live).filter(|live| !live.is_empty());
+                return Ok(shown.map_or(Shown::Nothing, Shown::Values));
+            }
+            Part::Counter | Part::FieldCounter(_) => {
+                let sum = match &record {
+                    Record::Counter(sums) => visible_counter(sums),
+                    Record::Latest(_)
+                    | Record::Siblings(_)
+                    | Record::Clear(_)
+                    | Record::Conflict(_)
+                    | Record::Expired(_) => None,
+                };
+                return Ok(sum.map_or(Shown::Nothing, Shown::Counter));
+            }
+            Part::Member(_) => Collection::Set,
+            Part::Field(_) => Collection::Map,
+            Part::Clear(_)
+            | Part::Conflict(_)
+            | Part::Expiry
+            | Part::AddedScore(_)
+            | Part::Score(_)
+            | Part::Item(_) => return Ok(Shown::Nothing),
+        };
+        let is_known =
+            |((known, of), _): &((Bytes, Collection), _)| *known == key.key && *of == collection;
+        if !self.clear.as_ref().is_some_and(is_known) {
+            let clear = clear_of(self.partition.keyspace, &key.key, collection, self.store)?;
+            self.clear = Some(((key.key.clone(), collection), clear));
+        }
+        let clear = self.clear.as_ref().and_then(|(_, clear)| clear.as_ref());
+        Ok(match visible_part(&record, clear, self.now) {
+            Some(FieldValue::Value(value)) => Shown::Values(vec![value]),
+            Some(FieldValue::Counter(_)) | None => Shown::Nothing,
+        })
+    }
+}

@@ -1,0 +1,352 @@
+//! The change feed of a partition: everything that it has, and what changes.
+//!
+//! Each page comes from one snapshot. It has what has changed since the page before, and goes on with a scan of all
+//! records. So a reader that has read everything has exactly the state of the partition at one instant, whichever replicas
+//! and regions have answered. Change logs have no values, so a reader sees the present state, and not what was before.
+
+mod http;
+mod redis;
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::record::Clear;
+use crate::store::{ColumnFamily, StoreError};
+use crate::{
+    Collection, Dot, KeyspaceKind, Part, PartitionId, Read, RecordKey, VersionVector, Wall,
+};
+
+use super::merge::partition_span;
+use super::read::LiveValue;
+use super::{ChangeLogEntry, State, entries, names};
+
+use redis::Object;
+
+/// The length of the keyspace, with which stored keys begin.
+const KEYSPACE_BYTES: usize = 4;
+/// The most bytes of changes in a page.
+const PAGE_BYTES_MAX: usize = 12 << 20;
+/// With what the scan adds, a page must fit into a message.
+const MESSAGE_BYTES_MAX: usize = 18 << 20;
+/// About what an item takes beside its names and values, in bytes.
+const ITEM_BYTES: usize = 48;
+
+/// What a reader has. The regions in it are those that have made the changes, so any replica can go on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FeedPosition {
+    /// It has these changes. `None`: it has asked for nothing yet, and gets what the replica has.
+    pub since: Option<VersionVector>,
+    /// It lacks the records from this stored key on, which is without the keyspace. `None`: it has all, or wants only changes.
+    pub scan: Option<Bytes>,
+}
+
+impl FeedPosition {
+    /// Before everything.
+    pub const START: Self = Self {
+        since: None,
+        scan: Some(Bytes::new()),
+    };
+    /// Before the next change.
+    pub const NOW: Self = Self {
+        since: None,
+        scan: None,
+    };
+}
+
+/// Asks for a page of the feed. Since level 5.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FeedQuery {
+    /// What the reader has.
+    pub position: FeedPosition,
+    /// Only keys that begin with this.
+    pub prefix: Bytes,
+    /// The page ends after so many items; at least 1. Items of one change are never separated.
+    pub most: usize,
+    /// The page ends after so many bytes of names and values.
+    pub bytes_max: usize,
+    /// The page ends after a scan of so many records.
+    pub visits_max: usize,
+}
+
+/// How a reader learns when the keys of a `redis` keyspace expire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FeedExpiry {
+    /// It drops each part at the time that came with it. So when that time changes, all parts of the key come again.
+    Part,
+    /// It keeps a key until the feed deletes it. When the time of a large key changes, only its [`Part::Expiry`] comes.
+    Key,
+}
+
+/// The answer to a [`FeedQuery`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum FeedAnswer {
+    /// A page.
+    Page(FeedPage),
+    /// This replica lacks changes that the reader has.
+    Behind,
+    /// The change log no longer reaches back to the reader's position, or a change is too large: the reader must start again.
+    Lost,
+}
+
+/// A page of the feed.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct FeedPage {
+    /// What there is now, each part of a key once. What was deleted comes first.
+    pub items: Vec<(RecordKey, Shown)>,
+    /// What the reader has after this page.
+    pub next: FeedPosition,
+    /// Whether the reader now has the state of the partition.
+    pub is_current: bool,
+}
+
+/// What a part of a key has. The part names both a register and its counter in `redis` keyspaces: [`Part::Value`], [`Part::Field`]
+/// or [`Part::Score`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Shown {
+    /// Nothing, or no longer. After a [`Part::Clear`], everything that the collection still has follows, and in `redis` keyspaces
+    /// everything that the key still has.
+    Nothing,
+    /// The value of a key, a member or a field. There may be several in a `siblings` keyspace; the latest comes first.
+    Values(Vec<LiveValue>),
+    /// A counter.
+    Counter(i128),
+    /// In a `redis` keyspace: what was written, what was added to it, and when the key expires.
+    Object {
+        /// The last written value.
+        written: Option<Bytes>,
+        /// The sum of the additions since then.
+        added: Option<i128>,
+        /// When the key expires.
+        expires: Option<Wall>,
+    },
+}
+
+impl Shown {
+    /// About how long its values are, in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Nothing | Self::Counter(_) => 0,
+            Self::Values(values) => values.iter().map(|value| value.value.len() + 32).sum(),
+            Self::Object { written, .. } => written.as_ref().map_or(0, Bytes::len),
+        }
+    }
+}
+
+/// Answers a query about a partition, of `partitions` in its keyspace.
+pub fn feed(
+    partition: PartitionId,
+    partitions: u16,
+    (query, expiry): (FeedQuery, FeedExpiry),
+    now: Wall,
+    store: &impl Read,
+) -> Result<FeedAnswer, StoreError> {
+    let state = State::load(partition, store)?;
+    let FeedPosition { since, scan } = query.position;
+    let applied = &state.coverage.applied;
+    let mut since = since.unwrap_or_else(|| applied.clone());
+    if !applied.includes(&since) {
+        // What an earlier incarnation has lost never comes.
+        let is_lost = since.iter().any(|dot| {
+            let current = state.coverage.incarnations.get(&dot.origin.region);
+            !applied.covers(dot) && current > Some(&dot.origin.incarnation)
+        });
+        return Ok(if is_lost {
+            FeedAnswer::Lost
+        } else {
+            FeedAnswer::Behind
+        });
+    }
+    let mut page = Page {
+        partition,
+        prefix: query.prefix,
+        expiry,
+        now,
+        closed: Wall(state.closed_timestamp.micros),
+        store,
+        items: Vec::new(),
+        seen: BTreeSet::new(),
+        bytes: 0,
+        repeated: (0, 0),
+        clear: None,
+        object: None,
+        plain: BTreeSet::new(),
+    };
+    // The scan gets at least half of the page, so that it ends however much changes.
+    let share = if scan.is_some() { 2 } else { 1 };
+    let limits = (query.most.div_ceil(share), query.bytes_max.div_ceil(share));
+    let Some(has_all) = page.add_changes(&state, &mut since, limits)? else {
+        return Ok(FeedAnswer::Lost);
+    };
+    let limits = (
+        page.items.len() + limits.0,
+        page.bytes + limits.1,
+        query.visits_max,
+    );
+    let scan = match scan {
+        Some(from) if page.bytes <= PAGE_BYTES_MAX => {
+            let next = page.scan(partitions, &from, limits)?;
+            if page.bytes > MESSAGE_BYTES_MAX {
+                return Ok(FeedAnswer::Lost);
+            }
+            next
+        }
+        Some(_) | None => scan,
+    };
+    let mut items = page.items;
+    items.sort_by_key(|(_, shown)| *shown != Shown::Nothing);
+    Ok(FeedAnswer::Page(FeedPage {
+        items,
+        is_current: has_all && scan.is_none(),
+        next: FeedPosition {
+            since: Some(since),
+            scan,
+        },
+    }))
+}
+
+/// A page that is being read.
+struct Page<'a, S> {
+    partition: PartitionId,
+    prefix: Bytes,
+    expiry: FeedExpiry,
+    now: Wall,
+    /// See [`super::KeyTime::closed`].
+    closed: Wall,
+    store: &'a S,
+    items: Vec<(RecordKey, Shown)>,
+    seen: BTreeSet<RecordKey>,
+    bytes: usize,
+    /// The items and bytes of large keys that come again with their expiry. They take no room from changes: if that is renewed often,
+    /// the reader would get one renewal with each page, and never be current.
+    repeated: (usize, usize),
+    /// The last collection whose clear was read.
+    clear: Option<((Bytes, Collection), Option<Clear>)>,
+    /// The last key in a `redis` keyspace.
+    object: Option<(Bytes, Object)>,
+    /// The keys in a `redis` keyspace of which it is known that they hide nothing.
+    plain: BTreeSet<Bytes>,
+}
+
+impl<S: Read> Page<'_, S> {
+    fn has_objects(&self) -> bool {
+        self.partition.kind() == KeyspaceKind::Redis
+    }
+
+    /// Adds what a part of a key has now, unless the page has it.
+    fn add(&mut self, key: RecordKey, shown: Shown) {
+        if self.seen.insert(key.clone()) {
+            self.bytes += key.size() + shown.size() + ITEM_BYTES;
+            self.items.push((key, shown));
+        }
+    }
+
+    /// Adds what has changed. Returns whether that was all, or `None` if the log does not reach back.
+    fn add_changes(
+        &mut self,
+        state: &State,
+        since: &mut VersionVector,
+        (most, bytes_max): (usize, usize),
+    ) -> Result<Option<bool>, StoreError> {
+        let mut known = BTreeSet::new();
+        for Dot { origin, number } in state.coverage.applied.iter() {
+            let after = since.get(origin);
+            if after == number {
+                continue;
+            }
+            if after < state.logs.get(&origin).map_or(0, |log| log.start) {
+                return Ok(None);
+            }
+            let span = names::changes(self.partition, origin, after, number);
+            let (mut changes, mut count) = (Vec::new(), 0);
+            entries(
+                self.store,
+                ColumnFamily::Logs,
+                &span,
+                |name, entry: ChangeLogEntry| {
+                    count += entry.keys.len();
+                    changes.push((names::upto_of(name), entry.keys));
+                    if count < most {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                },
+            )?;
+            for (upto, keys) in changes {
+                let (items, bytes) = (self.items.len(), self.bytes);
+                if items - self.repeated.0 >= most || bytes - self.repeated.1 >= bytes_max {
+                    return Ok(Some(false));
+                }
+                for key in keys.into_iter().filter(|key| known.insert(key.clone())) {
+                    self.add_change(key)?;
+                    if self.bytes > PAGE_BYTES_MAX {
+                        // It may fit into a page of its own.
+                        self.items.truncate(items);
+                        return Ok((items > 0).then_some(false));
+                    }
+                }
+                since.add(Dot {
+                    origin,
+                    number: upto,
+                });
+            }
+            if since.get(origin) < number {
+                return Ok(Some(false));
+            }
+        }
+        Ok(Some(true))
+    }
+
+    fn add_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
+        if !changed.key.starts_with(&self.prefix) || matches!(changed.part, Part::Conflict(_)) {
+            return Ok(());
+        }
+        if self.has_objects() {
+            return self.add_object_change(changed);
+        }
+        self.add_value_change(changed)
+    }
+
+    /// Adds what records have, from a stored key on. Returns where to go on.
+    fn scan(
+        &mut self,
+        partitions: u16,
+        from: &Bytes,
+        (most, bytes_max, visits_max): (usize, usize, usize),
+    ) -> Result<Option<Bytes>, StoreError> {
+        let mut first = self.partition.keyspace.0.to_be_bytes().to_vec();
+        first.extend_from_slice(from);
+        let span = partition_span(self.partition, partitions).starting_at(&first);
+        let (mut visits, mut next, mut failed) = (0, None, Ok(()));
+        let store = self.store;
+        store.range(ColumnFamily::Records, &span, &mut |name, stored| {
+            visits += 1;
+            if self.items.len() >= most || self.bytes >= bytes_max || visits > visits_max {
+                next = name.get(KEYSPACE_BYTES..).map(Bytes::copy_from_slice);
+                return ControlFlow::Break(());
+            }
+            failed = self.add_record(name, stored);
+            if failed.is_ok() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        failed.map(|()| next)
+    }
+
+    fn add_record(&mut self, name: &[u8], stored: &[u8]) -> Result<(), StoreError> {
+        let key = RecordKey::of_stored(name);
+        let Some(key) = key.filter(|key| key.key.starts_with(&self.prefix)) else {
+            return Ok(());
+        };
+        if self.has_objects() {
+            self.add_object_record(key)
+        } else {
+            self.add_value_record(key, name, stored)
+        }
+    }
+}
