@@ -12,8 +12,9 @@ use tokio::time::Instant;
 
 use super::Error;
 use super::engine::Engine;
+use super::identity::StoreIdent;
 use super::snapshot::Snapshot;
-use super::store::{StoreIdent, StoreState};
+use super::store::StoreState;
 
 /// How often readers get the tables that the engine has written or merged meanwhile.
 const REFRESH_EVERY: Duration = Duration::from_millis(500);

@@ -9,7 +9,8 @@ use sterna_core::Duration;
 use sterna_core::state::audit;
 
 use super::damage::{self, DataState, STORE};
-use super::store::{StoreFiles, WhenDamaged};
+use super::open::StoreFiles;
+use super::store::WhenDamaged;
 use super::tail::Tail;
 use super::{Error, StoreOptions, file, lock, lost, release, supervise};
 

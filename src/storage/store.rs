@@ -1,37 +1,30 @@
 //! The threads of the store, and the interface between them and the node's event loop.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
-use sterna_consensus::{Persist, Saved};
-use sterna_core::node::{
-    self, Applier, DiskId, Input, Query, QueryAnswer, SnapshotCursor, StoreOp, snapshot_part,
-};
-use sterna_core::{
-    ColumnFamily, Disk, Limits, NodeId, PartitionId, Read, Span, State, StoreError, Visit,
-    evaluation,
-};
+use sterna_consensus::Persist;
+use sterna_core::node::{Applier, Input, Query, StoreOp};
+use sterna_core::{Limits, NodeId, PartitionId, StoreError, evaluation};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
-use super::buffer::Change;
 use super::checkpoint::{CheckpointThread, Waiting};
 use super::compaction::{COMPACTION_THREAD, CompactionThread};
 use super::damage::{DataState, STORE, mark};
-use super::engine::{Engine, EngineSnapshot};
 use super::evaluate::{EvaluateRequest, EvaluatorThread, evaluator};
+use super::open::StoreFiles;
+use super::reader::ReadRequest;
 use super::scrub::{Scrub, ScrubStats};
-use super::snapshot::{Published, Snapshot};
+use super::snapshot::Published;
 use super::supervise::watch_thread;
-use super::tail::Tail;
-use super::wal::{FILE_BYTES_FULL, Wal};
+use super::transfer::SnapshotTransfer;
 use super::watchdog::{Watchdog, merge_calls};
 use super::writer::{LogRequest, LogThread, WriteRequest, WriterThread};
 use super::{CacheSize, DataDir, Error, recover, release};
@@ -40,16 +33,10 @@ use super::{CacheSize, DataDir, Error, recover, release};
 const READERS: usize = 2;
 /// Short queries that a reader answers together, so that threads wake each other less often.
 const SHORT_QUERIES_MAX: usize = 16;
-/// The size of a part of a snapshot, in bytes.
-const PART_BYTES: usize = 1 << 20;
 /// Of each thread. Lua nests up to 200 calls with large frames. Only what is used takes memory.
 const STACK_BYTES: usize = 32 << 20;
-/// A snapshot transfer ends after this time without a request.
-const SNAPSHOT_IDLE: Duration = Duration::from_secs(60);
 /// How long closing waits for a merge of tables.
 const MERGE_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The key of the [`StoreIdent`].
-const IDENTITY: &[u8] = b"i";
 
 /// Called with the reason when the disk or the engine has failed. In production it is [`abort`], which does not return.
 pub type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
@@ -118,42 +105,22 @@ pub(super) struct Counters {
     pub(super) bytes: AtomicU64,
     pub(super) syncs: AtomicU64,
     pub(super) sync_micros: AtomicU64,
-    queries: AtomicU64,
-}
-
-/// Work for a reader thread.
-#[derive(Debug)]
-enum ReadRequest {
-    Queries(Vec<(u64, PartitionId, Query)>),
-    /// Read a part of a snapshot for another replica.
-    SnapshotPart(PartitionId, NodeId, u32),
-    /// End the thread.
-    Stop,
+    pub(super) queries: AtomicU64,
 }
 
 /// The state that all threads share.
 pub(super) struct StoreState {
     /// The store after the last batch.
     pub(super) published: Published,
-    partitions: u16,
+    pub(super) partitions: u16,
     own: ArcSwap<Vec<PartitionId>>,
     pub(super) counters: Counters,
     pub(super) watchdog: Watchdog,
     events: Sender<Input>,
-    transfers: Mutex<BTreeMap<(PartitionId, NodeId), SnapshotTransfer>>,
+    pub(super) transfers: Mutex<BTreeMap<(PartitionId, NodeId), SnapshotTransfer>>,
     pub(super) data_dir: PathBuf,
     on_failure: OnFailure,
     pub(super) limits: Limits,
-}
-
-/// A snapshot that another replica is fetching.
-struct SnapshotTransfer {
-    snapshot: Arc<Snapshot>,
-    applied: u64,
-    /// The number of the next part.
-    part: u32,
-    cursor: SnapshotCursor,
-    used_at: Instant,
 }
 
 /// A running store.
@@ -172,174 +139,6 @@ pub struct Store {
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Store").finish_non_exhaustive()
-    }
-}
-
-/// An open store whose threads do not run yet.
-pub struct StoreFiles {
-    pub(super) engine: Engine,
-    snapshot: EngineSnapshot,
-    wal: Wal,
-    identity: StoreIdent,
-    /// The partitions whose data this node has lost with an earlier store, and not received again.
-    pub lost: BTreeSet<PartitionId>,
-}
-
-impl std::fmt::Debug for StoreFiles {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StoreFiles").finish_non_exhaustive()
-    }
-}
-
-/// A record that says whose store this is. Every checkpoint updates it.
-pub(super) struct StoreIdent {
-    node: NodeId,
-    partitions: u16,
-    disk: DiskId,
-    /// The number of the last batch.
-    pub(super) number: u64,
-}
-
-impl StoreIdent {
-    fn to_bytes(&self) -> Vec<u8> {
-        let mut out = self.node.0.to_be_bytes().to_vec();
-        out.extend(self.partitions.to_be_bytes());
-        out.extend(self.disk.0.to_be_bytes());
-        out.extend(self.number.to_be_bytes());
-        let sum = xxhash_rust::xxh3::xxh3_64(&out);
-        out.extend(sum.to_be_bytes());
-        out
-    }
-
-    pub(super) fn change(&self) -> (ColumnFamily, Change) {
-        (
-            ColumnFamily::Meta,
-            (IDENTITY.into(), Some(self.to_bytes().into())),
-        )
-    }
-
-    pub(super) fn tail(&self) -> Tail {
-        Tail {
-            source: u64::from(self.disk.0),
-            position: self.number,
-        }
-    }
-
-    fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let fields = bytes
-            .split_last_chunk::<8>()
-            .filter(|(fields, sum)| u64::from_be_bytes(**sum) == xxhash_rust::xxh3::xxh3_64(fields))
-            .map(|(fields, _)| fields)
-            .ok_or(Error::Corrupt {
-                what: "the identity of the store fails its checksum",
-            })?;
-        Self::parse_fields(fields).ok_or_else(|| Error::Newer {
-            what: format!(
-                "the identity of the store has {} bytes, and this release reads 18",
-                fields.len()
-            ),
-        })
-    }
-
-    fn parse_fields(fields: &[u8]) -> Option<Self> {
-        let (node, rest) = fields.split_first_chunk::<4>()?;
-        let (partitions, rest) = rest.split_first_chunk::<2>()?;
-        let (disk, rest) = rest.split_first_chunk::<4>()?;
-        Some(Self {
-            node: NodeId(u32::from_be_bytes(*node)),
-            partitions: u16::from_be_bytes(*partitions),
-            disk: DiskId(u32::from_be_bytes(*disk)),
-            number: u64::from_be_bytes(rest.try_into().ok()?),
-        })
-    }
-}
-
-impl StoreFiles {
-    /// Opens the store in a data directory. Creates it if it does not exist. Repairs nothing.
-    pub(super) fn open(
-        data: &Path,
-        node: NodeId,
-        partitions: u16,
-        cache: CacheSize,
-    ) -> Result<Self, Error> {
-        let engine = Engine::open(data, cache)?;
-        let stored = engine.snapshot().get(ColumnFamily::Meta, IDENTITY)?;
-        let log = data.join(STORE).join("consensus");
-        if stored.is_some() && !Wal::exists(&log)? {
-            let what = "the write-ahead log is missing".to_owned();
-            return Err(Error::Lost { what });
-        }
-        let wal = Wal::open(&log, FILE_BYTES_FULL)?;
-        let tail = engine.tail().unwrap_or_default();
-        let identity = match stored {
-            Some(stored) => StoreIdent::parse(&stored)?,
-            None if tail.position > 0 || !wal.groups().is_empty() => {
-                let what = "the store is empty, but was not empty before".to_owned();
-                return Err(Error::Lost { what });
-            }
-            None => {
-                let identity = StoreIdent {
-                    node,
-                    partitions,
-                    disk: DiskId(fastrand::u32(1..)),
-                    number: 1,
-                };
-                // Synced before any other node learns the disk id.
-                engine.commit([identity.change()], identity.tail())?;
-                identity
-            }
-        };
-        if identity.node != node {
-            let what = "it was written by another node";
-            return Err(Error::Foreign { what });
-        }
-        if identity.partitions != partitions {
-            let what = "it was written with another number of partitions";
-            return Err(Error::Foreign { what });
-        }
-        // After an earlier store was moved back, the file still names the disk of the other one.
-        if identity.tail().source == tail.source && identity.number < tail.position {
-            let what = format!("{} batches are missing", tail.position - identity.number);
-            return Err(Error::Lost { what });
-        }
-        Ok(Self {
-            snapshot: engine.snapshot(),
-            engine,
-            wal,
-            identity,
-            lost: BTreeSet::new(),
-        })
-    }
-
-    /// The id of the disk. A new or replaced store has a new one.
-    pub fn disk(&self) -> DiskId {
-        self.identity.disk
-    }
-
-    /// Whether the node has received or written data of a partition.
-    pub(super) fn has_data(&self, partition: PartitionId) -> bool {
-        let saved = self.wal.groups().get(&partition);
-        saved.is_some_and(|saved| !saved.has_no_log())
-    }
-}
-
-impl Read for StoreFiles {
-    fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.snapshot.get(space, name)
-    }
-
-    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.snapshot.range(space, span, visit)
-    }
-}
-
-impl Disk for StoreFiles {
-    fn log(&self, partition: PartitionId) -> Option<Saved> {
-        self.wal.groups().get(&partition).cloned()
-    }
-
-    fn partitions(&self) -> Vec<PartitionId> {
-        self.wal.groups().keys().copied().collect()
     }
 }
 
@@ -585,7 +384,7 @@ fn spawn(
     thread.spawn(run).map_err(Error::Thread)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -620,97 +419,5 @@ impl StoreState {
     ) -> Result<(), StoreError> {
         let snapshot = self.published.load();
         sterna_core::state::audit(partition, self.partitions, &*snapshot, on_bytes)
-    }
-
-    fn run_reader(&self, requests: &Mutex<mpsc::Receiver<ReadRequest>>) {
-        self.watch_thread();
-        loop {
-            let request = lock(requests).recv();
-            match request {
-                Ok(ReadRequest::Stop) | Err(_) => return,
-                Ok(ReadRequest::Queries(queries)) => self.answer(queries),
-                Ok(ReadRequest::SnapshotPart(partition, to, part)) => {
-                    match self.next_part(partition, to, part) {
-                        Ok(Some(event)) => self.send(event),
-                        Ok(None) => {}
-                        Err(error) => self.fail(&error.into()),
-                    }
-                }
-            }
-        }
-    }
-
-    fn answer(&self, queries: Vec<(u64, PartitionId, Query)>) {
-        self.counters
-            .queries
-            .fetch_add(queries.len() as u64, Relaxed);
-        let snapshot = self.published.load();
-        let (mut answers, mut failure) = (Vec::with_capacity(queries.len()), None);
-        for (number, partition, query) in queries {
-            let answer = node::answer(partition, self.partitions, query, &*snapshot);
-            if let QueryAnswer::Failed(error) = &answer {
-                failure = Some(error.clone());
-            }
-            answers.push(Input::Answered(number, partition, answer));
-        }
-        answers.into_iter().for_each(|answer| self.send(answer));
-        if let Some(error) = failure {
-            self.fail(&error.into());
-        }
-    }
-
-    /// Ends the transfers of replicas that ask for no more parts.
-    pub(super) fn end_idle_transfers(&self) {
-        let mut transfers = lock(&self.transfers);
-        transfers.retain(|_, transfer| transfer.used_at.elapsed() < SNAPSHOT_IDLE);
-    }
-
-    /// Reads a part of a snapshot. Part 0 starts a new transfer. `None` if the part is not the next one of the transfer.
-    fn next_part(
-        &self,
-        partition: PartitionId,
-        to: NodeId,
-        part: u32,
-    ) -> Result<Option<Input>, StoreError> {
-        self.end_idle_transfers();
-        let mut transfers = lock(&self.transfers);
-        let transfer = if part == 0 {
-            let snapshot = self.published.load();
-            let applied = State::load(partition, &*snapshot)?.last_applied.index;
-            Some(SnapshotTransfer {
-                snapshot,
-                applied,
-                part: 0,
-                cursor: SnapshotCursor::default(),
-                used_at: Instant::now(),
-            })
-        } else {
-            transfers.remove(&(partition, to))
-        };
-        let Some(mut transfer) = transfer.filter(|transfer| transfer.part == part) else {
-            return Ok(None);
-        };
-        drop(transfers);
-        let (items, next) = snapshot_part(
-            partition,
-            self.partitions,
-            std::mem::take(&mut transfer.cursor),
-            PART_BYTES,
-            &*transfer.snapshot,
-        )?;
-        let (applied, is_last) = (transfer.applied, next.is_none());
-        if let Some(cursor) = next {
-            (transfer.cursor, transfer.part) = (cursor, part + 1);
-            transfer.used_at = Instant::now();
-            lock(&self.transfers).insert((partition, to), transfer);
-        }
-        Ok(Some(Input::SnapshotRead {
-            partition,
-            to,
-            part,
-            items,
-            applied,
-            is_last,
-        }))
     }
 }

@@ -20,8 +20,8 @@ use sterna_core::{
 use tokio::time::Instant;
 
 use super::engine::Engine;
+use super::open::StoreFiles;
 use super::staged::StagedStore;
-use super::store::StoreFiles;
 use super::tail::Tail;
 use super::wal::{FILE_BYTES_FULL, Wal};
 use super::watchdog::merge_calls;

@@ -1,0 +1,74 @@
+//! The record that says whose store this is.
+
+use sterna_core::node::DiskId;
+use sterna_core::{ColumnFamily, NodeId};
+
+use super::Error;
+use super::buffer::Change;
+use super::tail::Tail;
+
+/// The key of the [`StoreIdent`].
+pub(super) const IDENTITY: &[u8] = b"i";
+
+/// A record that says whose store this is. Every checkpoint updates it.
+pub(super) struct StoreIdent {
+    pub(super) node: NodeId,
+    pub(super) partitions: u16,
+    pub(super) disk: DiskId,
+    /// The number of the last batch.
+    pub(super) number: u64,
+}
+
+impl StoreIdent {
+    fn to_bytes(&self) -> Vec<u8> {
+        let mut out = self.node.0.to_be_bytes().to_vec();
+        out.extend(self.partitions.to_be_bytes());
+        out.extend(self.disk.0.to_be_bytes());
+        out.extend(self.number.to_be_bytes());
+        let sum = xxhash_rust::xxh3::xxh3_64(&out);
+        out.extend(sum.to_be_bytes());
+        out
+    }
+
+    pub(super) fn change(&self) -> (ColumnFamily, Change) {
+        (
+            ColumnFamily::Meta,
+            (IDENTITY.into(), Some(self.to_bytes().into())),
+        )
+    }
+
+    pub(super) fn tail(&self) -> Tail {
+        Tail {
+            source: u64::from(self.disk.0),
+            position: self.number,
+        }
+    }
+
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self, Error> {
+        let fields = bytes
+            .split_last_chunk::<8>()
+            .filter(|(fields, sum)| u64::from_be_bytes(**sum) == xxhash_rust::xxh3::xxh3_64(fields))
+            .map(|(fields, _)| fields)
+            .ok_or(Error::Corrupt {
+                what: "the identity of the store fails its checksum",
+            })?;
+        Self::parse_fields(fields).ok_or_else(|| Error::Newer {
+            what: format!(
+                "the identity of the store has {} bytes, and this release reads 18",
+                fields.len()
+            ),
+        })
+    }
+
+    fn parse_fields(fields: &[u8]) -> Option<Self> {
+        let (node, rest) = fields.split_first_chunk::<4>()?;
+        let (partitions, rest) = rest.split_first_chunk::<2>()?;
+        let (disk, rest) = rest.split_first_chunk::<4>()?;
+        Some(Self {
+            node: NodeId(u32::from_be_bytes(*node)),
+            partitions: u16::from_be_bytes(*partitions),
+            disk: DiskId(u32::from_be_bytes(*disk)),
+            number: u64::from_be_bytes(rest.try_into().ok()?),
+        })
+    }
+}

@@ -1,0 +1,58 @@
+//! The threads that answer queries.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, mpsc};
+
+use sterna_core::node::{self, Input, Query, QueryAnswer};
+use sterna_core::{NodeId, PartitionId};
+
+use super::store::{StoreState, lock};
+
+/// Work for a reader thread.
+#[derive(Debug)]
+pub(super) enum ReadRequest {
+    Queries(Vec<(u64, PartitionId, Query)>),
+    /// Read a part of a snapshot for another replica.
+    SnapshotPart(PartitionId, NodeId, u32),
+    /// End the thread.
+    Stop,
+}
+
+impl StoreState {
+    pub(super) fn run_reader(&self, requests: &Mutex<mpsc::Receiver<ReadRequest>>) {
+        self.watch_thread();
+        loop {
+            let request = lock(requests).recv();
+            match request {
+                Ok(ReadRequest::Stop) | Err(_) => return,
+                Ok(ReadRequest::Queries(queries)) => self.answer(queries),
+                Ok(ReadRequest::SnapshotPart(partition, to, part)) => {
+                    match self.next_part(partition, to, part) {
+                        Ok(Some(event)) => self.send(event),
+                        Ok(None) => {}
+                        Err(error) => self.fail(&error.into()),
+                    }
+                }
+            }
+        }
+    }
+
+    fn answer(&self, queries: Vec<(u64, PartitionId, Query)>) {
+        self.counters
+            .queries
+            .fetch_add(queries.len() as u64, Relaxed);
+        let snapshot = self.published.load();
+        let (mut answers, mut failure) = (Vec::with_capacity(queries.len()), None);
+        for (number, partition, query) in queries {
+            let answer = node::answer(partition, self.partitions, query, &*snapshot);
+            if let QueryAnswer::Failed(error) = &answer {
+                failure = Some(error.clone());
+            }
+            answers.push(Input::Answered(number, partition, answer));
+        }
+        answers.into_iter().for_each(|answer| self.send(answer));
+        if let Some(error) = failure {
+            self.fail(&error.into());
+        }
+    }
+}
