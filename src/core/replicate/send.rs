@@ -14,6 +14,8 @@ pub(super) struct SendWindow {
     upto: u64,
     /// The last change and the size of each unacknowledged page.
     pub(super) pages: Vec<(u64, usize)>,
+    /// The change after this one is in no page. To find out that it is too large takes long, so it is not read again.
+    unsendable_after: Option<u64>,
     /// A page is being read.
     is_reading: bool,
     /// When a page was last acknowledged.
@@ -56,11 +58,8 @@ impl Replicator {
             }
             Some(_) => {}
             None => {
-                let next = Dot {
-                    origin: query.origin,
-                    number: query.after + 1,
-                };
-                effects.push(Effect::Send(to, RegionMessage::Trimmed(next)));
+                window.unsendable_after = Some(query.after);
+                effects.push(Effect::Send(to, trimmed(query.origin, query.after)));
             }
         }
     }
@@ -200,6 +199,10 @@ impl Replicator {
                 window.progress_at = now;
             }
             if last > window.upto && !window.is_reading && window.pages.len() < pages_max {
+                if window.unsendable_after == Some(window.upto) {
+                    effects.push(Effect::Send(to, trimmed(origin, window.upto)));
+                    continue;
+                }
                 window.is_reading = true;
                 let query = PageQuery {
                     origin,
@@ -213,4 +216,10 @@ impl Replicator {
             }
         }
     }
+}
+
+/// Tells a region that it gets the next change only by anti-entropy.
+fn trimmed(origin: Origin, after: u64) -> RegionMessage {
+    let number = after + 1;
+    RegionMessage::Trimmed(Dot { origin, number })
 }

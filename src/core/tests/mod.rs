@@ -78,6 +78,8 @@ struct Cluster {
     is_send_window_full: bool,
     /// The most entries of change logs that one command has deleted.
     trimmed_max: usize,
+    /// How often a change log was read without a page as the result.
+    unsendable_reads: usize,
 }
 
 fn origin(region: RegionId) -> Origin {
@@ -114,6 +116,7 @@ impl Cluster {
             adoptions: 0,
             is_send_window_full: false,
             trimmed_max: 0,
+            unsendable_reads: 0,
         };
         for &id in ids {
             cluster.open(id, ids, Memory::default());
@@ -314,6 +317,8 @@ impl Cluster {
                     let QueryAnswer::Page(page) = found else {
                         panic!("{found:?}");
                     };
+                    self.unsendable_reads += usize::from(page.is_none());
+                    let region = self.region(id);
                     let state = region.machine.state();
                     region
                         .replicator

@@ -251,3 +251,26 @@ fn change_logs_are_trimmed_in_small_steps() {
         cluster.trimmed_max
     );
 }
+
+#[test]
+fn a_change_that_is_too_large_for_a_page_is_read_once_and_arrives_by_anti_entropy() {
+    let mut cluster = Cluster::new(&[US, EU], LWW);
+    cluster.run(1);
+    let field = |number: u32| {
+        let name = Part::Field(number.to_string().into());
+        (name, Bytes::from(vec![0; 100_000]))
+    };
+    let change = crate::KeyChange {
+        put: (0..180).map(field).collect(),
+        ..crate::KeyChange::default()
+    };
+    cluster.write(US, "large", WriteOp::Change(Box::new(change)));
+    cluster.write(US, "later", put("v"));
+    cluster.run(3);
+    assert!(cluster.has_converged());
+    assert_eq!((cluster.adoptions, cluster.unsendable_reads), (1, 1));
+    cluster.write(US, "next", put("v"));
+    cluster.run(1);
+    assert!(cluster.has_converged());
+    assert_eq!(cluster.adoptions, 1);
+}
