@@ -15,7 +15,7 @@ pub(crate) const RULES: &[Rule] = &[
     ),
     rule(
         "1: a value repeats the expiry",
-        "evaluator/object.rs",
+        "evaluator/object/mod.rs",
         "is_changed || has_value",
         "is_changed",
     ),
@@ -39,7 +39,7 @@ pub(crate) const RULES: &[Rule] = &[
     ),
     rule(
         "3: a deletion leaves the expiry",
-        "evaluator/object.rs",
+        "evaluator/object/mod.rs",
         "self.value.is_some() && self.has_stored_expiry",
         "self.has_stored_expiry",
     ),
@@ -63,9 +63,9 @@ pub(crate) const RULES: &[Rule] = &[
     ),
     rule(
         "4: a write removes other types",
-        "evaluator/object.rs",
-        "found.hidden == 0",
-        "found.hidden == 0 || !view.has_passed()",
+        "evaluator/object/load.rs",
+        "(has_hidden, is_whole) = (true,",
+        "(has_hidden, is_whole) = (has_hidden,",
     ),
     rule(
         "4: the tombstone of an expired value is not later than the value",
