@@ -1,4 +1,4 @@
-//! Puts load on a running cluster over HTTP, and measures latency, throughput and replication lag.
+//! Puts load on a running cluster, over HTTP or as Redis clients do, and measures latency, throughput and replication lag.
 //!
 //! Often it shares a machine with the cluster, so it is cheap: each worker drives its own connection in its own task.
 //!
@@ -8,6 +8,7 @@
 
 mod ack_log;
 mod arrivals;
+mod churn;
 mod connection;
 mod lag;
 mod leaders;
@@ -49,6 +50,8 @@ impl std::fmt::Debug for Access {
 pub struct Plan {
     /// How the clients connect.
     pub access: Access,
+    /// What the clients speak.
+    pub protocol: Protocol,
     /// The regions that get load.
     pub regions: Vec<RegionNodes>,
     /// The keyspace.
@@ -83,12 +86,21 @@ pub struct Plan {
     pub ack_log: Option<AckLogPlan>,
 }
 
+/// What the clients of a [`Plan`] speak.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    /// They do what the workload says.
+    Http,
+    /// They write sessions, hashes and jobs that soon are garbage. Of the workload, only the size of values counts.
+    Redis,
+}
+
 /// The nodes of a region.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegionNodes {
     /// The name of the region.
     pub region: String,
-    /// `host:port` of each node's HTTP endpoint.
+    /// `host:port` of each node's endpoint.
     pub nodes: Vec<String>,
 }
 

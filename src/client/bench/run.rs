@@ -13,12 +13,13 @@ use crate::workload::{Mix, OP_ID_BYTES, Stream};
 
 use super::ack_log::AckLog;
 use super::arrivals::{self, Arrivals};
+use super::churn;
 use super::connection::Connection;
 use super::lag;
 use super::leaders::Leaders;
 use super::report::{LagLine, Line, Point, Report};
 use super::worker::{RegionRun, Worker};
-use super::{BenchError, Plan, Until};
+use super::{BenchError, Plan, Protocol, Until};
 
 /// The time that workers have to connect before the first request is due.
 const LEAD: Duration = Duration::from_millis(50);
@@ -155,7 +156,12 @@ fn escape(text: &str) -> String {
 fn start_workers(plan: &Plan, regions: &[Arc<RegionRun>], workers: &mut JoinSet<()>) {
     let mut id = 0;
     for (region, nodes) in regions.iter().zip(&plan.regions) {
-        for n in 0..usize::from(plan.concurrency.max(1)) {
+        let addresses = nodes.nodes.iter().cycle();
+        for (n, address) in (0..usize::from(plan.concurrency.max(1))).zip(addresses) {
+            if plan.protocol == Protocol::Redis {
+                workers.spawn(churn::run(Arc::clone(region), n, address.clone()));
+                continue;
+            }
             let nodes = nodes.nodes.clone();
             let connection =
                 Connection::new(nodes, n, plan.consistency, plan.timeout, &plan.access);

@@ -107,7 +107,7 @@ impl Worker {
     /// Works until the end of the run.
     pub(super) async fn run(mut self) {
         self.connection.open_early().await;
-        while let Some(due) = self.next().await {
+        while let Some(due) = self.region.next().await {
             let is_measured = due >= self.region.measure_from;
             if is_measured && !self.region.take_operation() {
                 if let Some(arrivals) = &self.region.arrivals {
@@ -151,17 +151,6 @@ impl Worker {
                 tokio::time::sleep(pause).await;
             }
         }
-    }
-
-    /// Waits for the next request, and returns when it is due; `None` at the end of the run.
-    async fn next(&self) -> Option<Instant> {
-        let due = match &self.region.arrivals {
-            Some(arrivals) => arrivals.next().await?,
-            None => Instant::now(),
-        };
-        let is_over = self.region.stop.load(Ordering::Relaxed)
-            || self.region.end.is_some_and(|end| due >= end);
-        (!is_over).then_some(due)
     }
 
     fn request(&mut self, now: Instant, is_measured: bool) -> Option<Request> {
@@ -248,6 +237,16 @@ impl OwnKeys {
 }
 
 impl RegionRun {
+    /// Waits for the next request, and returns when it is due; `None` at the end of the run.
+    pub(super) async fn next(&self) -> Option<Instant> {
+        let due = match &self.arrivals {
+            Some(arrivals) => arrivals.next().await?,
+            None => Instant::now(),
+        };
+        let is_over = self.stop.load(Ordering::Relaxed) || self.end.is_some_and(|end| due >= end);
+        (!is_over).then_some(due)
+    }
+
     fn leader(&self, name: &str) -> Option<usize> {
         let leaders = self.leaders.as_ref()?;
         leaders.of(format!("{}{name}", self.key_prefix).as_bytes())
@@ -261,7 +260,7 @@ impl RegionRun {
             .is_ok()
     }
 
-    fn count(&self, kind: Kind, outcome: &Outcome, due: Instant, latency: Duration) {
+    pub(super) fn count(&self, kind: Kind, outcome: &Outcome, due: Instant, latency: Duration) {
         if let Some(seconds) = &self.seconds {
             let second = due.saturating_duration_since(self.measure_from).as_secs();
             let mut seconds = seconds.lock().unwrap_or_else(PoisonError::into_inner);

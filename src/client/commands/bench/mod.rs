@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use sterna_wire::json::Status;
 
-use crate::bench::{self, AckLogPlan, BenchError, LagPlan, Plan, RegionNodes, Until};
+use crate::bench::{self, AckLogPlan, BenchError, LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::http::Client;
 use crate::wall_clock;
 use crate::workload::{Distribution, Mix, Spec};
@@ -167,6 +167,7 @@ impl BenchArgs {
             None
         };
         Ok(Plan {
+            protocol: Protocol::Http,
             access: client.access(),
             regions: region_nodes(status, &self.regions)?,
             keyspace: self.target.keyspace.clone(),

@@ -6,16 +6,16 @@ use std::path::Path;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sterna_core::Duration;
-use sterna_placement::Topology;
+use sterna_placement::{NodeDescriptor, Topology};
 
-use crate::bench::{Access, LagPlan, Plan, RegionNodes, Until};
+use crate::bench::{Access, LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::workload::{Distribution, Mix, Spec};
 
 use super::super::CommandError;
 use super::super::topology::read_topology;
 
 /// The experiments of `benches/experiments`, by name.
-pub(super) const BUILT_IN: [(&str, &str); 8] = [
+pub(super) const BUILT_IN: [(&str, &str); 9] = [
     (
         "steady",
         include_str!("../../../../benches/experiments/steady.toml"),
@@ -48,6 +48,10 @@ pub(super) const BUILT_IN: [(&str, &str); 8] = [
         "saturation",
         include_str!("../../../../benches/experiments/saturation.toml"),
     ),
+    (
+        "churn",
+        include_str!("../../../../benches/experiments/churn.toml"),
+    ),
 ];
 
 /// The topologies that an experiment can name.
@@ -63,6 +67,30 @@ const TOPOLOGIES: [(&str, &str); 3] = [
 /// The time that a node has for a request.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The workload of Redis clients.
+const CHURN: &str = "redis-churn";
+
+/// A rate that replaces those of the file.
+#[derive(Clone, Copy, Debug)]
+pub enum Rate {
+    /// Operations per second in each region.
+    PerSecond(f64),
+    /// Each client sends the next request when it has an answer.
+    Highest,
+}
+
+impl std::str::FromStr for Rate {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.parse() {
+            Ok(rate) if (0.001..=1e6).contains(&rate) => Ok(Self::PerSecond(rate)),
+            _ if text == "max" => Ok(Self::Highest),
+            _ => Err("give a number from 0.001 to 1000000, or `max`"),
+        }
+    }
+}
+
 /// A file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,6 +102,9 @@ pub(super) struct Experiment {
     #[serde(default = "five")]
     pub(super) warmup_s: u64,
     pub(super) duration_s: u64,
+    /// Whether to judge if disk, memory and latency stay level.
+    #[serde(default)]
+    pub(super) trends: bool,
     load: Vec<Load>,
     #[serde(default)]
     pub(super) event: Vec<Event>,
@@ -174,11 +205,12 @@ impl std::fmt::Display for Action {
     }
 }
 
-/// A mix by name: `write`, `read`, `mixed:0.2`, `updates:0.2`, or a workload of YCSB, with its distribution.
+/// A mix by name: `write`, `read`, `mixed:0.2`, `updates:0.2`, [`CHURN`], or a workload of YCSB, with its distribution.
 fn mix(name: &str) -> Result<(Mix, Distribution), CommandError> {
     let ycsb = match name {
         "ycsb-a" => Mix::Mixed(0.5),
         "ycsb-b" => Mix::Mixed(0.05),
+        CHURN => return Ok((Mix::Write, Distribution::Uniform)),
         "ycsb-c" => Mix::Read,
         "ycsb-f" => Mix::Updates(0.5),
         "ycsb-d" | "ycsb-e" => {
@@ -192,6 +224,24 @@ fn mix(name: &str) -> Result<(Mix, Distribution), CommandError> {
         }
     };
     Ok((ycsb, Distribution::Zipf))
+}
+
+/// Where the nodes of each region listen for a protocol.
+fn endpoints(topology: &Topology, protocol: Protocol) -> Result<Vec<RegionNodes>, CommandError> {
+    let address = |node: &NodeDescriptor| match protocol {
+        Protocol::Http => Ok(node.http.clone()),
+        Protocol::Redis => node.redis.clone().ok_or_else(|| {
+            let node = &node.name;
+            CommandError::usage(format!("{CHURN} needs an address `redis` for node {node}"))
+        }),
+    };
+    let regions = topology.regions.iter().map(|region| {
+        Ok(RegionNodes {
+            region: region.name.clone(),
+            nodes: region.nodes.iter().map(address).collect::<Result<_, _>>()?,
+        })
+    });
+    regions.collect()
 }
 
 impl Experiment {
@@ -216,6 +266,16 @@ impl Experiment {
         Ok((stem.unwrap_or("experiment").to_owned(), experiment))
     }
 
+    pub(super) fn set_rate(&mut self, rate: Rate) {
+        for load in &mut self.load {
+            load.rate_end = None;
+            load.rate = match rate {
+                Rate::PerSecond(rate) => Some(rate),
+                Rate::Highest => None,
+            };
+        }
+    }
+
     /// The text of its topology file.
     pub(super) fn topology_text(&self) -> Result<String, CommandError> {
         let built_in = TOPOLOGIES.iter().find(|(name, _)| *name == self.topology);
@@ -231,14 +291,13 @@ impl Experiment {
         topology: &Topology,
         one_way: &BTreeMap<(String, String), Duration>,
     ) -> Result<Vec<Plan>, CommandError> {
-        let regions = topology.regions.iter();
-        let nodes: Vec<RegionNodes> = regions
-            .map(|region| RegionNodes {
-                region: region.name.clone(),
-                nodes: region.nodes.iter().map(|node| node.http.clone()).collect(),
-            })
-            .collect();
         let plan = |load: &Load| {
+            let protocol = if load.workload == CHURN {
+                Protocol::Redis
+            } else {
+                Protocol::Http
+            };
+            let nodes = endpoints(topology, protocol)?;
             let is_chosen =
                 |one: &&RegionNodes| load.regions.is_empty() || load.regions.contains(&one.region);
             let (mix, distribution) = mix(&load.workload)?;
@@ -246,10 +305,12 @@ impl Experiment {
                 Some(name) => name.parse().map_err(CommandError::usage)?,
                 None => distribution,
             };
+            let has_lag = protocol == Protocol::Http && mix != Mix::Read && nodes.len() > 1;
             let rise = load.rate_end.zip(load.rate);
             let seconds = (self.warmup_s + self.duration_s) as f64;
             Ok(Plan {
                 access: Access::default(),
+                protocol,
                 regions: nodes.iter().filter(is_chosen).cloned().collect(),
                 keyspace: "default".to_owned(),
                 key_prefix: "lab-".to_owned(),
@@ -269,7 +330,7 @@ impl Experiment {
                 until: Until::Elapsed(Duration::from_secs(self.duration_s)),
                 warmup: Duration::from_secs(self.warmup_s),
                 seed: 1,
-                lag: (mix != Mix::Read && nodes.len() > 1).then(|| LagPlan {
+                lag: has_lag.then(|| LagPlan {
                     samples_per_second: 10,
                     watchers: nodes.clone(),
                     one_way: one_way.clone(),

@@ -5,6 +5,7 @@ mod page;
 mod processes;
 mod result;
 mod sampler;
+mod trends;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,6 +29,7 @@ use super::signals::stop_signal;
 use super::table::write;
 use super::{CommandError, Exit};
 
+pub use experiment::Rate;
 use experiment::{Action, BUILT_IN, Experiment};
 use processes::Processes;
 use result::{EventPoint, FORMAT, Machine, Results};
@@ -62,6 +64,9 @@ pub enum LabCommand {
         /// Measure for this number of seconds instead of those in the file
         #[arg(long, value_name = "SECONDS")]
         seconds: Option<u64>,
+        /// Operations a second in each region instead of those in the file; `max` finds the highest rate
+        #[arg(long)]
+        rate: Option<Rate>,
     },
     /// Compare the numbers of two runs
     Compare {
@@ -86,9 +91,13 @@ impl LabArgs {
                 experiment,
                 out: parent,
                 seconds,
+                rate,
             } => {
                 let (name, mut experiment) = Experiment::load(experiment)?;
                 experiment.duration_s = seconds.unwrap_or(experiment.duration_s);
+                if let Some(rate) = rate {
+                    experiment.set_rate(*rate);
+                }
                 let dir = new_directory(parent, &name)?;
                 // Such as `steady-1`, so that two runs can be told apart.
                 let name = dir.file_name().unwrap_or_default().to_string_lossy();
@@ -190,7 +199,7 @@ async fn run(
     let load = try_join_all(runs);
     let began = Instant::now() + Duration::from_secs(experiment.warmup_s);
     let began_at = Utc(wall_clock()).to_string();
-    let mut sampler = Sampler::new(&topology, client.clone());
+    let mut sampler = Sampler::new(&topology, client.clone(), processes.data());
     let mut events = Vec::new();
     let mut round_trips = Vec::new();
     let bar = ProgressBar::new(experiment.warmup_s + experiment.duration_s);
@@ -256,6 +265,7 @@ async fn run(
         round_trips,
         conflicts: conflicts(&topology, &client).await,
         written_bytes: 0,
+        trends: Vec::new(),
         machine,
     };
     for (plan, report) in plans.iter().zip(reports) {
@@ -265,6 +275,9 @@ async fn run(
         results.operations.extend(report.lines);
         results.series.extend(report.series);
         results.lags.extend(report.lags);
+    }
+    if experiment.trends {
+        results.trends = trends::trends(&results, experiment.duration_s);
     }
     results.warnings = warnings(&results);
     Ok(results)
@@ -373,6 +386,20 @@ fn summary(results: &Results, out: &mut dyn Write) -> Result<(), CommandError> {
     let headers = ["region", "kind", ">ops/s", ">p50 ms", ">p99 ms", ">errors"];
     writeln!(out)?;
     write(out, &headers, rows)?;
+    if !results.trends.is_empty() {
+        let number = |value: Option<f64>| value.map_or("-".to_owned(), |it| format!("{it:.1}"));
+        let rows = results.trends.iter().map(|trend| {
+            let level = if trend.is_level { "yes" } else { "NO" };
+            let (early, late) = (number(trend.early), number(trend.late));
+            vec![trend.what.clone(), early, late, level.to_owned()]
+        });
+        writeln!(out)?;
+        write(
+            out,
+            &["median", ">second sixth", ">last sixth", "level"],
+            rows,
+        )?;
+    }
     for warning in &results.warnings {
         writeln!(out, "warning: {warning}")?;
     }

@@ -129,6 +129,11 @@ table(["", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "longest ms", "errors
     line.latency_micros.p99 / 1e3, line.latency_micros.p999 / 1e3, line.latency_micros.max / 1e3, line.failed + line.unknown,
   ])));
 
+if (runs.some(run => run.trends.length)) {
+  table(["median", "second sixth", "last sixth", "level"], runs.flatMap((run, index) => run.trends.map(trend =>
+    [runName(index) + trend.what, trend.early ?? "–", trend.late ?? "–", trend.is_level ? "yes" : "no"])));
+}
+
 section("Throughput", "Successful operations in each second.");
 plot(byName(regions, (run, region) => {
   const seconds = new Map();
@@ -219,3 +224,6 @@ plot(byName(nodes, (run, node) => run.nodes.filter(point => point.node === node)
 section("Memory", "Resident memory of each node.");
 plot(byName(nodes, (run, node) => run.nodes.filter(point => point.node === node)
   .map(point => [point.second, point.memory_bytes / 2 ** 20])), { unit: "MiB", hasEvents: true });
+section("Disk", "The space that the files of each node take.");
+plot(byName(nodes, (run, node) => run.nodes.filter(point => point.node === node)
+  .map(point => [point.second, point.disk_bytes / 2 ** 20])), { unit: "MiB", hasEvents: true });

@@ -141,7 +141,8 @@ impl Processes {
         }
     }
 
-    fn data(&self) -> PathBuf {
+    /// Has the data directory of each node.
+    pub(super) fn data(&self) -> PathBuf {
         self.dir.join("data")
     }
 }

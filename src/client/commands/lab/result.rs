@@ -39,6 +39,20 @@ pub(super) struct Results {
     pub(super) conflicts: u64,
     /// Bytes of all successful writes.
     pub(super) written_bytes: u64,
+    /// Empty unless the experiment asks for them.
+    #[serde(default)]
+    pub(super) trends: Vec<Trend>,
+}
+
+/// Whether a quantity stays level.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Trend {
+    pub(super) what: String,
+    /// The median of the second sixth of the run. `None` if there is no sample.
+    pub(super) early: Option<f64>,
+    /// That of the last sixth.
+    pub(super) late: Option<f64>,
+    pub(super) is_level: bool,
 }
 
 /// The machine, which runs both the cluster and the load generator.
@@ -78,6 +92,8 @@ pub(super) struct NodePoint {
     /// Processors, such as 0.25.
     pub(super) processors: f64,
     pub(super) memory_bytes: u64,
+    #[serde(default)]
+    pub(super) disk_bytes: u64,
 }
 
 /// The round-trip time of a link.

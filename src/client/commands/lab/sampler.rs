@@ -1,7 +1,9 @@
-//! Measures what the cluster uses: processors and memory of each node, and bytes on the links.
+//! Measures what the cluster uses: processors, memory and disk of each node, and bytes on the links.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
 use sterna_core::Duration;
@@ -42,6 +44,17 @@ impl Usage {
     }
 }
 
+/// The space that the files below a directory take. Those that vanish meanwhile count as empty.
+fn disk_bytes(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let bytes = entries.map(|entry| match entry.metadata() {
+        Ok(found) if found.is_dir() => disk_bytes(&entry.path()),
+        Ok(found) => found.blocks() * 512,
+        Err(_) => 0,
+    });
+    bytes.sum()
+}
+
 /// Busy and total processor time of the machine.
 fn machine_time() -> (f64, f64) {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -57,6 +70,8 @@ fn machine_time() -> (f64, f64) {
 pub(super) struct Sampler {
     topology: Topology,
     client: Client,
+    /// Has the data directory of each node.
+    data: PathBuf,
     usage: BTreeMap<String, Usage>,
     sent: BTreeMap<(String, String), u64>,
     began: (f64, f64),
@@ -70,10 +85,11 @@ fn region_of<'a>(topology: &'a Topology, node: &str) -> Option<&'a Region> {
 }
 
 impl Sampler {
-    pub(super) fn new(topology: &Topology, client: Client) -> Self {
+    pub(super) fn new(topology: &Topology, client: Client, data: PathBuf) -> Self {
         Self {
             topology: topology.clone(),
             client,
+            data,
             usage: BTreeMap::new(),
             sent: BTreeMap::new(),
             began: machine_time(),
@@ -106,6 +122,7 @@ impl Sampler {
                     // A restarted process begins at 0.
                     processors: (now.seconds - before.seconds).max(0.0),
                     memory_bytes: now.memory_bytes,
+                    disk_bytes: disk_bytes(&self.data.join(node)),
                 });
             }
         }
