@@ -5,6 +5,8 @@
 mod command;
 #[path = "backup/failures.rs"]
 mod failures;
+#[path = "backup/large_values.rs"]
+mod large_values;
 #[expect(dead_code, reason = "other tests use the rest")]
 #[path = "harness/lifecycle.rs"]
 mod lifecycle;

@@ -159,7 +159,7 @@ async fn a_value_that_is_far_too_long_is_refused_in_words() {
             .output()
             .unwrap();
         let printed = words(&output);
-        assert!(printed.contains("longer than 1048576 bytes"), "{printed}");
+        assert!(printed.contains("longer than 8388608 bytes"), "{printed}");
     }
 }
 

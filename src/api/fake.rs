@@ -384,6 +384,7 @@ fn topology(limits: Limits) -> Topology {
     Topology {
         cluster: "test".to_owned(),
         partitions: PARTITIONS,
+        has_value_limit: true,
         regions: vec![region("us", "us-1"), region("eu", "eu-1")],
         keyspaces: vec![
             keyspace("default", &["us", "eu"], Consistency::Regional),

@@ -120,7 +120,7 @@ fn denied(denied: Denied, names: &OptionNames, limits: &Limits) -> Error {
         Denied::Siblings => Error::new(
             ErrorKind::TooManySiblings,
             format!(
-                "nothing was written: the key would have more than {} concurrent values, or more than 2 MiB of them; \
+                "nothing was written: the key would have more than {} concurrent values, or too many bytes of them; \
                  read it, and write with its {}",
                 limits.siblings_max, names.context
             ),

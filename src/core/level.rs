@@ -50,6 +50,9 @@ pub enum Feature {
     LongNames,
     /// A sweep deletes the members of several cleared collections, and reads a limited amount.
     BoundedSweep,
+    /// Values of more than 4 MiB, and a higher default of their limit. Also frames for records with one such value of each region,
+    /// which depend on the level of a connection.
+    LargeValues,
 }
 
 impl Feature {
@@ -65,7 +68,8 @@ impl Feature {
             | Self::Founding
             | Self::ExpiryByClock
             | Self::LongNames
-            | Self::BoundedSweep => 7,
+            | Self::BoundedSweep
+            | Self::LargeValues => 7,
         }
     }
 

@@ -7,7 +7,8 @@ use crate::Duration;
 pub struct Limits {
     /// The longest key, in bytes.
     pub key_bytes_max: usize,
-    /// The longest value, in bytes. A node holds each value in memory several times.
+    /// The longest value, in bytes. A node holds each value in memory several times. The default rises to
+    /// [`Limits::VALUE_BYTES_MAX`] with [`Feature::LargeValues`](crate::Feature::LargeValues).
     pub value_bytes_max: usize,
     /// The most siblings of a key. Beyond that, writes without their context are refused. Merges are not.
     pub siblings_max: usize,
@@ -43,6 +44,10 @@ pub struct Limits {
 impl Limits {
     /// The default of [`Limits::changes_kept`].
     pub const CHANGES_KEPT: Duration = Duration::from_mins(10);
+    /// The maximum of [`Limits::value_bytes_max`].
+    pub const VALUE_BYTES_MAX: usize = 8 << 20;
+    /// The same below level 7.
+    pub const EARLIER_VALUE_BYTES_MAX: usize = 4 << 20;
 }
 
 impl Default for Limits {

@@ -73,7 +73,7 @@ pub(super) async fn get<N: NodeHandle>(
     request: RequestContext<'_>,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (batch, _permit) = read_batch::<GetJson, N>(http, body).await?;
+    let (batch, _permit) = read_batch::<GetJson, N>(http, body, BODY_BYTES_MAX).await?;
     check_count(batch.keys.count)?;
     let keys = batch.keys.items.into_iter().map(|key| key.0);
     let mut answers = pin!(http.api.read_batch(keys.collect(), &request));
@@ -102,7 +102,7 @@ pub(super) async fn put<N: NodeHandle>(
     request: RequestContext<'_>,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (batch, _permit) = read_batch::<PutJson, N>(http, body).await?;
+    let (batch, _permit) = read_batch::<PutJson, N>(http, body, BODY_BYTES_MAX).await?;
     check_count(batch.items.count)?;
     let items = batch.items.items.into_iter().enumerate();
     let writes = items
@@ -247,9 +247,10 @@ impl<'a> ItemResult<'a> {
 pub(super) async fn read_batch<T: DeserializeOwned, N: NodeHandle>(
     http: &HttpApi<N>,
     body: Body,
+    bytes_max: usize,
 ) -> Result<(T, Option<OwnedSemaphorePermit>), Problem> {
     let limit = BodyLimit {
-        bytes_max: BODY_BYTES_MAX,
+        bytes_max,
         what: "batch",
     };
     http.api.refuse_if_full()?;

@@ -27,6 +27,8 @@ use super::options::parse_long_duration;
 use super::path::{bad_query, parse_limit, query_bytes};
 use super::problem::Problem;
 
+/// Limit of a request body. One line may have three siblings of the greatest size, or an entry of a stream with all bytes escaped.
+const BODY_BYTES_MAX: usize = 80 << 20;
 /// Lines in a page if the client does not say.
 const LIMIT: usize = 1000;
 /// The version of positions: keyspace, turn and the position in each partition in postcard, as base64url.
@@ -119,7 +121,7 @@ pub(super) async fn write<N: NodeHandle>(
     request: RequestContext<'_>,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (lines, _permit) = read_batch::<NewLinesJson, N>(http, body).await?;
+    let (lines, _permit) = read_batch::<NewLinesJson, N>(http, body, BODY_BYTES_MAX).await?;
     check_count(lines.items.count)?;
     let lines = lines.items.items;
     let keys: Vec<Blob> = lines.iter().map(|line| line.key.clone()).collect();

@@ -104,12 +104,8 @@ pub(super) async fn page<N: NodeHandle>(
     query: PageQuery,
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
-    let limits = &http.api.topology.limits;
-    let bytes_max = limits.batch_bytes_max;
-    let _permit = http
-        .api
-        .budget
-        .reserve(bytes_max + limits.value_bytes_max)?;
+    let bytes_max = http.api.topology.limits.batch_bytes_max;
+    let _permit = http.api.budget.reserve(bytes_max)?;
     let what = ReadWhat::Fields {
         after: query.after,
         most: query.limit,
@@ -119,6 +115,12 @@ pub(super) async fn page<N: NodeHandle>(
     let (Data::Fields(page), session) = read.await? else {
         return Err(Error::wrong_answer().into());
     };
+    // The last value may end beyond the page. To reserve the largest one in advance would leave room for few readers.
+    let last_bytes = match page.items.last() {
+        Some((_, FieldValue::Value(entry))) => entry.value.len(),
+        Some((_, FieldValue::Counter(_))) | None => 0,
+    };
+    let _last_permit = http.api.budget.reserve(last_bytes)?;
     let is_redis = request.keyspace.merge == MergePolicy::Redis;
     let field_json = |(name, value): (Bytes, FieldValue)| {
         let (value, counter) = match value {

@@ -27,6 +27,8 @@ pub struct NetConfig {
     pub warn_after: Duration,
     /// Bytes in the send queue of a lane. An empty queue takes one message of any size. Beyond the limit, messages are dropped.
     pub lane_bytes_max: usize,
+    /// The same for requests and responses. No window limits them, many may have the largest value, and a client waits for each.
+    pub request_bytes_max: usize,
     /// Messages in the send queue of a lane. Beyond the limit, messages are dropped.
     pub lane_messages_max: usize,
     /// Events in the queue to the event loop. Beyond the limit, readers wait, and QUIC's flow control slows the peers down.
@@ -47,6 +49,7 @@ impl NetConfig {
             handshake_timeout: Duration::from_secs(5),
             warn_after: Duration::from_secs(10),
             lane_bytes_max: 16 << 20,
+            request_bytes_max: 128 << 20,
             lane_messages_max: 4096,
             events_max: 1024,
             received_bytes_max: 64 << 20,

@@ -7,17 +7,18 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use zstd::bulk::{Compressor, Decompressor};
 
+use sterna_core::Feature;
 use sterna_core::codec::{self, CodingError};
 use sterna_core::node::Message;
 
 /// The version byte of an encoded message.
 pub(super) const MESSAGE_VERSION: u8 = 1;
-/// Longest payload, before and after compression. Enough for a value of 16 MiB with its record.
-pub(super) const FRAME_BYTES_MAX: usize = 20 << 20;
+/// Longest payload, before and after compression. Enough for a record with a concurrent version of 12 MiB from each of ten regions.
+const FRAME_BYTES_MAX: usize = 128 << 20;
+/// The same below level 7. Such a peer would close the connection after a longer frame.
+const EARLIER_FRAME_BYTES_MAX: usize = 20 << 20;
 /// A frame of this length gets no further messages, so that the receiver can start to process it.
 const FRAME_BYTES_FULL: usize = 32 << 10;
-/// Longest message. It must fit into a frame that is almost full.
-pub(super) const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_MAX - FRAME_BYTES_FULL;
 /// The highest offset in a frame at which a receiver accepts a message. Senders stop at [`FRAME_BYTES_FULL`].
 const LAST_MESSAGE_AT_MAX: usize = 2 * FRAME_BYTES_FULL;
 /// Flag: the payload is compressed.
@@ -61,16 +62,26 @@ pub(super) struct FrameBuffer {
     open: Option<usize>,
     /// The length of what was taken last. The next frames are probably as long.
     last_taken: usize,
+    /// The highest level that both nodes know.
+    level: u16,
 }
 
 impl FrameBuffer {
+    /// An empty buffer for a connection of this level.
+    pub(super) fn at_level(level: u16) -> Self {
+        Self {
+            level,
+            ..Self::default()
+        }
+    }
+
     /// The length of all frames in bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Appends a message. `bytes_max` limits the length of all frames, but an empty buffer takes any message up to
-    /// [`MESSAGE_BYTES_MAX`].
+    /// Appends a message. `bytes_max` limits the length of all frames, but an empty buffer takes any message that fits
+    /// into a frame.
     pub(super) fn push(&mut self, message: &Message, bytes_max: usize) -> Result<(), DropReason> {
         let before = self.bytes.len();
         if before == 0 {
@@ -85,7 +96,7 @@ impl FrameBuffer {
         };
         let body = self.bytes.len();
         let encoded = codec::encode_into(MESSAGE_VERSION, message, &mut self.bytes);
-        let fits = if encoded.is_err() || self.bytes.len() - body > MESSAGE_BYTES_MAX {
+        let fits = if encoded.is_err() || self.bytes.len() - body > self.message_bytes_max() {
             Err(DropReason::TooLong)
         } else if before > 0 && self.bytes.len() > bytes_max {
             Err(DropReason::QueueFull)
@@ -108,6 +119,16 @@ impl FrameBuffer {
         std::mem::take(&mut self.bytes).freeze()
     }
 
+    /// A message must fit into a frame that is almost full.
+    fn message_bytes_max(&self) -> usize {
+        let frame_bytes = if Feature::LargeValues.is_in(self.level) {
+            FRAME_BYTES_MAX
+        } else {
+            EARLIER_FRAME_BYTES_MAX
+        };
+        frame_bytes - FRAME_BYTES_FULL
+    }
+
     fn write_length(&mut self, start: usize) {
         let length = u32::try_from(self.bytes.len() - start - HEADER_BYTES);
         if let Some(to) = self.bytes.get_mut(start..start + 4) {
@@ -123,7 +144,7 @@ pub(super) enum DropReason {
     NotConnected,
     /// The queue is full.
     QueueFull,
-    /// The message is longer than [`MESSAGE_BYTES_MAX`].
+    /// The message does not fit into a frame.
     TooLong,
 }
 
@@ -330,8 +351,9 @@ mod tests {
             Err(DropReason::QueueFull)
         );
         assert_eq!(buffer.len(), before);
-        let mut buffer = FrameBuffer::default();
-        let giant = large(1, vec![1; FRAME_BYTES_MAX]);
+        let mut buffer = FrameBuffer::at_level(6);
+        let giant = large(1, vec![1; EARLIER_FRAME_BYTES_MAX]);
+        assert_eq!(FrameBuffer::at_level(7).push(&giant, 1000), Ok(()));
         assert_eq!(buffer.push(&giant, usize::MAX), Err(DropReason::TooLong));
         assert_eq!(buffer.len(), 0);
         let large = large(1, vec![1; 16 << 20]);
@@ -369,7 +391,7 @@ mod tests {
         frame.put_u8(COMPRESSED);
         frame.put_u32_le(u32::try_from(payload.len()).unwrap());
         frame.extend_from_slice(&packed);
-        assert!(frame.len() < 10_000, "{} bytes", frame.len());
+        assert!(frame.len() < 20_000, "{} bytes", frame.len());
         let mut error = None;
         let read = || error = read_all(&frame, usize::MAX).err();
         let spent = allocation_counter::measure(read).bytes_max;
@@ -382,12 +404,12 @@ mod tests {
         let payload = one.repeat(FRAME_BYTES_MAX / one.len());
         let (error, spent) = refused(&payload);
         assert!(matches!(error, FrameError::Crowded), "{error}");
-        assert!(spent < 64 << 20, "{spent} bytes");
+        assert!(spent < 2 * FRAME_BYTES_MAX as u64, "{spent} bytes");
     }
 
     #[test]
     fn empty_items_are_no_bomb() {
-        let items = vec![(0, Bytes::new(), Bytes::new()); FRAME_BYTES_MAX / 4];
+        let items = vec![(0, Bytes::new(), Bytes::new()); 5 << 20];
         let Message::Snapshot { partition, .. } = large(1, Vec::new()) else {
             panic!();
         };

@@ -136,11 +136,12 @@ impl LaneQueue {
         }
     }
 
-    /// Starts with an empty queue.
-    pub(super) fn open(&self) {
+    /// Starts with an empty queue, for a connection of this level.
+    pub(super) fn open(&self, level: u16) {
         *self.lock() = QueueState {
             is_open: true,
-            ..QueueState::default()
+            frames: FrameBuffer::at_level(level),
+            messages: 0,
         };
     }
 
@@ -168,7 +169,7 @@ mod tests {
     async fn queue_is_bounded_and_closes() {
         let queue = LaneQueue::new(1 << 20, 2);
         assert_eq!(queue.push(&message()), Err(DropReason::NotConnected));
-        queue.open();
+        queue.open(sterna_core::LEVEL);
         assert_eq!(queue.push(&message()), Ok(()));
         assert_eq!(queue.push(&message()), Ok(()));
         assert_eq!(queue.push(&message()), Err(DropReason::QueueFull));

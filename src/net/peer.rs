@@ -15,7 +15,7 @@ use crate::net::lane::Lane;
 
 use super::accept::canonical;
 use super::config::{NetConfig, NetStats, PeerInfo};
-use super::frame::{DropReason, MESSAGE_BYTES_MAX};
+use super::frame::DropReason;
 use super::lane::LaneQueue;
 use super::session::CLOSE_REPLACED;
 use super::tls::common_level;
@@ -82,7 +82,12 @@ impl Peer {
             } else {
                 config.lane_messages_max
             };
-            LaneQueue::new(config.lane_bytes_max, messages_max)
+            let bytes_max = if lane == Lane::Requests {
+                config.request_bytes_max
+            } else {
+                config.lane_bytes_max
+            };
+            LaneQueue::new(bytes_max, messages_max)
         };
         Self {
             node,
@@ -138,7 +143,7 @@ impl Peer {
             Err(DropReason::TooLong) => {
                 tracing::error!(
                     lane = ?lane,
-                    "dropped a message because it is longer than {MESSAGE_BYTES_MAX} bytes. If its lane is `Control`, the topology has \
+                    "dropped a message because it does not fit into a frame. If its lane is `Control`, the topology has \
                      too many partitions and nodes"
                 );
                 &self.counters.dropped_unsent
@@ -158,7 +163,7 @@ impl Peer {
         debug_assert!(before.is_none(), "connections with a peer do not overlap");
         let level = common_level(connection);
         let lanes = Lane::ALL.into_iter().filter(|lane| lane.is_open_at(level));
-        lanes.for_each(|lane| self.lane(lane).open());
+        lanes.for_each(|lane| self.lane(lane).open(level));
     }
 
     /// Ends the current connection. Queued messages are dropped.

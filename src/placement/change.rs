@@ -221,7 +221,7 @@ impl Topology {
                 lines.push(format!("emulate the link {} - {}", a.name, b.name));
             }
         }
-        if self.limits != next.limits {
+        if self.limits != next.limits || self.has_value_limit != next.has_value_limit {
             lines.push("change limits, for nodes that restart".to_owned());
         }
         lines

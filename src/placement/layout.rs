@@ -8,9 +8,6 @@ use sterna_core::{Consistency, Duration, NodeId, PartitionId, RegionId, Rules, T
 use super::topology;
 use super::{MergePolicy, Placement, Topology};
 
-/// Total size in bytes that the siblings of a key may have after a write.
-const SIBLINGS_BYTES_MAX: u32 = 2 << 20;
-
 /// The only key of [`METADATA`].
 pub const METADATA_KEY: &[u8] = b"topology";
 
@@ -28,7 +25,12 @@ pub fn layout(topology: &Topology, (epoch, level): (u64, u16), me: NodeId) -> La
         nodes: placement.nodes().clone(),
         partitions: topology.partitions,
         keyspaces: keyspaces
-            .map(|keyspace| (keyspace.id, self::keyspace(topology, &placement, keyspace)))
+            .map(|keyspace| {
+                (
+                    keyspace.id,
+                    self::keyspace(topology, level, &placement, keyspace),
+                )
+            })
             .chain([(METADATA, metadata(topology))])
             .collect(),
         limits: RequestLimits {
@@ -42,12 +44,17 @@ pub fn layout(topology: &Topology, (epoch, level): (u64, u16), me: NodeId) -> La
     }
 }
 
-fn keyspace(topology: &Topology, placement: &Placement, keyspace: &topology::Keyspace) -> Keyspace {
+fn keyspace(
+    topology: &Topology,
+    level: u16,
+    placement: &Placement,
+    keyspace: &topology::Keyspace,
+) -> Keyspace {
     let kept = keyspace.conflicts_kept.unwrap_or(Duration::ZERO);
     let rules = Rules {
         has_siblings: keyspace.merge == MergePolicy::Siblings,
         siblings_max: u32::try_from(topology.limits.siblings_max).unwrap_or(u32::MAX),
-        siblings_bytes_max: SIBLINGS_BYTES_MAX,
+        siblings_bytes_max: u32::try_from(topology.siblings_bytes_max(level)).unwrap_or(u32::MAX),
         conflicts_kept_s: u32::try_from(kept.as_secs()).unwrap_or(u32::MAX),
     };
     let replicas = keyspace.partitions(topology.partitions).map(|index| {
@@ -84,7 +91,7 @@ fn metadata(topology: &Topology) -> Keyspace {
         rules: Rules {
             has_siblings: false,
             siblings_max: 1,
-            siblings_bytes_max: SIBLINGS_BYTES_MAX,
+            siblings_bytes_max: 0,
             conflicts_kept_s: 0,
         },
         consistency: Consistency::Regional,

@@ -1,6 +1,6 @@
 //! Options of a topology file that the level of a cluster does not allow yet. See [`Topology::level`].
 
-use sterna_core::{FIRST_LEVEL, Feature};
+use sterna_core::{FIRST_LEVEL, Feature, Limits};
 use toml::{Table, Value};
 
 use super::{Topology, TopologyError};
@@ -22,6 +22,13 @@ pub(super) fn without_options_above(level: u16, text: &str) -> Result<String, To
     };
     let parsed = text.trim_start_matches('\u{feff}').parse::<Table>();
     let mut file = parsed.map_err(|cause| error(cause.message()))?;
+    let most = i64::try_from(Limits::EARLIER_VALUE_BYTES_MAX).unwrap_or(i64::MAX);
+    if !Feature::LargeValues.is_in(level)
+        && let Some(Value::Table(limits)) = file.get_mut("limits")
+        && let Some(Value::Integer(bytes)) = limits.get_mut("value_bytes_max")
+    {
+        *bytes = most.min(*bytes);
+    }
     if !Feature::Feed.is_in(level)
         && let Some(Value::Table(limits)) = file.get_mut("limits")
     {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{FIRST_LEVEL, Feature, LEVEL, NodeId, RegionId};
+use sterna_core::{FIRST_LEVEL, Feature, LEVEL, Limits, NodeId, RegionId};
 
 use super::addresses::{keep_addresses, move_nodes};
 use super::levels::{level_of, without_options_above};
@@ -205,7 +205,7 @@ impl Revision {
         RegionId::of(&self.home)
     }
 
-    /// The topology, with everything that is still leaving.
+    /// The topology, with everything that is still leaving, and with the defaults of the cluster's level.
     ///
     /// # Errors
     /// A text is damaged, or of another release.
@@ -213,6 +213,9 @@ impl Revision {
         let mut topology = Topology::parse("topology", &self.text)?;
         for text in self.unfinished.iter().rev() {
             topology.add_leaving(&Topology::parse("topology", text)?);
+        }
+        if Feature::LargeValues.is_in(self.level) && !topology.has_value_limit {
+            topology.limits.value_bytes_max = Limits::VALUE_BYTES_MAX;
         }
         Ok(topology)
     }
@@ -232,11 +235,12 @@ impl Revision {
         let (text, kept) = keep_addresses(file, text, &before, is_working)?;
         let next = Topology::parse(file, &text)?;
         if next.level() > self.level {
-            return Err(ChangeError::Impossible(
-                "the cluster still lets nodes of earlier releases take part, which know no Redis clients: type `sterna upgrade finish` \
-                 first"
-                    .to_owned(),
-            ));
+            return Err(ChangeError::Impossible(format!(
+                "{file} needs level {} (Redis clients need 4, values above 4 MiB need 7), but the cluster has level {}, so that \
+                 nodes of earlier releases can take part: type `sterna upgrade finish` first",
+                next.level(),
+                self.level
+            )));
         }
         // Nodes that know only level 1 could not read the file.
         if let Some(old) = old_names(file, &text).into_iter().next()
@@ -508,6 +512,31 @@ mod tests {
         assert_eq!(started.raise(LEVEL, at(1)).text, text);
         let at_4 = file.at_level(4, 1).unwrap();
         assert_eq!((at_4.level, at_4.topology_level()), (4, 4));
+    }
+
+    #[test]
+    fn values_above_4_mib_wait_for_level_7() {
+        let keyspace = "[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n";
+        let with = |bytes: usize| text(&format!("{keyspace}[limits]\nvalue_bytes_max = {bytes}\n"));
+        let at_6 = |text: &str| Revision::first("f", text).unwrap().at_level(6, 1).unwrap();
+        let limit = |revision: &Revision| revision.topology().unwrap().limits.value_bytes_max;
+        for (text, before, after) in [
+            (text(keyspace), 1 << 20, 8 << 20),
+            (with(1 << 20), 1 << 20, 1 << 20),
+            (with(6 << 20), 4 << 20, 6 << 20),
+        ] {
+            let revision = at_6(&text);
+            assert!(revision.topology_level() <= 6, "{text}");
+            let raised = revision.raise(7, at(1));
+            assert_eq!((limit(&revision), limit(&raised)), (before, after));
+        }
+        let plain = at_6(&text(keyspace));
+        let refused = plain.change("f", &with(6 << 20), at(1), |_| true);
+        assert!(refused.unwrap_err().to_string().contains("upgrade finish"));
+        let named = plain
+            .raise(7, at(1))
+            .change("f", &with(1 << 20), at(2), |_| true);
+        assert_eq!(limit(&named.unwrap()), 1 << 20);
     }
 
     /// An earlier release used a Redis keyspace at any level. Without the keyspace, its data would be deleted.

@@ -94,7 +94,7 @@ const MISTAKES: &[Mistake] = &[
     ("jitter_ms = 1", "jitter_ms = -1", 38, &["`jitter_ms`"]),
     ("bandwidth_mbit = 1000", "bandwidth_mbit = 0", 40, &["`bandwidth_mbit` is 0", "leave it out"]),
     ("key_bytes_max = 1024", "key_bytes_max = 8193", 5, &["1 to 8192"]),
-    ("key_bytes_max = 1024", "value_bytes_max = 4194305", 5, &["1 to 4194304"]),
+    ("key_bytes_max = 1024", "value_bytes_max = 8388609", 5, &["1 to 8388608"]),
     ("key_bytes_max = 1024", "requests_max = 0", 5, &["`requests_max` is 0"]),
     ("key_bytes_max = 1024", "batch_bytes_max = 0", 5, &["`batch_bytes_max`"]),
     ("key_bytes_max = 1024", "log_bytes_max = 0", 5, &["`log_bytes_max`"]),

@@ -23,6 +23,8 @@ pub struct Topology {
     pub links: Vec<Link>,
     /// Limits, with defaults for those that are not in the file.
     pub limits: Limits,
+    /// Whether the file has `value_bytes_max`. The default depends on the level of the cluster.
+    pub has_value_limit: bool,
 }
 
 /// A region.
@@ -207,12 +209,25 @@ impl Topology {
                 .keyspaces
                 .iter()
                 .any(|keyspace| keyspace.merge == MergePolicy::Redis);
-        if self.limits.changes_kept.is_some() {
+        if self.limits.value_bytes_max > Limits::EARLIER_VALUE_BYTES_MAX {
+            Feature::LargeValues.level()
+        } else if self.limits.changes_kept.is_some() {
             Feature::Feed.level()
         } else if has_redis {
             Feature::Redis.level()
         } else {
             FIRST_LEVEL
+        }
+    }
+
+    /// The bytes that the siblings of a key may have together after a write. Three regions may each have written the largest value,
+    /// and a restore writes them all.
+    pub fn siblings_bytes_max(&self, level: u16) -> usize {
+        const LEAST: usize = 2 << 20;
+        if Feature::LargeValues.is_in(level) {
+            LEAST.max(3 * self.limits.value_bytes_max)
+        } else {
+            LEAST
         }
     }
 

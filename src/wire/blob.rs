@@ -1,4 +1,6 @@
 //! Bytes in JSON: a string if they are UTF-8, otherwise `{"b64": "…"}`. Requests may use both forms.
+//!
+//! JSON takes six bytes for a control character, so large values that are full of them are written in base64, too.
 
 use std::fmt;
 
@@ -7,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap as _, Serializer};
+use sterna_core::Limits;
 
 /// A key or a value.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -14,13 +17,26 @@ pub struct Blob(pub Bytes);
 
 impl Serialize for Blob {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if let Ok(text) = std::str::from_utf8(&self.0) {
+        if let Ok(text) = std::str::from_utf8(&self.0)
+            && !is_too_long_as_string(&self.0)
+        {
             return serializer.serialize_str(text);
         }
         let mut map = serializer.serialize_map(Some(1))?;
         map.serialize_entry("b64", &STANDARD.encode(&self.0))?;
         map.end()
     }
+}
+
+/// Whether escapes make a text longer than base64. What earlier releases could store stays a string.
+fn is_too_long_as_string(text: &[u8]) -> bool {
+    let escape_bytes = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
+        0..0x20 => 5,
+        _ => 0,
+    };
+    text.len() > Limits::EARLIER_VALUE_BYTES_MAX
+        && text.iter().map(escape_bytes).sum::<usize>() > text.len() / 3
 }
 
 impl<'de> Deserialize<'de> for Blob {

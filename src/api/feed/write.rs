@@ -20,6 +20,8 @@ use crate::placement::MergePolicy;
 
 /// Keys that are written at the same time.
 const CONCURRENT_KEYS: usize = 256;
+/// A write of this size gets no further lines, so that it fits into a page for other regions.
+const WRITE_BYTES_FULL: usize = 1 << 20;
 
 /// A line, and its index in the request.
 pub(super) type IndexedLine = (usize, Line);
@@ -32,6 +34,8 @@ struct LineWrite {
     indices: Vec<usize>,
     /// One, or one for each sibling.
     ops: Vec<WriteOp>,
+    /// Of their names and values.
+    bytes: usize,
     expires: Option<Wall>,
 }
 
@@ -78,7 +82,7 @@ impl<N: NodeHandle> Api<N> {
             let parts_max = self.topology.limits.parts_max;
             let last = writes
                 .last_mut()
-                .filter(|last| last.indices.len() < parts_max);
+                .filter(|last| last.indices.len() < parts_max && last.bytes < WRITE_BYTES_FULL);
             if !last.is_some_and(|last| last.join(&write)) {
                 writes.push(write);
             }
@@ -117,6 +121,7 @@ impl<N: NodeHandle> Api<N> {
         ops.iter().try_for_each(|op| check_parts(limits, op))?;
         Ok(LineWrite {
             indices: vec![index],
+            bytes: ops.iter().map(WriteOp::size).sum(),
             ops,
             expires,
         })
@@ -133,6 +138,7 @@ impl<N: NodeHandle> Api<N> {
             indices,
             ops,
             expires,
+            ..
         } in writes
         {
             let written = self.write_ops(&key, (ops, expires), request).await;
@@ -212,6 +218,7 @@ impl LineWrite {
             _ => return false,
         }
         self.indices.extend(&next.indices);
+        self.bytes += next.bytes;
         true
     }
 }

@@ -36,6 +36,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Topology, TopologyError> {
         keyspaces,
         links,
         limits,
+        has_value_limit: raw.limits.value_bytes_max.is_some(),
     })
 }
 

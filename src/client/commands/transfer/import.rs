@@ -25,7 +25,7 @@ use super::super::table::scaled;
 use super::super::{CommandError, Exit};
 use super::backoff::interrupted;
 use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
-use super::feed::{check_feed_level, find_keyspace, nearest};
+use super::feed::{check_feed_level, find_keyspace, nearest, request_timeout};
 use super::json::IF_PLAIN;
 use super::sender::{RecordError, Row, Sender};
 use super::source::{Layout, Record, Source};
@@ -144,8 +144,10 @@ impl ImportArgs {
         let status = client.status().await?;
         let name = &self.target.keyspace;
         let has_siblings = find_keyspace(&status, name)?.merge == "siblings";
+        let (_, client) = nearest((&client, &status), name)?;
         let sender = Sender {
-            client: nearest((&client, &status), name)?.1,
+            // Large values may take longer than the node's default. To write them again would make the cluster slower still.
+            client: client.or_timeout(request_timeout(self.patience)),
             path: if self.layout.has_lines() {
                 check_feed_level(&status)?;
                 keyspace_path("changes", name)

@@ -24,7 +24,7 @@ use super::table::Table;
 /// Bytes at the beginning of a file that are used to detect its format.
 const HEAD_BYTES: u64 = 64 << 10;
 /// Bytes that are read ahead to see the first JSON object whole. A longer one is no record, but has a list of them.
-const OBJECT_BYTES_MAX: usize = 16 << 20;
+const OBJECT_BYTES_MAX: usize = 64 << 20;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The format and the columns of a file.

@@ -29,8 +29,8 @@ use redis::Object;
 const KEYSPACE_BYTES: usize = 4;
 /// The most bytes of changes in a page.
 const PAGE_BYTES_MAX: usize = 12 << 20;
-/// With what the scan adds, a page must fit into a message.
-const MESSAGE_BYTES_MAX: usize = 18 << 20;
+/// With what the scan adds, a page must fit into a message. That may be a large sibling of each region.
+const MESSAGE_BYTES_MAX: usize = 120 << 20;
 /// About what an item takes beside its names and values, in bytes.
 const ITEM_BYTES: usize = 48;
 

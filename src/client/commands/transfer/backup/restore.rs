@@ -269,13 +269,17 @@ impl RestoreArgs {
             });
             checked.map_err(CommandError::file("read", &folder))?;
         }
+        // Redis clients may have fields and members as long as values.
+        let is_like_value =
+            job.target.keyspace.merge == "redis" && survey.name_bytes > limits.key_bytes_max;
+        let (key_bytes, value_bytes) = if is_like_value {
+            (survey.key_bytes, survey.value_bytes.max(survey.name_bytes))
+        } else {
+            (survey.key_bytes.max(survey.name_bytes), survey.value_bytes)
+        };
         for (name, found, most) in [
-            ("key_bytes_max", survey.key_bytes, limits.key_bytes_max),
-            (
-                "value_bytes_max",
-                survey.value_bytes,
-                limits.value_bytes_max,
-            ),
+            ("key_bytes_max", key_bytes, limits.key_bytes_max),
+            ("value_bytes_max", value_bytes, limits.value_bytes_max),
         ] {
             if found > most {
                 return Err(CommandError::usage(format!(

@@ -5,8 +5,10 @@ use sterna_wire::line::{Line, Renewals};
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// Of the longest key, field or member.
+    /// Of the longest key.
     pub(super) key_bytes: usize,
+    /// Of the longest field or member.
+    pub(super) name_bytes: usize,
     /// Of the longest value.
     pub(super) value_bytes: usize,
     pub(super) renewals: Renewals,
@@ -17,7 +19,7 @@ impl Survey {
     pub(super) fn add(&mut self, line: &Line) {
         self.key_bytes = self.key_bytes.max(line.key.len());
         if let Some(content) = line.content() {
-            self.key_bytes = self.key_bytes.max(content.name_bytes());
+            self.name_bytes = self.name_bytes.max(content.name_bytes());
             self.value_bytes = self.value_bytes.max(content.value_bytes());
         }
         self.renewals.add(line);
