@@ -161,6 +161,25 @@ async fn a_watch_goes_on_in_a_region_that_lacks_its_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_watch_leaves_a_node_whose_region_has_no_quorum() {
+    let mut cluster = ProcessCluster::new(&topology("quorum", &[("eu", 3), ("us", 3)], "", ""));
+    let nodes = ["eu-1", "eu-2", "eu-3", "us-1", "us-2", "us-3"];
+    cluster.start_all(&nodes).await;
+    cluster.expect(0, "us-1", "upgrade finish");
+    until("both regions have the level", async || {
+        cluster.run("eu-1", &["backup", "first"]).status.success()
+    })
+    .await;
+    let watch = cluster.command("eu-1", &["watch", "--after", "start", "--timeout", "1s"]);
+    cluster.spawn("watch", watch);
+    for (key, lost) in [("before", &[][..]), ("afterwards", &["eu-2", "eu-3"])] {
+        cluster.kill(lost);
+        cluster.expect(0, "us-1", &format!("put {key} 1"));
+        until(key, async || cluster.log("watch").contains(key)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watch_learns_that_its_changes_were_lost_with_their_region() {
     let mut cluster = two_regions("removed").await;
     lose_eu_after(&mut cluster, async |cluster| {

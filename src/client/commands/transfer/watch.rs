@@ -2,11 +2,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::mem;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use sterna_core::Consistency;
 
 use crate::http::{Outcome, segment};
 
@@ -90,7 +92,14 @@ impl WatchArgs {
             feed = feed.with_expiry_of_keys(&status);
         }
         let prefix = format!("&prefix={}", segment(self.prefix.as_bytes()));
+        let mut is_idle = false;
         loop {
+            // A node that has lost its region also has nothing new. Only a read that needs a quorum fails there.
+            feed.catch_up(if mem::take(&mut is_idle) {
+                Consistency::Regional
+            } else {
+                Consistency::Eventual
+            });
             // The first answer to `now` is only a position. It is saved before anything is missed.
             let wait = if feed.position == NOW { "" } else { WAIT };
             feed.parameters = format!("{prefix}{wait}");
@@ -111,6 +120,7 @@ impl WatchArgs {
                     continue;
                 }
             };
+            is_idle = page.items.is_empty() && page.is_current;
             out.write_all(page.text().as_bytes())?;
             out.flush()?;
             if let Some(path) = &self.position_file {
