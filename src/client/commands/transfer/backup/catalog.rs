@@ -197,6 +197,19 @@ pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>, C
     }
 }
 
+/// When each backup ended. One from a slow clock counts as no earlier than those before it, unless their dates are in the future.
+pub(super) fn ends(backups: &[Manifest]) -> Vec<&str> {
+    let mut latest = "";
+    let ends = backups.iter().map(|backup| {
+        let end = latest.max(backup.ended.as_str());
+        if !backup.is_in_future() {
+            latest = end;
+        }
+        end
+    });
+    ends.collect()
+}
+
 /// Deletes a backup. What is left after a crash has the name of an unfinished one.
 pub(super) fn delete(dir: &Path, name: &str) -> Result<(), CommandError> {
     let folder = dir.join(name);

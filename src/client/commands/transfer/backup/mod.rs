@@ -24,11 +24,14 @@ use crate::wall_clock;
 use super::super::options::duration;
 use super::super::table::{scaled, write};
 use super::super::{CommandError, Exit};
-use catalog::{ancestors, delete, load, lock};
+use catalog::{Manifest, ancestors, delete, ends, load, lock};
 use create::CreateArgs;
 use verify::{damage, verify};
 
 pub use restore::RestoreArgs;
+
+/// A longer time without backups is more than a monthly schedule has, and may be the jump of a clock.
+const PAUSE_MAX: Duration = Duration::from_hours(24 * 32);
 
 /// Back up all keyspaces to a directory.
 ///
@@ -77,6 +80,9 @@ pub enum BackupAction {
     ///
     /// A full backup and the changes after it are deleted together, when the last of them is old enough. The newest ones always
     /// stay. If they are damaged, nothing is deleted, and the exit code is 1.
+    ///
+    /// More than 32 days without a backup may mean a wrong clock. Then --keep counts from the last backup before that pause, until
+    /// the first one after it is old enough.
     Prune {
         /// The directory of the backups
         dir: PathBuf,
@@ -88,8 +94,12 @@ pub enum BackupAction {
 
 /// The time that was so long ago, as manifests have it.
 fn ago(age: Duration) -> String {
+    before(wall_clock(), age)
+}
+
+fn before(time: Wall, age: Duration) -> String {
     let micros = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
-    Utc(Wall(wall_clock().0.saturating_sub(micros))).to_string()
+    Utc(Wall(time.0.saturating_sub(micros))).to_string()
 }
 
 impl BackupArgs {
@@ -174,12 +184,13 @@ fn prune(
         lacking.filter_map(|name| backups.iter().rfind(|one| one.keyspaces.contains_key(name)));
     let needed: Vec<_> = earlier.chain([newest]).collect();
     // One with a date in the future is as old as the next one.
-    let (oldest, mut is_recent) = (ago(keep), true);
-    let recent = backups.iter().rev().filter(|one| {
+    let (oldest, mut is_recent) = (oldest_kept(&backups, keep, notes)?, true);
+    let all = backups.iter().zip(ends(&backups)).rev();
+    let recent = all.filter_map(|(one, end)| {
         if !one.is_in_future() {
-            is_recent = one.ended >= oldest;
+            is_recent = *end >= *oldest;
         }
-        is_recent
+        is_recent.then_some(one)
     });
     let first = |one| ancestors(&backups, one).pop().map(|first| &first.name);
     let kept: BTreeSet<_> = recent.chain(needed.iter().copied()).map(first).collect();
@@ -206,4 +217,28 @@ fn prune(
         writeln!(out, "deleted {}", backup.name)?;
     }
     Ok(Exit::Success)
+}
+
+/// The time before which backups are old. A clock that jumps ahead must not make all of them old at once.
+fn oldest_kept(
+    backups: &[Manifest],
+    keep: Duration,
+    notes: &mut dyn Write,
+) -> Result<String, CommandError> {
+    let oldest = ago(keep);
+    let dated = backups.iter().zip(ends(backups));
+    let dated = dated.filter_map(|(one, end)| (!one.is_in_future()).then_some(end));
+    let (old, recent): (Vec<&str>, Vec<&str>) = dated.partition(|end| **end < *oldest);
+    let time = |end: Option<&&str>| end?.parse::<Utc>().ok();
+    let next = time(recent.first()).map_or_else(wall_clock, |next| next.0);
+    let Some(last) = time(old.last()).filter(|last| last.to_string() < before(next, PAUSE_MAX))
+    else {
+        return Ok(oldest);
+    };
+    writeln!(
+        notes,
+        "note: --keep counts from {last}, because no backup was made from then until {}. If that is not so, check the clock",
+        Utc(next)
+    )?;
+    Ok(before(last.0, keep))
 }

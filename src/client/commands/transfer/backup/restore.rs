@@ -1,6 +1,7 @@
 //! `sterna restore`: writes the data of a backup to a cluster.
 
 use std::io::{self, Write};
+use std::mem;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use super::super::super::options::{NodeArgs, duration};
 use super::super::super::{CommandError, Exit};
 use super::super::feed::{START, check_feed_level};
 use super::super::sender::{RecordError, Row, Sender};
-use super::catalog::{Keyspace, Manifest, chain, check_lines, is_name, lines, load};
+use super::catalog::{Keyspace, Manifest, chain, check_lines, ends, is_name, lines, load};
 use super::selection::{Selection, SelectionArgs};
 use super::survey::Survey;
 use super::target::Target;
@@ -165,10 +166,11 @@ impl RestoreArgs {
                 "{dir} has no backups: give the directory that `sterna backup` got, and choose one with --at"
             )));
         }
-        let found = backups.iter().rposition(|backup| match self.at.as_deref() {
+        let mut all = backups.iter().zip(ends(backups));
+        let found = all.rposition(|(backup, end)| match self.at.as_deref() {
             None => true,
             Some(at) if is_name(at) => at == backup.name,
-            Some(at) => backup.ended.trim_end_matches('Z') <= at,
+            Some(at) => end.trim_end_matches('Z') <= at,
         });
         backups.truncate(found.map_or(0, |index| index + 1));
         backups.last().cloned().ok_or_else(|| {
@@ -294,39 +296,45 @@ impl RestoreArgs {
 
     /// Deletes what a keyspace has, if that is wanted. Otherwise it is an error if it has anything.
     async fn make_empty(&self, job: &Job<'_>) -> Result<(), CommandError> {
-        let mut feed = job.target.feed(START)?;
-        feed.parameters = job.keys.feed_parameters();
-        loop {
-            let page = feed.next().await?;
-            let mut rows = Vec::new();
-            for text in &page.items {
-                let line: Line = serde_json::from_str(text.get()).map_err(io::Error::from)?;
-                let Some(content) = line.content().filter(|_| job.keys.contains(&line)) else {
-                    continue;
-                };
-                if !self.replace && *job.keys == Selection::All {
-                    return Err(CommandError::usage(format!(
-                        "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
+        // Deletes wait for a full round, so that a few keys are not missing during the whole scan.
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for parameters in job.keys.feed_parameters() {
+            let mut feed = job.target.feed(START)?;
+            feed.parameters = parameters;
+            loop {
+                let page = feed.next().await?;
+                for text in &page.items {
+                    let line: Line = serde_json::from_str(text.get()).map_err(io::Error::from)?;
+                    let Some(content) = line.content().filter(|_| job.keys.contains(&line)) else {
+                        continue;
+                    };
+                    if !self.replace && *job.keys == Selection::All {
+                        return Err(CommandError::usage(format!(
+                            "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
                          with --replace",
-                        job.target.keyspace.name
-                    )));
+                            job.target.keyspace.name
+                        )));
+                    }
+                    let (key, change) = (
+                        Blob(line.key.clone()),
+                        Change::Delete(deletion(content, &job.target.keyspace.merge)),
+                    );
+                    let item = json!(Line { change, ..line }).to_string();
+                    if rows.last().is_none_or(|last: &Row| last.item != item) {
+                        bytes += item.len();
+                        rows.push(Row { line: 0, key, item });
+                    }
                 }
-                let (key, change) = (
-                    Blob(line.key.clone()),
-                    Change::Delete(deletion(content, &job.target.keyspace.merge)),
-                );
-                let item = json!(Line { change, ..line }).to_string();
-                if rows.last().is_none_or(|last: &Row| last.item != item) {
-                    rows.push(Row { line: 0, key, item });
+                if job.sender.is_full(rows.len(), bytes) {
+                    job.delete(mem::take(&mut rows)).await?;
+                    bytes = 0;
                 }
-            }
-            if let Some((_, reason)) = job.send(rows).await?.pop() {
-                return Err(job.stopped(&reason));
-            }
-            if page.is_current {
-                return Ok(());
+                if page.is_current {
+                    break;
+                }
             }
         }
+        job.delete(rows).await
     }
 
     /// Writes all lines of a keyspace. Returns how many there are, and which were refused.
@@ -405,6 +413,11 @@ impl Job<'_> {
     async fn send(&self, rows: Vec<Row>) -> Result<Vec<RecordError>, CommandError> {
         let sent = self.sender.send(rows).await;
         sent.map_err(|error| self.stopped(&error.to_string()))
+    }
+
+    async fn delete(&self, rows: Vec<Row>) -> Result<(), CommandError> {
+        let refused = self.send(rows).await?.pop();
+        refused.map_or(Ok(()), |(_, reason)| Err(self.stopped(&reason)))
     }
 
     fn stopped(&self, reason: &str) -> CommandError {

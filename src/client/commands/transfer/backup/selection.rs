@@ -9,6 +9,9 @@ use crate::http::segment;
 use super::super::super::CommandError;
 use super::super::super::options::parse_name;
 
+/// The nodes scan the whole keyspace for each feed. So for more keys, one feed with all data is less work.
+const FEEDS_MAX: usize = 10;
+
 #[derive(Args, Clone, Debug)]
 pub(super) struct SelectionArgs {
     /// Make only this key as it was, of all types. What it has now is deleted. May be repeated
@@ -61,15 +64,13 @@ impl Selection {
         }
     }
 
-    /// Parameters with which the feed has these keys, and few others. It can only select in database 0.
-    pub(super) fn feed_parameters(&self) -> String {
-        let prefix = match self {
-            Self::Prefix(0, prefix) => Some(prefix),
-            Self::Keys(0, keys) if keys.len() == 1 => keys.first(),
-            Self::All | Self::Keys(..) | Self::Prefix(..) => None,
-        };
-        prefix.map_or(String::new(), |prefix| {
-            format!("&prefix={}", segment(prefix))
-        })
+    /// The parameters of feeds that together have these keys, and few others. A feed can only select in database 0.
+    pub(super) fn feed_parameters(&self) -> Vec<String> {
+        let only = |prefix: &Bytes| format!("&prefix={}", segment(prefix));
+        match self {
+            Self::Prefix(0, prefix) => vec![only(prefix)],
+            Self::Keys(0, keys) if keys.len() <= FEEDS_MAX => keys.iter().map(only).collect(),
+            Self::All | Self::Keys(..) | Self::Prefix(..) => vec![String::new()],
+        }
     }
 }

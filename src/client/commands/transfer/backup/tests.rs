@@ -8,7 +8,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::super::tests::{LINES, Setup};
+use super::ago;
 use super::catalog::{MANIFEST, SUMS, sum, sums_text};
+use super::selection::Selection;
 
 /// The folders of all backups.
 fn folders(setup: &Setup) -> Vec<PathBuf> {
@@ -261,6 +263,89 @@ async fn a_backup_with_a_date_in_the_future_does_not_stay_the_newest() {
         let output = setup.run("restore @backups --replace").await;
         assert_eq!(setup.fake.lines("default"), wanted, "{output}");
     }
+}
+
+/// Makes full backups that ended so many hours ago by the clock that made them. Returns their names.
+async fn dated(setup: &Setup, hours: &[u64]) -> Vec<String> {
+    let mut names: Vec<String> = Vec::new();
+    for hours in hours {
+        setup.run("backup @backups --full").await;
+        let (folder, time) = (
+            folders(setup).pop().unwrap(),
+            ago(Duration::from_hours(*hours)),
+        );
+        let name = time.replace(':', "-");
+        edit_manifest(&folder, |manifest| {
+            (manifest["began"], manifest["ended"]) = (json!(time), json!(time));
+            manifest["follows"] = names.iter().filter(|one| **one > name).cloned().collect();
+        });
+        fs::rename(&folder, folder.with_file_name(&name)).unwrap();
+        names.push(name);
+    }
+    names
+}
+
+#[tokio::test]
+async fn prune_keeps_what_a_jump_of_the_clock_has_made_old() {
+    const DAY: u64 = 24;
+    for (hours, deleted) in [
+        // The clock is a year ahead, with backups since then and without.
+        (&[385 * DAY, 372 * DAY, 365 * DAY, 2, 1][..], 1),
+        (&[385 * DAY, 372 * DAY, 365 * DAY], 1),
+        // There are enough new ones.
+        (&[385 * DAY, 380 * DAY, 15 * DAY, 1], 3),
+        // Monthly and quarterly schedules.
+        (&[62 * DAY, 31 * DAY, 1], 2),
+        (&[270 * DAY, 180 * DAY, 90 * DAY, 1], 2),
+        // A slow clock.
+        (&[3, 365 * DAY, 1], 0),
+    ] {
+        let setup = Setup::new().await;
+        let names = dated(&setup, hours).await;
+        let lines = names[..deleted].iter().rev();
+        let lines: Vec<_> = lines.map(|name| format!("deleted {name}\n")).collect();
+        let output = setup.run("backup prune @backups --keep 14d").await;
+        assert_eq!(output, lines.concat(), "{hours:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_backup_of_a_slow_clock_is_no_earlier_than_those_before_it() {
+    let setup = Setup::new().await;
+    let names = dated(&setup, &[5, 3, 365 * 24]).await;
+    for (hours, wanted) in [(4, &names[0]), (2, &names[2])] {
+        let at = ago(Duration::from_hours(hours));
+        let output = setup.run(&format!("restore @backups --at {at}")).await;
+        assert!(output.contains(&format!("restored {wanted}")), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn keys_are_not_deleted_while_the_scan_goes_on() {
+    let setup = Setup::new().await;
+    let put = |keys: [&[u8]; 2], value: &[u8]| {
+        for key in keys {
+            setup.fake.put("eu", "default", key, Some(value));
+        }
+    };
+    put([b"a", b"b"], b"1");
+    setup.run("backup @backups").await;
+    let saved = setup.fake.lines("default");
+    put([b"a", b"b"], b"2");
+    let wrong = setup.fake.lines("default");
+    setup.fake.state().page_items_max = Some(1);
+    for (lost_positions, wanted) in [(3..4, wrong), (0..0, saved)] {
+        setup.fake.state().lost_positions = lost_positions;
+        let output = setup.run("restore @backups --key a --key b").await;
+        assert_eq!(setup.fake.lines("default"), wanted, "{output}");
+    }
+}
+
+#[test]
+fn each_of_a_few_keys_has_its_own_feed() {
+    let feeds = |count| Selection::Keys(0, vec!["a".into(); count]).feed_parameters();
+    assert_eq!(feeds(2), ["&prefix=a"; 2]);
+    assert_eq!(feeds(11), [""]);
 }
 
 #[tokio::test]
