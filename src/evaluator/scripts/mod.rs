@@ -20,6 +20,7 @@ mod random;
 mod run;
 mod sandbox;
 mod search;
+mod sort;
 #[cfg(test)]
 mod tests;
 mod texts;

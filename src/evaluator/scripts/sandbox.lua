@@ -222,6 +222,8 @@ end
 function table.sort(values, is_before)
   if type(values) == 'table' and #values > ITEMS_MAX then
     error("bad argument #1 to 'sort' (array too big)", 2)
+  elseif type(values) == 'table' and is_before == nil and rust.sort(values) then
+    return
   end
   return sort(values, is_before == nil and is_less or is_before)
 end

@@ -9,7 +9,7 @@ use super::error::Guard;
 use super::memory::MEMORY_BYTES_MAX;
 use super::meter::Meter;
 use super::random::{self, Random};
-use super::{bits, call, json, msgpack, packing, search};
+use super::{bits, call, json, msgpack, packing, search, sort};
 use crate::Clock;
 
 /// When more is left after a script, it is cleaned up.
@@ -60,6 +60,8 @@ impl Sandbox {
         })?;
         let take = |lua: &Lua, bytes| Meter::new(lua).take(bytes);
         rust.set("take", lua.create_function(take)?)?;
+        let sort = |lua: &Lua, table: Table| sort::sort(lua, &table);
+        rust.set("sort", lua.create_function(sort)?)?;
         rust.set(
             "position",
             lua.create_function(|lua, ()| Ok(position(lua)))?,

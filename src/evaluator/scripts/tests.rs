@@ -267,6 +267,9 @@ fn wrapped_functions_answer_as_those_of_lua() {
         "table.insert(t, -1, 4), table.insert(t, 9, 4)",
         "table.remove(t, 1.5), table.remove(t), table.remove(t, 7)",
         "table.sort(t)",
+        "table.insert(t, -0.5), table.insert(t, 1 / 0), table.sort(t)",
+        "(function() t = { 'b', 'a\\0b', '10', 'B', '', '9', 'a' } table.sort(t) end)()",
+        "table.insert(t, '2'), (pcall(table.sort, t))",
         "table.sort(t, function(a, b) return a > b end)",
         "math.max(1, 2, 3, 4, 5, 6, 7, 8, '9'), math.min(2, 1), string.char(65), ('%s'):format(1)",
         "loadstring('return 1' .. (' + 1'):rep(5000))(), loadstring('')(), loadstring('x', 'a\\0b')",
@@ -283,6 +286,13 @@ fn wrapped_functions_answer_as_those_of_lua() {
     assert_eq!(eval("return #(''):rep(2^31 - 2)"), ":0\r\n");
 }
 
+#[test]
+fn a_million_numbers_are_sorted() {
+    let script = "local t = {} for i = 1, 1e6 do t[i] = i * 7919 % 1e6 end table.sort(t)
+        for i = 1, 1e6 do if t[i] ~= i - 1 then return i end end return 0";
+    assert_eq!(eval(script), ":0\r\n");
+}
+
 /// Each look at this clock takes a tenth of a second, and none of the scripts has 5,000 instructions of its own.
 #[test]
 fn slow_calls_look_at_the_clock() {
@@ -295,7 +305,8 @@ fn slow_calls_look_at_the_clock() {
         format!("{long} bit.bor({}s)", "s, ".repeat(100)),
         format!("{numbers} for i = 1, 60 do table.insert(t, 1, 1) end"),
         format!("{numbers} for i = 1, 60 do table.remove(t, 1) end"),
-        format!("{numbers} table.sort(t)"),
+        format!("{numbers} for i = 1, 20 do table.sort(t) end"),
+        format!("{long} table.sort {{ {} }}", "s, ".repeat(100)),
         format!("{GAPS} table.foreachi(t, coroutine.running)"),
         "cjson.decode('[' .. ('\"a\",'):rep(1e5) .. '1]')".to_owned(),
         "loadstring(('x = 1 '):rep(1e5))".to_owned(),
