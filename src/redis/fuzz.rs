@@ -25,11 +25,6 @@ const MEMORY_MAX: (usize, usize) = (1 << 20, 256);
 /// Numbers at the edges of types and limits.
 const NUMBERS: &str = "0 -1 1 255 8000 65536 262144 16777216 2147483647 2147483648 -2147483648 4294967295 9223372036854775807 1e999";
 
-/// Like `pcall`, with one result. Lua's `pcall` puts its status into the reserve of the stack if there are more than 20, which the
-/// assertions of a debug build refuse.
-const TRY: &str =
-    "local function try(...) return pcall(function(f, ...) return (f(...)) end, ...) end";
-
 /// Two texts, such as a pattern and what it is matched with. Targets that need only one join them.
 type Input = [Vec<u8>; 2];
 
@@ -97,8 +92,8 @@ fn glob() {
 #[test]
 fn lua_patterns() {
     let script = "local pattern, text = ...
-        try(string.find, text, pattern) try(string.match, text, pattern, -9) try(string.gsub, text, pattern, '%1')
-        try(function() for _ in text:gmatch(pattern) do end end)";
+        pcall(string.find, text, pattern) pcall(string.match, text, pattern, -9) pcall(string.gsub, text, pattern, '%1')
+        pcall(function() for _ in text:gmatch(pattern) do end end)";
     let examples: &[[&[u8]; 2]] = &[
         [b"^(%w+)%s*=()(.-)%1?$", b"key = value key"],
         [b"%b()%f[%a][^%]a-c]+a*a-b", b"(a(b))word aaaaab"],
@@ -119,8 +114,8 @@ fn lua_patterns() {
 
 #[test]
 fn cjson() {
-    let script = "local is_ok, value = try(cjson.decode, table.concat { ... })
-        if is_ok then try(cjson.encode, value) end try(cjson.encode, { ... })";
+    let script = "local is_ok, value = pcall(cjson.decode, table.concat { ... })
+        if is_ok then pcall(cjson.encode, value) end pcall(cjson.encode, { ... })";
     let examples: &[[&[u8]; 2]] = &[
         [
             br#"{"a":[1,-2.5e3,true,null,{}],"#,
@@ -134,9 +129,9 @@ fn cjson() {
 #[test]
 fn cmsgpack() {
     let script = "local data = table.concat { ... }
-        local is_ok, value = try(cmsgpack.unpack, data)
-        if is_ok then try(cmsgpack.pack, value) end
-        try(cmsgpack.unpack_one, data, #data % 7) try(cmsgpack.unpack_limit, data, #data, 1)";
+        local is_ok, value = pcall(cmsgpack.unpack, data)
+        if is_ok then pcall(cmsgpack.pack, value) end
+        pcall(cmsgpack.unpack_one, data, #data % 7) pcall(cmsgpack.unpack_limit, data, #data, 1)";
     let examples: &[[&[u8]; 2]] = &[
         [
             b"\x93\x01\xa1a\x82\xc3\xc0\xcd\x01\x00",
@@ -153,9 +148,9 @@ fn cmsgpack() {
 #[test]
 fn struct_formats() {
     let script = "local format, data = ...
-        try(struct.size, format) try(struct.pack, format, 1, data, -1, data, 2 ^ 63, data)
-        try(function() struct.pack(format, struct.unpack(format, data)) end)
-        try(struct.unpack, format, data, tonumber(data:sub(1, 20):match('-?%d+')))";
+        pcall(struct.size, format) pcall(struct.pack, format, 1, data, -1, data, 2 ^ 63, data)
+        pcall(function() struct.pack(format, struct.unpack(format, data)) end)
+        pcall(struct.unpack, format, data, tonumber(data:sub(1, 20):match('-?%d+')))";
     let examples: &[[&[u8]; 2]] = &[
         [
             b">!4bc0 xI3s<dfc2",
@@ -175,7 +170,7 @@ fn fuzz_script(examples: &[[&[u8]; 2]], script: &str) {
 
 /// Runs a script with the input as `...`. The reply is 1 if it gets to its end.
 fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
-    let script = format!("{TRY} (function(...) {script} end)(ARGV[1], ARGV[2]) return 1");
+    let script = format!("(function(...) {script} end)(ARGV[1], ARGV[2]) return 1");
     let command = [b"eval", script.as_bytes(), b"0", &input[0], &input[1]];
     let step = Step {
         database: 0,

@@ -287,6 +287,12 @@ fn wrapped_functions_answer_as_those_of_lua() {
 }
 
 #[test]
+fn pcall_returns_many_values() {
+    let script = "return select('#', pcall(string.byte, ('a'):rep(100), 1, -1))";
+    assert_eq!(eval(script), ":101\r\n");
+}
+
+#[test]
 fn a_million_numbers_are_sorted() {
     let script = "local t = {} for i = 1, 1e6 do t[i] = i * 7919 % 1e6 end table.sort(t)
         for i = 1, 1e6 do if t[i] ~= i - 1 then return i end end return 0";
