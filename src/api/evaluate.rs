@@ -1,8 +1,9 @@
 //! Evaluates the programs of Redis clients.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, Program, ProgramOutcome};
-use sterna_core::{Feature, Operation, Outcome};
+use sterna_core::evaluation::{Access, Program, ProgramOutcome, Reply, Task};
+use sterna_core::{Feature, Operation, Outcome, Wall};
+use sterna_wire::resp;
 
 use crate::metrics::Op;
 use crate::placement::{Keyspace, MergePolicy, Permission};
@@ -34,23 +35,48 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// Has the leader evaluate a program.
+    /// Has the leader evaluate a program, and returns the replies to its first steps. The others must be sent again, and so must one
+    /// that has waited. `since` says when its client began to wait.
     pub(crate) async fn evaluate(
         &self,
         program: Program,
+        since: Option<Wall>,
         request: &RequestContext<'_>,
-    ) -> Result<ProgramOutcome, Error> {
-        let op = if program.may_wait {
+    ) -> Result<Vec<Reply>, Error> {
+        let operation = if Feature::Tasks.is_in(self.node.revision().level) {
+            Operation::Task(Box::new(Task::Commands { program, since }))
+        } else {
+            Operation::Evaluate(Box::new(program))
+        };
+        self.replies(operation, request).await
+    }
+
+    /// The replies to a program in either form.
+    pub(super) async fn replies(
+        &self,
+        operation: Operation,
+        request: &RequestContext<'_>,
+    ) -> Result<Vec<Reply>, Error> {
+        let op = if operation.may_wait() {
             Op::Block
         } else {
             Op::Evaluate
         };
-        let operation = Operation::Evaluate(Box::new(program));
         let outcome = self.call(op, operation, request).await;
-        if let Outcome::Evaluated(evaluated) = outcome {
-            Ok(evaluated)
-        } else {
-            Err(self.error(&outcome, request))
+        let Outcome::Evaluated(evaluated) = outcome else {
+            return Err(self.error(&outcome, request));
+        };
+        match evaluated {
+            ProgramOutcome::Replies(replies) => Ok(replies),
+            ProgramOutcome::SendAgain => Ok(Vec::new()),
+            ProgramOutcome::Resp(mut bytes) => {
+                let replies = std::iter::from_fn(|| resp::decode(&mut bytes)).collect();
+                bytes
+                    .is_empty()
+                    .then_some(replies)
+                    .ok_or_else(Error::wrong_answer)
+            }
+            ProgramOutcome::Key(..) => Err(Error::wrong_answer()),
         }
     }
 }

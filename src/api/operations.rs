@@ -155,10 +155,10 @@ impl<N: NodeHandle> Api<N> {
     ) -> Result<(Written, Session), Error> {
         request.caller.check_key(&write.key)?;
         check_parts(&self.topology.limits, &write.op)?;
-        if request.keyspace.merge == MergePolicy::Redis {
-            return Box::pin(self.write_object(write, request)).await;
-        }
         let label = write_label(&write.op);
+        if request.keyspace.merge == MergePolicy::Redis {
+            return Box::pin(self.write_object(label, write, request)).await;
+        }
         let write = write.into_write(request, &self.topology.limits, || self.node.now());
         let kind = WriteKind::of(&write);
         let operation = Operation::Write(Box::new(write));
@@ -202,7 +202,7 @@ impl<N: NodeHandle> Api<N> {
             request.caller.check_key(key)?;
         }
         if request.keyspace.merge == MergePolicy::Redis {
-            return Box::pin(self.read_object(operation, request)).await;
+            return Box::pin(self.read_object(op, operation, request)).await;
         }
         let outcome = self.call(op, operation, request).await;
         let Outcome::Read(data, latest) = outcome else {

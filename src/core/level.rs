@@ -53,6 +53,8 @@ pub enum Feature {
     /// Values of more than 4 MiB, and a higher default of their limit. Also frames for records with one such value of each region,
     /// which depend on the level of a connection.
     LargeValues,
+    /// Leaders take typed requests and send typed replies, and may answer a pipeline in parts.
+    Tasks,
 }
 
 impl Feature {
@@ -69,7 +71,8 @@ impl Feature {
             | Self::ExpiryByClock
             | Self::LongNames
             | Self::BoundedSweep
-            | Self::LargeValues => 7,
+            | Self::LargeValues
+            | Self::Tasks => 7,
         }
     }
 

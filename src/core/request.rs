@@ -7,7 +7,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::evaluation::{Program, ProgramOutcome};
+use crate::evaluation::{KeyRequest, LEADER_GRACE, Program, ProgramOutcome, Task};
 use crate::state::{
     FeedAnswer, FeedQuery, FieldValue, KeyChange, KeyPage, KeyQuery, KeyUpdate, ListPage,
     ListQuery, LiveValue, MembersPage, Value,
@@ -79,7 +79,7 @@ pub enum Operation {
         /// Which keys.
         query: KeyQuery,
     },
-    /// Evaluates commands. Since level 4.
+    /// Evaluates commands as [`Task::Level6`]. Since level 4.
     Evaluate(Box<Program>),
     /// Reads the change feed. Since level 5.
     Feed {
@@ -90,12 +90,65 @@ pub enum Operation {
     },
     /// Reads the change feed of a `redis` keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since level 6.
     FeedWithKeyExpiry(Box<FeedQuery>),
+    /// Has something evaluated in a `redis` keyspace. Since level 7.
+    Task(Box<Task>),
 }
 
 impl Operation {
     /// Whether it may change data.
     pub fn may_write(&self) -> bool {
-        matches!(self, Self::Write(_) | Self::Evaluate(_))
+        match self.key_request() {
+            Some(request) => matches!(request, KeyRequest::Write(_)),
+            None => self.is_task() || matches!(self, Self::Write(_)),
+        }
+    }
+
+    /// Whether it is for the evaluator.
+    pub(crate) fn is_task(&self) -> bool {
+        matches!(self, Self::Evaluate(_) | Self::Task(_))
+    }
+
+    /// What the evaluator must do for it.
+    pub(crate) fn task(&self) -> Option<Task> {
+        if let Self::Task(task) = self {
+            return Some(Task::clone(task));
+        }
+        self.program().cloned().map(Task::Level6)
+    }
+
+    /// Its commands, if it has any.
+    pub fn program(&self) -> Option<&Program> {
+        if let Self::Evaluate(program) = self {
+            return Some(program);
+        }
+        let Self::Task(task) = self else { return None };
+        match &**task {
+            Task::Commands { program, .. } | Task::Level6(program) => Some(program),
+            Task::Key(_) => None,
+        }
+    }
+
+    pub(crate) fn key_request(&self) -> Option<&KeyRequest> {
+        let Self::Task(task) = self else { return None };
+        let Task::Key(request) = &**task else {
+            return None;
+        };
+        Some(request)
+    }
+
+    /// Whether it is a program that may wait for something to take.
+    pub fn may_wait(&self) -> bool {
+        self.program().is_some_and(|program| program.may_wait)
+    }
+
+    /// How long after its deadline a leader may still work on it.
+    pub fn grace(&self) -> Duration {
+        let has_grace = matches!(self, Self::Task(_)) && self.program().is_some();
+        if has_grace && !self.may_wait() {
+            LEADER_GRACE
+        } else {
+            Duration::ZERO
+        }
     }
 }
 

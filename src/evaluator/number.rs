@@ -42,29 +42,3 @@ pub(crate) fn parse_bound(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text.trim_ascii_start()).ok()?;
     text.parse().ok().filter(|value: &f64| !value.is_nan())
 }
-
-/// Writes a floating-point number with 17 significant digits, without zeros at the end.
-pub(crate) fn format_float(value: f64) -> String {
-    /// Smaller numbers are written with an exponent.
-    const SMALLEST: f64 = 1e-4;
-    /// This and larger numbers are written with an exponent.
-    const LARGE: f64 = 1e17;
-    let size = value.abs();
-    if value.is_infinite() {
-        return if value > 0.0 { "inf" } else { "-inf" }.to_owned();
-    }
-    if value.fract() == 0.0 && size < LARGE {
-        return format!("{value:.0}");
-    }
-    let scientific = format!("{value:.16e}");
-    let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    if (SMALLEST..LARGE).contains(&size) {
-        let decimals = usize::try_from(16 - exponent).unwrap_or(0);
-        let text = format!("{value:.decimals$}");
-        return text.trim_end_matches('0').trim_end_matches('.').to_owned();
-    }
-    let digits = digits.trim_end_matches('0').trim_end_matches('.');
-    let sign = if exponent < 0 { '-' } else { '+' };
-    format!("{digits}e{sign}{:02}", exponent.unsigned_abs())
-}

@@ -3,10 +3,10 @@
 use bytes::{Bytes, BytesMut};
 use sterna_core::state::{PartValue, STREAM_POSITION_BYTES};
 use sterna_core::{Part, RegionId};
+use sterna_wire::resp::format_float;
 
 use crate::counted::Counted;
 use crate::entry_id::EntryId;
-use crate::number::format_float;
 use crate::sorted_set::SortedSet;
 use crate::stream::{self, History};
 use crate::value::Kind as _;

@@ -7,9 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use sterna_core::Unavailable;
 use sterna_core::node::{Layout, View};
-use sterna_core::{
-    Duration, Feature, LEVEL, NodeId, Operation, Outcome, PartitionId, Request, Time, Wall,
-};
+use sterna_core::{Duration, Feature, LEVEL, NodeId, Outcome, PartitionId, Request, Time, Wall};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -137,10 +135,10 @@ impl NodeState {
 }
 
 impl Handle {
-    /// Executes a request. Returns at the latest [`GRACE`] after the timeout.
+    /// Executes a request. Returns at the latest [`GRACE`] after the timeout, and the time that a leader may add to it.
     pub async fn call(&self, request: Request, timeout: Duration) -> Outcome {
         // Programs that wait do nothing meanwhile, and each connection has at most one.
-        let may_wait = matches!(&request.operation, Operation::Evaluate(one) if one.may_wait);
+        let may_wait = request.operation.may_wait();
         let permit = if may_wait {
             None
         } else {
@@ -151,6 +149,7 @@ impl Handle {
             Some(permit)
         };
         let is_write = request.operation.may_write();
+        let longest = timeout + request.operation.grace() + GRACE;
         let (reply, answer) = oneshot::channel();
         let started_at = self.shared.clock.time();
         let deadline = started_at.after(timeout);
@@ -169,7 +168,7 @@ impl Handle {
             Err(TrySendError::Full(_)) => return Outcome::Unavailable(Unavailable::Overloaded),
             Err(TrySendError::Closed(_)) => return Outcome::Unavailable(Unavailable::Stopping),
         }
-        match tokio::time::timeout(timeout + GRACE, answer).await {
+        match tokio::time::timeout(longest, answer).await {
             Ok(Ok(outcome)) => outcome,
             // The event loop has ended or hangs, so the outcome of a write is unknown.
             Ok(Err(_)) | Err(_) if is_write => Outcome::Unknown,

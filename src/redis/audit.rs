@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use serde::Serialize;
-use sterna_core::evaluation::Step;
+use sterna_core::evaluation::{Reply, Step};
 use sterna_wire::Utc;
 
 use crate::api::{Api, Entry, NodeHandle};
 
 use super::own;
-use super::reply::length;
+use super::reply::encoded;
 use super::session::Session;
 
 /// Commands that change more than some keys. They are always logged.
@@ -70,22 +70,23 @@ impl Session {
     pub(super) fn audit_steps<N: NodeHandle>(
         &self,
         steps: &[Step],
-        mut replies: &[u8],
+        replies: &[Reply],
         api: &Api<N>,
     ) {
         if api.audit.is_none() {
             return;
         }
-        for step in steps {
-            let end = length(replies).unwrap_or(replies.len());
-            let (mut reply, rest) = replies.split_at(end);
-            replies = rest;
-            if step.watched.is_some() && [&b"*-1\r\n"[..], b"_\r\n"].contains(&reply) {
+        for (step, reply) in steps.iter().zip(replies) {
+            let outcome = if matches!(reply, Reply::Error(_)) {
+                encoded(reply, self.protocol)
+            } else if step.watched.is_some() && matches!(reply, Reply::NullArray | Reply::Null) {
                 // A watched key has changed.
-                reply = b"-EXECABORT";
-            }
+                "-EXECABORT".into()
+            } else {
+                Bytes::new()
+            };
             for command in &step.commands {
-                self.audit(&name(command), reply, api);
+                self.audit(&name(command), &outcome, api);
             }
         }
     }

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use sterna_core::evaluation::Step;
-
-use super::reply::length;
-use super::request::COMMAND_BYTES_MAX;
+use sterna_core::evaluation::{Reply, Step};
+use sterna_wire::resp::encode;
 
 /// The most commands in a batch.
 const COMMANDS_MAX: usize = 1000;
@@ -93,22 +91,26 @@ impl Batch {
         (*steps == self.steps.len()).then_some(reply)
     }
 
-    /// Puts the replies of the steps between the others.
-    pub(super) fn join(self, mut evaluated: Bytes) -> Bytes {
-        if self.replies.is_empty() {
-            return evaluated;
-        }
-        let mut out = BytesMut::with_capacity(self.bytes.min(COMMAND_BYTES_MAX));
-        let mut done = 0;
-        for (steps, reply) in self.replies {
-            while done < steps {
-                let end = length(&evaluated).unwrap_or(evaluated.len());
-                out.extend_from_slice(&evaluated.split_to(end));
-                done += 1;
+    /// Puts the replies to the first steps between the others. What comes after them stays.
+    pub(super) fn join(&mut self, evaluated: &[Reply], protocol: u8) -> Bytes {
+        let mut out =
+            BytesMut::with_capacity(evaluated.iter().map(Reply::size).sum::<usize>() + 32);
+        let due = self
+            .replies
+            .partition_point(|(steps, _)| *steps <= evaluated.len());
+        let mut own = self.replies.drain(..due).peekable();
+        for done in 0..=evaluated.len() {
+            while let Some((_, reply)) = own.next_if(|(steps, _)| *steps == done) {
+                out.extend_from_slice(&reply);
             }
-            out.extend_from_slice(&reply);
+            if let Some(reply) = evaluated.get(done) {
+                encode(reply, protocol, &mut out);
+            }
         }
-        out.extend_from_slice(&evaluated);
+        drop(own);
+        for (steps, _) in &mut self.replies {
+            *steps -= evaluated.len();
+        }
         out.freeze()
     }
 }

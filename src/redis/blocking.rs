@@ -4,10 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Program, Step};
+use sterna_core::evaluation::{Program, Reply, Step};
 use sterna_evaluator::{Blocks, find};
-
-use super::reply::length;
 
 /// How long a command may wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,26 +84,29 @@ pub(super) fn query(program: &Program, last_ids: &[(usize, Bytes)]) -> Program {
 }
 
 /// Replaces the last ids by those in the replies to [`query`]. Those with an error stay, and lead to the same error again.
-pub(super) fn replace(program: &mut Program, last_ids: &[(usize, Bytes)], mut replies: Bytes) {
+pub(super) fn replace(program: &mut Program, last_ids: &[(usize, Bytes)], replies: &[Reply]) {
     let step = Arc::make_mut(&mut program.steps).last_mut();
     let Some(command) = step.and_then(|step| step.commands.first_mut()) else {
         return;
     };
-    for (index, _) in last_ids {
-        let reply = replies.split_to(length(&replies).unwrap_or(replies.len()));
-        // An array of entries, each an array that begins with the id.
-        let mut lines = reply
-            .split(|byte| *byte == b'\n')
-            .map(<[u8]>::trim_ascii_end);
-        let id = match lines.next() {
-            Some(b"*0") => Some(&b"0-0"[..]),
-            Some(b"*1") => lines.nth(2),
-            Some(_) | None => None,
-        };
-        if let (Some(id), Some(argument)) = (id, command.get_mut(*index)) {
-            *argument = Bytes::copy_from_slice(id);
+    for ((index, _), reply) in last_ids.iter().zip(replies) {
+        if let (Reply::Array(entries), Some(argument)) = (reply, command.get_mut(*index)) {
+            *argument = entries
+                .first()
+                .and_then(id_of)
+                .unwrap_or_else(|| "0-0".into());
         }
     }
+}
+
+fn id_of(entry: &Reply) -> Option<Bytes> {
+    let Reply::Array(entry) = entry else {
+        return None;
+    };
+    let Reply::Bulk(id) = entry.first()? else {
+        return None;
+    };
+    Some(id.clone())
 }
 
 #[cfg(test)]
@@ -132,8 +133,9 @@ mod tests {
         let query = query(&program, &found);
         assert_eq!((query.steps.len(), query.steps[0].database), (3, 3));
         assert_eq!(query.steps[2].commands[0][1], "c");
-        let replies = "*1\r\n*2\r\n$3\r\n1-7\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n-WRONGTYPE\r\n*0\r\n";
-        replace(&mut program, &found, replies.into());
+        let entries = Reply::Array(vec![Reply::bulks(["1-7".into()])]);
+        let replies = [entries, Reply::Error("WRONGTYPE".into()), Reply::bulks([])];
+        replace(&mut program, &found, &replies);
         let expected = b"XREAD BLOCK 0 STREAMS a b wrong c 1-7 5 $ 0-0";
         assert_eq!(program.steps[0].commands[0].join(&b' '), expected);
     }

@@ -3,9 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use sterna_core::evaluation::{Program, ProgramOutcome};
-use sterna_core::{Session as Seen, WhenBehind};
+use sterna_core::evaluation::Program;
+use sterna_core::{Session as Seen, Wall, WhenBehind};
 use sterna_evaluator::{Reply, find};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -17,9 +16,9 @@ use crate::api::{
 
 use super::blocking;
 use super::connection::Connection;
-use super::reply::encoded;
 
-/// Jedis, whose timeout is the shortest, waits for two seconds. It must get an error before, or it closes the connection.
+/// How long a program waits for a leader. Jedis, whose timeout is the shortest, waits for two seconds. It must get an error before, or it
+/// closes the connection.
 const TIMEOUT: Duration = Duration::from_millis(1900);
 /// The leader lets a program wait for at most two seconds, so that the connection can look whether its client is still there.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -39,16 +38,15 @@ const OPTION_NAMES: OptionNames = OptionNames {
 };
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    /// Has a program done that does not wait.
+    /// Has the first steps of a program done that does not wait, and returns their replies.
     pub(super) async fn call(
         &mut self,
         mut program: Program,
         api: &Api<N>,
         close: &CancellationToken,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Vec<Reply>, Error> {
         let added = self.server.scripts.add_steps(&mut program);
-        let done = self.persist(&program, Duration::ZERO, api, close).await?;
-        let replies = done.replies().ok_or_else(Error::wrong_answer)?;
+        let replies = self.persist(&program, Duration::ZERO, api, close).await?;
         Ok(self.server.scripts.take_replies(added, replies))
     }
 
@@ -58,13 +56,13 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         mut program: Program,
         api: &Api<N>,
         close: &CancellationToken,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Vec<Reply>, Error> {
         program.may_wait = true;
         let mut has_begun = false;
         loop {
             match self.persist(&program, WAIT_MAX, api, close).await {
-                Ok(ProgramOutcome::Replies(reply)) => return Ok(reply),
-                Ok(ProgramOutcome::SendAgain) => (has_begun, self.has_written) = (true, true),
+                Ok(none) if none.is_empty() => (has_begun, self.has_written) = (true, true),
+                Ok(reply) => return Ok(reply),
                 Err(why) if has_begun && is_passing(&why) => {
                     return Err(Error::new(ErrorKind::UnknownOutcome, why.message));
                 }
@@ -80,13 +78,16 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         timeout: Option<Duration>,
         api: &Api<N>,
         close: &CancellationToken,
-    ) -> Result<Bytes, Error> {
-        let began = Instant::now();
+    ) -> Result<Vec<Reply>, Error> {
+        let (began, since) = (Instant::now(), Some(api.node.now()));
         let last_ids = blocking::last_ids(&program);
+        let mut replies = Vec::new();
+        while let Some(left @ [_, ..]) = last_ids.get(replies.len()..) {
+            let query = blocking::query(&program, left);
+            replies.append(&mut self.call(query, api, close).await?);
+        }
         if !last_ids.is_empty() {
-            let query = blocking::query(&program, &last_ids);
-            let replies = self.call(query, api, close).await?;
-            blocking::replace(&mut program, &last_ids, replies);
+            blocking::replace(&mut program, &last_ids, &replies);
         }
         let mut is_there = !self.input.has_left;
         while is_there {
@@ -96,11 +97,10 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             let wait = left.unwrap_or(WAIT_MAX).min(WAIT_MAX);
             program.may_wait = !wait.is_zero() && !close.is_cancelled();
             if !program.may_wait {
-                let done = send(&program, Duration::ZERO, &caller, api).await?;
-                return done.replies().ok_or_else(Error::wrong_answer);
+                return send(&program, (Duration::ZERO, since), &caller, api).await;
             }
             let _blocked = Blocked::new(&self.server.blocked);
-            let call = send(&program, wait, &caller, api);
+            let call = send(&program, (wait, since), &caller, api);
             tokio::pin!(call);
             let waited = tokio::select! {
                 biased;
@@ -112,13 +112,13 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 waited = &mut call => waited,
             };
             match waited {
-                Ok(ProgramOutcome::Replies(reply)) => return Ok(reply),
-                Ok(ProgramOutcome::SendAgain) => {}
+                Ok(none) if none.is_empty() => {}
+                Ok(reply) => return Ok(reply),
                 Err(why) if is_passing(&why) => is_there &= self.pause(api).await,
                 Err(why) => return Err(why),
             }
         }
-        Ok(encoded(&Reply::NullArray, self.session.protocol))
+        Ok(vec![Reply::NullArray])
     }
 
     /// Sends a program until it is served, its client has left, or it is better to tell its client that it was not.
@@ -128,10 +128,10 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         wait: Duration,
         api: &Api<N>,
         close: &CancellationToken,
-    ) -> Result<ProgramOutcome, Error> {
+    ) -> Result<Vec<Reply>, Error> {
         let began = Instant::now();
         loop {
-            let why = match send(program, wait, &self.session.caller, api).await {
+            let why = match send(program, (wait, None), &self.session.caller, api).await {
                 Err(why) if is_passing(&why) => why,
                 done => {
                     self.unserved_since = None;
@@ -140,12 +140,13 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             };
             self.pause(api).await;
             self.session.identify(api);
-            // Only a flush goes on after its client has left.
-            let patience = if self.input.has_left && !program.may_wait {
+            // A client that has left may send its commands elsewhere, if they have no leader here. A flush goes on all the same.
+            let is_overloaded = why.kind == ErrorKind::Overloaded;
+            let patience = if self.input.has_left && !program.may_wait && !is_overloaded {
                 Duration::ZERO
             } else if !self.may_repeat() {
                 UNSERVED_MAX
-            } else if why.kind == ErrorKind::Overloaded {
+            } else if is_overloaded {
                 OVERLOADED_MAX
             } else {
                 Duration::ZERO
@@ -166,15 +167,15 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 }
 
-/// Sends a program once.
+/// Sends a program once. It may wait for so long, and its client has since then.
 async fn send<N: NodeHandle>(
     program: &Program,
-    wait: Duration,
+    (wait, since): (Duration, Option<Wall>),
     caller: &Caller,
     api: &Api<N>,
-) -> Result<ProgramOutcome, Error> {
+) -> Result<Vec<Reply>, Error> {
     let request = request(api, caller, wait)?;
-    let done = api.evaluate(program.clone(), &request).await;
+    let done = api.evaluate(program.clone(), since, &request).await;
     done.map_err(|why| {
         if why.kind == ErrorKind::UnknownOutcome && !may_write(program) {
             Error::new(ErrorKind::NotYet, "nobody answered in time: read again")

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use sterna_evaluator::Reply;
 use tokio::io::{AsyncRead, AsyncWrite, WriteHalf};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -18,7 +19,7 @@ use super::batch::{Batch, Next, Special};
 use super::calls::{is_passing, may_write};
 use super::clients::Registration;
 use super::input::Input;
-use super::reply::{encoded, ends_with_array, error, error_text};
+use super::reply::{encoded, error, error_text};
 use super::request::{COMMAND_BYTES_MAX, Parser, ProtocolError};
 use super::session::{Session, Silence};
 use super::subscribe::messages;
@@ -29,7 +30,7 @@ const REPLY_BYTES_FREE: usize = 4 << 10;
 /// The longest pause within a command, and the time to log in.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// So often a subscriber that gets no messages is identified again.
-const IDENTIFY_EVERY: Duration = Duration::from_secs(2);
+pub(super) const IDENTIFY_EVERY: Duration = Duration::from_secs(2);
 
 /// See the module.
 pub(super) struct Connection<'a, N: NodeHandle, S> {
@@ -37,6 +38,8 @@ pub(super) struct Connection<'a, N: NodeHandle, S> {
     pub(super) input: Input<S>,
     pub(super) output: WriteHalf<S>,
     pub(super) parser: Parser,
+    /// The rest of a batch of which the leader has done only the first steps.
+    unfinished: Option<Batch>,
     /// A command that must begin the next batch.
     pub(super) held: Option<Vec<Bytes>>,
     pub(super) session: Session,
@@ -66,6 +69,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             input: Input::new(input),
             output,
             parser: Parser::default(),
+            unfinished: None,
             held: None,
             session: Session::new(Arc::clone(&registration.record), client),
             has_written: false,
@@ -95,7 +99,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                     .await?;
                 continue;
             }
-            let mut batch = self.collect(&api);
+            let mut batch = self.unfinished.take().unwrap_or_else(|| self.collect(&api));
             if batch.is_empty() && batch.next == Next::Throttle {
                 self.pause(&api).await;
                 if self.input.has_left || close.is_cancelled() {
@@ -113,18 +117,21 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 }
                 continue;
             }
-            let (is_last, is_silent) = (batch.next == Next::Close, batch.is_silent);
             let pushes = batch.pushes.split().freeze();
-            let replies = self.evaluate(batch, &api, close).await;
-            let replies = if is_silent { pushes } else { replies };
+            let replies = self.evaluate(&mut batch, &api, close).await;
+            let replies = if batch.is_silent { pushes } else { replies };
             // What is too much for the budget is written, too: the commands were done.
             let is_counted = replies.len() > REPLY_BYTES_FREE;
             let _counted = is_counted.then(|| api.budget.reserve(replies.len()));
             api.rates
                 .count_bytes(&self.session.caller, replies.len() as u64);
             self.write(&replies, &api).await?;
+            if !batch.steps.is_empty() {
+                self.unfinished = Some(batch);
+                continue;
+            }
             // A client that has given up waiting for a leader may have sent its commands elsewhere.
-            if is_last || self.input.has_left && self.unserved_since.is_some() {
+            if batch.next == Next::Close || self.input.has_left && self.unserved_since.is_some() {
                 return Ok(());
             }
         }
@@ -251,26 +258,21 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         !self.has_written && !has_more && !self.session.is_in_transaction()
     }
 
-    /// Has the steps of a batch done, and returns all replies.
+    /// Has the first steps of a batch done, and takes them and their replies out of it.
     async fn evaluate(
         &mut self,
-        mut batch: Batch,
+        batch: &mut Batch,
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Bytes {
         self.has_written |= batch.has_published;
-        let steps = std::mem::take(&mut batch.steps);
-        let count = steps.len();
-        let commands = u64::try_from(count).unwrap_or(0);
-        self.server.commands.fetch_add(commands, Ordering::Relaxed);
-        if count == 0 {
-            return batch.join(Bytes::new());
+        if batch.steps.is_empty() {
+            return batch.join(&[], self.session.protocol);
         }
-        let special = std::mem::take(&mut batch.special);
-        let program = self.session.program(steps);
+        let program = self.session.program(std::mem::take(&mut batch.steps));
         let steps = Arc::clone(&program.steps);
         let is_first_write = !self.has_written && may_write(&program);
-        let done = match special {
+        let done = match batch.special {
             Special::Block(timeout) => self.block(program, timeout, api, close).await,
             Special::Flush => self.flush(program, api, close).await,
             Special::Nothing | Special::Watch(_) | Special::Select(_) => {
@@ -284,17 +286,20 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             } else {
                 error_text(&why)
             };
-            let reply = encoded(&error(text), self.session.protocol);
-            reply.repeat(count).into()
+            vec![error(text); steps.len()]
         });
+        let count = u64::try_from(replies.len()).unwrap_or(0);
+        self.server.commands.fetch_add(count, Ordering::Relaxed);
         self.session.audit_steps(&steps, &replies, api);
-        match special {
-            Special::Watch(keys) => replies = self.session.on_watched(&keys, replies),
-            Special::Select(database) if ends_with_array(&replies) => {
-                self.session.database = database;
-            }
-            Special::Nothing | Special::Select(_) | Special::Block(_) | Special::Flush => {}
+        batch.steps = steps.get(replies.len()..).unwrap_or_default().to_vec();
+        match (
+            &batch.special,
+            replies.last_mut().filter(|_| batch.steps.is_empty()),
+        ) {
+            (Special::Watch(keys), Some(reply)) => self.session.on_watched(keys, reply),
+            (Special::Select(database), Some(Reply::Array(_))) => self.session.database = *database,
+            _ => {}
         }
-        batch.join(replies)
+        batch.join(&replies, self.session.protocol)
     }
 }

@@ -8,10 +8,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use fastrand::Rng;
-use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Program, Step};
+use sterna_core::evaluation::{
+    Access, Batch, Evaluate as _, Evaluated, Program, ProgramOutcome, Step, Task,
+};
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time, glob};
 use sterna_evaluator::Evaluator;
+use sterna_wire::resp::encode_all;
 use tokio::time::Instant;
 
 use super::request::Parser;
@@ -185,7 +188,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
     };
     let batch = Batch {
         region: RegionId(1),
-        programs: vec![program],
+        programs: vec![Task::commands(program)],
         level: LEVEL,
         time: KeyTime::default(),
         changed: None,
@@ -201,7 +204,9 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
     };
     let outcome = evaluator.evaluate(partition, 1, batch, &Memory::default());
     match &outcome.unwrap().evaluation().unwrap().results[..] {
-        [Evaluated::Done(reply)] => String::from_utf8_lossy(reply).into_owned(),
+        [Evaluated::Done(ProgramOutcome::Replies(replies))] => {
+            String::from_utf8_lossy(&encode_all(replies, 2)).into_owned()
+        }
         other => panic!("{other:?}"),
     }
 }

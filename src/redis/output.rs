@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::api::{Api, NodeHandle};
 
-use super::connection::{Connection, Gone};
+use super::connection::{Connection, Gone, IDENTIFY_EVERY};
 use super::input::BUFFER_BYTES_FULL;
 
 /// The most bytes of commands that wait for a client to read earlier replies.
@@ -35,14 +35,15 @@ const FINISHED_AFTER: Duration = Duration::from_secs(1);
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     /// Writes replies or messages, and reads ahead while the client does not take them.
     pub(super) async fn write(&mut self, mut bytes: &[u8], api: &Api<N>) -> Result<(), Gone> {
-        let (session, input) = (&self.session, &mut self.input);
-        let is_stranger = session.is_stranger();
+        let is_stranger = self.session.is_stranger();
         let bytes_max = if is_stranger {
             BUFFER_BYTES_FULL
         } else {
             PIPELINE_BYTES_MAX
         };
+        let may_end = self.session.subscriber.is_some() && self.session.caller.name().is_some();
         loop {
+            let (session, input) = (&self.session, &mut self.input);
             let reading = async {
                 sleep(SENDING_AFTER).await;
                 input
@@ -70,8 +71,15 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 written = write_some(&mut self.output, &mut bytes) => written,
                 () = reading => break,
                 () = too_slow => return Err(Gone),
+                () = async { sleep(IDENTIFY_EVERY).await }, if may_end => Ok(Progress::Partly),
             };
             match written {
+                Ok(Progress::Partly) if may_end => {
+                    self.session.identify(api);
+                    if self.session.is_stranger() {
+                        return Err(Gone);
+                    }
+                }
                 Ok(Progress::Partly) => {}
                 Ok(Progress::Done) => return Ok(()),
                 // What it has sent is done all the same.

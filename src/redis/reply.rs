@@ -1,14 +1,15 @@
 //! The bytes of replies.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use sterna_evaluator::{Reply, parse_integer};
+use sterna_evaluator::Reply;
+use sterna_wire::resp::encode;
 
 use crate::api::{Error, ErrorKind};
 
 /// The bytes of a reply.
 pub(super) fn encoded(reply: &Reply, protocol: u8) -> Bytes {
     let mut out = BytesMut::new();
-    reply.encode(protocol, &mut out);
+    encode(reply, protocol, &mut out);
     out.freeze()
 }
 
@@ -60,46 +61,4 @@ pub(super) fn text(text: &str, protocol: u8) -> Bytes {
     let length = mark.len() + text.len();
     out.put_slice(format!("{kind}{length}\r\n{mark}{text}\r\n").as_bytes());
     out.freeze()
-}
-
-/// The length of the first reply in these bytes.
-pub(super) fn length(bytes: &[u8]) -> Option<usize> {
-    let (mut at, mut missing) = (0, 1_usize);
-    while missing > 0 {
-        let rest = bytes.get(at..)?;
-        let end = rest.iter().position(|byte| *byte == b'\r')?;
-        at += end + 2;
-        missing -= 1;
-        let (kind, number) = rest.get(..end)?.split_first()?;
-        // A negative length stands for nothing.
-        let count = || Some(usize::try_from(parse_integer(number)?).unwrap_or(0));
-        match kind {
-            b'*' | b'~' | b'>' => missing += count()?,
-            b'%' => missing += 2 * count()?,
-            b'|' => missing += 2 * count()? + 1,
-            b'$' | b'=' | b'!' if number != b"-1" => at += count()? + 2,
-            _ => {}
-        }
-    }
-    (at <= bytes.len()).then_some(at)
-}
-
-/// The integers in an array.
-pub(super) fn integers(bytes: &[u8]) -> Vec<u64> {
-    let lines = bytes.split(|byte| *byte == b'\n');
-    let numbers = lines.filter_map(|line| line.trim_ascii().strip_prefix(b":"));
-    let numbers = numbers.filter_map(parse_integer);
-    numbers
-        .filter_map(|number| u64::try_from(number).ok())
-        .collect()
-}
-
-/// Whether the last of some replies is an array: not an error, and not null.
-pub(super) fn ends_with_array(mut replies: &[u8]) -> bool {
-    while let Some(rest) = length(replies).and_then(|end| replies.get(end..))
-        && !rest.is_empty()
-    {
-        replies = rest;
-    }
-    replies.starts_with(b"*") && !replies.starts_with(b"*-1")
 }

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Program, Step};
+use sterna_core::evaluation::{Program, Reply, Step};
 use sterna_evaluator::{ScriptTexts, ScriptUse, is_allowed};
 
-use super::reply::length;
 use super::request::COMMAND_BYTES_MAX;
 
 /// The most scripts of a program that are loaded again or learnt.
@@ -90,26 +89,25 @@ impl Scripts {
     }
 
     /// Learns from the replies to the added steps, and returns the others.
-    pub(super) fn take_replies(&self, added: Added, mut replies: Bytes) -> Bytes {
+    pub(super) fn take_replies(&self, added: Added, mut replies: Vec<Reply>) -> Vec<Reply> {
         if added.has_flush {
             *self.texts() = ScriptTexts::default();
         }
-        take(&mut replies, added.loads);
+        replies.drain(..added.loads.min(replies.len()));
         if added.questions.is_empty() {
             return replies;
         }
-        let own = take(&mut replies, added.steps);
-        for sent in added.questions {
-            let reply = take(&mut replies, 1);
-            let text = match &sent {
-                Some(text) => reply.ends_with(b":1\r\n").then_some(&text[..]),
-                None => bulk(&reply),
-            };
-            if let Some(text) = text {
-                self.texts().add(text);
+        let answers = replies.split_off(added.steps.min(replies.len()));
+        for question in added.questions.into_iter().zip(answers) {
+            match question {
+                (Some(text), Reply::Array(exists)) if exists == [Reply::ONE] => {
+                    drop(self.texts().add(&text))
+                }
+                (None, Reply::Bulk(text)) => drop(self.texts().add(&text)),
+                _ => {}
             }
         }
-        own
+        replies
     }
 
     fn texts(&self) -> MutexGuard<'_, ScriptTexts> {
@@ -123,16 +121,4 @@ fn step(subcommand: &'static str, argument: Bytes) -> Step {
         watched: None,
         commands: vec![vec!["SCRIPT".into(), subcommand.into(), argument]],
     }
-}
-
-/// Takes the first replies.
-fn take(replies: &mut Bytes, count: usize) -> Bytes {
-    let end = (0..count).try_fold(0, |at, _| Some(at + length(replies.get(at..)?)?));
-    replies.split_to(end.unwrap_or(replies.len()))
-}
-
-/// The string in a reply, if it is one.
-fn bulk(reply: &[u8]) -> Option<&[u8]> {
-    let rest = reply.strip_prefix(b"$")?.strip_suffix(b"\r\n")?;
-    rest.splitn(2, |byte| *byte == b'\n').nth(1)
 }

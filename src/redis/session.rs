@@ -17,7 +17,7 @@ use super::blocking::{Patience, patience};
 use super::clients::ClientRecord;
 use super::login::Login;
 use super::own::{self, Place};
-use super::reply::{encoded, error, integers};
+use super::reply::{encoded, error};
 use super::request::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
 
 /// The most keys that a client may watch.
@@ -307,17 +307,18 @@ impl Session {
         batch.push(self.step(command));
     }
 
-    /// Remembers the versions of watched keys, and returns what the client gets instead.
-    pub(super) fn on_watched(&mut self, keys: &[Bytes], reply: Bytes) -> Bytes {
-        if !reply.starts_with(b"*") {
-            return reply;
+    /// Remembers the versions of watched keys, and replaces them by what the client gets.
+    pub(super) fn on_watched(&mut self, keys: &[Bytes], reply: &mut Reply) {
+        let Reply::Array(versions) = reply else {
+            return;
+        };
+        for (key, version) in keys.iter().zip(versions) {
+            if let Reply::Integer(version) = version {
+                let name = [&[self.database], &key[..]].concat();
+                self.watched.push((name.into(), version.cast_unsigned()));
+            }
         }
-        let database = [self.database];
-        let names = keys
-            .iter()
-            .map(|key| Bytes::from([&database[..], &key[..]].concat()));
-        self.watched.extend(names.zip(integers(&reply)));
-        encoded(&Reply::OK, self.protocol)
+        *reply = Reply::OK;
     }
 
     pub(super) fn unwatch(&mut self) {

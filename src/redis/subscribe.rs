@@ -27,7 +27,7 @@ fn kind(name: &[u8]) -> (TopicKind, &'static str) {
 /// Appends something that is not the reply to a command: a push, or before version 3 an array.
 fn push(items: Vec<Reply>, protocol: u8, out: &mut BytesMut) {
     let start = out.len();
-    Reply::Array(items).encode(protocol, out);
+    sterna_wire::resp::encode(&Reply::Array(items), protocol, out);
     if protocol >= 3
         && let Some(kind) = out.get_mut(start)
     {

@@ -1,9 +1,10 @@
-//! What the HTTP server and its clients share (`docs/api.md`).
+//! What the server and its clients share (`docs/api.md`, `docs/redis.md`).
 
 mod blob;
 pub mod header;
 pub mod json;
 pub mod line;
+pub mod resp;
 mod time;
 
 use ring::digest::{SHA256, digest};

@@ -1,14 +1,13 @@
 //! Writes lines to keyspaces for Redis clients, as commands.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Program, Step};
+use sterna_core::evaluation::{Program, Reply, Step};
 use sterna_core::{Consistency, Feature};
 use sterna_evaluator::commands_of;
 use sterna_wire::line::{Change, Content, Deletion};
 
 use crate::api::error::{Error, ErrorKind};
 use crate::api::node_handle::NodeHandle;
-use crate::api::objects::Answer;
 use crate::api::operations::Api;
 use crate::api::request::RequestContext;
 
@@ -76,46 +75,35 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
         outcomes: &mut Outcomes,
     ) {
-        if steps.is_empty() {
-            return;
-        }
-        let program = Program {
-            protocol: 2,
-            access: request.caller.program_access(),
-            may_wait: false,
-            steps: steps.into(),
-        };
         let request = RequestContext {
             consistency: Some(Consistency::Regional),
             ..request.clone()
         };
-        let reply = self.evaluate(program, &request).await;
-        let mut reply =
-            match reply.and_then(|reply| reply.replies().ok_or_else(Error::wrong_answer)) {
-                Ok(reply) => reply,
+        let mut owners = owners.into_iter();
+        while let Some(left @ [_, ..]) = steps.get(steps.len() - owners.len()..) {
+            let program = Program {
+                protocol: 2,
+                access: request.caller.program_access(),
+                may_wait: false,
+                steps: left.into(),
+            };
+            let replies = match self.evaluate(program, None, &request).await {
+                Ok(replies) => replies,
                 Err(error) => {
-                    let failed = owners.into_iter();
-                    outcomes.extend(failed.map(|(index, _)| (index, Err(error.clone()))));
-                    return;
+                    return outcomes.extend(owners.map(|(index, _)| (index, Err(error.clone()))));
                 }
             };
-        for (index, is_deletion) in owners {
-            let outcome = match Answer::take(&mut reply) {
+            for (reply, (index, is_deletion)) in replies.into_iter().zip(&mut owners) {
+                // A line may need several commands.
+                let outcome = outcomes.entry(index).or_insert(Ok(()));
                 // What is of another type is not there.
-                Some(Answer::Failed(text)) if is_deletion && text.starts_with(b"WRONGTYPE") => {
-                    Ok(())
+                if let Reply::Error(text) = &reply
+                    && outcome.is_ok()
+                    && !(is_deletion && reply.is_error("WRONGTYPE"))
+                {
+                    let text = String::from_utf8_lossy(text).into_owned();
+                    *outcome = Err(Error::new(ErrorKind::Unsupported, text));
                 }
-                Some(Answer::Failed(text)) => {
-                    let text = String::from_utf8_lossy(&text).into_owned();
-                    Err(Error::new(ErrorKind::Unsupported, text))
-                }
-                Some(_) => Ok(()),
-                None => Err(Error::wrong_answer()),
-            };
-            // A line may need several commands.
-            let known = outcomes.entry(index).or_insert(Ok(()));
-            if known.is_ok() {
-                *known = outcome;
             }
         }
     }

@@ -89,7 +89,9 @@ impl Layout {
     pub(super) fn partition_of(&self, request: &Request) -> PartitionId {
         let index = match &request.operation {
             _ if self.kind(request.keyspace) == Some(KeyspaceKind::Redis) => PartitionId::ONLY,
-            Operation::Evaluate(_) | Operation::FeedWithKeyExpiry(_) => PartitionId::ONLY,
+            Operation::Evaluate(_) | Operation::Task(_) | Operation::FeedWithKeyExpiry(_) => {
+                PartitionId::ONLY
+            }
             Operation::Write(write) => Token::of(&write.key).partition_index(self.partitions),
             Operation::Read { key, .. } => Token::of(key).partition_index(self.partitions),
             Operation::List { index, .. }

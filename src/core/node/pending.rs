@@ -1,6 +1,6 @@
 //! A client's request that has not been answered yet.
 
-use crate::evaluation::ProgramOutcome;
+use crate::evaluation::{KeyRequest, Program, ProgramOutcome};
 use crate::node::event::{Output, RequestId};
 use crate::node::message::{Answer, Message};
 use crate::request::{Operation, Outcome, Request, Unavailable, Write};
@@ -49,7 +49,12 @@ impl Pending {
     pub(super) fn size(&self) -> usize {
         match &self.request.operation {
             Operation::Write(write) => write.key.len() + write.op.size(),
-            Operation::Evaluate(program) => program.size(),
+            operation @ (Operation::Evaluate(_) | Operation::Task(_)) => {
+                match operation.key_request() {
+                    Some(KeyRequest::Write(write)) => write.key.len() + write.op.size(),
+                    Some(_) | None => operation.program().map_or(0, Program::size),
+                }
+            }
             Operation::Read { .. }
             | Operation::List { .. }
             | Operation::ListConflicts { .. }
@@ -65,10 +70,14 @@ impl Pending {
         self.request.operation.may_write()
     }
 
+    /// Its deadline as long as a leader has it.
+    pub(super) fn deadline_at_leader(&self) -> Time {
+        self.deadline.after(self.request.operation.grace())
+    }
+
     /// Nobody knows whether it had an effect.
     pub(super) fn reply_unknown(self, outputs: &mut Vec<Output>) {
-        let is_waiting = |operation: &Operation| matches!(operation, Operation::Evaluate(program) if program.may_wait);
-        let outcome = if is_waiting(&self.request.operation) {
+        let outcome = if self.request.operation.may_wait() {
             // It has almost certainly waited for something to take, so its client asks again.
             Outcome::Evaluated(ProgramOutcome::SendAgain)
         } else {
@@ -91,7 +100,8 @@ impl Pending {
             | Operation::Feed { .. }
             | Operation::FeedWithKeyExpiry(_)
             | Operation::AwaitReplication { .. }
-            | Operation::Evaluate(_) => None,
+            | Operation::Evaluate(_)
+            | Operation::Task(_) => None,
         }
     }
 
@@ -106,7 +116,8 @@ impl Pending {
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
             | Operation::FeedWithKeyExpiry(_)
-            | Operation::Evaluate(_) => Timestamp::ZERO,
+            | Operation::Evaluate(_)
+            | Operation::Task(_) => Timestamp::ZERO,
         }
     }
 

@@ -112,7 +112,10 @@ fn client(
             Data::Feed(state::feed(partition, partitions, query, now, store)?)
         }
         // The leader handles these without the store.
-        Operation::AwaitReplication { .. } | Operation::Write(_) | Operation::Evaluate(_) => {
+        Operation::AwaitReplication { .. }
+        | Operation::Write(_)
+        | Operation::Evaluate(_)
+        | Operation::Task(_) => {
             return Ok(Outcome::Unavailable(Unavailable::NoLeader));
         }
     };

@@ -75,9 +75,14 @@ impl Requests {
         later.map(|(_, (_, pending))| pending).collect()
     }
 
-    /// Takes back the forwarded requests whose answers are late.
-    pub(super) fn take_late(&mut self, now: Time, own_region: RegionId) -> Vec<Pending> {
-        let is_late = |pending: &Pending| {
+    /// Takes back the forwarded requests whose answers are late. `leads` says whether the node that has one leads its partition.
+    pub(super) fn take_late(
+        &mut self,
+        now: Time,
+        own_region: RegionId,
+        leads: impl Fn(NodeId, &Pending) -> bool,
+    ) -> Vec<Pending> {
+        let is_late = |to: NodeId, pending: &Pending| {
             // Another node may wait for the answer.
             let grace = if pending.asks_another_region(own_region) {
                 Duration::ZERO
@@ -85,8 +90,11 @@ impl Requests {
                 ANSWER_GRACE
             };
             now.since(pending.deadline) > grace
+                && (now.since(pending.deadline_at_leader()) > grace || !leads(to, pending))
         };
-        let forwarded = self.forwarded.extract_if(.., |_, (_, one)| is_late(one));
+        let forwarded = self
+            .forwarded
+            .extract_if(.., |_, (to, one)| is_late(*to, one));
         forwarded.map(|(_, (_, pending))| pending).collect()
     }
 

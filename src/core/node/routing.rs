@@ -38,9 +38,10 @@ impl Node {
         if layout.replicas(partition, layout.region).is_empty() {
             return Err(Refusal::KeyspaceElsewhere);
         }
-        let is_program = matches!(request.operation, Operation::Evaluate(_));
-        let may_write = request.operation.may_write();
-        if may_write && is_program != (partition.kind() == KeyspaceKind::Redis) {
+        let is_task = request.operation.is_task();
+        if (is_task || request.operation.may_write())
+            && is_task != (partition.kind() == KeyspaceKind::Redis)
+        {
             return Err(Refusal::MergePolicy);
         }
         let Operation::Write(write) = &request.operation else {
@@ -99,7 +100,9 @@ impl Node {
             let turn = &mut Turn::new(present, &self.context, &mut self.services);
             let request = &pending.request;
             // Only the leader knows what other regions have.
-            let needs_leader = !request.session.0.is_empty() || request.fresh_as_of.is_some();
+            let needs_leader = !request.session.0.is_empty()
+                || request.fresh_as_of.is_some()
+                || request.operation.is_task();
             if !pending.is_write()
                 && !needs_leader
                 && self.context.config.layout.consistency(request) == Consistency::Eventual
@@ -277,7 +280,15 @@ impl Node {
                 self.route(present, pending);
             }
         }
-        for pending in self.requests.take_late(present.time, own) {
+        let leads = |node: NodeId, pending: &Pending| {
+            let partition = self.context.config.layout.partition_of(&pending.request);
+            let leader = match self.replicas.get(&partition) {
+                Some(replica) => replica.leader(),
+                None => self.leaders.get(&(own, partition)).copied().or(Some(node)),
+            };
+            leader == Some(node) && self.context.is_alive(node, present.time)
+        };
+        for pending in self.requests.take_late(present.time, own, leads) {
             if pending.is_write() {
                 pending.reply_unknown(&mut self.services.outputs);
             } else {
@@ -300,7 +311,8 @@ fn is_too_far_in_future(request: &Request, wall: Wall, max_offset: Duration) -> 
         | Operation::ListKeys { .. }
         | Operation::Feed { .. }
         | Operation::FeedWithKeyExpiry(_)
-        | Operation::Evaluate(_) => session,
+        | Operation::Evaluate(_)
+        | Operation::Task(_) => session,
     };
     latest.micros > wall.0.saturating_add(limit)
 }

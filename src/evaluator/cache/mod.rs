@@ -370,7 +370,7 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
-    use sterna_core::evaluation::{Access, Batch, Evaluate as _, Program, Step};
+    use sterna_core::evaluation::{Access, Batch, Evaluate as _, Program, Step, Task};
     use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId};
 
     use super::*;
@@ -391,12 +391,12 @@ mod tests {
         };
         let batch = Batch {
             region: RegionId(1),
-            programs: vec![Program {
+            programs: vec![Task::commands(Program {
                 protocol: 2,
                 access: Access::default(),
                 may_wait: false,
                 steps: [step].into(),
-            }],
+            })],
             level: LEVEL,
             time: KeyTime::default(),
             changed: None,

@@ -1,6 +1,7 @@
 //! `BITFIELD`: integers of any width within a string.
 
 use bytes::BytesMut;
+use sterna_core::evaluation::Reply;
 
 use super::bits::BITS_MAX;
 use super::strings::text;
@@ -9,7 +10,6 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
-use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("bitfield", -2, Effect::Write, Keys::FIRST, bitfield).reading(),

@@ -1,6 +1,7 @@
 //! Strings as arrays of bits. The first bit is the highest one of the first byte.
 
 use bytes::{Bytes, BytesMut};
+use sterna_core::evaluation::Reply;
 
 use super::strings::text;
 use super::{Command, Effect, Keys};
@@ -8,7 +9,6 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
-use crate::reply::Reply;
 
 /// No string of Redis is longer than this, in bits.
 pub(super) const BITS_MAX: usize = 1 << 32;

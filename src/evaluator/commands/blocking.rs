@@ -3,6 +3,7 @@
 //! The endpoint watches the time: commands only check their timeout.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::lists::{end, move_item, positive};
 use super::{Blocks, Command, Effect, Keys, lists, sorted_sets};
@@ -11,7 +12,6 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::list::End;
 use crate::number::parse_float;
-use crate::reply::Reply;
 use crate::sorted_set::Place;
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::lists::positive;
 use super::ranges::store;
@@ -11,7 +12,6 @@ use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::reply::Reply;
 use crate::set::Set;
 use crate::sorted_set::{Place, SortedSet};
 use crate::value::Value;

@@ -1,10 +1,11 @@
 //! Commands that need no data.
 
+use sterna_core::evaluation::Reply;
+
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("echo", 2, Effect::None, Keys::None, |_, mut arguments| {

@@ -1,13 +1,13 @@
 //! When keys expire.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
-use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new(

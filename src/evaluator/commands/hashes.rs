@@ -1,6 +1,7 @@
 //! Hashes.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
@@ -10,7 +11,6 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::hash::Hash;
 use crate::long_double::LongDouble;
-use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("hset", -4, Effect::Write, Keys::FIRST, |db, arguments| {

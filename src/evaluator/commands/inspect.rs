@@ -1,13 +1,13 @@
 //! `OBJECT` and `MEMORY`: how keys are stored. The answers are those that a Redis server would give.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
-use crate::reply::Reply;
 use crate::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -1,13 +1,13 @@
 //! Keys of any type.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 use sterna_core::state::KeyType;
 
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("del", -2, Effect::Remove, Keys::EACH, delete),

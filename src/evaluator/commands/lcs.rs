@@ -1,12 +1,12 @@
 //! `LCS`: the longest common subsequence of two strings.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::reply::Reply;
 use crate::value::{Kind as _, Text};
 
 /// The largest product of the two lengths. The table has four bytes for each.

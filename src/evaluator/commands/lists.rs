@@ -4,6 +4,7 @@ use std::iter::repeat_n;
 use std::ops::Range;
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
@@ -11,7 +12,6 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::list::{End, List};
 use crate::number::parse_integer;
-use crate::reply::Reply;
 
 use End::{Left, Right};
 

@@ -34,13 +34,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::reply::Reply;
 
 pub(crate) use key_positions::Keys;
+pub(crate) use scan::{CURSOR_SHIFT, scanned_of};
 pub(crate) use subcommands::{accepts, form};
 pub(crate) use transactions::transaction;
 

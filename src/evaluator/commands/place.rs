@@ -1,6 +1,7 @@
 //! `PLACE`, a command of Sterna: puts an item or an entry where it was when the change feed showed it. To repeat it changes nothing.
 
 use sterna_core::RegionId;
+use sterna_core::evaluation::Reply;
 use sterna_core::state::KeyType;
 
 use super::{Command, Effect, Keys};
@@ -12,7 +13,6 @@ use crate::hash::Hash;
 use crate::list::List;
 use crate::number::parse_integer;
 use crate::parts::parse_position;
-use crate::reply::Reply;
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
 use crate::stream::{History, Stream, UNKNOWN_ORIGIN};

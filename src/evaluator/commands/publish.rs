@@ -1,7 +1,8 @@
 //! `PUBLISH`. The endpoint keeps the subscriptions.
 
+use sterna_core::evaluation::Reply;
+
 use super::{Command, Effect, Keys};
-use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[Command::new(
     "publish",

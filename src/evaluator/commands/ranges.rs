@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use sterna_core::evaluation::Reply;
 
 use super::lists::indexes;
 use super::sorted_sets::members;
@@ -11,7 +12,6 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_bound;
-use crate::reply::Reply;
 use crate::sorted_set::{Place, SortedSet};
 use crate::value::Kind as _;
 

@@ -1,6 +1,7 @@
 //! Commands on all keys, and the options of all scans.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 use sterna_core::{Token, glob};
 
 use super::keys::type_name;
@@ -8,7 +9,6 @@ use super::{Blocks, Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::{Databases, Db, Waiting};
 use crate::error::{Error, Result};
-use crate::reply::Reply;
 
 /// The number of keys that are listed at a time.
 const PAGE: usize = 10_000;
@@ -19,7 +19,7 @@ const COUNTED_MAX: usize = 100_000;
 /// The most keys that are deleted in one batch.
 const CLEARED_MAX: usize = 5_000;
 /// The lowest bits of a token are not part of a cursor, so that JavaScript can hold it.
-const CURSOR_SHIFT: u32 = 12;
+pub(crate) const CURSOR_SHIFT: u32 = 12;
 /// A smaller hash or set is returned as a whole.
 const WHOLE_MAX: usize = 512;
 
@@ -89,13 +89,18 @@ impl<'a> ScanOptions<'a> {
 
     /// How many to return of a hash or set with `len` elements.
     pub(super) fn count_of(&self, len: usize) -> usize {
-        if len <= WHOLE_MAX { len } else { self.count }
+        scanned_of(len, self.count)
     }
 
     pub(super) fn fits(&self, name: &[u8]) -> bool {
         self.pattern
             .is_none_or(|pattern| glob::matches(pattern, name))
     }
+}
+
+/// How many a scan returns of a hash or set with `len` elements, if it is asked for `count`.
+pub(crate) fn scanned_of(len: usize, count: usize) -> usize {
+    if len <= WHOLE_MAX { len } else { count }
 }
 
 /// Reads the cursor of a scan.

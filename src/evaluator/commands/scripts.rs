@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
-use crate::reply::Reply;
 use crate::scripts::{Call, NO_SCRIPT, Script, ScriptUse, run};
 
 pub(super) const COMMANDS: &[Command] = &[

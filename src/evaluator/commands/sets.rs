@@ -1,6 +1,7 @@
 //! Sets.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
@@ -9,7 +10,6 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
-use crate::reply::Reply;
 use crate::set::Set;
 use crate::value::Kind as _;
 

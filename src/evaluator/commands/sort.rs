@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::strings::text_if_string;
 use super::{Command, Effect, Keys};
@@ -12,7 +13,6 @@ use crate::error::{Error, Result};
 use crate::hash::Hash;
 use crate::list::{End, List};
 use crate::number::parse_weight;
-use crate::reply::{Reply, SIZE_MIN};
 use crate::value::{Kind as _, Value};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
@@ -200,7 +200,7 @@ fn output(db: &mut Db<'_>, elements: Vec<Bytes>, options: &Options<'_>) -> Resul
         return Ok(elements.into_iter().map(Reply::Bulk).collect());
     }
     let count = elements.len() * options.get.len();
-    if count * SIZE_MIN > REPLY_BYTES_MAX {
+    if count * Reply::SIZE_MIN > REPLY_BYTES_MAX {
         return Err(REPLY_TOO_LARGE);
     }
     let mut replies = Vec::with_capacity(count);

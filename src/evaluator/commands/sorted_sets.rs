@@ -3,6 +3,8 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
+use sterna_wire::resp::format_float;
 
 use super::lists::positive;
 use super::random::{choose, random_count};
@@ -12,8 +14,6 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::list::End;
-use crate::number::format_float;
-use crate::reply::Reply;
 use crate::sorted_set::{Place, SortedSet};
 
 pub(super) const COMMANDS: &[Command] = &[

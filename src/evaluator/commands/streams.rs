@@ -1,6 +1,7 @@
 //! Streams, without groups of consumers.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::inspect::help;
 use super::{Blocks, Command, Effect, Keys};
@@ -8,7 +9,6 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
-use crate::reply::Reply;
 use crate::stream::{History, Kept, Stream, Trim, fields};
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -1,6 +1,7 @@
 //! Strings.
 
 use bytes::{Bytes, BytesMut};
+use sterna_core::evaluation::Reply;
 
 use super::expiry::Clock;
 use super::{Command, Effect, Keys, permissions};
@@ -8,7 +9,6 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::long_double::LongDouble;
-use crate::reply::Reply;
 use crate::value::{Kind as _, Text};
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, Step};
+use sterna_core::evaluation::{
+    Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
+};
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, Memory, PartitionId, RegionId, Wall};
+use sterna_wire::resp::encode_all;
 
 use super::{Keys, all, find};
 use crate::{Evaluator, keys};
@@ -99,11 +102,13 @@ fn with_prefix() -> Access {
 }
 
 fn batch(access: &Access, steps: Vec<Step>) -> Batch {
-    let program = |access: &Access, steps: Vec<Step>| Program {
-        protocol: 2,
-        access: access.clone(),
-        may_wait: false,
-        steps: steps.into(),
+    let program = |access: &Access, steps: Vec<Step>| {
+        Task::commands(Program {
+            protocol: 2,
+            access: access.clone(),
+            may_wait: false,
+            steps: steps.into(),
+        })
     };
     Batch {
         region: RegionId(1),
@@ -133,11 +138,13 @@ fn evaluate(batch: Batch) -> (String, Evaluation) {
     };
     let outcome = Evaluator::default().evaluate(partition, 1, batch, &Memory::default());
     let mut effects = outcome.unwrap().evaluation().unwrap();
-    let Some(Evaluated::Done(replies)) = std::mem::take(&mut effects.results).pop() else {
+    let Some(Evaluated::Done(ProgramOutcome::Replies(replies))) =
+        std::mem::take(&mut effects.results).pop()
+    else {
         panic!("a program has no replies");
     };
     (
-        String::from_utf8_lossy(&replies).replace("\r\n", "|"),
+        String::from_utf8_lossy(&encode_all(&replies, 2)).replace("\r\n", "|"),
         effects,
     )
 }

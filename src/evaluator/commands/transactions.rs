@@ -1,12 +1,12 @@
 //! `MULTI`, `EXEC` and `WATCH`. The endpoint collects the commands of a transaction.
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 
 use super::{Command, Effect, Keys, admit, call, known, scripts};
 use crate::arguments::Arguments;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
-use crate::reply::Reply;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[

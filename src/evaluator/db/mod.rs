@@ -5,6 +5,7 @@ mod limits;
 mod sweep;
 
 use bytes::Bytes;
+use sterna_core::evaluation::Reply;
 use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program};
 use sterna_core::state::KeyType;
 use sterna_core::{Part, PartitionId, RegionId, Write};
@@ -15,7 +16,6 @@ use crate::databases::stored_key;
 use crate::error::{Error, Result};
 use crate::list::Author;
 use crate::object::{Need, Object, Source};
-use crate::reply::Reply;
 use crate::scripts::Scripts;
 use crate::value::{Kind, Text, Value, removal_bytes};
 
@@ -107,6 +107,11 @@ impl<'a> Db<'a> {
         } else {
             Waiting::Over
         };
+    }
+
+    /// Begins a request of another client than those of Redis.
+    pub(crate) fn begin_request(&mut self) {
+        (self.access, self.waiting, self.database) = (Access::default(), Waiting::Never, 0);
     }
 
     /// Chooses a database.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mlua::{IntoLua as _, Lua, LuaString, MultiValue, Table, Value};
+use sterna_core::evaluation::Reply;
 
 use super::conversion::{Received, argument, string_bytes};
 use super::error::{Guard, Raised, error_table};
@@ -16,7 +17,6 @@ use crate::EFFECTS_TOO_LARGE;
 use crate::commands;
 use crate::db::Db;
 use crate::error::Error;
-use crate::reply::Reply;
 
 /// A command counts as so many instructions.
 const CALL_INSTRUCTIONS: u64 = 200;

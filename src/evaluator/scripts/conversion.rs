@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use mlua::{IntoLua, Lua, LuaString, Table, Value};
+use sterna_core::evaluation::Reply;
+use sterna_wire::resp::format_float;
 
 use super::error::error_table;
 use super::inputs::truncate;
 use super::meter::Meter;
 use super::number::format_general;
-use crate::number::format_float;
-use crate::reply::Reply;
 
 /// Tables that are deeper inside others become an error.
 const DEPTH_MAX: usize = 500;

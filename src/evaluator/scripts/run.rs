@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use mlua::{LuaString, Table, Value};
+use sterna_core::evaluation::Reply;
 
 use super::Script;
 use super::call::Caller;
@@ -14,7 +15,6 @@ use super::sandbox::Sandbox;
 use crate::EFFECTS_BYTES_MAX;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
-use crate::reply::Reply;
 
 /// How a script is called.
 pub(crate) struct Call<'a> {

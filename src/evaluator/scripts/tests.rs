@@ -3,9 +3,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, Step};
+use sterna_core::evaluation::{
+    Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
+};
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time};
+use sterna_wire::resp::encode_all;
 
 use crate::Evaluator;
 
@@ -34,7 +37,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
     });
     let batch = Batch {
         region: RegionId(1),
-        programs: programs.collect(),
+        programs: programs.map(Task::commands).collect(),
         level: LEVEL,
         time: KeyTime::default(),
         changed: None,
@@ -58,7 +61,9 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
 /// The reply to each command.
 fn replies(evaluation: &Evaluation) -> Vec<String> {
     let results = evaluation.results.iter().map(|result| match result {
-        Evaluated::Done(reply) => String::from_utf8_lossy(reply).into_owned(),
+        Evaluated::Done(ProgramOutcome::Replies(replies)) => {
+            String::from_utf8_lossy(&encode_all(replies, 2)).into_owned()
+        }
         other => panic!("{other:?}"),
     });
     results.collect()

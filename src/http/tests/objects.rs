@@ -10,8 +10,45 @@ use sterna_core::{
 };
 
 use super::client::{Response, Server};
-use super::listing::raise_level;
 use crate::api::NodeHandle as _;
+use crate::node::MetadataChange;
+
+/// Runs tests with commands, as up to level 6, and with typed requests.
+macro_rules! at_both_levels {
+    ($($test:ident),*) => {$(
+        mod $test {
+            #[tokio::test]
+            async fn level_6() {
+                super::$test(super::start(6).await).await;
+            }
+
+            #[tokio::test]
+            async fn newest_level() {
+                super::$test(super::start(sterna_core::LEVEL).await).await;
+            }
+        }
+    )*};
+}
+
+at_both_levels!(
+    values_are_strings,
+    conditions_compare_values,
+    counters_are_integers,
+    sets_have_members,
+    maps_are_hashes,
+    keys_of_other_types_are_refused_with_their_command,
+    what_has_no_meaning_is_refused,
+    batches_have_the_same_values,
+    listings_show_what_exists
+);
+
+async fn start(level: u16) -> Server {
+    let server = Server::start().await;
+    let raise = MetadataChange::Raise { epoch: 0, level };
+    let raised = server.fake.change_metadata(raise, "ada".to_owned(), false);
+    raised.await.unwrap();
+    server
+}
 
 /// Does a command as a Redis client, and returns the reply with spaces for line breaks.
 async fn redis(server: &Server, command: &str) -> String {
@@ -38,7 +75,7 @@ async fn redis(server: &Server, command: &str) -> String {
         when_behind: WhenBehind::Refuse,
     };
     let outcome = server.fake.call(request, Duration::from_secs(1)).await;
-    let Outcome::Evaluated(ProgramOutcome::Replies(reply)) = outcome else {
+    let Outcome::Evaluated(ProgramOutcome::Resp(reply)) = outcome else {
         panic!("{outcome:?}");
     };
     let reply = String::from_utf8(reply.to_vec()).unwrap();
@@ -60,9 +97,7 @@ async fn ok(server: &Server, line: &str) -> String {
     String::from_utf8(answer.body).unwrap()
 }
 
-#[tokio::test]
-async fn values_are_strings() {
-    let server = Server::start().await;
+async fn values_are_strings(server: Server) {
     let path = "/v1/kv/redis/k";
     assert_eq!(server.get(path).await.refusal(), "404 not_found");
     ok(&server, "PUT /v1/kv/redis/k 41").await;
@@ -93,9 +128,7 @@ async fn values_are_strings() {
     assert_eq!(redis(&server, "GET k").await, "$1 v");
 }
 
-#[tokio::test]
-async fn conditions_compare_values() {
-    let server = Server::start().await;
+async fn conditions_compare_values(server: Server) {
     let absent = [("if-none-match", "*")];
     let put = send(&server, "PUT /v1/kv/redis/k one", &absent).await;
     assert_eq!(put.status, 204);
@@ -127,9 +160,7 @@ async fn conditions_compare_values() {
     );
 }
 
-#[tokio::test]
-async fn counters_are_integers() {
-    let server = Server::start().await;
+async fn counters_are_integers(server: Server) {
     let path = "/v1/counter/redis/n";
     assert_eq!(server.get(path).await.json(), json!({"value": 0}));
     redis(&server, "SET n 40").await;
@@ -155,9 +186,7 @@ async fn counters_are_integers() {
     assert_eq!(redis(&server, "GET n").await, "$4 milk");
 }
 
-#[tokio::test]
-async fn sets_have_members() {
-    let server = Server::start().await;
+async fn sets_have_members(server: Server) {
     ok(&server, r#"POST /v1/set/redis/s {"add":["a","b","c"]}"#).await;
     ok(
         &server,
@@ -212,9 +241,7 @@ async fn pages(server: &Server, kind: &str, items: &str, limit: usize) -> Vec<St
     }
 }
 
-#[tokio::test]
-async fn maps_are_hashes() {
-    let server = Server::start().await;
+async fn maps_are_hashes(server: Server) {
     let change = r#"POST /v1/map/redis/m {"put":{"name":"Ada","city":"x"},"add":{"visits":1}}"#;
     ok(&server, change).await;
     assert_eq!(redis(&server, "HINCRBY m visits 4").await, ":5");
@@ -245,9 +272,7 @@ async fn maps_are_hashes() {
     assert_eq!(redis(&server, "EXISTS m").await, ":0");
 }
 
-#[tokio::test]
-async fn keys_of_other_types_are_refused_with_their_command() {
-    let server = Server::start().await;
+async fn keys_of_other_types_are_refused_with_their_command(server: Server) {
     for command in [
         "ZADD z 1 a",
         "RPUSH l a",
@@ -279,10 +304,7 @@ async fn keys_of_other_types_are_refused_with_their_command() {
     assert_eq!(redis(&server, "EXISTS z").await, ":0");
 }
 
-#[tokio::test]
-async fn what_has_no_meaning_is_refused() {
-    let server = Server::start().await;
-    raise_level(&server).await;
+async fn what_has_no_meaning_is_refused(server: Server) {
     for (line, header, refusal) in [
         (
             "PUT /v1/kv/redis/k v",
@@ -327,9 +349,7 @@ async fn what_has_no_meaning_is_refused() {
     assert_eq!(server.get("/v1/kv/redis/k").await.status, 404);
 }
 
-#[tokio::test]
-async fn batches_have_the_same_values() {
-    let server = Server::start().await;
+async fn batches_have_the_same_values(server: Server) {
     redis(&server, "RPUSH list a").await;
     redis(&server, "INCR n").await;
     let items =
@@ -346,10 +366,7 @@ async fn batches_have_the_same_values() {
     assert_eq!(statuses, [json!(200), json!(404), json!(409)]);
 }
 
-#[tokio::test]
-async fn listings_show_what_exists() {
-    let server = Server::start().await;
-    raise_level(&server).await;
+async fn listings_show_what_exists(server: Server) {
     for number in 0..25 {
         redis(&server, &format!("SET user:{number} v{number}")).await;
     }

@@ -107,9 +107,7 @@ async fn a_command_that_waits_ends_with_its_token() {
             .script(Outcome::Evaluated(ProgramOutcome::SendAgain));
         server
             .fake
-            .script(Outcome::Evaluated(ProgramOutcome::Replies(
-                "+data\r\n".into(),
-            )));
+            .script(Outcome::Evaluated(ProgramOutcome::Resp("+data\r\n".into())));
         server.hold();
         client.send(command(words)).await;
         server.held().await;

@@ -11,7 +11,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::super::reply::length;
 use super::super::{Options, serve};
 use crate::api::fake::Fake;
 use crate::api::{Api, AuditLog, Connections};
@@ -110,7 +109,9 @@ impl Client {
     /// Reads a reply, with line breaks as `|`.
     pub(super) async fn reply(&mut self) -> String {
         loop {
-            if let Some(length) = length(&self.read) {
+            let mut rest = bytes::Bytes::copy_from_slice(&self.read);
+            if sterna_wire::resp::decode(&mut rest).is_some() {
+                let length = self.read.len() - rest.len();
                 let reply: Vec<u8> = self.read.drain(..length).collect();
                 return String::from_utf8(reply).unwrap().replace("\r\n", "|");
             }

@@ -78,3 +78,12 @@ async fn a_command_that_waits_for_a_leader_is_not_done_after_its_client_has_left
     assert!(replies.starts_with("-ERR nothing happened"), "{replies}");
     assert_eq!(server.client().await.call("GET a").await, "$-1|");
 }
+
+#[tokio::test]
+async fn commands_wait_for_a_busy_node_after_a_half_close() {
+    let server = Server::start().await;
+    server
+        .fake
+        .script(Outcome::Unavailable(Unavailable::Overloaded));
+    assert_eq!(leave(&server, "INCR a|INCR a").await, ":1|:2|");
+}

@@ -94,11 +94,9 @@ async fn a_command_that_waits_is_sent_again_until_its_timeout() {
     server
         .fake
         .script(Outcome::Evaluated(ProgramOutcome::SendAgain));
-    server
-        .fake
-        .script(Outcome::Evaluated(ProgramOutcome::Replies(
-            "*2\r\n$1\r\na\r\n$1\r\nb\r\n".into(),
-        )));
+    server.fake.script(Outcome::Evaluated(ProgramOutcome::Resp(
+        "*2\r\n$1\r\na\r\n$1\r\nb\r\n".into(),
+    )));
     client.send(command("BLPOP list 0")).await;
     client.send(command("PING")).await;
     let mut read = String::new();

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sterna_core::evaluation::ProgramOutcome;
+use sterna_core::evaluation::Task;
 use sterna_core::node::{Input, RequestId};
 use sterna_core::{
-    Condition, Data, Denied, Duration, Etag, FeedAnswer, FeedPosition, FeedQuery, KeyQuery,
-    KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome, Part, ReadWhat, Refusal, RegionId,
-    Request, Session, Shown, Time, Token, WhenBehind, Write, WriteOp,
+    Condition, Data, Denied, Duration, Etag, Feature, FeedAnswer, FeedPosition, FeedQuery,
+    KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome, Part, ReadWhat, Refusal,
+    RegionId, Request, Session, Shown, Time, Token, WhenBehind, Write, WriteOp,
 };
 
 use crate::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
@@ -105,6 +105,8 @@ impl Simulation {
             let program = programs::draw(&mut self.rng, request_id.0);
             let operation = if request_id.0.is_multiple_of(8) {
                 Operation::FeedWithKeyExpiry(everything(Bytes::new()))
+            } else if Feature::Tasks.is_in(self.layout.level) && self.rng.u8(0..4) > 0 {
+                Operation::Task(Box::new(Task::commands(program)))
             } else {
                 Operation::Evaluate(Box::new(program))
             };
@@ -264,18 +266,21 @@ impl Simulation {
                 }
                 "denied"
             }
-            (Operation::Evaluate(_), Outcome::Evaluated(ProgramOutcome::Replies(reply)))
+            (Operation::Evaluate(_) | Operation::Task(_), Outcome::Evaluated(reply))
                 if programs::is_refused(reply) && !pending.must_succeed =>
             {
                 "not evaluated"
             }
-            (Operation::Evaluate(program), Outcome::Evaluated(ProgramOutcome::Replies(reply))) => {
+            (
+                program @ (Operation::Evaluate(_) | Operation::Task(_)),
+                Outcome::Evaluated(reply),
+            ) => {
                 let value = programs::value(reply)?;
                 history.on_add(span, &programs::KEY, programs::delta(program), Some(value))?;
                 "evaluated"
             }
             (
-                Operation::Evaluate(program),
+                program @ (Operation::Evaluate(_) | Operation::Task(_)),
                 Outcome::Unknown
                 | Outcome::NotYet
                 | Outcome::Unavailable(_)

@@ -3,8 +3,9 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_core::evaluation::{Access, Program, Step};
-use sterna_core::{FeedPage, Shown};
+use sterna_core::evaluation::{Access, Program, ProgramOutcome, Step};
+use sterna_core::{FeedPage, Operation, Shown};
+use sterna_wire::resp::encode_all;
 
 use crate::history::DELTA_BITS;
 
@@ -49,16 +50,29 @@ pub(crate) fn draw(rng: &mut Rng, request: u64) -> Program {
 }
 
 /// What a program adds.
-pub(crate) fn delta(program: &Program) -> i64 {
-    let command = program.steps.first().and_then(|step| step.commands.first());
+pub(crate) fn delta(operation: &Operation) -> i64 {
+    let step = operation
+        .program()
+        .and_then(|program| program.steps.first());
+    let command = step.and_then(|step| step.commands.first());
     let number =
         command.and_then(|command| std::str::from_utf8(command.last()?).ok()?.parse().ok());
     number.unwrap_or(0)
 }
 
+/// The replies in RESP.
+fn text(outcome: &ProgramOutcome) -> String {
+    let bytes = match outcome {
+        ProgramOutcome::Resp(bytes) => bytes.clone(),
+        ProgramOutcome::Replies(replies) => encode_all(replies, 2),
+        ProgramOutcome::SendAgain | ProgramOutcome::Key(..) => Bytes::new(),
+    };
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
 /// The value that both keys had.
-pub(crate) fn value(reply: &Bytes) -> Result<i128, String> {
-    let text = String::from_utf8_lossy(reply);
+pub(crate) fn value(reply: &ProgramOutcome) -> Result<i128, String> {
+    let text = text(reply);
     let mut numbers = text
         .lines()
         .filter_map(|line| line.strip_prefix(':')?.parse::<i128>().ok());
@@ -80,6 +94,6 @@ pub(crate) fn fed_value(page: &FeedPage) -> Result<i128, String> {
 }
 
 /// Whether the disk of the leader had too little space.
-pub(crate) fn is_refused(reply: &Bytes) -> bool {
-    String::from_utf8_lossy(reply).contains("OOM")
+pub(crate) fn is_refused(reply: &ProgramOutcome) -> bool {
+    text(reply).contains("OOM")
 }

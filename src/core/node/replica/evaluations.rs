@@ -6,11 +6,10 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use sterna_consensus::{PendingRead, Position, Raft, ReadState, Term};
 
 use crate::evaluation::{
-    Batch, BatchOutcome, COMMAND_MICROS_MAX, Evaluated, Evaluation, Program, ProgramOutcome,
+    Batch, BatchOutcome, COMMAND_MICROS_MAX, Evaluated, Evaluation, ProgramOutcome,
 };
 use crate::node::applier::encode;
 use crate::node::event::{DiskSpace, Output};
@@ -18,16 +17,16 @@ use crate::node::pending::Pending;
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
 use crate::replicate::{Local, Replicator};
-use crate::request::{Operation, Outcome, Unavailable};
-use crate::state::{Command, KeyTime, Reply, Rules};
+use crate::request::{Outcome, Unavailable};
+use crate::state::{Command, KeyTime, Reply, Rules, State};
 use crate::{Duration, PartitionId, RecordKey, Time, Wall};
+
+use super::takers::{SEND_AGAIN, Takers};
 
 /// The most programs in a batch. While one batch is written, the next can be evaluated.
 const BATCH_MAX: usize = 16;
 /// A batch of this size, in bytes, gets no further programs.
 const BATCH_BYTES_FULL: usize = 4 << 20;
-/// A program waits at most this long for something to take. Then its client must ask again, because it may have left.
-const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
 /// After so many merges, a batch of programs comes first.
@@ -38,8 +37,6 @@ const ENTRY_BYTES_MAX: usize = 18 << 20;
 const RUNNING_MAX: usize = 64;
 /// With so many records that were merged since the last batch, a batch comes first, too.
 const CHANGED_FULL: usize = 10_000;
-/// The answer to a program that was woken, has waited for long enough, or has done a part of its work.
-const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
 
 /// A batch that is being evaluated or written.
 #[derive(Debug)]
@@ -64,9 +61,8 @@ impl Running {
     /// again and no longer expect this reply, so nobody would get what they have taken.
     fn dismiss_late_takers(&mut self, evaluation: &Evaluation, turn: &mut Turn<'_>) -> bool {
         let now = turn.present.time;
-        let is_late = |pending: &mut Pending| {
-            pending.deadline <= now && program(pending).is_some_and(|program| program.may_wait)
-        };
+        let is_late =
+            |pending: &mut Pending| pending.deadline <= now && pending.request.operation.may_wait();
         let mut has_dismissed = false;
         for (result, pending) in evaluation.results.iter().zip(&mut self.programs) {
             if matches!(result, Evaluated::Done(_) | Evaluated::Removing(_))
@@ -80,19 +76,11 @@ impl Running {
     }
 }
 
-/// A program that has found nothing to take.
-#[derive(Debug)]
-struct Waiting {
-    program: Pending,
-    keys: Vec<Bytes>,
-    until: Time,
-}
-
 /// A program whose reply holds when the evaluator has removed what it has left to be removed.
 #[derive(Debug)]
 struct Removing {
     program: Pending,
-    reply: Bytes,
+    outcome: ProgramOutcome,
     /// See [`Evaluations::generation`].
     generation: u64,
 }
@@ -105,7 +93,7 @@ pub(super) struct Evaluations {
     queue: VecDeque<Pending>,
     /// In order. Only the last one may still be evaluated.
     running: VecDeque<Running>,
-    waiting: Vec<Waiting>,
+    takers: Takers,
     /// They need keys that the evaluator loads or trims aside.
     deferred: Vec<Pending>,
     removing: Vec<Removing>,
@@ -137,7 +125,7 @@ impl Evaluations {
             partition,
             queue: VecDeque::new(),
             running: VecDeque::new(),
-            waiting: Vec::new(),
+            takers: Takers::default(),
             deferred: Vec::new(),
             removing: Vec::new(),
             is_loading: false,
@@ -155,7 +143,7 @@ impl Evaluations {
     }
 
     pub(super) fn push(&mut self, program: Pending) {
-        self.queue.push_back(program);
+        self.queue.extend(self.takers.admit(program));
     }
 
     /// Whether any may still take effect.
@@ -213,6 +201,7 @@ impl Evaluations {
     ) {
         let applied = local.state;
         let now = turn.present.time;
+        self.queue.extend(self.takers.take_due(now));
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
         let has_slice =
             self.is_loading || (self.is_removing || self.is_sweeping) && self.running.is_empty();
@@ -251,7 +240,10 @@ impl Evaluations {
         let layout = &turn.context.config.layout;
         let batch = Batch {
             region: layout.region,
-            programs: programs.iter().filter_map(program).cloned().collect(),
+            programs: programs
+                .iter()
+                .filter_map(|it| it.request.operation.task())
+                .collect(),
             level: applied.level,
             time,
             changed,
@@ -349,7 +341,7 @@ impl Evaluations {
     }
 
     /// Answers batches without effects once ReadIndex has confirmed them, after those before them.
-    pub(super) fn answer_confirmed(&mut self, raft: &Raft, turn: &mut Turn<'_>) {
+    pub(super) fn answer_confirmed(&mut self, raft: &Raft, state: &State, turn: &mut Turn<'_>) {
         while let Some(first) = self.running.front()
             && first.position.is_none()
             && first.evaluation.is_some()
@@ -359,14 +351,22 @@ impl Evaluations {
                 ReadState::Lost => return self.take_back_running(),
                 ReadState::Waiting | ReadState::ReadAt(_) => {
                     let first = self.running.pop_front();
-                    first.into_iter().for_each(|first| self.answer(first, turn));
+                    first
+                        .into_iter()
+                        .for_each(|first| self.answer(first, state, turn));
                 }
             }
         }
     }
 
     /// A log entry was applied.
-    pub(super) fn on_applied(&mut self, position: Position, reply: &Reply, turn: &mut Turn<'_>) {
+    pub(super) fn on_applied(
+        &mut self,
+        position: Position,
+        reply: &Reply,
+        state: &State,
+        turn: &mut Turn<'_>,
+    ) {
         if let Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } = reply {
             self.on_changed(changed, turn);
         }
@@ -386,7 +386,7 @@ impl Evaluations {
         let rest = self.running.split_off(found + 1);
         for running in std::mem::replace(&mut self.running, rest) {
             self.applied = running.number;
-            self.answer(running, turn);
+            self.answer(running, state, turn);
         }
     }
 
@@ -396,32 +396,32 @@ impl Evaluations {
             changed.extend_from_slice(records);
         }
         for record in records {
-            self.wake(&record.key, usize::MAX, turn);
+            let outputs = &mut turn.services.outputs;
+            self.takers
+                .wake(&record.key, usize::MAX, turn.present.time, outputs);
         }
     }
 
-    fn answer(&mut self, running: Running, turn: &mut Turn<'_>) {
+    fn answer(&mut self, running: Running, state: &State, turn: &mut Turn<'_>) {
         let Some(evaluation) = running.evaluation else {
             return;
         };
         for (result, program) in evaluation.results.into_iter().zip(running.programs) {
             let Some(program) = program else { continue };
             match result {
-                Evaluated::Done(reply) => {
-                    let outcome = Outcome::Evaluated(ProgramOutcome::Replies(reply));
-                    program.reply(outcome, &mut turn.services.outputs);
+                Evaluated::Done(mut outcome) => {
+                    if let ProgramOutcome::Key(_, latest) = &mut outcome {
+                        latest.clone_from(&state.coverage.latest);
+                    }
+                    program.reply(Outcome::Evaluated(outcome), &mut turn.services.outputs);
                 }
-                Evaluated::Removing(reply) => self.removing.push(Removing {
+                Evaluated::Removing(outcome) => self.removing.push(Removing {
                     program,
-                    reply,
+                    outcome,
                     generation: running.generation,
                 }),
                 Evaluated::Deferred => self.deferred.push(program),
-                Evaluated::Waits(keys) => self.waiting.push(Waiting {
-                    until: turn.present.time.after(WAIT_MAX.min(program.request.wait)),
-                    program,
-                    keys,
-                }),
+                Evaluated::Waits(keys) => self.takers.wait(program, keys, turn.present.time),
                 Evaluated::Continues => {
                     // Its client sends it again, so it has no deadline for all of its work.
                     program.reply(SEND_AGAIN, &mut turn.services.outputs);
@@ -430,9 +430,9 @@ impl Evaluations {
         }
         if !evaluation.is_removing {
             let is_done = |removing: &mut Removing| removing.generation == running.generation;
-            for Removing { program, reply, .. } in self.removing.extract_if(.., is_done) {
-                let outcome = Outcome::Evaluated(ProgramOutcome::Replies(reply));
-                program.reply(outcome, &mut turn.services.outputs);
+            for done in self.removing.extract_if(.., is_done) {
+                let outcome = Outcome::Evaluated(done.outcome);
+                done.program.reply(outcome, &mut turn.services.outputs);
             }
         }
         for (channel, message) in evaluation.published {
@@ -445,19 +445,8 @@ impl Evaluations {
             turn.services.outputs.push(Output::Publish(publication));
         }
         for (key, count) in evaluation.ready {
-            self.wake(&key, count, turn);
-        }
-    }
-
-    /// Lets clients ask again that wait for this key: as many as it has things to take, in the order in which they came.
-    fn wake(&mut self, key: &Bytes, count: usize, turn: &mut Turn<'_>) {
-        let woken = self
-            .waiting
-            .extract_if(.., |waiting| waiting.keys.contains(key));
-        for waiting in woken.take(count) {
-            waiting
-                .program
-                .reply(SEND_AGAIN, &mut turn.services.outputs);
+            let outputs = &mut turn.services.outputs;
+            self.takers.wake(&key, count, turn.present.time, outputs);
         }
     }
 
@@ -481,20 +470,22 @@ impl Evaluations {
     /// Takes back those that had no effect, and never will.
     pub(super) fn take_unserved(&mut self) -> Vec<Pending> {
         self.take_back_running();
-        let waiting = std::mem::take(&mut self.waiting).into_iter();
         let queue = std::mem::take(&mut self.queue).into_iter();
-        queue
-            .chain(waiting.map(|waiting| waiting.program))
-            .collect()
+        queue.chain(self.takers.take_all()).collect()
     }
 
     /// Takes back those that were not evaluated and whose deadline has passed, and answers the others.
-    pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) -> Vec<Pending> {
-        let is_over = |waiting: &mut Waiting| waiting.until.min(waiting.program.deadline) <= now;
-        for waiting in self.waiting.extract_if(.., is_over) {
-            waiting.program.reply(SEND_AGAIN, outputs);
-        }
-        let is_late = |program: &Pending| program.deadline <= now;
+    pub(super) fn expire(
+        &mut self,
+        now: Time,
+        is_leader: bool,
+        outputs: &mut Vec<Output>,
+    ) -> Vec<Pending> {
+        self.takers.expire(now, outputs);
+        self.queue.extend(self.takers.take_due(now));
+        let is_late = |program: &Pending| {
+            program.deadline <= now && (!is_leader || program.deadline_at_leader() <= now)
+        };
         let proposed = self.running.iter_mut();
         let proposed = proposed.filter(|running| running.position.is_some());
         for program in proposed.flat_map(|running| &mut running.programs) {
@@ -524,19 +515,5 @@ impl Evaluations {
                 program.reply_unknown(outputs);
             }
         }
-    }
-}
-
-fn program(pending: &Pending) -> Option<&Program> {
-    match &pending.request.operation {
-        Operation::Evaluate(program) => Some(program),
-        Operation::Write(_)
-        | Operation::Read { .. }
-        | Operation::List { .. }
-        | Operation::ListConflicts { .. }
-        | Operation::ListKeys { .. }
-        | Operation::Feed { .. }
-        | Operation::FeedWithKeyExpiry(_)
-        | Operation::AwaitReplication { .. } => None,
     }
 }

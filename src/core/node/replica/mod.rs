@@ -13,6 +13,7 @@ mod region_waits;
 mod regions;
 mod snapshot_fetch;
 mod snapshots;
+mod takers;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -431,7 +432,7 @@ impl Replica {
             pending.reply(refusal, &mut turn.services.outputs);
             return None;
         }
-        if matches!(pending.request.operation, Operation::Evaluate(_)) {
+        if pending.request.operation.is_task() {
             self.evaluations.push(pending);
             return None;
         }
@@ -609,7 +610,8 @@ impl Replica {
             return;
         }
         if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
-            self.evaluations.answer_confirmed(raft, turn);
+            self.evaluations
+                .answer_confirmed(raft, &self.applied.state, turn);
             self.evaluations
                 .begin(raft, &self.applied.local(), replicator, turn);
         }
@@ -685,7 +687,8 @@ impl Replica {
                     pending.reply(outcome, &mut turn.services.outputs);
                 }
             }
-            self.evaluations.on_applied(position, &reply, turn);
+            self.evaluations
+                .on_applied(position, &reply, &applied.state, turn);
             self.on_merged(&reply, turn);
         }
         if let Some(fetch) = &mut self.snapshot_fetch {
@@ -742,7 +745,7 @@ impl Replica {
     /// Answers the requests whose deadline has passed.
     pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
         let writes = self.writes.expire(now, outputs).into_iter();
-        let programs = self.evaluations.expire(now, outputs);
+        let programs = self.evaluations.expire(now, self.is_leader(), outputs);
         for pending in writes.chain(self.reads.expire(now)).chain(programs) {
             pending.fail(Unavailable::NoLeader, outputs);
         }

@@ -1,7 +1,9 @@
 //! Programs on the leader. The tests play the evaluator: they decide when a batch ends, and with what.
 
 use super::*;
-use crate::evaluation::{Access, COMMAND_MICROS_MAX, Evaluated, Program, ProgramOutcome, Step};
+use crate::evaluation::{
+    Access, COMMAND_MICROS_MAX, Evaluated, Program, ProgramOutcome, Step, Task,
+};
 
 const PROGRAMS: PartitionId = PartitionId {
     index: PartitionId::ONLY,
@@ -9,8 +11,8 @@ const PROGRAMS: PartitionId = PartitionId {
 };
 /// The counter to which programs add, and the key for which they wait.
 const KEY: Bytes = Bytes::from_static(b"n");
-const REPLY: Bytes = Bytes::from_static(b"+OK\r\n");
-const DONE: Outcome = Outcome::Evaluated(ProgramOutcome::Replies(REPLY));
+const REPLY: ProgramOutcome = ProgramOutcome::Resp(Bytes::from_static(b"+OK\r\n"));
+const DONE: Outcome = Outcome::Evaluated(REPLY);
 const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
 const FAILED: Outcome = Outcome::Unavailable(Unavailable::NoLeader);
 
@@ -148,7 +150,7 @@ fn a_program_is_answered_when_its_effects_are_applied() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.pause_writer(A);
     let request = cluster.send_program(A);
-    let published = vec![(KEY, REPLY)];
+    let published = vec![(KEY, KEY)];
     cluster.evaluate(
         A,
         Evaluation {
@@ -599,4 +601,64 @@ fn a_batch_follows_at_once_while_expired_keys_are_left() {
     cluster.evaluate(A, evaluation);
     cluster.send_program(A);
     assert_eq!(cluster.machine(A).batches[0].0, first + 2);
+}
+
+/// Sends a program that may wait, and whose client has since this time.
+fn send_taker_since(cluster: &mut Cluster, since: u64) -> RequestId {
+    let program = Program {
+        may_wait: true,
+        ..program()
+    };
+    let since = Some(Wall(since));
+    cluster.request(
+        A,
+        Operation::Task(Box::new(Task::Commands { program, since })),
+    )
+}
+
+#[test]
+fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
+    let mut cluster = start(&[A], &[]);
+    let requests = [3, 1, 2].map(|since| {
+        let request = send_taker_since(&mut cluster, since);
+        let results = vec![Evaluated::Waits(vec![KEY])];
+        cluster.evaluate(
+            A,
+            Evaluation {
+                results,
+                ..reads(0)
+            },
+        );
+        request
+    });
+    cluster.send_program(A);
+    let ready = vec![(KEY, 2)];
+    cluster.evaluate(A, Evaluation { ready, ..adds(1) });
+    let outcomes = requests.map(|request| cluster.outcome(request));
+    assert_eq!(outcomes, [None, Some(SEND_AGAIN), Some(SEND_AGAIN)]);
+    let second = send_taker_since(&mut cluster, 2);
+    assert!(cluster.machine(A).batches.is_empty());
+    let first = send_taker_since(&mut cluster, 1);
+    cluster.evaluate(A, adds(1));
+    assert_eq!(
+        (cluster.outcome(first), cluster.outcome(second)),
+        (Some(DONE), None)
+    );
+}
+
+#[test]
+fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
+    let mut cluster = start(&[A, B, C], &[]);
+    let task = Operation::Task(Box::new(Task::commands(program())));
+    let (slow, old) = (cluster.request(B, task), cluster.send_program(B));
+    cluster.pause_writer(A);
+    cluster.evaluate(A, adds(1));
+    cluster.evaluate(A, adds(1));
+    cluster.advance(20 * SECOND);
+    assert_eq!(
+        (cluster.outcome(slow), cluster.outcome(old)),
+        (None, Some(Outcome::Unknown))
+    );
+    cluster.resume_writer(A);
+    assert_eq!(cluster.outcome(slow), Some(DONE));
 }

@@ -1,7 +1,7 @@
 //! What large keys and long names cost, in records that are read and in batches.
 
 use bytes::Bytes;
-use sterna_core::evaluation::Evaluated;
+use sterna_core::evaluation::{Evaluated, ProgramOutcome, Reply};
 use sterna_evaluator::Sizes;
 
 use crate::region::{Region, Regions, pipeline, program, shown, transaction, words};
@@ -72,7 +72,7 @@ fn only_the_clients_of_a_large_key_wait_while_it_is_loaded() {
     region.restart();
     let both = vec![program(0, "ZCARD z"), program(0, "INCR n")];
     let mut evaluation = region.evaluate(NOW, both, false);
-    let one = Evaluated::Done(":1\r\n".into());
+    let one = Evaluated::Done(ProgramOutcome::Replies(vec![Reply::ONE]));
     assert_eq!(evaluation.results, [Evaluated::Deferred, one]);
     while !evaluation.retries_deferred {
         region.reads.set(0);
@@ -264,4 +264,15 @@ fn members_and_fields_may_be_as_long_as_values() {
         Bytes::from(vec![0; 3 << 20]),
     ]]);
     assert!(shown("", &regions.a.finish(NOW, &too_long)).contains("value_bytes_max"));
+}
+
+#[test]
+fn a_pipeline_is_divided_and_never_refused() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    let megabyte = "x".repeat(1 << 20);
+    let sets = pipeline((0..20).map(|n| words(&format!("SET k{n} {megabyte}"))));
+    assert_eq!(region.finish(NOW, &sets), "+OK\r\n".repeat(20));
+    let gets = pipeline((0..20).map(|n| words(&format!("GET k{n}"))));
+    let expected = format!("$1048576\r\n{megabyte}\r\n").repeat(20);
+    assert!(region.finish(NOW, &gets) == expected);
 }

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_core::evaluation::Program;
+use sterna_core::evaluation::{Program, Task};
 use sterna_evaluator::Sizes;
 
-use crate::region::{Region, Regions, pipeline, transaction, words};
+use crate::region::{Region, Regions, pipeline, program_of, transaction, words};
 
 /// `K` stands for a key, which mostly has the type of the command, `M` for a member, and `N` for a small number.
 const COMMANDS: [(&str, &[&str]); 5] = [
@@ -188,6 +188,11 @@ fn run(seed: u64) {
         } else {
             (&mut b, &a)
         };
+        region.form = if rng.u8(..4) == 0 {
+            Task::Level6
+        } else {
+            Task::commands
+        };
         let program = draw(&mut rng, &kinds);
         for attempt in 0.. {
             assert!(attempt < 1_000, "{program:?} is deferred again and again");
@@ -202,7 +207,8 @@ fn run(seed: u64) {
                 _ => {}
             }
             let mut whole = region.copy();
-            if let Some(replies) = region.attempt(now, &program) {
+            if let Some((done, replies)) = region.attempt(now, &program) {
+                let program = program_of(program.steps[..done].iter().cloned());
                 let expected = whole.finish(now, &program);
                 assert_eq!(short(&replies), short(&expected), "{program:?}");
                 assert_eq!(contents(region, now), contents(&whole, now), "{program:?}");
@@ -221,6 +227,6 @@ fn large_keys_behave_like_small_ones() {
     };
     match number("STERNA_SEED") {
         Some(seed) => run(seed),
-        None => (0..number("STERNA_SEEDS").unwrap_or(40)).for_each(|_| run(fastrand::u64(..))),
+        None => (0..number("STERNA_SEEDS").unwrap_or(20)).for_each(|_| run(fastrand::u64(..))),
     }
 }

@@ -5,7 +5,8 @@ use std::cell::Cell;
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
-    Access, Batch, BatchOutcome, Evaluate as _, Evaluated, Evaluation, Program, Step,
+    Access, Batch, BatchOutcome, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome,
+    Step, Task,
 };
 use sterna_core::state::{KeyTime, Sweepable};
 use sterna_core::{
@@ -13,6 +14,7 @@ use sterna_core::{
     RecordKey, RegionId, Reply, Rules, Span, StateMachine, StoreError, Timestamp, Visit, Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes};
+use sterna_wire::resp::encode_all;
 
 const REGIONS: [&str; 2] = ["us-east", "eu-west"];
 const PARTITION: PartitionId = PartitionId {
@@ -58,6 +60,8 @@ pub(crate) struct Region {
     changed: Option<Vec<RecordKey>>,
     /// How many records the evaluator has read.
     pub(crate) reads: Cell<usize>,
+    /// How programs are sent.
+    pub(crate) form: fn(Program) -> Task,
 }
 
 impl Region {
@@ -86,6 +90,7 @@ impl Region {
             lagging: None,
             changed: None,
             reads: Cell::new(0),
+            form: Task::commands,
         }
     }
 
@@ -125,7 +130,7 @@ impl Region {
         let (store, applied) = lagging.map_or((&self.store, self.batches), |(it, to)| (it, *to));
         let batch = Batch {
             region: self.origin.region,
-            programs: programs.clone(),
+            programs: programs.iter().cloned().map(self.form).collect(),
             level: LEVEL,
             time: KeyTime {
                 now: Wall(now),
@@ -164,32 +169,44 @@ impl Region {
         evaluation
     }
 
-    /// Evaluates a program once. Returns its replies when they hold, unless it is deferred.
-    pub(crate) fn attempt(&mut self, now: u64, program: &Program) -> Option<Bytes> {
-        match self
+    /// Evaluates a program once. Returns how many steps were done, and their replies when they hold, unless it is deferred.
+    pub(crate) fn attempt(&mut self, now: u64, program: &Program) -> Option<(usize, Bytes)> {
+        let outcome = match self
             .evaluate(now, vec![program.clone()], false)
             .results
             .pop()
         {
-            Some(Evaluated::Done(reply)) => Some(reply),
-            Some(Evaluated::Removing(reply)) => {
+            Some(Evaluated::Done(outcome)) => outcome,
+            Some(Evaluated::Removing(outcome)) => {
                 while self.evaluate(now, Vec::new(), false).is_removing {
                     self.catch_up();
                 }
-                Some(reply)
+                outcome
             }
-            Some(Evaluated::Deferred) => None,
+            Some(Evaluated::Deferred) => return None,
             other => panic!("{program:?}: {other:?}"),
+        };
+        match outcome {
+            ProgramOutcome::Replies(replies) => Some((replies.len(), encode_all(&replies, 2))),
+            ProgramOutcome::Resp(replies) => Some((program.steps.len(), replies)),
+            other @ (ProgramOutcome::SendAgain | ProgramOutcome::Key(..)) => panic!("{other:?}"),
         }
     }
 
-    /// Returns the replies to a program.
+    /// Returns the replies to all steps of a program.
     pub(crate) fn finish(&mut self, now: u64, program: &Program) -> Bytes {
-        for _ in 0..100 {
-            if let Some(reply) = self.attempt(now, program) {
-                return reply;
+        let (mut done, mut all) = (0, Vec::new());
+        for _ in 0..1_000 {
+            let rest = program_of(program.steps[done..].iter().cloned());
+            let Some((steps, replies)) = self.attempt(now, &rest) else {
+                while !self.evaluate(now, Vec::new(), false).retries_deferred {}
+                continue;
+            };
+            done += steps;
+            all.extend(replies);
+            if done == program.steps.len() {
+                return all.into();
             }
-            while !self.evaluate(now, Vec::new(), false).retries_deferred {}
         }
         panic!("{program:?} is deferred again and again");
     }

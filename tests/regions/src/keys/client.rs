@@ -1,10 +1,13 @@
 //! Sends commands to the real evaluator, and reads the replies.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, Step};
+use sterna_core::evaluation::{
+    Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
+};
 use sterna_core::state::KeyTime;
 use sterna_core::{LEVEL, Memory, PartitionId, RegionId};
 use sterna_evaluator::Evaluator;
+use sterna_wire::resp::encode_all;
 
 use crate::network::{KEYSPACE, SimResult, text};
 
@@ -34,14 +37,14 @@ pub(super) fn batch(region: RegionId, time: KeyTime) -> Batch {
 }
 
 /// Commands, one after the other or as a transaction.
-pub(super) fn program(commands: impl IntoIterator<Item = Vec<Bytes>>, kind: Kind) -> Program {
+pub(super) fn program(commands: impl IntoIterator<Item = Vec<Bytes>>, kind: Kind) -> Task {
     let step = |watched, commands| Step {
         database: 0,
         watched,
         commands,
     };
     let commands = commands.into_iter();
-    Program {
+    Task::commands(Program {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
@@ -49,7 +52,7 @@ pub(super) fn program(commands: impl IntoIterator<Item = Vec<Bytes>>, kind: Kind
             Kind::Pipeline => commands.map(|one| step(None, vec![one])).collect(),
             Kind::Transaction => [step(Some(Vec::new()), commands.collect())].into(),
         },
-    }
+    })
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -63,7 +66,7 @@ fn bytes(command: Words) -> Vec<Bytes> {
 }
 
 /// A program that also reads the keys of each command, before and after it.
-pub(super) fn observed(commands: &[Words], kind: Kind) -> Program {
+pub(super) fn observed(commands: &[Words], kind: Kind) -> Task {
     let all = commands.iter().flat_map(|command| {
         let reads = || keys_of(command).into_iter().flat_map(View::commands);
         reads().chain([command.clone()]).chain(reads())
@@ -112,7 +115,7 @@ pub(super) fn evaluate(
 /// The reply to the only program of a batch.
 pub(super) fn reply(results: Vec<Evaluated>) -> SimResult<Bytes> {
     match <[Evaluated; 1]>::try_from(results) {
-        Ok([Evaluated::Done(reply)]) => Ok(reply),
+        Ok([Evaluated::Done(ProgramOutcome::Replies(replies))]) => Ok(encode_all(&replies, 2)),
         other => Err(format!("a program was not done: {other:?}")),
     }
 }

@@ -3,13 +3,20 @@
 //! The leader of a partition has them evaluated one after another, and proposes what they change as one log entry. So the log does not
 //! depend on the commands, and this crate does not know them.
 
+mod key_request;
+mod reply;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{KeyTime, Sweepable};
-use crate::{Duration, RecordKey, RegionId, StoreError, Write};
+use crate::{Duration, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
+
+pub use key_request::{KeyAnswer, KeyError, KeyRequest, KeyWrite};
+pub use reply::Reply;
 
 /// A status that a region sends at some time covers all commands that were evaluated this long before, in microseconds.
 ///
@@ -25,6 +32,9 @@ pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(20);
 pub const RESTART_TIME_MAX: Duration = Duration::from_secs(10);
 /// A node stops if its writer needs longer for one batch.
 pub const WRITER_TIME_MAX: Duration = Duration::from_secs(30);
+/// While a leader works on [`Task::Commands`] that do not wait, it has so much more time than their request allows. A large key takes
+/// seconds to load or write.
+pub const LEADER_GRACE: Duration = Duration::from_secs(28);
 
 // Neither a client's scripts nor a slow writer alone may make a region silent.
 const _: () = {
@@ -33,7 +43,33 @@ const _: () = {
     assert!(WRITER_TIME_MAX.as_micros() < command);
 };
 
-/// Commands that a client has sent together. They see the same state, and take effect together.
+/// What the leader of a partition has evaluated.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Task {
+    /// The first steps of a program, as many as fit into a batch. They get [`ProgramOutcome::Replies`].
+    Commands {
+        /// The program.
+        program: Program,
+        /// If it may wait: since when its client does. Those that have waited longest are served first.
+        since: Option<Wall>,
+    },
+    /// All steps of a program together, as nodes ask up to level 6. They get [`ProgramOutcome::Resp`].
+    Level6(Program),
+    /// It gets [`ProgramOutcome::Key`].
+    Key(KeyRequest),
+}
+
+impl Task {
+    /// The commands of a client that does not wait.
+    pub fn commands(program: Program) -> Self {
+        Self::Commands {
+            program,
+            since: None,
+        }
+    }
+}
+
+/// Commands that a client has sent together.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Program {
     /// The version of the protocol that the client reads.
@@ -101,7 +137,7 @@ pub struct Batch {
     /// The region.
     pub region: RegionId,
     /// The programs, in order.
-    pub programs: Vec<Program>,
+    pub programs: Vec<Task>,
     /// The level of the partition.
     pub level: u16,
     /// The time for all of them.
@@ -165,12 +201,12 @@ pub struct Evaluation {
 }
 
 /// The result of a program.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum Evaluated {
-    /// Its reply, in the client's protocol.
-    Done(Bytes),
+    /// What its client gets.
+    Done(ProgramOutcome),
     /// The same, but it holds only after a batch that ends without [`Evaluation::is_removing`].
-    Removing(Bytes),
+    Removing(ProgramOutcome),
     /// It has had no effect, and must be evaluated again after [`Evaluation::retries_deferred`].
     Deferred,
     /// There is nothing to take: ask again when one of these keys has something.
@@ -179,23 +215,17 @@ pub enum Evaluated {
     Continues,
 }
 
-/// What the client of a program gets. Between nodes it has the bytes of an `Option<Bytes>`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+/// What the client of a program gets. The first two have the bytes of an `Option<Bytes>`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ProgramOutcome {
-    /// Send it again: it has waited for something to take, or has done a part of its work.
+    /// Send it again: it has waited for something to take or for a large key, or has done a part of its work.
     SendAgain,
-    /// The replies of all its steps.
-    Replies(Bytes),
-}
-
-impl ProgramOutcome {
-    /// The replies, if it is done.
-    pub fn replies(self) -> Option<Bytes> {
-        match self {
-            Self::SendAgain => None,
-            Self::Replies(replies) => Some(replies),
-        }
-    }
+    /// The replies to all its steps, in the client's protocol.
+    Resp(Bytes),
+    /// The replies to its first steps. The others were not done. Since level 7.
+    Replies(#[serde(with = "reply")] Vec<Reply>),
+    /// The answer, and for each region the timestamp of the latest change that it may depend on or have made. Since level 7.
+    Key(Box<KeyAnswer>, BTreeMap<RegionId, Timestamp>),
 }
 
 /// Evaluates batches. It may remember what it has read.
@@ -213,16 +243,16 @@ pub trait Evaluate {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::encode;
 
     #[test]
     fn outcomes_have_the_bytes_that_earlier_releases_send() {
-        let replies = ProgramOutcome::Replies(Bytes::from_static(b"ok"));
-        for (outcome, bytes) in [
-            (ProgramOutcome::SendAgain, &[1, 0][..]),
-            (replies, &[1, 1, 2, b'o', b'k']),
+        let replies = Bytes::from_static(b"ok");
+        for (outcome, earlier) in [
+            (ProgramOutcome::SendAgain, None),
+            (ProgramOutcome::Resp(replies.clone()), Some(replies)),
         ] {
-            assert_eq!(crate::codec::encode(1, &outcome).unwrap(), bytes);
-            assert_eq!(crate::codec::encode(1, &outcome.replies()).unwrap(), bytes);
+            assert_eq!(encode(1, &outcome).unwrap(), encode(1, &earlier).unwrap());
         }
     }
 }

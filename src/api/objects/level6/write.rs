@@ -3,18 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::{
-    Collection, Condition, Consistency, Denied, Etag, Outcome, Session, Timestamp, WriteOp, Written,
-};
+use sterna_core::evaluation::{KeyAnswer, KeyError, KeyWrite, Reply};
+use sterna_core::{Collection, Condition, Denied, Etag, WriteOp};
+use sterna_evaluator::etag;
 
-use super::answer::Answer;
-use super::{Command, etag, unsupported};
-use crate::api::client_write::ClientWrite;
-use crate::api::error::{Error, ErrorKind};
-use crate::api::node_handle::NodeHandle;
-use crate::api::operations::Api;
-use crate::api::request::RequestContext;
-use crate::api::sizes::check_sizes;
+use super::Command;
 
 /// Does the command in the arguments if the value has the ETag before it. Otherwise returns a list with the ETag of the value.
 const IF_MATCH: &str = "
@@ -46,89 +39,30 @@ for i = 1, #ARGV, 3 do
   end
 end";
 
-impl<N: NodeHandle> Api<N> {
-    /// Executes a write in a keyspace with the data types of Redis.
-    pub(in crate::api) async fn write_object(
-        &self,
-        write: ClientWrite,
-        request: &RequestContext<'_>,
-    ) -> Result<(Written, Session), Error> {
-        self.check_write(&write, request)?;
-        let new_etag = if let WriteOp::Put { value, .. } = &write.op {
-            Some(etag(value))
-        } else {
-            None
-        };
-        let condition = write.condition;
-        let key = write.key.clone();
-        let command = command(write)?;
-        let done = self.command(&key, command, request).await;
-        let (answer, _) = done.map_err(|why| {
-            if why.kind == ErrorKind::UnknownOutcome {
-                let message = "the write may be seen later: read the key before you repeat it";
-                return Error::new(why.kind, message);
-            }
-            why
-        })?;
-        if let Some(condition) = condition
-            && let Some(denied) = denied(condition, &answer)
-        {
-            return Err(self.error(&Outcome::Denied(denied), request));
-        }
-        let written = Written {
-            timestamp: Timestamp::ZERO,
-            dot: None,
-            etag: new_etag,
-            counter: match answer {
-                Answer::Number(number) => Some(number.into()),
-                Answer::Null | Answer::Text(_) | Answer::List(_) | Answer::Failed(_) => None,
-            },
-        };
-        let session = self.current_session(Consistency::Regional, request).await;
-        let session = session.map_err(|_why| {
-            let message = "the write was done, but the node could not find out what its session has seen: read the key";
-            Error::new(ErrorKind::UnknownOutcome, message)
-        })?;
-        Ok((written, session))
+/// The answer for the reply to [`command`].
+pub(super) fn answer(write: &KeyWrite, reply: &Reply) -> KeyAnswer {
+    if let Some(denied) = write.condition.and_then(|it| denied(it, reply)) {
+        return KeyAnswer::Failed(KeyError::Denied(denied));
     }
-
-    fn check_write(&self, write: &ClientWrite, request: &RequestContext<'_>) -> Result<(), Error> {
-        let level = request.consistency.unwrap_or(request.keyspace.consistency);
-        if level == Consistency::AllRegions {
-            let message = format!(
-                "a write to a keyspace for Redis clients does not wait for other regions: write with {}, and wait for them after that",
-                request.names.regional
-            );
-            return Err(Error::new(ErrorKind::BadLevel, message));
-        }
-        if write.idempotency_key.is_some() {
-            return Err(unsupported(
-                "a keyspace for Redis clients remembers no idempotency keys: nothing was written",
-            ));
-        }
-        let limits = &self.topology.limits;
-        let check = |value: &Bytes| check_sizes(limits, &write.key, value.len());
-        if let WriteOp::Put { value, .. } = &write.op {
-            return check(value);
-        }
-        if write.ttl.is_some() {
-            return Err(unsupported(
-                "in a keyspace for Redis clients, only whole keys expire: leave out the time to live, and use EXPIRE",
-            ));
-        }
-        if let WriteOp::ChangeMap { put, .. } = &write.op {
-            return put.iter().try_for_each(|(_, value)| check(value));
-        }
-        Ok(())
+    let (mut new_etag, mut counter) = (None, None);
+    if let WriteOp::Put { value, .. } = &write.op {
+        new_etag = Some(etag(value));
+    }
+    if let Reply::Integer(number) = reply {
+        counter = Some((*number).into());
+    }
+    KeyAnswer::Written {
+        etag: new_etag,
+        counter,
     }
 }
 
 /// Whether the answer says that the condition does not hold.
-fn denied(condition: Condition, answer: &Answer) -> Option<Denied> {
+fn denied(condition: Condition, answer: &Reply) -> Option<Denied> {
     let current = match (condition, answer) {
-        (Condition::Absent, Answer::Text(current)) => Some(etag(current)),
-        (Condition::Matches(_), Answer::List(found)) => match found.first() {
-            Some(Answer::Text(digits)) => {
+        (Condition::Absent, Reply::Bulk(current)) => Some(etag(current)),
+        (Condition::Matches(_), Reply::Array(found)) => match found.first() {
+            Some(Reply::Bulk(digits)) => {
                 let digits = std::str::from_utf8(digits).ok()?;
                 u64::from_str_radix(digits, 16).ok().map(Etag)
             }
@@ -139,7 +73,7 @@ fn denied(condition: Condition, answer: &Answer) -> Option<Denied> {
     Some(Denied::Condition(current))
 }
 
-fn command(write: ClientWrite) -> Result<Command, Error> {
+pub(super) fn command(write: KeyWrite) -> Option<Command> {
     let key = write.key;
     let about_key = |name: &'static str| vec![name.into(), key.clone()];
     let script = |text: &'static str, arguments: Command| {
@@ -150,7 +84,7 @@ fn command(write: ClientWrite) -> Result<Command, Error> {
         let digits = Bytes::from(format!("{:016x}", etag.0));
         script(IF_MATCH, [vec![digits], command].concat())
     };
-    Ok(match (write.op, write.condition) {
+    Some(match (write.op, write.condition) {
         (WriteOp::Put { value, .. }, condition) => {
             let mut set = vec!["SET".into(), key.clone(), value];
             if let Some(ttl) = write.ttl {
@@ -193,7 +127,7 @@ fn command(write: ClientWrite) -> Result<Command, Error> {
             let changes = add.chain(put).chain(twice("HDEL", remove));
             script(CHANGE, changes.collect())
         }
-        (WriteOp::Change(_) | WriteOp::Update(_), _) => return Err(Error::wrong_answer()),
+        (WriteOp::Change(_) | WriteOp::Update(_), _) => return None,
     })
 }
 

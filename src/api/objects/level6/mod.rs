@@ -1,0 +1,138 @@
+//! Up to level 6, a leader may be of an earlier release, which knows only commands. So requests become commands and scripts here.
+//!
+//! This is frozen, and serves only until `sterna upgrade finish`.
+
+mod read;
+mod write;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use sterna_core::evaluation::{Access, KeyAnswer, KeyError, KeyRequest, Program, Reply, Step};
+use sterna_core::state::KeyType;
+use sterna_core::{Consistency, Denied, Operation, Outcome, ReadWhat};
+
+use crate::api::error::{Error, ErrorKind};
+use crate::api::node_handle::NodeHandle;
+use crate::api::operations::Api;
+use crate::api::request::RequestContext;
+use crate::metrics::Op;
+
+use super::Latest;
+
+/// A command with its arguments.
+type Command = Vec<Bytes>;
+
+impl<N: NodeHandle> Api<N> {
+    /// Has a request done by commands.
+    pub(super) async fn ask_by_commands(
+        &self,
+        asked: KeyRequest,
+        request: &RequestContext<'_>,
+    ) -> Result<(KeyAnswer, Latest), Error> {
+        let is_write = matches!(asked, KeyRequest::Write(_));
+        if request.consistency.unwrap_or(request.keyspace.consistency) == Consistency::AllRegions {
+            self.latest(request).await?;
+        }
+        let request = &RequestContext {
+            consistency: Some(Consistency::Regional),
+            ..request.clone()
+        };
+        let answer = self.answer(&asked, request).await?;
+        match self.latest(request).await {
+            Ok(latest) => Ok((answer, latest)),
+            Err(_) if is_write => Err(Error::new(ErrorKind::UnknownOutcome, "no session")),
+            Err(why) => Err(why),
+        }
+    }
+
+    async fn answer(
+        &self,
+        asked: &KeyRequest,
+        request: &RequestContext<'_>,
+    ) -> Result<KeyAnswer, Error> {
+        let (command, key) = match asked {
+            KeyRequest::Read(key, what) => (read::command(key, what), key),
+            KeyRequest::List(query) => (read::list_command(query), &query.prefix),
+            KeyRequest::Write(write) => (write::command(write.clone()), &write.key),
+        };
+        let Some(command) = command else {
+            return Ok(KeyAnswer::Failed(KeyError::Invalid));
+        };
+        let about_key = |name: &'static str| vec![name.into(), key.clone()];
+        let commands = [command, about_key("PEXPIRETIME"), about_key("TYPE")];
+        let steps = commands.map(|command| Step {
+            database: 0,
+            watched: None,
+            commands: vec![command],
+        });
+        let program = Program {
+            protocol: 2,
+            access: Access::default(),
+            may_wait: false,
+            steps: steps.into(),
+        };
+        let replies = self
+            .replies(Operation::Evaluate(Box::new(program)), request)
+            .await?;
+        let answer = match (asked, <[Reply; 3]>::try_from(replies)) {
+            (_, Err(_)) => None,
+            (_, Ok([Reply::Error(text), _, key_type])) => Some(KeyAnswer::Failed(failure(
+                &String::from_utf8_lossy(&text),
+                &key_type,
+            ))),
+            (KeyRequest::Read(_, what), Ok([reply, expires, _])) => {
+                read::answer(what, reply, &expires, self.own_region)
+            }
+            (KeyRequest::List(query), Ok([reply, ..])) => {
+                read::list_answer(query, reply, self.own_region)
+            }
+            (KeyRequest::Write(write), Ok([reply, ..])) => Some(write::answer(write, &reply)),
+        };
+        answer.ok_or_else(Error::wrong_answer)
+    }
+
+    /// What this region has now. With [`Consistency::AllRegions`], first waits until it has what all others have now.
+    async fn latest(&self, request: &RequestContext<'_>) -> Result<Latest, Error> {
+        if request.keyspace.regions.len() == 1 {
+            return Ok(BTreeMap::new());
+        }
+        // The answer to any read says what the region has.
+        let (key, what) = (Bytes::from_static(b"-"), ReadWhat::Counter);
+        let outcome = self
+            .call(Op::Get, Operation::Read { key, what }, request)
+            .await;
+        let Outcome::Read(_, latest) = outcome else {
+            return Err(self.error(&outcome, request));
+        };
+        Ok(latest)
+    }
+}
+
+/// The error for the text of an error, and the reply to `TYPE`.
+fn failure(text: &str, key_type: &Reply) -> KeyError {
+    let is = |name: &'static str| *key_type == Reply::Status(name.into());
+    if text.starts_with("WRONGTYPE") {
+        let types = [
+            ("string", KeyType::String),
+            ("hash", KeyType::Hash),
+            ("set", KeyType::Set),
+            ("zset", KeyType::SortedSet),
+            ("list", KeyType::List),
+        ];
+        let found = types.into_iter().find(|(name, _)| is(name));
+        KeyError::WrongType(found.map_or(KeyType::Stream, |(_, key_type)| key_type))
+    } else if text.starts_with("OOM") {
+        KeyError::DiskFull
+    } else if text.contains("would overflow") {
+        KeyError::Denied(Denied::CounterRange)
+    } else if text.contains("not an integer") {
+        KeyError::NoInteger
+    } else {
+        KeyError::TooLarge(
+            text.split_once(' ')
+                .map_or("", |(_, message)| message)
+                .to_owned(),
+        )
+    }
+}

@@ -1,0 +1,64 @@
+//! What other clients than those of Redis ask of the keys in a `redis` keyspace. Since level 7.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::state::{KeyQuery, KeyType};
+use crate::{Condition, Data, Denied, Duration, Etag, ReadWhat, WriteOp};
+
+/// A request about the first database. The client's access must have been checked.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum KeyRequest {
+    /// Reads a string as a value or counter, a set, or a hash as a map.
+    Read(Bytes, ReadWhat),
+    /// Lists keys.
+    List(KeyQuery),
+    /// Changes a key, as a whole or not at all.
+    Write(KeyWrite),
+}
+
+/// A change of a key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KeyWrite {
+    /// The key.
+    pub key: Bytes,
+    /// What to do.
+    pub op: WriteOp,
+    /// For a value: how long the key lives.
+    pub ttl: Option<Duration>,
+    /// For a value: what the key must have.
+    pub condition: Option<Condition>,
+}
+
+/// The answer to a [`KeyRequest`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum KeyAnswer {
+    /// What was read or listed.
+    Data(Data),
+    /// It was written.
+    Written {
+        /// The ETag of a new value.
+        etag: Option<Etag>,
+        /// The new value of a counter.
+        counter: Option<i128>,
+    },
+    /// It had no effect.
+    Failed(KeyError),
+}
+
+/// Why a [`KeyRequest`] had no effect.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum KeyError {
+    /// The stored data does not allow the write.
+    Denied(Denied),
+    /// The key has this type, and the request needs another.
+    WrongType(KeyType),
+    /// A string or a field is used as a counter, and is no 64-bit integer.
+    NoInteger,
+    /// The leader's disk is nearly full.
+    DiskFull,
+    /// It exceeds a limit. The text says which.
+    TooLarge(String),
+    /// It has no meaning in such a keyspace.
+    Invalid,
+}

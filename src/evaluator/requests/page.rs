@@ -1,0 +1,59 @@
+//! Pages of a set or a hash.
+
+use bytes::Bytes;
+use sterna_core::Part;
+
+/// The most members or fields that are scanned for a page, unless the whole set or hash is small.
+const SCAN_MAX: usize = 1000;
+
+/// Where a page begins: a cursor of `SSCAN` or `HSCAN`. These return a small set or hash as a whole, which may be more than a page, so
+/// the next one goes on after a member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PagePosition {
+    /// The cursor.
+    pub cursor: u64,
+    after: Option<Bytes>,
+}
+
+impl PagePosition {
+    /// The position that [`PagePosition::page`] has returned. `None` is the beginning.
+    pub fn of(part: Option<&Part>) -> Option<Self> {
+        let mut pieces = part
+            .map_or(&b"0"[..], Part::name)
+            .splitn(2, |byte| *byte == b':');
+        Some(Self {
+            cursor: std::str::from_utf8(pieces.next()?).ok()?.parse().ok()?,
+            after: pieces.next().map(Bytes::copy_from_slice),
+        })
+    }
+
+    /// How many to scan for a page of so many.
+    pub fn count(most: usize) -> usize {
+        most.min(SCAN_MAX)
+    }
+
+    /// Chooses a page from the names and values of a scan that goes on at `next`, in byte order: at most so many, and about so many
+    /// bytes. Returns where the next page begins.
+    pub fn page(
+        &self,
+        items: &mut Vec<(Bytes, Bytes)>,
+        next: u64,
+        (most, bytes_max): (usize, usize),
+    ) -> Option<Bytes> {
+        items.retain(|(name, _)| self.after.as_ref().is_none_or(|after| name > after));
+        items.sort_unstable();
+        let mut bytes = 0;
+        let fitting = items.iter().take(most).take_while(|(name, value)| {
+            let fits = bytes < bytes_max;
+            bytes += name.len() + value.len();
+            fits
+        });
+        let fitting = fitting.count();
+        if fitting == items.len() {
+            return (next != 0).then(|| next.to_string().into());
+        }
+        items.truncate(fitting);
+        let cursor = format!("{}:", self.cursor);
+        Some([cursor.as_bytes(), &items.last()?.0].concat().into())
+    }
+}

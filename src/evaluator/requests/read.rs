@@ -1,0 +1,151 @@
+//! Reads and listings.
+
+use bytes::Bytes;
+use sterna_core::evaluation::KeyError;
+use sterna_core::state::KeyType;
+use sterna_core::{
+    Collection, Data, FieldValue, KeyPage, KeyQuery, ListItem, Listed, LiveValue, MembersPage,
+    Part, ReadWhat, Timestamp, Token, Value, Wall,
+};
+
+use super::{PagePosition, Result, check_type, counter, etag, text};
+use crate::commands::{CURSOR_SHIFT, scanned_of};
+use crate::db::Db;
+use crate::hash::Hash;
+use crate::parse_integer;
+use crate::set::Set;
+
+/// The most bytes of members in a page.
+const MEMBERS_BYTES_MAX: usize = 4 << 20;
+/// A listing looks at so many keys at a time, and for at most so many times, so that others need not wait.
+const LISTED_STEP: usize = 10;
+const LISTED_STEPS_MAX: usize = 100;
+
+pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data> {
+    let live = live(db, key)?;
+    match what {
+        ReadWhat::Value | ReadWhat::Counter => {}
+        ReadWhat::Members { .. } | ReadWhat::Member(_) | ReadWhat::Size(Collection::Set) => {
+            check_type::<Set>(db, key)?;
+        }
+        ReadWhat::Fields { .. } | ReadWhat::Field(_) | ReadWhat::Size(Collection::Map) => {
+            check_type::<Hash>(db, key)?;
+        }
+    }
+    let position = |after: &Option<Part>| PagePosition::of(after.as_ref()).ok_or(KeyError::Invalid);
+    Ok(match what {
+        ReadWhat::Value => Data::Value(text(db, key)?.map(live).map(value).unwrap_or_default()),
+        ReadWhat::Counter => Data::Counter(counter(text(db, key)?)?.into()),
+        ReadWhat::Member(name) => {
+            let set = db.read_named::<Set>(key, [name])?;
+            Data::Member(
+                set.filter(|set| set.contains(name))
+                    .map(|_| live(Bytes::new())),
+            )
+        }
+        ReadWhat::Field(name) => {
+            let text = db
+                .read_named::<Hash>(key, [name])?
+                .and_then(|hash| hash.get(name));
+            let number = text.as_deref().and_then(parse_integer);
+            Data::Field(text.map(live), number.map(i128::from))
+        }
+        ReadWhat::Size(_) => Data::Size(db.value(key)?.map_or(0, |value| value.len() as u64)),
+        ReadWhat::Members { after, most } => {
+            let (position, count) = (position(after)?, PagePosition::count(*most));
+            let set = db.read::<Set>(key)?;
+            let scan = set.map(|set| set.scan(position.cursor, scanned_of(set.len(), count)));
+            let (found, next) = scan.unwrap_or_default();
+            let found = found.into_iter().map(|name| (name.clone(), Bytes::new()));
+            let mut items = found.collect();
+            let next = position.page(&mut items, next, (*most, MEMBERS_BYTES_MAX));
+            Data::Members(MembersPage {
+                items: items.into_iter().map(|(name, _)| name).collect(),
+                next: next.map(Part::Member),
+            })
+        }
+        ReadWhat::Fields {
+            after,
+            most,
+            bytes_max,
+        } => {
+            let (position, count) = (position(after)?, PagePosition::count(*most));
+            let hash = db.read::<Hash>(key)?;
+            let scan = hash.map(|hash| hash.scan(position.cursor, scanned_of(hash.len(), count)));
+            let (found, next) = scan.unwrap_or_default();
+            let found = found.into_iter().map(|(name, text)| (name.clone(), text));
+            let mut items = found.collect();
+            let next = position.page(&mut items, next, (*most, *bytes_max));
+            let field = |(name, text)| (name, FieldValue::Value(live(text)));
+            Data::Fields(MembersPage {
+                items: items.into_iter().map(field).collect(),
+                next: next.map(Part::Field),
+            })
+        }
+    })
+}
+
+/// Lists keys. Its positions are the cursors of `SCAN`.
+pub(super) fn list(db: &mut Db<'_>, query: &KeyQuery) -> Result<Data> {
+    let key_type = match query.listed {
+        Listed::Values | Listed::Counters => KeyType::String,
+        Listed::Collections(Collection::Set) => KeyType::Set,
+        Listed::Collections(Collection::Map) => KeyType::Hash,
+        Listed::Conflicts => return Err(KeyError::Invalid.into()),
+    };
+    let cursor = u64::try_from(counter(
+        Some(query.from.clone()).filter(|it| !it.is_empty()),
+    )?);
+    let from = cursor.ok().and_then(|it| it.checked_mul(1 << CURSOR_SHIFT));
+    let (mut next, mut items, mut bytes) = (from.map(Token), Vec::new(), 0);
+    for _ in 0..LISTED_STEPS_MAX {
+        let Some(from) = next.filter(|_| items.len() < query.most && bytes < query.bytes_max)
+        else {
+            break;
+        };
+        let names;
+        (names, next) = db.names(from, LISTED_STEP.min(query.most - items.len()))?;
+        let names = names
+            .into_iter()
+            .filter(|name| name.key_type == Some(key_type));
+        for key in names
+            .map(|name| name.key)
+            .filter(|key| key.starts_with(&query.prefix))
+        {
+            let text = if key_type == KeyType::String {
+                text(db, &key)?
+            } else {
+                None
+            };
+            bytes += key.len() + text.as_ref().map_or(0, Bytes::len);
+            let item = match (query.listed, text) {
+                (Listed::Values, Some(text)) => Some(ListItem::Value(value(live(db, &key)?(text)))),
+                (_, Some(text)) => parse_integer(&text).map(|sum| ListItem::Counter(sum.into())),
+                (_, None) => Some(ListItem::Collection),
+            };
+            items.extend(item.map(|item| (key, item)));
+        }
+    }
+    let next = next.map(|next| (next.0 >> CURSOR_SHIFT).to_string().into());
+    Ok(Data::Keys(KeyPage { items, next }))
+}
+
+/// Makes the values of a key. Nobody knows when they were written, or where.
+fn live(db: &mut Db<'_>, key: &Bytes) -> Result<impl Fn(Bytes) -> LiveValue + use<>> {
+    let expires = db.expires(key)?.map(|at| Wall(at.saturating_mul(1000)));
+    let region = db.region;
+    Ok(move |value| LiveValue {
+        value,
+        timestamp: Timestamp::ZERO,
+        region,
+        expires,
+    })
+}
+
+fn value(live: LiveValue) -> Value {
+    Value {
+        etag: Some(etag(&live.value)),
+        live: vec![live],
+        ..Value::default()
+    }
+}
