@@ -45,6 +45,14 @@ impl Rates {
     }
 }
 
+impl Caller {
+    /// Whether its bytes per second have a limit.
+    pub(crate) fn has_byte_rate(&self) -> bool {
+        self.limited()
+            .is_some_and(|token| token.bytes_per_second.is_some())
+    }
+}
+
 fn fill(empty_at: &mut Option<Instant>, now: Instant, limit: Option<u32>, count: u64) {
     if let Some(limit) = limit {
         let took = Duration::from_secs_f64(count as f64 / f64::from(limit.max(1)));

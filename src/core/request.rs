@@ -143,7 +143,9 @@ impl Operation {
 
     /// How long after its deadline a leader may still work on it.
     pub fn grace(&self) -> Duration {
-        let has_grace = matches!(self, Self::Task(_)) && self.program().is_some();
+        // The clients of other requests choose their timeouts.
+        let is_for_redis = matches!(self.key_request(), None | Some(KeyRequest::Count(_)));
+        let has_grace = matches!(self, Self::Task(_)) && is_for_redis;
         if has_grace && !self.may_wait() {
             LEADER_GRACE
         } else {

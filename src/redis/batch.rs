@@ -6,6 +6,8 @@ use bytes::{Bytes, BytesMut};
 use sterna_core::evaluation::{Reply, Step};
 use sterna_wire::resp::encode;
 
+use super::all_keys::OnAllKeys;
+
 /// The most commands in a batch.
 const COMMANDS_MAX: usize = 1000;
 /// A batch of this size, in bytes, gets no further commands.
@@ -35,6 +37,8 @@ pub(super) enum Special {
     Block(Option<Duration>),
     /// It deletes all keys, page by page.
     Flush,
+    /// It is the only step, and the endpoint does it in parts.
+    OnAllKeys(OnAllKeys),
 }
 
 /// See the module.

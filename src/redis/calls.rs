@@ -192,7 +192,7 @@ pub(super) fn is_passing(why: &Error) -> bool {
 }
 
 /// The request for a program that may wait for so long.
-fn request<'a, N: NodeHandle>(
+pub(super) fn request<'a, N: NodeHandle>(
     api: &'a Api<N>,
     caller: &'a Caller,
     wait: Duration,

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_evaluator::Reply;
+use sterna_evaluator::{Reply, find};
 use tokio::io::{AsyncRead, AsyncWrite, WriteHalf};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -185,6 +185,13 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 self.session.silence = Silence::None;
                 break;
             }
+            // Its reply may be long, and the next command must wait for the rate of that.
+            if self.session.caller.has_byte_rate()
+                && !batch.steps.is_empty()
+                && find(&last).is_none_or(|found| !found.is_write)
+            {
+                break;
+            }
         }
         if !last.is_empty() {
             self.session
@@ -271,9 +278,14 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
         let program = self.session.program(std::mem::take(&mut batch.steps));
         let steps = Arc::clone(&program.steps);
-        let is_first_write = !self.has_written && may_write(&program);
-        let done = match batch.special {
-            Special::Block(timeout) => self.block(program, timeout, api, close).await,
+        let only_reads = matches!(batch.special, Special::OnAllKeys(_));
+        let is_first_write = !self.has_written && !only_reads && may_write(&program);
+        let done = match &batch.special {
+            Special::OnAllKeys(command) => {
+                let reply = Box::pin(self.on_all_keys(command, api, close)).await;
+                reply.map(|reply| vec![reply])
+            }
+            Special::Block(timeout) => self.block(program, *timeout, api, close).await,
             Special::Flush => self.flush(program, api, close).await,
             Special::Nothing | Special::Watch(_) | Special::Select(_) => {
                 self.call(program, api, close).await

@@ -23,21 +23,20 @@ const SECTIONS: [&str; 9] = [
     "keyspace",
 ];
 
+/// Whether the arguments of `INFO` ask for a section.
+pub(super) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
+    let has = |name: &&str| {
+        arguments
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    arguments.is_empty() || [section, "all", "default", "everything"].iter().any(has)
+}
+
 impl<N: NodeHandle> RedisServer<N> {
     /// The text of these sections, or of all.
     pub(super) fn info(&self, wanted: &[Bytes], api: &Api<N>) -> String {
-        let is_all = |name: &Bytes| {
-            let names = ["all", "default", "everything"];
-            names
-                .iter()
-                .any(|all| name.eq_ignore_ascii_case(all.as_bytes()))
-        };
-        let has_all = wanted.is_empty() || wanted.iter().any(is_all);
-        let is_wanted = |section: &&&str| {
-            let mut wanted = wanted.iter();
-            has_all || wanted.any(|name| name.eq_ignore_ascii_case(section.as_bytes()))
-        };
-        let sections = SECTIONS.iter().filter(is_wanted);
+        let sections = SECTIONS.iter().filter(|section| is_wanted(section, wanted));
         let texts = sections.map(|section| self.section(section, api));
         texts.collect::<Vec<_>>().join("\r\n")
     }

@@ -5,6 +5,7 @@
 //! Commands that concern the connection or the node are done
 //! here. Everything that a client can make it hold has a limit: connections, bytes in flight, arguments, and half commands.
 
+mod all_keys;
 mod audit;
 mod batch;
 mod blocking;

@@ -101,7 +101,7 @@ impl Scripts {
         for question in added.questions.into_iter().zip(answers) {
             match question {
                 (Some(text), Reply::Array(exists)) if exists == [Reply::ONE] => {
-                    drop(self.texts().add(&text))
+                    self.texts().add(&text);
                 }
                 (None, Reply::Bulk(text)) => drop(self.texts().add(&text)),
                 _ => {}

@@ -12,6 +12,7 @@ use crate::api::{Api, Caller, Client, NodeHandle};
 use crate::node::Subscriber;
 
 use super::RedisServer;
+use super::all_keys::OnAllKeys;
 use super::batch::{Batch, Next, Special, size};
 use super::blocking::{Patience, patience};
 use super::clients::ClientRecord;
@@ -109,6 +110,7 @@ impl Session {
         let mut buffer = [0; 24];
         let name = lowercase(command, &mut buffer);
         let place = match own::find(name) {
+            _ if matches!(name, b"keys" | b"dbsize" | b"info") => Place::BeforeSteps,
             Some(own) => own.place,
             // What comes before it must not wait for its reply.
             None if patience(command) != Patience::None => Place::First,
@@ -138,6 +140,14 @@ impl Session {
             let text =
                 "ERR MOVE and SELECT are available in a transaction after `sterna upgrade finish`";
             return self.refuse(text.into(), batch);
+        }
+        let is_served = !self.is_stranger() && !self.refuses_all_but(&[], name);
+        if is_served
+            && self.transaction.is_none()
+            && let Some(on_all_keys) = OnAllKeys::of(name, &command, self, api)
+        {
+            batch.special = Special::OnAllKeys(on_all_keys);
+            return batch.push(self.step(command));
         }
         if let Some(own) = own::find(name).filter(|_| !needs_data) {
             if !own.accepts(command.len()) && name == b"exec" {

@@ -5,10 +5,12 @@ mod level6;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{KeyAnswer, KeyError, KeyRequest, KeyWrite, ProgramOutcome, Task};
+use sterna_core::evaluation::{
+    KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite, ProgramOutcome, Task,
+};
 use sterna_core::state::KeyType;
 use sterna_core::{
-    Consistency, Data, Feature, Listed, Operation, Outcome, RegionId, Session, Timestamp,
+    Consistency, Data, Feature, Listed, Operation, Outcome, RegionId, Session, Timestamp, Token,
     Unavailable, WriteOp, Written,
 };
 
@@ -46,14 +48,39 @@ impl<N: NodeHandle> Api<N> {
         } else {
             return Err(Error::wrong_answer());
         };
+        match self.read_only(op, asked, request).await? {
+            (KeyAnswer::Data(data), session) => Ok((data, session)),
+            _ => Err(Error::wrong_answer()),
+        }
+    }
+
+    /// Counts some keys of each database, from a token on. Returns the token to go on with, if there may be more.
+    pub(crate) async fn count_keys(
+        &self,
+        from: Token,
+        request: &RequestContext<'_>,
+    ) -> Result<(BTreeMap<u8, KeyCount>, Option<Token>), Error> {
+        match self
+            .read_only(Op::Evaluate, KeyRequest::Count(from), request)
+            .await?
+        {
+            (KeyAnswer::Counted(counts, next), _) => Ok((counts, next)),
+            _ => Err(Error::wrong_answer()),
+        }
+    }
+
+    async fn read_only(
+        &self,
+        op: Op,
+        asked: KeyRequest,
+        request: &RequestContext<'_>,
+    ) -> Result<(KeyAnswer, Session), Error> {
         match self.ask(op, asked, request).await {
-            Ok((KeyAnswer::Data(data), session)) => Ok((data, session)),
-            Ok(_) => Err(Error::wrong_answer()),
             // It was evaluated together with writes.
             Err(why) if why.kind == ErrorKind::UnknownOutcome => {
                 Err(unavailable(Unavailable::NoLeader))
             }
-            Err(why) => Err(why),
+            answer => answer,
         }
     }
 

@@ -1,12 +1,14 @@
-//! What other clients than those of Redis ask of the keys in a `redis` keyspace. Since level 7.
+//! Requests about the keys in a `redis` keyspace that are no commands, such as those of HTTP clients. Since level 7.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{KeyQuery, KeyType};
-use crate::{Condition, Data, Denied, Duration, Etag, ReadWhat, WriteOp};
+use crate::{Condition, Data, Denied, Duration, Etag, ReadWhat, Token, WriteOp};
 
-/// A request about the first database. The client's access must have been checked.
+/// A request about the first database, unless it says otherwise. The client's access must have been checked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum KeyRequest {
     /// Reads a string as a value or counter, a set, or a hash as a map.
@@ -15,6 +17,8 @@ pub enum KeyRequest {
     List(KeyQuery),
     /// Changes a key, as a whole or not at all.
     Write(KeyWrite),
+    /// Counts some keys of all databases, from a token on.
+    Count(Token),
 }
 
 /// A change of a key.
@@ -42,8 +46,19 @@ pub enum KeyAnswer {
         /// The new value of a counter.
         counter: Option<i128>,
     },
+    /// The counts for the numbers of databases, and the token to go on with, if there may be more.
+    Counted(BTreeMap<u8, KeyCount>, Option<Token>),
     /// It had no effect.
     Failed(KeyError),
+}
+
+/// A number of keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct KeyCount {
+    /// All of them.
+    pub keys: u64,
+    /// Those with a time to live.
+    pub expiring: u64,
 }
 
 /// Why a [`KeyRequest`] had no effect.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{KeyTime, Sweepable};
 use crate::{Duration, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
 
-pub use key_request::{KeyAnswer, KeyError, KeyRequest, KeyWrite};
+pub use key_request::{KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite};
 pub use reply::Reply;
 
 /// A status that a region sends at some time covers all commands that were evaluated this long before, in microseconds.

@@ -26,6 +26,8 @@ pub struct KeyName {
     pub key: Bytes,
     /// Its type. `None` if all that it has is expired.
     pub key_type: Option<KeyType>,
+    /// Whether it has a time to live.
+    pub expires: bool,
 }
 
 /// Asks for a page of the keys of a partition. A record counts once more for each KiB.
@@ -84,11 +86,13 @@ pub fn key_names(
         let cost = 1 + stored.len() / 1024;
         (records, budget) = (records + cost, budget.saturating_sub(cost));
         let record = decode_value(ColumnFamily::Records, name, stored)?;
+        let mut expires = false;
         let found = match clears.live(&part, record) {
             None if budget > 0 => return Ok(Next::Record),
             None => None,
             Some((first, record)) => {
                 let view = KeyView::open(partition.keyspace, &key, time, store)?;
+                expires = view.deadline().is_some();
                 if view.show(record).value.is_some() {
                     Some(Some(first))
                 } else {
@@ -104,6 +108,7 @@ pub fn key_names(
                 token,
                 key,
                 key_type,
+                expires,
             }),
             None => page.unknown.push(key),
         }

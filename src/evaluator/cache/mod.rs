@@ -174,6 +174,11 @@ impl Cache {
         self.records_read
     }
 
+    /// The current batch has read so many records for another purpose than an object.
+    pub(crate) fn count_read(&mut self, records: usize) {
+        self.records_read += records;
+    }
+
     /// The object of a key, with what a command needs of it. If that takes long to read, the command is deferred.
     pub(crate) fn object(
         &mut self,

@@ -16,6 +16,8 @@ use crate::value::Value;
 const RECORDS_PER_KEY: usize = 10;
 /// It may always read so many.
 const RECORDS_MIN: usize = 1_024;
+/// To list a key costs as much as to read so many records.
+const RECORDS_PER_LISTED_KEY: usize = 4;
 
 /// Which databases a command means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,31 +60,40 @@ impl Db<'_> {
         from: Token,
         most: usize,
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
+        let (all, next) = self.all_names(from, most)?;
+        let own = |name: KeyName| self.unstored(&name.key).map(|key| KeyName { key, ..name });
+        Ok((all.into_iter().filter_map(own).collect(), next))
+    }
+
+    /// The same for all databases, with the keys as they are stored.
+    pub(crate) fn all_names(
+        &mut self,
+        from: Token,
+        most: usize,
+    ) -> Result<(Vec<KeyName>, Option<Token>)> {
         self.check_all_keys()?;
         let page = self.stored_names(from, most)?;
         let next = page.next;
+        self.cache
+            .count_read(page.names.len() * RECORDS_PER_LISTED_KEY);
         let is_in_page = |token: Token| token >= from && next.is_none_or(|next| token < next);
         // The cache knows these, or loads them aside.
         let unapplied = self.cache.unapplied().cloned();
         let cached: BTreeSet<Bytes> = unapplied.chain(page.unknown).collect();
-        let mut names: Vec<KeyName> = Vec::new();
-        for name in page.names {
-            if !cached.contains(&name.key) && name.key_type.is_some() {
-                names.extend(self.unstored(&name.key).map(|key| KeyName { key, ..name }));
-            }
-        }
-        for stored in cached {
-            let (token, Some(key)) = (Token::of(&stored), self.unstored(&stored)) else {
-                continue;
-            };
+        let mut names = page.names;
+        names.retain(|name| name.key_type.is_some() && !cached.contains(&name.key));
+        for key in cached {
+            let token = Token::of(&key);
             if is_in_page(token)
-                && let object = self.cache.object(&stored, Need::HEAD, &self.source)?
+                && let object = self.cache.object(&key, Need::HEAD, &self.source)?
                 && let key_type @ Some(_) = object.value().map(Value::key_type)
             {
+                let expires = object.expires().is_some();
                 names.push(KeyName {
                     token,
                     key,
                     key_type,
+                    expires,
                 });
             }
         }

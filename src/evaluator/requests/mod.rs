@@ -42,6 +42,7 @@ pub(crate) fn answer(db: &mut Db<'_>, request: &KeyRequest) -> crate::error::Res
     let answer = match request {
         KeyRequest::Read(key, what) => read::read(db, key, what).map(KeyAnswer::Data),
         KeyRequest::List(query) => read::list(db, query).map(KeyAnswer::Data),
+        KeyRequest::Count(from) => read::count(db, *from),
         KeyRequest::Write(change) => write::write(db, change),
     };
     db.settle();

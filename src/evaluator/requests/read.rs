@@ -1,7 +1,9 @@
 //! Reads and listings.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use sterna_core::evaluation::KeyError;
+use sterna_core::evaluation::{KeyAnswer, KeyCount, KeyError};
 use sterna_core::state::KeyType;
 use sterna_core::{
     Collection, Data, FieldValue, KeyPage, KeyQuery, ListItem, Listed, LiveValue, MembersPage,
@@ -10,6 +12,7 @@ use sterna_core::{
 
 use super::{PagePosition, Result, check_type, counter, etag, text};
 use crate::commands::{CURSOR_SHIFT, scanned_of};
+use crate::databases::client_key;
 use crate::db::Db;
 use crate::hash::Hash;
 use crate::parse_integer;
@@ -17,6 +20,8 @@ use crate::set::Set;
 
 /// The most bytes of members in a page.
 const MEMBERS_BYTES_MAX: usize = 4 << 20;
+/// So many keys are counted at a time.
+const COUNTED_STEP: usize = 1_000;
 /// A listing looks at so many keys at a time, and for at most so many times, so that others need not wait.
 const LISTED_STEP: usize = 10;
 const LISTED_STEPS_MAX: usize = 100;
@@ -128,6 +133,17 @@ pub(super) fn list(db: &mut Db<'_>, query: &KeyQuery) -> Result<Data> {
     }
     let next = next.map(|next| (next.0 >> CURSOR_SHIFT).to_string().into());
     Ok(Data::Keys(KeyPage { items, next }))
+}
+
+pub(super) fn count(db: &mut Db<'_>, from: Token) -> Result<KeyAnswer> {
+    let (names, next) = db.all_names(from, COUNTED_STEP)?;
+    let mut counts: BTreeMap<u8, KeyCount> = BTreeMap::new();
+    for name in names {
+        let count = counts.entry(client_key(&name.key).0).or_default();
+        count.keys += 1;
+        count.expiring += u64::from(name.expires);
+    }
+    Ok(KeyAnswer::Counted(counts, next))
 }
 
 /// Makes the values of a key. Nobody knows when they were written, or where.

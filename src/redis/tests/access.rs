@@ -144,6 +144,24 @@ async fn each_command_counts_for_the_rate() {
 }
 
 #[tokio::test]
+async fn the_replies_to_a_pipeline_keep_to_the_rate_of_bytes() {
+    let server = Server::start_with(Connections::default(), true).await;
+    let mut admin = client_with(&server, "a", token("a", &[Admin])).await;
+    admin.call(&format!("SET k {}", "v".repeat(10_000))).await;
+    let limited = AccessToken {
+        bytes_per_second: Some(100_000),
+        ..token("b", &[Read])
+    };
+    let mut client = client_with(&server, "b", limited).await;
+    let began = Instant::now();
+    client.send(command("GET k").repeat(16)).await;
+    for _ in 0..16 {
+        assert!(client.reply().await.starts_with("$10000"));
+    }
+    assert!(began.elapsed().as_millis() >= 450);
+}
+
+#[tokio::test]
 async fn a_command_that_waits_for_the_rate_is_not_done_after_its_client_has_left() {
     let server = Server::start_with(Connections::default(), true).await;
     let mut admin = client_with(&server, "a", token("a", &[Admin])).await;

@@ -1,6 +1,7 @@
 //! Tests of the endpoint over TCP, with a node in memory.
 
 mod access;
+mod all_keys;
 mod client;
 mod leaving;
 mod limits;

@@ -54,6 +54,7 @@ impl<N: NodeHandle> Api<N> {
         let (command, key) = match asked {
             KeyRequest::Read(key, what) => (read::command(key, what), key),
             KeyRequest::List(query) => (read::list_command(query), &query.prefix),
+            KeyRequest::Count(_) => return Ok(KeyAnswer::Failed(KeyError::Invalid)),
             KeyRequest::Write(write) => (write::command(write.clone()), &write.key),
         };
         let Some(command) = command else {
@@ -76,7 +77,7 @@ impl<N: NodeHandle> Api<N> {
             .replies(Operation::Evaluate(Box::new(program)), request)
             .await?;
         let answer = match (asked, <[Reply; 3]>::try_from(replies)) {
-            (_, Err(_)) => None,
+            (KeyRequest::Count(_), _) | (_, Err(_)) => None,
             (_, Ok([Reply::Error(text), _, key_type])) => Some(KeyAnswer::Failed(failure(
                 &String::from_utf8_lossy(&text),
                 &key_type,

@@ -20,7 +20,7 @@ fn scan(region: &mut Region) -> (Vec<String>, usize) {
         let reply = region.attempt(LATER, &program(0, &format!("SCAN {cursor}")));
         most = most.max(region.reads.take());
         let Some(reply) = reply else { continue };
-        let reply = shown("SCAN", &reply);
+        let reply = shown("SCAN", &reply.1);
         let mut found = reply.split(' ').map(str::to_owned);
         cursor = found.next().unwrap();
         keys.extend(found);

@@ -1,0 +1,179 @@
+//! `KEYS`, `DBSIZE` and `INFO keyspace`. The leader does them in many short steps, so that other clients need not wait.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sterna_core::evaluation::{KeyCount, Reply, Step};
+use sterna_core::{Consistency, Feature, Token};
+use sterna_evaluator::is_allowed;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+
+use crate::api::{Api, Error, NodeHandle};
+
+use super::calls::request;
+use super::connection::Connection;
+use super::info;
+use super::reply::error;
+use super::session::Session;
+
+/// `DBSIZE` counts so many keys of its database. If there are more, it estimates how many.
+const DBSIZE_COUNTED_MAX: u64 = 100_000;
+/// `INFO keyspace` counts so many keys of all databases, so that it does not miss a small one beside a large one.
+const INFO_COUNTED_MAX: u64 = 2_000_000;
+/// Libraries ask for all of `INFO` when they connect. It waits at most this long for its one step.
+const INFO_TIMEOUT: Duration = Duration::from_millis(300);
+/// The most memory for the reply to `KEYS`, in bytes.
+const KEYS_BYTES_MAX: usize = 256 << 20;
+
+/// A command on all keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum OnAllKeys {
+    /// `KEYS`, with its pattern.
+    Keys(Bytes),
+    /// `DBSIZE`.
+    Count,
+    /// `INFO`, with its sections.
+    Info(Vec<Bytes>),
+}
+
+type Counts = BTreeMap<u8, KeyCount>;
+
+impl OnAllKeys {
+    /// `None` if this is another command, or one for the leader to refuse. `name` is in small letters.
+    pub(super) fn of<N: NodeHandle>(
+        name: &[u8],
+        command: &[Bytes],
+        session: &Session,
+        api: &Api<N>,
+    ) -> Option<Self> {
+        let may = |command: &[Bytes]| is_allowed(&session.caller.command_access(), command);
+        let can_count =
+            || Feature::Tasks.is_in(api.node.revision().level) && may(&["dbsize".into()]);
+        match (name, command.get(1..)?) {
+            (b"keys", [pattern]) if may(command) => Some(Self::Keys(pattern.clone())),
+            (b"dbsize", []) if can_count() => Some(Self::Count),
+            (b"info", sections) if info::is_wanted("keyspace", sections) && can_count() => {
+                Some(Self::Info(sections.to_vec()))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
+    pub(super) async fn on_all_keys(
+        &mut self,
+        command: &OnAllKeys,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Reply, Error> {
+        match command {
+            OnAllKeys::Keys(pattern) => self.keys(pattern, api, close).await,
+            OnAllKeys::Count => {
+                let database = self.session.database;
+                let own = |counts: &Counts| counts.get(&database).map_or(0, |count| count.keys);
+                let is_enough = |counts: &Counts| own(counts) >= DBSIZE_COUNTED_MAX;
+                let counts = self.count(is_enough, None, api).await?;
+                Ok(Reply::Integer(own(&counts).try_into().unwrap_or(i64::MAX)))
+            }
+            OnAllKeys::Info(sections) => {
+                let counts = if sections
+                    .iter()
+                    .any(|it| it.eq_ignore_ascii_case(b"keyspace"))
+                {
+                    let all = |counts: &Counts| counts.values().map(|it| it.keys).sum::<u64>();
+                    self.count(|counts| all(counts) >= INFO_COUNTED_MAX, None, api)
+                        .await?
+                } else {
+                    let sample = self.count(|_| true, Some(INFO_TIMEOUT), api).await;
+                    sample.unwrap_or_default()
+                };
+                // The section is the last one.
+                let mut text = format!("txt:{}", self.server.info(sections, api));
+                for (database, KeyCount { keys, expiring }) in counts {
+                    _ = write!(
+                        text,
+                        "db{database}:keys={keys},expires={expiring},avg_ttl=0\r\n"
+                    );
+                }
+                Ok(Reply::Verbatim(text.into()))
+            }
+        }
+    }
+
+    async fn keys(
+        &mut self,
+        pattern: &Bytes,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Reply, Error> {
+        let (mut cursor, mut keys, mut bytes) = (Bytes::from("0"), Vec::new(), 0);
+        while bytes < KEYS_BYTES_MAX {
+            let options = [
+                "MATCH".into(),
+                pattern.clone(),
+                "COUNT".into(),
+                "1000".into(),
+            ];
+            let program = self.session.program(vec![Step {
+                database: self.session.database,
+                watched: None,
+                commands: vec![[&["SCAN".into(), cursor.clone()], &options[..]].concat()],
+            }]);
+            let page = match self.call(program, api, close).await?.pop() {
+                Some(Reply::Array(page)) => page,
+                Some(error) => return Ok(error),
+                None => continue,
+            };
+            let Ok([Reply::Bulk(next), Reply::Array(found)]) = <[Reply; 2]>::try_from(page) else {
+                return Err(Error::wrong_answer());
+            };
+            bytes += found
+                .iter()
+                .map(|key| key.size() + size_of::<Reply>())
+                .sum::<usize>();
+            keys.extend(found);
+            if next == "0" {
+                return Ok(Reply::Array(keys));
+            }
+            cursor = next;
+        }
+        Ok(error("ERR the keys would take more than 256 MiB: use SCAN"))
+    }
+
+    /// Counts keys until that is enough, and estimates the rest.
+    async fn count(
+        &mut self,
+        is_enough: impl Fn(&Counts) -> bool,
+        timeout: Option<Duration>,
+        api: &Api<N>,
+    ) -> Result<Counts, Error> {
+        let mut request = request(api, &self.session.caller, Duration::ZERO)?;
+        request.consistency = Some(Consistency::Regional);
+        request.timeout = timeout.unwrap_or(request.timeout);
+        let (mut counts, mut from) = (Counts::new(), Token(0));
+        loop {
+            let (page, next) = api.count_keys(from, &request).await?;
+            for (database, found) in page {
+                let count = counts.entry(database).or_default();
+                (count.keys, count.expiring) =
+                    (count.keys + found.keys, count.expiring + found.expiring);
+            }
+            let Some(next) = next else { return Ok(counts) };
+            if is_enough(&counts) {
+                // Tokens are spread evenly.
+                let estimate =
+                    |part| u64::try_from((u128::from(part) << 64) / u128::from(next.0.max(1)));
+                for count in counts.values_mut() {
+                    count.keys = estimate(count.keys).unwrap_or(u64::MAX);
+                    count.expiring = estimate(count.expiring).unwrap_or(u64::MAX);
+                }
+                return Ok(counts);
+            }
+            from = next;
+        }
+    }
+}
