@@ -70,6 +70,9 @@ pub(super) fn key_too_long(limits: &Limits) -> Error {
 }
 
 pub(super) fn value_too_long(limits: &Limits) -> Error {
-    let message = format!("the value is longer than {} bytes", limits.value_bytes_max);
+    let message = format!(
+        "the value is longer than {} bytes (value_bytes_max)",
+        limits.value_bytes_max
+    );
     Error::new(ErrorKind::ValueSize, message)
 }

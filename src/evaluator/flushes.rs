@@ -12,7 +12,11 @@ const WRITTEN_BYTES_MAX: usize = 4 << 20;
 
 /// The unfinished ones, by their database. `None` stands for all databases.
 #[derive(Debug, Default)]
-pub(crate) struct Flushes(BTreeMap<Option<u8>, Flush>);
+pub(crate) struct Flushes {
+    unfinished: BTreeMap<Option<u8>, Flush>,
+    /// Whether the current batch has gone on with any.
+    has_advanced: bool,
+}
 
 /// All keys before `next` are deleted, except those in `written`. So any client can go on with it.
 #[derive(Debug)]
@@ -35,17 +39,32 @@ impl Flush {
 impl Flushes {
     /// Where to go on.
     pub(crate) fn resume(&mut self, database: Option<u8>) -> Flush {
-        self.0.remove(&database).unwrap_or(Flush::at(Token(0)))
+        self.has_advanced = true;
+        self.unfinished
+            .remove(&database)
+            .unwrap_or(Flush::at(Token(0)))
     }
 
     /// All keys before `next` are deleted now.
     pub(crate) fn pause(&mut self, database: Option<u8>, next: Token) {
-        self.0.insert(database, Flush::at(next));
+        self.unfinished.insert(database, Flush::at(next));
+    }
+
+    /// What the current batch has deleted is final.
+    pub(crate) fn commit(&mut self) {
+        self.has_advanced = false;
+    }
+
+    /// The current batch is undone. If it has gone on with any, they begin again.
+    pub(crate) fn undo(&mut self) {
+        if self.has_advanced {
+            *self = Self::default();
+        }
     }
 
     /// A key may exist now.
     pub(crate) fn on_written(&mut self, key: &Bytes) {
-        self.0.retain(|database, flush| {
+        self.unfinished.retain(|database, flush| {
             let is_meant = database.is_none_or(|database| database == client_key(key).0);
             if is_meant
                 && Token::of(key) < flush.next

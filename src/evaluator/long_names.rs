@@ -32,6 +32,15 @@ pub(crate) fn stored_bytes(name: &[u8]) -> usize {
     }
 }
 
+/// A name as it is stored.
+pub(crate) fn stored(name: &Bytes) -> Bytes {
+    if is_long(name) {
+        [MARK, digest(&SHA256, name).as_ref()].concat().into()
+    } else {
+        name.clone()
+    }
+}
+
 /// The name of a member or field.
 pub(crate) fn name_of(part: &mut Part) -> Option<&mut Bytes> {
     match part {
@@ -52,7 +61,7 @@ pub(crate) fn name_of(part: &mut Part) -> Option<&mut Bytes> {
 /// Replaces a long name by its alias. Then returns both.
 pub(crate) fn shorten(part: &mut Part) -> Option<(Bytes, Bytes)> {
     let name = name_of(part).filter(|name| is_long(name))?;
-    let alias = Bytes::from([MARK, digest(&SHA256, name).as_ref()].concat());
+    let alias = stored(name);
     Some((alias.clone(), std::mem::replace(name, alias)))
 }
 

@@ -110,6 +110,7 @@ impl Run<'_> {
     fn first_steps(&self, db: &mut Db<'_>, program: &Program) -> Result<Evaluated, Stop> {
         db.begin(program);
         let (mut replies, mut bytes) = (Vec::with_capacity(program.steps.len()), 0);
+        let unchanged = db.changes();
         let last_stopped = self.stopped.steps.keys().next_back().copied();
         for (index, step) in program.steps.iter().enumerate() {
             let is_full = db.effects_bytes() > EFFECTS_BYTES_FULL || bytes > REPLY_BYTES_FULL;
@@ -123,6 +124,10 @@ impl Run<'_> {
                     replies.push(reply);
                 }
                 Err(unfinished) if index == 0 => return Ok(unfinished),
+                // It waits here. Its node would send it again at once if it had only loaded scripts.
+                Err(Evaluated::Deferred) if db.changes() == unchanged && last_stopped.is_none() => {
+                    return Ok(Evaluated::Deferred);
+                }
                 Err(_) => break,
             }
         }

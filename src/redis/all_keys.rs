@@ -9,11 +9,12 @@ use sterna_core::evaluation::{KeyCount, Reply, Step};
 use sterna_core::{Consistency, Feature, Token};
 use sterna_evaluator::is_allowed;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, Error, NodeHandle};
 
-use super::calls::request;
+use super::calls::{UNSERVED_MAX, is_passing, request};
 use super::connection::Connection;
 use super::info;
 use super::reply::error;
@@ -76,7 +77,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 let database = self.session.database;
                 let own = |counts: &Counts| counts.get(&database).map_or(0, |count| count.keys);
                 let is_enough = |counts: &Counts| own(counts) >= DBSIZE_COUNTED_MAX;
-                let counts = self.count(is_enough, None, api).await?;
+                let counts = self.count(is_enough, api).await?;
                 Ok(Reply::Integer(own(&counts).try_into().unwrap_or(i64::MAX)))
             }
             OnAllKeys::Info(sections) => {
@@ -85,11 +86,11 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                     .any(|it| it.eq_ignore_ascii_case(b"keyspace"))
                 {
                     let all = |counts: &Counts| counts.values().map(|it| it.keys).sum::<u64>();
-                    self.count(|counts| all(counts) >= INFO_COUNTED_MAX, None, api)
+                    self.count(|counts| all(counts) >= INFO_COUNTED_MAX, api)
                         .await?
                 } else {
-                    let sample = self.count(|_| true, Some(INFO_TIMEOUT), api).await;
-                    sample.unwrap_or_default()
+                    let sample = timeout(INFO_TIMEOUT, self.count(|_| true, api)).await;
+                    sample.ok().and_then(Result::ok).unwrap_or_default()
                 };
                 // The section is the last one.
                 let mut text = format!("txt:{}", self.server.info(sections, api));
@@ -148,15 +149,23 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     async fn count(
         &mut self,
         is_enough: impl Fn(&Counts) -> bool,
-        timeout: Option<Duration>,
         api: &Api<N>,
     ) -> Result<Counts, Error> {
-        let mut request = request(api, &self.session.caller, Duration::ZERO)?;
+        let (caller, mut served_at) = (self.session.caller.clone(), Instant::now());
+        let mut request = request(api, &caller, Duration::ZERO)?;
         request.consistency = Some(Consistency::Regional);
-        request.timeout = timeout.unwrap_or(request.timeout);
         let (mut counts, mut from) = (Counts::new(), Token(0));
         loop {
-            let (page, next) = api.count_keys(from, &request).await?;
+            let (page, next) = match api.count_keys(from, &request).await {
+                Err(why) if is_passing(&why) && served_at.elapsed() < UNSERVED_MAX => {
+                    if self.pause(api).await {
+                        continue;
+                    }
+                    return Err(why);
+                }
+                page => page?,
+            };
+            served_at = Instant::now();
             for (database, found) in page {
                 let count = counts.entry(database).or_default();
                 (count.keys, count.expiring) =

@@ -25,7 +25,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a program waits for a node that has too much to do.
 const OVERLOADED_MAX: Duration = Duration::from_secs(10);
 /// How long a program waits to be served if its client must not repeat it.
-const UNSERVED_MAX: Duration = Duration::from_secs(30);
+pub(super) const UNSERVED_MAX: Duration = Duration::from_secs(30);
 /// The time between two attempts, in which the rest of a pipeline can arrive.
 const PAUSE: Duration = Duration::from_millis(20);
 

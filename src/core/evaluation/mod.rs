@@ -194,6 +194,8 @@ pub struct Evaluation {
     /// Whether parts of a key are left to be removed. A batch removes a slice of them if the last slice is applied. Nothing may be merged
     /// meanwhile.
     pub is_removing: bool,
+    /// The number of an earlier batch whose last such parts this one removes.
+    pub removed: Option<u64>,
     /// Whether expired keys are left. A batch with [`Batch::sweep`] deletes the next ones.
     pub is_sweeping: bool,
     /// Whether deferred programs may find what they need now.
@@ -205,7 +207,7 @@ pub struct Evaluation {
 pub enum Evaluated {
     /// What its client gets.
     Done(ProgramOutcome),
-    /// The same, but it holds only after a batch that ends without [`Evaluation::is_removing`].
+    /// The same, but it holds only after a later batch has named this one in [`Evaluation::removed`].
     Removing(ProgramOutcome),
     /// It has had no effect, and must be evaluated again after [`Evaluation::retries_deferred`].
     Deferred,

@@ -24,6 +24,8 @@ struct Load {
 struct Removal {
     key: Bytes,
     parts: VecDeque<Part>,
+    /// The number of the batch that has left them.
+    batch: u64,
 }
 
 /// See the module.
@@ -33,7 +35,12 @@ pub(super) struct Aside {
     loads: VecDeque<Load>,
     /// Those that this batch has finished.
     loaded: Vec<Load>,
+    /// They take turns, too.
     removals: VecDeque<Removal>,
+    /// The number of the batch with the last slice of a removal.
+    sliced_at: u64,
+    /// The number of the batch whose removals the current one has finished.
+    removed: Option<u64>,
     /// Those of the current batch.
     new_removals: Vec<Removal>,
     /// Whether something was finished since deferred programs were last tried.
@@ -123,8 +130,8 @@ impl Cache {
 
     /// Has parts removed by the next batches.
     pub(crate) fn remove_aside(&mut self, key: Bytes, parts: Vec<Part>) {
-        let parts = parts.into();
-        self.aside.new_removals.push(Removal { key, parts });
+        let (parts, batch) = (parts.into(), self.number);
+        self.aside.new_removals.push(Removal { key, parts, batch });
     }
 
     /// Whether the current batch has called [`Cache::remove_aside`].
@@ -142,12 +149,14 @@ impl Cache {
 
     /// The next parts to remove, once the store has the previous ones. Otherwise other clients would wait for many slices.
     pub(super) fn removal_slice(&mut self, most: usize) -> Option<(Bytes, Vec<Part>)> {
-        let removal = self.aside.removals.front_mut()?;
-        let entry = self.entries.get_mut(&removal.key)?;
-        if entry.written > self.applied {
+        if self.aside.sliced_at > self.applied {
             return None;
         }
-        entry.written = self.number;
+        let mut removal = self.aside.removals.pop_front()?;
+        self.aside.sliced_at = self.number;
+        if let Some(entry) = self.entries.get_mut(&removal.key) {
+            entry.written = self.number;
+        }
         let (mut parts, mut cost) = (Vec::new(), 0);
         while cost < most
             && let Some(part) = removal.parts.pop_front()
@@ -157,10 +166,22 @@ impl Cache {
         }
         let key = removal.key.clone();
         if removal.parts.is_empty() {
-            self.aside.removals.pop_front();
+            let has_others = self
+                .aside
+                .removals
+                .iter()
+                .any(|it| it.batch == removal.batch);
+            self.aside.removed = (!has_others).then_some(removal.batch);
             self.aside.has_finished = true;
+        } else {
+            self.aside.removals.push_back(removal);
         }
         Some((key, parts))
+    }
+
+    /// The number of the batch whose removals the current one has finished.
+    pub(crate) fn take_removed(&mut self) -> Option<u64> {
+        self.aside.removed.take()
     }
 
     pub(crate) fn is_loading(&self) -> bool {

@@ -308,6 +308,7 @@ impl Cache {
         }
         self.effects_bytes = 0;
         self.aside.end_batch();
+        self.flushes.commit();
         self.watches.commit();
     }
 
@@ -327,7 +328,7 @@ impl Cache {
             self.memory.count(&key, entry);
         }
         self.effects_bytes = 0;
-        self.flushes = Flushes::default();
+        self.flushes.undo();
         self.watches.undo();
         is_stored
     }

@@ -91,7 +91,7 @@ fn hset(db: &mut Db<'_>, mut arguments: Arguments<'_>, command: &str) -> Result<
     }
     for (name, value) in arguments.pairs() {
         db.check_name(name)?;
-        db.check_length(value.len())?;
+        db.check_field(value.len())?;
     }
     let hash = db.write_named::<Hash>(key, arguments.rest().iter().step_by(2))?;
     let mut added = 0;
@@ -104,7 +104,7 @@ fn hset(db: &mut Db<'_>, mut arguments: Arguments<'_>, command: &str) -> Result<
 fn hsetnx(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (key, name, value) = (arguments.next()?, arguments.next()?, arguments.next()?);
     db.check_name(name)?;
-    db.check_length(value.len())?;
+    db.check_field(value.len())?;
     let hash = db.read_named::<Hash>(key, [name])?;
     if hash.is_some_and(|hash| hash.get(name).is_some()) {
         return Ok(Reply::ZERO);

@@ -33,7 +33,7 @@ pub(crate) fn check(access: &Access, found: &Command, command: &[Bytes]) -> Resu
     };
     if found.keys == Keys::Keyspace || flushes_scripts {
         return Err(Error::refused(
-            "NOPERM this token may only use keys with a prefix, and no commands on all keys or scripts",
+            "NOPERM this token may only use keys with a prefix, and no commands on all keys or on all scripts",
         ));
     }
     let channel = command.get(1).filter(|_| found.effect == Effect::Publish);

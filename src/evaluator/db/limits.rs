@@ -45,6 +45,14 @@ impl Db<'_> {
         Ok(())
     }
 
+    /// Checks the length of the value of a field. Up to level 6, it has no limit of its own.
+    pub(crate) fn check_field(&self, bytes: usize) -> Result<()> {
+        if Feature::LargeValues.is_in(self.level) {
+            self.check_length(bytes)?;
+        }
+        Ok(())
+    }
+
     /// Checks the length of a new member or field.
     pub(crate) fn check_name(&self, name: &Bytes) -> Result<()> {
         let most = self.key_bytes_max.max(self.value_bytes_max);

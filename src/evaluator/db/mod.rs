@@ -8,7 +8,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program};
 use sterna_core::state::KeyType;
-use sterna_core::{Part, PartitionId, RegionId, Write};
+use sterna_core::{Feature, Part, PartitionId, RegionId, Write};
 
 use crate::EFFECTS_BYTES_MAX;
 use crate::cache::Cache;
@@ -283,7 +283,9 @@ impl<'a> Db<'a> {
         if parts.is_empty() {
             return Ok(());
         }
-        let is_bulk = parts.len() > self.source.sizes.bulk && self.waiting != Waiting::Never;
+        // Up to level 6, its client would not wait for the slices.
+        let may_slice = self.waiting != Waiting::Never && Feature::Tasks.is_in(self.level);
+        let is_bulk = may_slice && parts.len() > self.source.sizes.bulk;
         let room = EFFECTS_BYTES_MAX.saturating_sub(self.effects_bytes());
         let object = self.object_mut(key, Need::HEAD)?;
         object.shorten_removed(&mut parts);
@@ -408,6 +410,7 @@ impl<'a> Db<'a> {
             published: self.published,
             is_loading: self.cache.is_loading(),
             is_removing: self.cache.is_removing(),
+            removed: self.cache.take_removed(),
             is_sweeping: self.cache.is_sweeping(),
             retries_deferred: self.cache.take_retry(),
         }

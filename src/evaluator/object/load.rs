@@ -200,9 +200,7 @@ impl Object {
         let (Some(unread), Some(value)) = (&mut self.unread, &self.value) else {
             return Ok(());
         };
-        let mut probe = Part::Member(name.clone());
-        let alias = long_names::shorten(&mut probe);
-        let name = alias.map_or_else(|| name.clone(), |(alias, _)| alias);
+        let name = long_names::stored(name);
         let Some(view) = unread
             .view
             .as_ref()

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use sterna_core::Part;
 
+use crate::long_names::stored;
+
 /// The most members or fields that are scanned for a page, unless the whole set or hash is small.
 const SCAN_MAX: usize = 1000;
 
@@ -32,7 +34,7 @@ impl PagePosition {
         most.min(SCAN_MAX)
     }
 
-    /// Chooses a page from the names and values of a scan that goes on at `next`, in byte order: at most so many, and about so many
+    /// Chooses a page from the names and values of a scan that goes on at `next`, in the order of their stored names: at most so many, and about so many
     /// bytes. Returns where the next page begins.
     pub fn page(
         &self,
@@ -40,8 +42,8 @@ impl PagePosition {
         next: u64,
         (most, bytes_max): (usize, usize),
     ) -> Option<Bytes> {
-        items.retain(|(name, _)| self.after.as_ref().is_none_or(|after| name > after));
-        items.sort_unstable();
+        items.retain(|(name, _)| self.after.as_ref().is_none_or(|after| stored(name) > after));
+        items.sort_by_cached_key(|(name, _)| stored(name));
         let mut bytes = 0;
         let fitting = items.iter().take(most).take_while(|(name, value)| {
             let fits = bytes < bytes_max;
@@ -54,6 +56,10 @@ impl PagePosition {
         }
         items.truncate(fitting);
         let cursor = format!("{}:", self.cursor);
-        Some([cursor.as_bytes(), &items.last()?.0].concat().into())
+        Some(
+            [cursor.as_bytes(), &stored(&items.last()?.0)]
+                .concat()
+                .into(),
+        )
     }
 }

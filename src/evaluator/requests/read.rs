@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{KeyAnswer, KeyCount, KeyError};
-use sterna_core::state::KeyType;
+use sterna_core::state::{KeyName, KeyType};
 use sterna_core::{
     Collection, Data, FieldValue, KeyPage, KeyQuery, ListItem, Listed, LiveValue, MembersPage,
     Part, ReadWhat, Timestamp, Token, Value, Wall,
@@ -110,13 +110,16 @@ pub(super) fn list(db: &mut Db<'_>, query: &KeyQuery) -> Result<Data> {
         };
         let names;
         (names, next) = db.names(from, LISTED_STEP.min(query.most - items.len()))?;
-        let names = names
-            .into_iter()
-            .filter(|name| name.key_type == Some(key_type));
-        for key in names
-            .map(|name| name.key)
-            .filter(|key| key.starts_with(&query.prefix))
-        {
+        let is_meant =
+            |it: &KeyName| it.key_type == Some(key_type) && it.key.starts_with(&query.prefix);
+        let mut last_cursor = None;
+        for KeyName { token, key, .. } in names.into_iter().filter(is_meant) {
+            let cursor = token.0 >> CURSOR_SHIFT;
+            if bytes >= query.bytes_max && last_cursor != Some(cursor) {
+                next = Some(token);
+                break;
+            }
+            last_cursor = Some(cursor);
             let text = if key_type == KeyType::String {
                 text(db, &key)?
             } else {

@@ -8,7 +8,6 @@ use sterna_core::evaluation::{
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time};
-use sterna_wire::resp::encode_all;
 
 use crate::Evaluator;
 
@@ -37,7 +36,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
     });
     let batch = Batch {
         region: RegionId(1),
-        programs: programs.map(Task::commands).collect(),
+        programs: programs.map(Task::Level6).collect(),
         level: LEVEL,
         time: KeyTime::default(),
         changed: None,
@@ -61,8 +60,8 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
 /// The reply to each command.
 fn replies(evaluation: &Evaluation) -> Vec<String> {
     let results = evaluation.results.iter().map(|result| match result {
-        Evaluated::Done(ProgramOutcome::Replies(replies)) => {
-            String::from_utf8_lossy(&encode_all(replies, 2)).into_owned()
+        Evaluated::Done(ProgramOutcome::Resp(replies)) => {
+            String::from_utf8_lossy(replies).into_owned()
         }
         other => panic!("{other:?}"),
     });

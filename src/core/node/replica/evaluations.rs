@@ -52,8 +52,6 @@ struct Running {
     evaluation: Option<Evaluation>,
     /// Where its effects are in the log, if it has any.
     position: Option<Position>,
-    /// See [`Evaluations::generation`].
-    generation: u64,
 }
 
 impl Running {
@@ -81,8 +79,8 @@ impl Running {
 struct Removing {
     program: Pending,
     outcome: ProgramOutcome,
-    /// See [`Evaluations::generation`].
-    generation: u64,
+    /// The number of its batch.
+    batch: u64,
 }
 
 /// The programs of a partition.
@@ -100,8 +98,8 @@ pub(super) struct Evaluations {
     /// See [`Evaluation`].
     is_loading: bool,
     is_removing: bool,
-    /// How often the evaluator has forgotten everything, and with it what was left to be removed.
-    generation: u64,
+    /// The number of the last batch with which the evaluator has forgotten everything, and so what was left to be removed.
+    first_remembered: u64,
     /// What other regions have changed since the last batch. `None` if the evaluator has to read everything again.
     changed: Option<Vec<RecordKey>>,
     /// The term of the last batch.
@@ -130,7 +128,7 @@ impl Evaluations {
             removing: Vec::new(),
             is_loading: false,
             is_removing: false,
-            generation: 0,
+            first_remembered: 0,
             changed: None,
             term: 0,
             last: None,
@@ -235,7 +233,6 @@ impl Evaluations {
             self.swept_at = now;
         }
         let changed = self.changed.take().filter(|_| is_cache_valid);
-        self.generation += u64::from(changed.is_none());
         (self.changed, self.term) = (Some(Vec::new()), raft.term());
         let layout = &turn.context.config.layout;
         let batch = Batch {
@@ -256,6 +253,9 @@ impl Evaluations {
             value_bytes_max: layout.limits.value_bytes_max,
         };
         let number = turn.services.next_number();
+        if batch.changed.is_none() {
+            self.first_remembered = number;
+        }
         self.running.push_back(Running {
             number,
             now: time.now,
@@ -263,7 +263,6 @@ impl Evaluations {
             read,
             evaluation: None,
             position: None,
-            generation: self.generation,
         });
         let output = Output::Evaluate(number, self.partition, Box::new(batch));
         turn.services.outputs.push(output);
@@ -418,7 +417,7 @@ impl Evaluations {
                 Evaluated::Removing(outcome) => self.removing.push(Removing {
                     program,
                     outcome,
-                    generation: running.generation,
+                    batch: running.number,
                 }),
                 Evaluated::Deferred => self.deferred.push(program),
                 Evaluated::Waits(keys) => self.takers.wait(program, keys, turn.present.time),
@@ -428,12 +427,10 @@ impl Evaluations {
                 }
             }
         }
-        if !evaluation.is_removing {
-            let is_done = |removing: &mut Removing| removing.generation == running.generation;
-            for done in self.removing.extract_if(.., is_done) {
-                let outcome = Outcome::Evaluated(done.outcome);
-                done.program.reply(outcome, &mut turn.services.outputs);
-            }
+        let is_done = |removing: &mut Removing| Some(removing.batch) == evaluation.removed;
+        for done in self.removing.extract_if(.., is_done) {
+            let outcome = Outcome::Evaluated(done.outcome);
+            done.program.reply(outcome, &mut turn.services.outputs);
         }
         for (channel, message) in evaluation.published {
             let publication = Publication {
@@ -494,8 +491,8 @@ impl Evaluations {
                 late.reply_unknown(outputs);
             }
         }
-        let is_forgotten = |generation| self.changed.is_none() || generation != self.generation;
-        let is_unknown = |it: &mut Removing| is_late(&it.program) || is_forgotten(it.generation);
+        let is_forgotten = |batch| self.changed.is_none() || batch < self.first_remembered;
+        let is_unknown = |it: &mut Removing| is_late(&it.program) || is_forgotten(it.batch);
         for removing in self.removing.extract_if(.., is_unknown) {
             removing.program.reply_unknown(outputs);
         }

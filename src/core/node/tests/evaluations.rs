@@ -491,27 +491,30 @@ fn no_status_overtakes_a_command_of_an_earlier_leader() {
     assert_eq!(cluster.counter(D), 1);
 }
 
-/// A batch without programs that goes on with work aside.
-fn aside(is_removing: bool) -> Evaluation {
+/// A batch that removes a slice. The last one names the batch that has left it.
+fn slice(removed: Option<u64>) -> Evaluation {
     Evaluation {
         results: Vec::new(),
-        is_removing,
+        is_removing: removed.is_none(),
+        removed,
         ..adds(1)
     }
 }
 
-/// Sends a program that leaves parts to be removed.
-fn trim(cluster: &mut Cluster) -> RequestId {
+/// Sends a program that leaves parts to be removed, and also returns the number of its batch.
+fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
+    cluster.machine(A).works_aside = true;
     let request = cluster.send_program(A);
+    let (number, _) = cluster.machine(A).batches[0];
     let results = vec![Evaluated::Removing(REPLY)];
     cluster.evaluate(
         A,
         Evaluation {
             results,
-            ..aside(true)
+            ..slice(None)
         },
     );
-    request
+    (request, number)
 }
 
 #[test]
@@ -522,6 +525,7 @@ fn a_deferred_program_waits_for_its_key_and_others_do_not() {
         is_loading: true,
         ..Evaluation::default()
     };
+    cluster.machine(A).works_aside = true;
     let deferred = cluster.send_program(A);
     cluster.evaluate(A, loading(vec![Evaluated::Deferred]));
     let other = cluster.send_program(A);
@@ -544,10 +548,10 @@ fn a_deferred_program_waits_for_its_key_and_others_do_not() {
 #[test]
 fn a_removal_is_acknowledged_when_its_last_slice_is_applied() {
     let mut cluster = start(&[A, B, C], &[]);
-    let request = trim(&mut cluster);
-    cluster.evaluate(A, aside(true));
+    let (request, number) = trim(&mut cluster);
+    cluster.evaluate(A, slice(None));
     cluster.pause_writer(A);
-    cluster.evaluate(A, aside(false));
+    cluster.evaluate(A, slice(Some(number)));
     assert_eq!(cluster.outcome(request), None);
     cluster.resume_writer(A);
     assert_eq!(cluster.outcome(request), Some(DONE));
@@ -556,7 +560,7 @@ fn a_removal_is_acknowledged_when_its_last_slice_is_applied() {
 #[test]
 fn a_removal_that_the_evaluator_has_forgotten_is_not_acknowledged() {
     let mut cluster = start(&[A, B, C], &[]);
-    let request = trim(&mut cluster);
+    let (request, _) = trim(&mut cluster);
     cluster.end_batch(A, BatchOutcome::Outdated);
     cluster.send_program(A);
     assert_eq!(cluster.evaluate(A, adds(1)).changed, None);
@@ -652,8 +656,11 @@ fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
     let task = Operation::Task(Box::new(Task::commands(program())));
     let (slow, old) = (cluster.request(B, task), cluster.send_program(B));
     cluster.pause_writer(A);
-    cluster.evaluate(A, adds(1));
-    cluster.evaluate(A, adds(1));
+    cluster.deliver_messages();
+    while !cluster.machine(A).batches.is_empty() {
+        let count = cluster.machine(A).batches[0].1.programs.len();
+        cluster.evaluate(A, adds(count));
+    }
     cluster.advance(20 * SECOND);
     assert_eq!(
         (cluster.outcome(slow), cluster.outcome(old)),

@@ -59,6 +59,8 @@ struct Machine {
     snapshots: BTreeMap<NodeId, (Memory, SnapshotCursor, u64)>,
     /// Batches of programs, with their numbers, that the test has yet to evaluate.
     batches: VecDeque<(u64, Batch)>,
+    /// Whether the test also evaluates batches without programs.
+    works_aside: bool,
 }
 
 /// Nodes with disks and a network. Everything takes no time, or never happens.
@@ -198,6 +200,7 @@ impl Cluster {
             unapplied: None,
             snapshots: BTreeMap::new(),
             batches: VecDeque::new(),
+            works_aside: false,
         };
         self.machines.insert(id, machine);
     }
@@ -271,7 +274,9 @@ impl Cluster {
                     next.push(Input::Answered(number, partition, found));
                 }
                 // A sweep finds nothing.
-                Output::Evaluate(number, partition, batch) if batch.programs.is_empty() => {
+                Output::Evaluate(number, partition, batch)
+                    if batch.programs.is_empty() && !machine.works_aside =>
+                {
                     let outcome = BatchOutcome::Evaluated(Evaluation::default());
                     next.push(Input::Evaluated(number, partition, outcome));
                 }

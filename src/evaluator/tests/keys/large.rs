@@ -276,3 +276,25 @@ fn a_pipeline_is_divided_and_never_refused() {
     let expected = format!("$1048576\r\n{megabyte}\r\n").repeat(20);
     assert!(region.finish(NOW, &gets) == expected);
 }
+
+#[test]
+fn a_small_removal_does_not_wait_for_a_large_one() {
+    let mut region = large_keys(Sizes::DEFAULT);
+    region.evaluate(NOW, vec![program(0, "LTRIM l 0 0")], false);
+    region.evaluate(NOW, vec![program(0, "ZREMRANGEBYRANK z 0 10999")], false);
+    let small = region.batches;
+    let mut slices = std::iter::repeat_with(|| region.evaluate(NOW, Vec::new(), false));
+    assert_eq!(slices.find_map(|slice| slice.removed), Some(small));
+}
+
+#[test]
+fn a_script_that_is_loaded_again_waits_at_the_leader() {
+    let mut region = large_keys(Sizes::DEFAULT);
+    region.restart();
+    let script = "return(redis.call('llen','l'))";
+    let steps = [format!("SCRIPT LOAD {script}"), format!("EVAL {script} 0")];
+    assert_eq!(
+        region.attempt(NOW, &pipeline(steps.map(|it| words(&it)))),
+        None
+    );
+}
