@@ -1,6 +1,6 @@
 //! Reads all data of a keyspace, and then its changes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::time::Duration;
 
@@ -210,6 +210,23 @@ pub(super) fn check_feed_level(status: &Status) -> Result<(), CommandError> {
         ))),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Says which of these regions the node cannot reach, if any.
+pub(super) fn cut_off<'a>(
+    status: &Status,
+    regions: impl Iterator<Item = &'a str>,
+) -> Option<String> {
+    let is_up = |region: &str| {
+        region == status.region
+            || status
+                .peers
+                .iter()
+                .any(|peer| peer.up && peer.region == region)
+    };
+    let down: BTreeSet<&str> = regions.filter(|region| !is_up(region)).collect();
+    let down = Vec::from_iter(down).join(", ");
+    (!down.is_empty()).then(|| format!("{} cannot reach {down}", status.region))
 }
 
 pub(super) fn find_keyspace<'a>(

@@ -197,6 +197,22 @@ pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>, C
     }
 }
 
+/// Says so if a backup that [`load`] has left out is newer than all of `backups`. Unfinished ones do not count.
+pub(super) fn unreadable_newest(
+    dir: &Path,
+    backups: &[Manifest],
+) -> Result<Option<String>, CommandError> {
+    let is_known = |name: &String| {
+        let mut all = backups.iter();
+        all.any(|one| one.name == *name || one.follows.contains(name))
+    };
+    let is_later = |name: &String| backups.last().is_none_or(|last| *name > last.name);
+    let newest = folders(dir, "")?
+        .into_iter()
+        .rfind(|name| is_later(name) && !is_known(name));
+    Ok(newest.map(|name| format!("the newest backup, {name}, has no readable {MANIFEST}")))
+}
+
 /// When each backup ended. One from a slow clock counts as no earlier than those before it, unless their dates are in the future.
 pub(super) fn ends(backups: &[Manifest]) -> Vec<&str> {
     let mut latest = "";

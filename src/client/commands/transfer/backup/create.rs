@@ -18,7 +18,7 @@ use super::super::super::options::{NodeArgs, duration};
 use super::super::super::table::scaled;
 use super::super::super::topology_change::current;
 use super::super::super::{CommandError, Exit};
-use super::super::feed::{Feed, START};
+use super::super::feed::{Feed, START, cut_off};
 use super::ago;
 use super::catalog::{
     FORMAT, Keyspace, LINES, MANIFEST, Manifest, SUMS, TOPOLOGY, UNFINISHED, create_file,
@@ -92,7 +92,10 @@ impl CreateArgs {
         let topology = match current(&client).await {
             Ok(topology) => Some(topology.text),
             Err(error) if error.is_code("forbidden") => {
-                tracing::warn!("the backup lacks {TOPOLOGY}, which only an administrator may read");
+                writeln!(
+                    notes,
+                    "note: {TOPOLOGY} is not saved, because only an administrator may read it"
+                )?;
                 None
             }
             Err(error) => return Err(error.into()),
@@ -136,6 +139,12 @@ impl CreateArgs {
                     fs::remove_dir_all(&folder).map_err(CommandError::file("delete", &folder))?;
                     previous = None;
                 }
+                Err(CommandError::Client(error))
+                    if self.consistency == Consistency::AllRegions
+                        && error.outcome() != Outcome::Refused =>
+                {
+                    return Err(explain(&client, error).await);
+                }
                 result => break result?,
             }
         };
@@ -159,7 +168,8 @@ impl CreateArgs {
                 )));
             }
         }
-        let names = backups.iter().map(|backup| backup.name.clone());
+        // Also those whose manifests are damaged, so that they do not count as the newest.
+        let names = folders(dir, "")?.into_iter();
         manifest.follows = names.filter(|earlier| *earlier > name).collect();
         let finished = draft.finish(&manifest, topology.as_deref(), &dir.join(&name));
         finished.map_err(CommandError::file("write", &folder))?;
@@ -384,6 +394,23 @@ impl Draft {
         self.sums.insert(name.to_owned(), sum(&path)?);
         Ok(())
     }
+}
+
+/// Names the regions for which a backup has waited in vain. The error is that of whichever node was asked last.
+async fn explain(client: &Client, error: Error) -> CommandError {
+    let why = client.status().await.ok().and_then(|status| {
+        let regions = status.keyspaces.iter().flat_map(|one| &one.regions);
+        cut_off(&status, regions.map(String::as_str))
+    });
+    if why.is_none() && !error.is_code("not_yet") {
+        return error.into();
+    }
+    CommandError::Stopped(format!(
+        "nothing was saved: {}\nback up when all regions are connected. With --consistency regional, the backup may lack the last \
+         writes of other regions",
+        why.as_deref()
+            .unwrap_or("the regions have not received all changes of each other in time")
+    ))
 }
 
 /// Parses megabytes, and returns bytes.

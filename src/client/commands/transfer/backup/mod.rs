@@ -24,7 +24,7 @@ use crate::wall_clock;
 use super::super::options::duration;
 use super::super::table::{scaled, write};
 use super::super::{CommandError, Exit};
-use catalog::{Manifest, ancestors, delete, ends, load, lock};
+use catalog::{Manifest, ancestors, delete, ends, load, lock, unreadable_newest};
 use create::CreateArgs;
 use verify::{damage, verify};
 
@@ -154,13 +154,13 @@ fn list(
     let newest = backups
         .last()
         .filter(|one| one.ended >= ago(max_age) && !one.is_in_future());
-    let problem = match newest {
+    let problem = unreadable_newest(dir, &backups)?.or_else(|| match newest {
         None => Some("no backup is as recent as --max-age demands".to_owned()),
         Some(one) if !one.missing.is_empty() => {
             Some("the newest backup lacks keyspaces".to_owned())
         }
         Some(one) => damage(dir, &backups, one),
-    };
+    });
     if let Some(problem) = &problem {
         writeln!(notes, "note: {problem}")?;
     }
@@ -205,8 +205,9 @@ fn prune(
     let in_future = newest
         .is_in_future()
         .then(|| "the newest backup has a date in the future".to_owned());
-    if let Some(problem) =
-        in_future.or_else(|| needed.iter().find_map(|one| damage(dir, &backups, one)))
+    if let Some(problem) = unreadable_newest(dir, &backups)?
+        .or(in_future)
+        .or_else(|| needed.iter().find_map(|one| damage(dir, &backups, one)))
     {
         return Err(CommandError::Negative(format!(
             "nothing was deleted, because {problem}\nmake a new one with --full"

@@ -21,7 +21,9 @@ use super::super::super::options::{NodeArgs, duration};
 use super::super::super::{CommandError, Exit};
 use super::super::feed::{START, check_feed_level};
 use super::super::sender::{RecordError, Row, Sender};
-use super::catalog::{Keyspace, Manifest, chain, check_lines, ends, is_name, lines, load};
+use super::catalog::{
+    Keyspace, Manifest, chain, check_lines, ends, is_name, lines, load, unreadable_newest,
+};
 use super::selection::{Selection, SelectionArgs};
 use super::survey::Survey;
 use super::target::Target;
@@ -34,6 +36,8 @@ const BATCH: u16 = 50;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Refused lines that are named in the report.
 const SHOWN_MAX: usize = 20;
+/// Has the keys of --key and --prefix, unless --keyspace names another.
+const DEFAULT_KEYSPACE: &str = "default";
 
 /// Write the data of a backup to a cluster.
 ///
@@ -42,14 +46,17 @@ const SHOWN_MAX: usize = 20;
 ///
 /// With --key or --prefix, only these keys are made as they were, and all others stay as they are.
 ///
+/// A token needs `read` and `write`, and must have no prefix.
+///
 /// The command ends when all regions have the data. If one lacks it, it is named, and the exit code is 1. If a restore was
-/// interrupted, repeat it with --replace.
+/// interrupted, repeat it: for whole keyspaces, with --replace.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
   sterna restore /backups
   sterna restore /backups --at 2026-11-23T09:30
   sterna restore /backups --keyspace users --key user:1       undo a mistake
+  sterna restore /backups --keyspace redis --prefix app:      of a Redis client
   sterna restore /backups --keyspace users --as users-old     beside the present data
   sterna restore /backups --keyspace users --replace          instead of the present data")]
 pub struct RestoreArgs {
@@ -119,6 +126,9 @@ impl RestoreArgs {
             )?;
         }
         let jobs = self.jobs((&client, &status), (&backups, &sources), &keys)?;
+        for job in &jobs {
+            job.target.check_token().await?;
+        }
         let bytes = jobs
             .iter()
             .flat_map(|job| &job.chain)
@@ -130,6 +140,9 @@ impl RestoreArgs {
         }
         let surveys = jobs.iter().map(|job| self.check(job, status.limits, &bar));
         let surveys = surveys.collect::<Result<Vec<_>, _>>()?;
+        if keys != Selection::All && surveys.iter().all(|survey| !survey.has_lines) {
+            self.report_no_match(backup, notes)?;
+        }
         for Job { target, .. } in &jobs {
             target.check_disks().await?;
             if self.consistency == Consistency::AllRegions {
@@ -161,6 +174,13 @@ impl RestoreArgs {
     /// Returns the backup to restore, and drops the later ones.
     fn choose(&self, backups: &mut Vec<Manifest>) -> Result<Manifest, CommandError> {
         let dir = self.dir.display();
+        if self.at.is_none()
+            && let Some(problem) = unreadable_newest(&self.dir, backups)?
+        {
+            return Err(CommandError::Stopped(format!(
+                "nothing was changed: {problem}\nbring it back from a copy, or choose an earlier one with --at: see `sterna backup list {dir}`"
+            )));
+        }
         if backups.is_empty() {
             return Err(CommandError::Negative(format!(
                 "{dir} has no backups: give the directory that `sterna backup` got, and choose one with --at"
@@ -194,13 +214,43 @@ impl RestoreArgs {
         let only = match self.keyspace.as_deref() {
             Some(only) => only,
             None if *keys == Selection::All => return Ok(all.collect()),
-            None => "default",
+            None => DEFAULT_KEYSPACE,
         };
         if all.any(|name| name == only) {
             return Ok(vec![only]);
         }
         let reason = format!("backup {} has no keyspace `{only}`", backup.name);
         Err(CommandError::Negative(reason))
+    }
+
+    /// The backup has none of the selected keys, so a restore would only delete. That needs --keyspace, which is easily forgotten.
+    fn report_no_match(
+        &self,
+        backup: &Manifest,
+        notes: &mut dyn Write,
+    ) -> Result<(), CommandError> {
+        let chosen = self.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
+        let mut problem = format!("backup {} has no such key in `{chosen}`", backup.name);
+        let others = backup.keyspaces.keys().chain(&backup.missing);
+        let others: Vec<&str> = others
+            .map(String::as_str)
+            .filter(|name| *name != chosen)
+            .collect();
+        if !others.is_empty() {
+            problem += &format!(
+                ". Choose another of its keyspaces with -k: {}",
+                others.join(", ")
+            );
+        }
+        if self.keyspace.is_none() {
+            return Err(CommandError::Negative(format!(
+                "nothing was changed: {problem}\nto delete these keys from `{chosen}`, repeat the command with -k {chosen}"
+            )));
+        }
+        Ok(writeln!(
+            notes,
+            "note: these keys are only deleted, because {problem}"
+        )?)
     }
 
     /// `sources` has each keyspace with its last backup. It is an error if the cluster does not have them.
@@ -214,6 +264,11 @@ impl RestoreArgs {
         for &(source, backup) in sources {
             let chain = chain(backups, backup, source).map_err(CommandError::Stopped)?;
             let merge = chain.last().map_or("", |(_, part)| &part.merge);
+            if self.keys.database.is_some() && merge != "redis" {
+                return Err(CommandError::usage(format!(
+                    "--database is for keyspaces of Redis clients, and `{source}` is none: choose one with -k, such as -k redis"
+                )));
+            }
             let name = self.target.as_deref().unwrap_or(source);
             let Some(found) = status
                 .keyspaces
@@ -421,9 +476,14 @@ impl Job<'_> {
     }
 
     fn stopped(&self, reason: &str) -> CommandError {
+        let how = if *self.keys == Selection::All {
+            ", with --replace"
+        } else {
+            ""
+        };
         CommandError::Stopped(format!(
             "the restore has stopped, and `{}` may have only a part of its data. Its last request failed: {reason}\n\
-             to begin again, repeat the command in the same region, with --replace",
+             to begin again, repeat the command in the same region{how}",
             self.target.keyspace.name
         ))
     }

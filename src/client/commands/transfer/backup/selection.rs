@@ -22,7 +22,7 @@ pub(super) struct SelectionArgs {
     prefix: Option<String>,
     /// The database of Redis clients that has these keys [default: 0]
     #[arg(long, requires = "some", value_parser = clap::value_parser!(u8).range(..16), value_name = "NUMBER")]
-    database: Option<u8>,
+    pub(super) database: Option<u8>,
     /// The keys or the prefix are written as hex digits, such as 00ff
     #[arg(long, requires = "some")]
     hex: bool,

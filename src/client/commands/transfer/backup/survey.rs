@@ -5,6 +5,7 @@ use sterna_wire::line::{Line, Renewals};
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
+    pub(super) has_lines: bool,
     /// Of the longest key.
     pub(super) key_bytes: usize,
     /// Of the longest field or member.
@@ -17,6 +18,7 @@ pub(super) struct Survey {
 impl Survey {
     /// Takes the next line.
     pub(super) fn add(&mut self, line: &Line) {
+        self.has_lines = true;
         self.key_bytes = self.key_bytes.max(line.key.len());
         if let Some(content) = line.content() {
             self.name_bytes = self.name_bytes.max(content.name_bytes());

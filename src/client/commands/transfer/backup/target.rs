@@ -7,11 +7,11 @@ use sterna_core::Consistency;
 use sterna_wire::header;
 use sterna_wire::json::{KeyspaceEntry, Status};
 
-use crate::http::{Client, Error, Outcome, segment};
+use crate::http::{Client, Error, Outcome, keyspace_path, segment};
 
 use super::super::super::CommandError;
 use super::super::backoff::Backoff;
-use super::super::feed::{Feed, NOW, nearest, nodes, request_timeout};
+use super::super::feed::{Feed, NOW, cut_off, nearest, nodes, request_timeout};
 
 /// See the module.
 pub(super) struct Target<'a> {
@@ -46,6 +46,27 @@ impl<'a> Target<'a> {
         let mut feed = feed.within_region();
         feed.catch_up(Consistency::Regional);
         Ok(feed)
+    }
+
+    /// Refuses if the token may not read and write all keys. Other failures are left to the requests that are repeated.
+    pub(super) async fn check_token(&self) -> Result<(), CommandError> {
+        let client = self
+            .client
+            .clone()
+            .with_timeout(Some(request_timeout(self.patience)));
+        let name = &self.keyspace.name;
+        let path = keyspace_path("changes", name);
+        let write = client.post_items(&path, &[]).await.err();
+        let read = client.get_text(&format!("{path}?after={NOW}")).await.err();
+        for (error, need) in [(write, "`write`"), (read, "`read` and no prefix")] {
+            if let Some(error) = error.filter(|error| error.is_code("forbidden")) {
+                return Err(CommandError::Stopped(format!(
+                    "nothing was changed: the token needs {need} for keyspace `{name}`: {error}\n\
+                     make one with `sterna token create --name restore --read --write`"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Refuses if the region may accept only deletes.
@@ -86,14 +107,8 @@ impl<'a> Target<'a> {
             Err(error) if error.outcome() == Outcome::Refused => return Err(error.into()),
             Err(error) => error,
         };
-        let peers = self.client.status().await?.peers;
-        let is_down = |region: &&str| !peers.iter().any(|peer| peer.up && peer.region == *region);
-        let down: Vec<&str> = self.other_regions().filter(is_down).collect();
-        let why = if down.is_empty() {
-            error.to_string()
-        } else {
-            format!("{} cannot reach {}", self.region, down.join(", "))
-        };
+        let why = cut_off(&self.client.status().await?, self.other_regions());
+        let why = why.unwrap_or_else(|| error.to_string());
         Err(CommandError::Stopped(format!(
             "nothing was changed: {why}\nrestore when all regions of `{}` are connected. With --consistency regional, what only other \
              regions have is merged with the restored data later",

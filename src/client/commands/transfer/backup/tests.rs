@@ -5,12 +5,20 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use axum::Router;
+use axum::http::{Method, StatusCode, Uri};
+use clap::Parser as _;
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
 
+use crate::http::Client;
+
+use super::super::super::Exit;
+use super::super::super::fake::run_to_exit;
 use super::super::tests::{LINES, Setup};
-use super::ago;
 use super::catalog::{MANIFEST, SUMS, sum, sums_text};
 use super::selection::Selection;
+use super::{BackupArgs, RestoreArgs, ago};
 
 /// The folders of all backups.
 fn folders(setup: &Setup) -> Vec<PathBuf> {
@@ -397,5 +405,146 @@ async fn a_bare_line_of_an_earlier_release_is_skipped() {
     assert!(
         output.contains("default: 1 lines") && output.ends_with(" 0 errors\n"),
         "{output}"
+    );
+}
+
+#[tokio::test]
+async fn keys_that_the_backup_lacks_are_deleted_only_in_a_named_keyspace() {
+    let setup = backed_up().await;
+    setup.fake.put("eu", "default", b"cart", Some(b"new"));
+    for keys in ["--key cart", "--prefix car"] {
+        let output = setup.run(&format!("restore @backups {keys}")).await;
+        assert!(
+            output.starts_with("nothing was changed") && output.contains("with -k: carts\n"),
+            "{output}"
+        );
+    }
+    let output = setup
+        .run("restore @backups -k default --key cart --database 0")
+        .await;
+    assert!(output.starts_with("--database is for"), "{output}");
+    assert_eq!(setup.fake.lines("default").len(), 2);
+    setup.run("restore @backups -k default --key cart").await;
+    assert_eq!(setup.fake.lines("default").len(), 1);
+}
+
+#[tokio::test]
+async fn a_newest_backup_without_a_manifest_is_not_passed_over() {
+    let damages: [fn(PathBuf); 2] = [
+        |file| fs::write(file, "").unwrap(),
+        |file| fs::remove_file(file).unwrap(),
+    ];
+    for damage in damages {
+        let setup = backed_up().await;
+        let dir = setup.dir.path().join("backups");
+        let alert = async || {
+            let words = format!("backup list {} --max-age 3h", dir.display());
+            // The command takes no endpoint.
+            run_at(&words).await.0
+        };
+        let newest = folders(&setup).pop().unwrap();
+        fs::create_dir(dir.join("2999-01-01T00-00-00.000Z.unfinished")).unwrap();
+        assert_eq!(alert().await, Some(Exit::Success));
+        damage(newest.join(MANIFEST));
+        assert_eq!(alert().await, Some(Exit::success_if(false)));
+        let restore = format!("restore {} -k carts --key cart", dir.display());
+        let error = run_to_exit(&setup.fake, &restore).await.unwrap_err();
+        assert!(error.to_string().contains("with --at"), "{error}");
+        let earlier = run_to_exit(&setup.fake, &format!("{restore} --at 2999-01-01")).await;
+        assert_eq!(earlier.unwrap().0, Exit::Success);
+        // The next backup ends the alert, whatever date the damaged one has.
+        fs::rename(newest, dir.join("2998-01-01T00-00-00.000Z")).unwrap();
+        setup.run("backup @backups").await;
+        assert_eq!(alert().await, Some(Exit::Success));
+    }
+}
+
+#[tokio::test]
+async fn only_a_restore_of_whole_keyspaces_is_repeated_with_replace() {
+    let setup = backed_up().await;
+    for (options, end) in [("--key a", "same region"), ("--replace", "with --replace")] {
+        setup.fake.state().faults.push_back("forbidden");
+        let output = setup
+            .run(&format!("restore @backups -k default {options}"))
+            .await;
+        assert!(output.ends_with(end), "{output}");
+    }
+}
+
+/// Runs a command as it is. Returns its exit, and its notes and error.
+async fn run_at(words: &str) -> (Option<Exit>, String) {
+    #[derive(clap::Parser)]
+    enum Line {
+        Backup(BackupArgs),
+        Restore(RestoreArgs),
+    }
+    let (mut out, mut notes) = (Vec::new(), Vec::new());
+    let result = match Line::parse_from(["sterna"].into_iter().chain(words.split(' '))) {
+        Line::Backup(backup) => backup.run(&mut out, &mut notes).await,
+        Line::Restore(restore) => restore.run(&mut out, &mut notes).await,
+    };
+    let notes = String::from_utf8(notes).unwrap();
+    match result {
+        Ok(exit) => (Some(exit), notes),
+        Err(error) => (None, format!("{notes}{error}")),
+    }
+}
+
+/// Runs a command at an empty node that cannot reach `us`, hides its topology, and answers one method of the feed with an error.
+async fn failing(command: &str, failing: Method, code: &'static str) -> String {
+    let setup = backed_up().await;
+    let client = Client::new(&setup.fake.headers("host")[0]).unwrap();
+    let mut status = json!(client.status().await.unwrap());
+    status["keyspaces"][0]["regions"] = json!(["eu", "us"]);
+    let error = |status, code| (status, json!({"error": {"code": code, "message": "fake"}}));
+    let serve = move |method: Method, uri: Uri| {
+        let (status, body) = match uri.path() {
+            "/v1/status" => (StatusCode::OK, status.clone()),
+            "/v1/topology" => error(StatusCode::FORBIDDEN, "forbidden"),
+            _ if method == failing => error(StatusCode::SERVICE_UNAVAILABLE, code),
+            _ => (
+                StatusCode::OK,
+                json!({"results": [], "items": [], "next": "0", "is_current": true}),
+            ),
+        };
+        std::future::ready((status, body.to_string()))
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, dir) = (listener.local_addr().unwrap(), setup.dir.path().display());
+    let words = format!("{command} {dir}/backups --patience 1ms --endpoint http://{address}");
+    tokio::select! {
+        ended = axum::serve(listener, Router::new().fallback(serve)).into_future() => panic!("{ended:?}"),
+        (_, messages) = run_at(&words) => messages,
+    }
+}
+
+#[tokio::test]
+async fn a_restore_says_what_its_token_lacks() {
+    for (method, need) in [
+        (Method::POST, "`write`"),
+        (Method::GET, "`read` and no prefix"),
+    ] {
+        let messages = failing("restore --prefix a", method, "forbidden").await;
+        let start = format!("nothing was changed: the token needs {need}");
+        assert!(messages.starts_with(&start), "{messages}");
+    }
+}
+
+#[tokio::test]
+async fn a_backup_names_a_region_that_is_cut_off() {
+    let messages = failing("backup", Method::GET, "not_yet").await;
+    assert!(
+        messages.contains("nothing was saved: eu cannot reach us\n")
+            && messages.contains("--consistency regional"),
+        "{messages}"
+    );
+}
+
+#[tokio::test]
+async fn a_backup_without_the_topology_has_a_plain_note() {
+    let messages = failing("backup", Method::POST, "forbidden").await;
+    assert_eq!(
+        messages,
+        "note: topology.toml is not saved, because only an administrator may read it\n"
     );
 }
