@@ -98,6 +98,7 @@ pub(super) fn take(
     let Some(list) = db.edit::<List>(key)? else {
         return Ok(None);
     };
+    Db::check_elements(count.min(list.len()))?;
     Ok(Some((0..count).map_while(|_| list.pop(end)).collect()))
 }
 

@@ -315,11 +315,8 @@ fn zrangestore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 /// Writes a new sorted set, and replies with its length.
-pub(super) fn store(
-    db: &mut Db<'_>,
-    target: &Bytes,
-    members: impl IntoIterator<Item = Place>,
-) -> Result<Reply> {
+pub(super) fn store(db: &mut Db<'_>, target: &Bytes, members: Vec<Place>) -> Result<Reply> {
+    Db::check_elements(members.len())?;
     let mut set = SortedSet::default();
     for Place(score, member) in members {
         set.set(&member, score);

@@ -146,7 +146,9 @@ fn spop(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let mut rng = db.rng.fork();
     let mut popped = Vec::new();
     if let Some(set) = db.edit::<Set>(key)? {
-        for _ in 0..count.unwrap_or(1).min(set.len()) {
+        let count = count.unwrap_or(1).min(set.len());
+        Db::check_elements(count)?;
+        for _ in 0..count {
             if let Some(member) = set.random(&mut rng).cloned() {
                 set.remove(&member);
                 popped.push(member);
@@ -243,6 +245,7 @@ fn store(db: &mut Db<'_>, operation: Operation, mut arguments: Arguments<'_>) ->
         }
         return Ok(Reply::ZERO);
     }
+    Db::check_elements(members.len())?;
     let mut set = Set::default();
     for member in &members {
         set.add(member);

@@ -227,6 +227,7 @@ fn sort(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         return Ok(Reply::ZERO);
     }
     let count = replies.len();
+    Db::check_elements(count)?;
     let mut list = List::default();
     for reply in replies {
         let value = if let Reply::Bulk(value) = reply {

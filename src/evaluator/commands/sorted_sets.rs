@@ -271,6 +271,7 @@ pub(super) fn take(
     let Some(set) = db.edit::<SortedSet>(key)? else {
         return Ok(None);
     };
+    Db::check_elements(count.min(set.len()))?;
     Ok(Some((0..count).map_while(|_| set.pop(end)).collect()))
 }
 

@@ -6,6 +6,8 @@ use sterna_core::Feature;
 use super::Db;
 use crate::error::{Error, Result};
 use crate::long_names::is_long;
+use crate::value::part_bytes;
+use crate::{EFFECTS_BYTES_MAX, EFFECTS_TOO_LARGE};
 
 impl Db<'_> {
     /// Checks whether the client may use a key.
@@ -41,6 +43,14 @@ impl Db<'_> {
                 "ERR string exceeds maximum allowed size: at most {} bytes (value_bytes_max)",
                 self.value_bytes_max
             )));
+        }
+        Ok(())
+    }
+
+    /// Refuses a change of so many elements before it is made, if it cannot fit. To undo it would take long.
+    pub(crate) fn check_elements(count: usize) -> Result<()> {
+        if count.saturating_mul(part_bytes(0)) > EFFECTS_BYTES_MAX {
+            return Err(EFFECTS_TOO_LARGE);
         }
         Ok(())
     }

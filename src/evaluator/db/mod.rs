@@ -10,7 +10,6 @@ use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program};
 use sterna_core::state::KeyType;
 use sterna_core::{Feature, Part, PartitionId, RegionId, Write};
 
-use crate::EFFECTS_BYTES_MAX;
 use crate::cache::Cache;
 use crate::databases::stored_key;
 use crate::error::{Error, Result};
@@ -18,6 +17,7 @@ use crate::list::Author;
 use crate::object::{Need, Object, Source};
 use crate::scripts::Scripts;
 use crate::value::{Kind, Text, Value, removal_bytes};
+use crate::{EFFECTS_BYTES_MAX, EFFECTS_TOO_LARGE};
 
 pub(crate) use all_keys::Databases;
 
@@ -305,11 +305,16 @@ impl<'a> Db<'a> {
     /// A copy of the value of a key, for [`Db::replace`].
     pub(crate) fn copy(&mut self, key: &Bytes) -> Result<Option<Value>> {
         let author = self.author;
-        Ok(self.value(key)?.map(|value| value.copy(author)))
+        let value = self.value(key)?;
+        Self::check_elements(value.map_or(0, Value::len))?;
+        Ok(value.map(|value| value.copy(author)))
     }
 
     /// Replaces the value of a key, whatever type it had, by one that was made with this batch. It does not expire.
     pub(crate) fn replace(&mut self, key: &Bytes, value: Value) -> Result<()> {
+        if value.written() > EFFECTS_BYTES_MAX {
+            return Err(EFFECTS_TOO_LARGE);
+        }
         self.object_mut(key, Need::HEAD)?.replace(value);
         Ok(())
     }
