@@ -42,7 +42,8 @@ struct Entry {
     written: u64,
     /// Whether the current batch may have changed it.
     is_in_batch: bool,
-    /// How many of its parts are stale because changes were undone. To read them again costs no more than those have.
+    /// How many records may be read at once because changes were undone. If that deferred their program again, a transaction with
+    /// several such keys might never finish.
     undone: usize,
 }
 
@@ -228,7 +229,7 @@ impl Cache {
         if entry.written <= self.applied && !entry.is_in_batch {
             entry.object.forget_names();
         }
-        let most = most + std::mem::take(&mut entry.undone);
+        let most = most.saturating_add(std::mem::take(&mut entry.undone));
         let mut budget = most;
         let is_ready = entry.object.prepare(key, need, &mut budget, source);
         self.records_read += most - budget;
@@ -322,7 +323,7 @@ impl Cache {
             };
             (entry.is_in_batch, entry.effects_bytes) = (false, 0);
             if let Some(cost) = entry.object.undo(self.aside.undo(&key)) {
-                entry.undone += cost;
+                entry.undone = entry.undone.saturating_add(cost);
                 is_stored &= entry.written <= self.applied;
             }
             self.memory.count(&key, entry);

@@ -194,7 +194,7 @@ impl Object {
     }
 
     /// Undoes what has changed since the last update, and the removal of these stored parts: they will be read again. Returns how many
-    /// records that are. `None` if nothing has changed.
+    /// records that may take. `None` if nothing has changed.
     pub(crate) fn undo(&mut self, removed: Vec<Part>) -> Option<usize> {
         let is_changed = self.is_changed;
         if let Some(deleted) = self.deleted.take() {
@@ -215,10 +215,16 @@ impl Object {
         let added = change.add.into_iter().map(|(part, _)| part);
         let parts = put.chain(added).chain(change.remove).chain(removed);
         let mut parts = parts.chain([Part::Expiry]);
+        let was_whole = !self.is_partial();
         if !parts.all(|part| self.mark_stale(&part)) {
             self.begin_anew();
         }
-        Some(self.stale.len() + bytes / 1024)
+        // It may have to be read anew, also later, if it turns out to be empty.
+        Some(if was_whole {
+            usize::MAX
+        } else {
+            self.stale.len() + bytes / 1024
+        })
     }
 
     /// What has changed since the last call, for a partition of this level. `None` if nothing has: then what is hidden stays, too.

@@ -653,6 +653,7 @@ fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
 #[test]
 fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
     let mut cluster = start(&[A, B, C], &[]);
+    cluster.timeout = 2 * SECOND;
     let task = Operation::Task(Box::new(Task::commands(program())));
     let (slow, old) = (cluster.request(B, task), cluster.send_program(B));
     cluster.pause_writer(A);

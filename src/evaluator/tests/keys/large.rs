@@ -298,3 +298,16 @@ fn a_script_that_is_loaded_again_waits_at_the_leader() {
         None
     );
 }
+
+#[test]
+fn a_transaction_that_creates_many_deleted_keys_again_is_finished() {
+    let mut region = Region::new("us-east", Sizes::TINY);
+    let pushes = || (0..12).map(|key| format!("RPUSH k{key} a b c d e"));
+    for (key, push) in pushes().enumerate() {
+        region.run(NOW, &push);
+        region.run(NOW, &format!("DEL k{key}"));
+    }
+    region.restart();
+    let exec = transaction(Vec::new(), pushes().map(|push| words(&push)).collect());
+    assert_eq!(shown("", &region.finish(NOW, &exec)), ["5"; 12].join(" "));
+}
