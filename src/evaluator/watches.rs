@@ -13,6 +13,7 @@ struct Watch {
     version: u64,
     /// When the key expires, in milliseconds since 1970. That is a change, too.
     deadline: Option<u64>,
+    exists: bool,
 }
 
 /// See the module.
@@ -27,14 +28,27 @@ pub(crate) struct Watches {
 
 impl Watches {
     /// Returns the version of a key, and gives it one if it has none.
-    pub(crate) fn watch(&mut self, key: &[u8], deadline: Option<u64>, now: u64) -> u64 {
+    pub(crate) fn watch(
+        &mut self,
+        key: &[u8],
+        deadline: Option<u64>,
+        exists: bool,
+        now: u64,
+    ) -> u64 {
         let version = self.version(key, now).unwrap_or_else(|| {
             // The time keeps the versions of different leaders apart.
             self.last_version = (now << 10).max(self.last_version + 1);
             self.last_version
         });
         let key = Bytes::copy_from_slice(key);
-        let before = self.set(&key, Some(Watch { version, deadline }));
+        let before = self.set(
+            &key,
+            Some(Watch {
+                version,
+                deadline,
+                exists,
+            }),
+        );
         self.replaced.push((key, before));
         version
     }
@@ -44,6 +58,11 @@ impl Watches {
         let watch = self.keys.get(key)?;
         let has_expired = watch.deadline.is_some_and(|deadline| deadline <= now);
         (!has_expired).then_some(watch.version)
+    }
+
+    /// Whether a key is watched, and does not exist.
+    pub(crate) fn is_absent(&self, key: &[u8]) -> bool {
+        self.keys.get(key).is_some_and(|watch| !watch.exists)
     }
 
     pub(crate) fn on_changed(&mut self, key: &Bytes) {

@@ -14,7 +14,7 @@ impl Replicator {
         }
     }
 
-    /// A [`Command::Repair`] has been applied.
+    /// A [`Command::Repair`](crate::Command::Repair) has been applied.
     pub fn on_repaired(&mut self) {
         if let Some(comparison) = &mut self.comparison {
             comparison.on_repaired();

@@ -237,14 +237,19 @@ impl Cache {
         is_ready
     }
 
-    /// Deletes a key that exists. It need not be loaded for that.
+    /// Deletes a key that may exist. It need not be loaded for that.
     pub(crate) fn delete(&mut self, key: &Bytes) {
         let entry = self.entries.entry(Bytes::copy_from_slice(key));
         let unread = || Entry {
             object: Object::unread(),
             ..Entry::default()
         };
-        entry.or_insert_with(unread).object.delete_unread();
+        let object = &mut entry.or_insert_with(unread).object;
+        object.delete_unread();
+        if self.watches.is_absent(key) {
+            // It had only records of what is gone, so this is no change.
+            object.has_changed();
+        }
     }
 
     /// Ends a command that may have changed an object.

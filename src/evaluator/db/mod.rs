@@ -357,7 +357,11 @@ impl<'a> Db<'a> {
     /// Returns a version that the key has until it changes.
     pub(crate) fn watch(&mut self, key: &Bytes) -> Result<u64> {
         let (deadline, stored) = (self.expires(key)?, self.stored(key));
-        Ok(self.cache.watches.watch(&stored, deadline, self.now))
+        let exists = self.exists(key)?;
+        Ok(self
+            .cache
+            .watches
+            .watch(&stored, deadline, exists, self.now))
     }
 
     /// Whether a key still has a version from [`Db::watch`].

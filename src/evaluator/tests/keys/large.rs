@@ -311,3 +311,17 @@ fn a_transaction_that_creates_many_deleted_keys_again_is_finished() {
     let exec = transaction(Vec::new(), pushes().map(|push| words(&push)).collect());
     assert_eq!(shown("", &region.finish(NOW, &exec)), ["5"; 12].join(" "));
 }
+
+#[test]
+fn a_flush_is_no_change_of_a_watched_key_that_was_deleted() {
+    let mut region = Region::new("us-east", Sizes::TINY);
+    region.run(NOW, "RPUSH gone a b c d e");
+    region.run(NOW, "DEL gone");
+    let version = region.run(NOW, "WATCH gone").parse().unwrap();
+    for number in 0..20 {
+        region.run(NOW, &format!("SET k{number} value"));
+    }
+    region.run(NOW, "FLUSHALL");
+    let exec = transaction(vec![("\0gone".into(), version)], vec![words("PING")]);
+    assert_eq!(shown("", &region.finish(NOW, &exec)), "PONG");
+}
