@@ -75,12 +75,12 @@ impl Requests {
         later.map(|(_, (_, pending))| pending).collect()
     }
 
-    /// Takes back the forwarded requests whose answers are late. `leads` says whether the node that has one leads its partition.
+    /// Takes back the forwarded requests whose answers are late. A node that is alive says itself when it gives up.
     pub(super) fn take_late(
         &mut self,
         now: Time,
         own_region: RegionId,
-        leads: impl Fn(NodeId, &Pending) -> bool,
+        is_alive: impl Fn(NodeId) -> bool,
     ) -> Vec<Pending> {
         let is_late = |to: NodeId, pending: &Pending| {
             // Another node may wait for the answer.
@@ -90,7 +90,7 @@ impl Requests {
                 ANSWER_GRACE
             };
             now.since(pending.deadline) > grace
-                && (now.since(pending.deadline_at_leader()) > grace || !leads(to, pending))
+                && (now.since(pending.deadline_at_leader()) > grace || !is_alive(to))
         };
         let forwarded = self
             .forwarded

@@ -280,15 +280,8 @@ impl Node {
                 self.route(present, pending);
             }
         }
-        let leads = |node: NodeId, pending: &Pending| {
-            let partition = self.context.config.layout.partition_of(&pending.request);
-            let leader = match self.replicas.get(&partition) {
-                Some(replica) => replica.leader(),
-                None => self.leaders.get(&(own, partition)).copied().or(Some(node)),
-            };
-            leader == Some(node) && self.context.is_alive(node, present.time)
-        };
-        for pending in self.requests.take_late(present.time, own, leads) {
+        let is_alive = |node| self.context.is_alive(node, present.time);
+        for pending in self.requests.take_late(present.time, own, is_alive) {
             if pending.is_write() {
                 pending.reply_unknown(&mut self.services.outputs);
             } else {

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use sterna_consensus::{PendingRead, Position, Raft, ReadState, Term};
+use sterna_consensus::{LogIndex, PendingRead, Position, Raft, ReadState, Term};
 
 use crate::evaluation::{
     Batch, BatchOutcome, COMMAND_MICROS_MAX, Evaluated, Evaluation, ProgramOutcome,
@@ -476,6 +476,7 @@ impl Evaluations {
         &mut self,
         now: Time,
         is_leader: bool,
+        committed: LogIndex,
         outputs: &mut Vec<Output>,
     ) -> Vec<Pending> {
         self.takers.expire(now, outputs);
@@ -483,12 +484,20 @@ impl Evaluations {
         let is_late = |program: &Pending| {
             program.deadline <= now && (!is_leader || program.deadline_at_leader() <= now)
         };
-        let proposed = self.running.iter_mut();
-        let proposed = proposed.filter(|running| running.position.is_some());
-        for program in proposed.flat_map(|running| &mut running.programs) {
-            // Its effects may still be committed, here or under another leader.
-            if let Some(late) = program.take_if(|program| is_late(program)) {
-                late.reply_unknown(outputs);
+        for running in &mut self.running {
+            let Some(position) = running.position else {
+                continue;
+            };
+            // A large change takes long to apply, and its leader may have passed on its leadership because of that.
+            let is_over = |program: &mut Pending| {
+                is_late(program)
+                    && (position.index > committed || program.deadline_at_leader() <= now)
+            };
+            for program in &mut running.programs {
+                // Its effects may still be committed, here or under another leader.
+                if let Some(late) = program.take_if(is_over) {
+                    late.reply_unknown(outputs);
+                }
             }
         }
         let is_forgotten = |batch| self.changed.is_none() || batch < self.first_remembered;

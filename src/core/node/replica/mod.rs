@@ -745,7 +745,9 @@ impl Replica {
     /// Answers the requests whose deadline has passed.
     pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
         let writes = self.writes.expire(now, outputs).into_iter();
-        let programs = self.evaluations.expire(now, self.is_leader(), outputs);
+        let programs =
+            self.evaluations
+                .expire(now, self.is_leader(), self.given_to_applier, outputs);
         for pending in writes.chain(self.reads.expire(now)).chain(programs) {
             pending.fail(Unavailable::NoLeader, outputs);
         }

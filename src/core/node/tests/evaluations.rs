@@ -670,3 +670,16 @@ fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
     cluster.resume_writer(A);
     assert_eq!(cluster.outcome(slow), Some(DONE));
 }
+
+#[test]
+fn committed_commands_are_answered_by_a_former_leader_that_applies_them_slowly() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.timeout = 2 * SECOND;
+    let request = cluster.request(A, Operation::Task(Box::new(Task::commands(program()))));
+    cluster.pause_writer(A);
+    cluster.evaluate(A, adds(1));
+    cluster.replace_leader();
+    cluster.advance(5 * SECOND);
+    cluster.resume_writer(A);
+    assert_eq!(cluster.outcome(request), Some(DONE));
+}
