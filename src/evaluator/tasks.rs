@@ -67,7 +67,8 @@ pub(crate) fn evaluate(
             stopped: stopped.get(&number).unwrap_or(&not_stopped),
             full_at: began.after(BATCH_TIME_FULL),
         };
-        if db.effects_bytes() > EFFECTS_BYTES_FULL || number > last_stopped && run.is_tired(db) {
+        if db.effects_bytes() > EFFECTS_BYTES_FULL || number > last_stopped && run.has_run_long(db)
+        {
             break;
         }
         let result = match task {
@@ -94,7 +95,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     /// Whether other clients have waited long enough for this batch.
-    fn is_tired(&self, db: &Db<'_>) -> bool {
+    fn has_run_long(&self, db: &Db<'_>) -> bool {
         db.records_read() > RECORDS_READ_FULL || db.scripts.now() > self.full_at
     }
 
@@ -114,8 +115,8 @@ impl Run<'_> {
         let last_stopped = self.stopped.steps.keys().next_back().copied();
         for (index, step) in program.steps.iter().enumerate() {
             let is_full = db.effects_bytes() > EFFECTS_BYTES_FULL || bytes > REPLY_BYTES_FULL;
-            let is_tired = || index > last_stopped.unwrap_or(0) && self.is_tired(db);
-            if is_full || db.has_left_removals() || is_tired() {
+            let has_run_long = || index > last_stopped.unwrap_or(0) && self.has_run_long(db);
+            if is_full || db.has_left_removals() || has_run_long() {
                 break;
             }
             match self.step(db, index, step, db.changes())? {
@@ -124,7 +125,7 @@ impl Run<'_> {
                     replies.push(reply);
                 }
                 Err(unfinished) if index == 0 => return Ok(unfinished),
-                // It waits here. Its node would send it again at once if it had only loaded scripts.
+                // Nothing has changed, so the whole program waits here. After a partial reply, its node would resend it at once.
                 Err(Evaluated::Deferred) if db.changes() == unchanged && last_stopped.is_none() => {
                     return Ok(Evaluated::Deferred);
                 }

@@ -16,7 +16,7 @@ struct Watch {
     exists: bool,
 }
 
-/// See the module.
+/// The watched keys of a partition, with their versions.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     keys: LinkedHashMap<Bytes, Watch>,

@@ -28,7 +28,7 @@ struct Removal {
     batch: u64,
 }
 
-/// See the module.
+/// The loads and removals that are under way.
 #[derive(Debug, Default)]
 pub(super) struct Aside {
     /// They take turns.

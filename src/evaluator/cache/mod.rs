@@ -83,7 +83,7 @@ impl std::fmt::Debug for Memory {
     }
 }
 
-/// See the module.
+/// The keys of one partition that are in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     /// The one that was used last is at the back.

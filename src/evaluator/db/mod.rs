@@ -354,7 +354,7 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// Returns a version that the key has until it changes.
+    /// Watches a key, and returns its version.
     pub(crate) fn watch(&mut self, key: &Bytes) -> Result<u64> {
         let (deadline, stored) = (self.expires(key)?, self.stored(key));
         let exists = self.exists(key)?;
