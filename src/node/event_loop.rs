@@ -426,7 +426,7 @@ fn log_report(shared: &NodeState, report: &Report) {
                 format!(
                     "{count} partitions have no leader, because their region has lost a majority of their disks. If the old disks cannot \
                      return, restart this node with --recover-without-quorum: see `A region has lost a majority of its disks` in \
-                     docs/operations.md"
+                     docs/troubleshooting.md"
                 )
             });
             shared.set_warning("quorum", warning);
@@ -447,7 +447,7 @@ fn log_report(shared: &NodeState, report: &Report) {
             let warning = (*count > 0).then(|| {
                 format!(
                     "{count} partitions had data in this region, and no node of the region has it now. They wait, because it may still \
-                     be in the old stores: see `All nodes of a region have set their stores aside` in docs/operations.md. To begin \
+                     be in the old stores: see `All nodes of a region have set their stores aside` in docs/troubleshooting.md. To begin \
                      without it, restart all nodes of the region with --start-empty: other regions send what they have"
                 )
             });

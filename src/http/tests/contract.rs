@@ -1,4 +1,4 @@
-//! Compares the OpenAPI document and `docs/api.md` with the routes and error codes.
+//! Compares the OpenAPI document and the manual with the routes and error codes.
 
 use std::collections::BTreeSet;
 
@@ -167,7 +167,14 @@ fn references_in_the_document_resolve() {
 
 #[test]
 fn documentation_names_every_route_and_code() {
-    let text = include_str!("../../../docs/api.md");
+    let docs = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap();
+    let text: String = docs
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| {
+            path.to_string_lossy().ends_with("api.md") || path.ends_with("change-feed.md")
+        })
+        .map(|path| std::fs::read_to_string(path).unwrap())
+        .collect();
     for route in &ROUTES {
         assert!(text.contains(route.path), "{}", route.path);
     }
