@@ -1,0 +1,119 @@
+// The frame of the console: navigation, the token, and the choice of a view by the address.
+
+import { hasToken } from "./api.js";
+import { dropHiddenCharts } from "./chart.js";
+import { hasPlayground } from "./controls.js";
+import { h, patch } from "./dom.js";
+import { clock, plural } from "./format.js";
+import { keys } from "./keys.js";
+import { keyspaces } from "./keyspaces.js";
+import { redraw, start, watchAccess, watchCluster } from "./live.js";
+import { overview } from "./overview.js";
+import { playground } from "./playground.js";
+import { region } from "./region.js";
+import { signIn, signOut } from "./sign-in.js";
+import { badge, button, heading, icon, pending } from "./widgets.js";
+
+/** @import { Content } from "./dom.js" */
+/** @import { Access, Cluster, Context } from "./types.js" */
+
+/** @type {{name: string, title: string, draw: (context: Context) => Content, isOffered?: (access: Access) => boolean}[]} */
+const VIEWS = [
+  { name: "", title: "Overview", draw: overview },
+  { name: "region", title: "Regions", draw: region },
+  { name: "keyspaces", title: "Keyspaces", draw: keyspaces, isOffered: (access) => access.read },
+  { name: "keys", title: "Keys", draw: keys, isOffered: (access) => access.read },
+  { name: "playground", title: "Playground", draw: playground, isOffered: hasPlayground },
+];
+
+const root = /** @type {HTMLElement} */ (document.getElementById("app"));
+
+start(() => {
+  patch(root, page());
+  dropHiddenCharts();
+});
+
+addEventListener("hashchange", ({ oldURL }) => {
+  redraw();
+  if (route(new URL(oldURL).hash).name === route(location.hash).name) return;
+  queueMicrotask(() => {
+    scrollTo(0, 0);
+    root.querySelector("h1")?.focus({ preventScroll: true });
+  });
+});
+
+/** @param {string} hash as `#/keys/default/cart?prefix=c` */
+function route(hash) {
+  const [address, query] = hash.split("?");
+  const [, name = "", ...path] = address.split("/");
+  return { name, path, query: new URLSearchParams(query) };
+}
+
+/** @returns {Content} */
+function page() {
+  const permissions = watchAccess();
+  const access = permissions.data;
+  if (permissions.error?.status === 401 || access?.authenticated === false) return frame(null, signIn(permissions.error?.message));
+  if (!access) return frame(null, [heading("Console"), pending(permissions)]);
+  const live = watchCluster();
+  const cluster = live.data;
+  if (live.error?.status === 401) return frame(null, signIn(live.error.message));
+  if (!cluster) return frame(null, [heading("Console"), pending(live)]);
+
+  const { name, path, query } = route(location.hash);
+  const offered = VIEWS.filter((view) => view.isOffered?.(access) ?? true);
+  const view = offered.find((view) => view.name === name) ?? VIEWS[0];
+  document.title = `${view.title} · ${cluster.cluster} · Sterna`;
+  const tabs = offered.map((tab) => h("a", { href: `#/${tab.name}`, "aria-current": tab === view ? "page" : null }, tab.title));
+  const bar = [
+    h("nav", { "aria-label": "Views" }, tabs),
+    h(
+      "div.session",
+      null,
+      h("span.served", null, h("strong", null, cluster.cluster), ` from ${cluster.node}`),
+      h("a", { href: "#/", "aria-live": "polite" }, live.error ? badge("unknown", "No answer") : health(cluster)),
+      hasToken() && button(`Sign out ${access.name ?? ""}`, signOut, { class: "small" }),
+    ),
+  ];
+  return frame(bar, [
+    live.error && staleNotice(cluster, access, live.error),
+    h("div.view", { key: view.name, class: live.error && "stale" }, view.draw({ access, cluster, path, query })),
+  ]);
+}
+
+/**
+ * @param {Content} bar
+ * @param {Content} content
+ */
+function frame(bar, content) {
+  const brand = h("a.brand", { href: "#/" }, h("img", { src: "/ui/icon.svg", alt: "", width: 26, height: 26 }), "Sterna");
+  return [h("header", null, h("div.bar", null, brand, bar)), h("main", null, content)];
+}
+
+/** @param {Cluster} cluster */
+function health({ findings }) {
+  const problems = findings.filter((finding) => finding.severity !== "info");
+  return problems.length > 0 ? badge(problems[0].severity, plural(problems.length, "problem")) : badge("ok", "Healthy");
+}
+
+/**
+ * @param {Cluster} cluster
+ * @param {Access} access
+ * @param {{status: number, message: string}} error
+ */
+function staleNotice(cluster, access, error) {
+  const others = cluster.regions.flatMap(({ nodes }) => nodes.find((node) => node.name !== cluster.node && node.state === "ready") ?? []);
+  const links = others.slice(0, 3).map((node) => h("a", { href: `${access.controlled ? "https" : "http"}://${node.http}/ui` }, node.name));
+  return h(
+    "div.notice.critical",
+    { role: "alert" },
+    icon("critical"),
+    h(
+      "p",
+      null,
+      h("strong", null, error.status === 0 ? `${cluster.node} does not answer.` : `${cluster.node}: ${error.message}`),
+      ` This is the picture of ${clock(cluster.at_ms)}. The console keeps trying.`,
+      links.length > 0 && [" Or open it on ", ...links.flatMap((link) => [link, ", "]).slice(0, -1), "."],
+    ),
+  );
+}

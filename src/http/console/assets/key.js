@@ -1,0 +1,152 @@
+// One key, side by side in all regions.
+
+import { stringify } from "./api.js";
+import { asText } from "./bytes.js";
+import { h } from "./dom.js";
+import { bytes, count, relative } from "./format.js";
+import { canEdit, deleteKey, editPart, removePart } from "./key-editor.js";
+import { watchKey } from "./live.js";
+import { badge, button, failure, pending, prose } from "./widgets.js";
+
+/** @import { Content } from "./dom.js" */
+/** @import { Target } from "./key-editor.js" */
+/** @import { Bytes, Comparison, Context, Copy, Keyspace, Part } from "./types.js" */
+
+/** @type {Record<Comparison["agreement"], [import("./widgets.js").Tone, string]>} */
+export const AGREEMENTS = {
+  same: ["ok", "All regions agree"],
+  different: ["warning", "Regions differ"],
+  unknown: ["unknown", "Cannot compare all regions"],
+};
+
+/** @type {Record<string, string>} */
+const PARTS = { map: "fields", hash: "fields", set: "members", zset: "members", list: "items", stream: "entries" };
+
+/**
+ * @param {Context} context
+ * @param {{keyspace: Keyspace, database: number, key: string}} place `key` is percent-encoded
+ * @param {() => void} onChange
+ */
+export function keyCard({ access, cluster }, { keyspace, database, key }, onChange) {
+  const live = watchKey(`/v1/keys/${keyspace.name}/${key}${database ? `?database=${database}` : ""}`);
+  const comparison = live.data;
+  if (!comparison?.regions) return h("div.card", null, pending(live));
+  const target = { keyspace, database, key: comparison.key, region: cluster.region, onChange };
+  const answers = comparison.regions.filter((copy) => copy.state === "answered");
+  const local = access.write ? answers.find((copy) => copy.region === cluster.region) : undefined;
+  const isDifferent = comparison.agreement === "different";
+  const contents = answers.map((copy) => new Set(copy.parts?.map(identity)));
+  const differs = (/** @type {Part} */ part) => isDifferent && contents.some((content) => !content.has(identity(part)));
+  const copies = comparison.regions.map((copy) =>
+    copyView(copy, { isDifferent, differs, nowMs: cluster.at_ms, target: copy === local ? target : undefined }),
+  );
+  return h(
+    "section.card.key",
+    { key },
+    h(
+      "div.card-head",
+      null,
+      h("h2.data", null, asText(comparison.key)),
+      h("span", { role: "status" }, badge(...AGREEMENTS[comparison.agreement])),
+      local && (local.type ? button("Delete key", () => deleteKey(target), { class: "small danger" }) : button("Write a value", () => editPart(target, { value: "" }), { class: "small" })),
+    ),
+    failure(live.error?.message),
+    h("div.copies", null, copies),
+  );
+}
+
+/**
+ * Parts with the same content from the same write have the same identity.
+ * @param {Part} part
+ */
+function identity(part) {
+  return stringify(part);
+}
+
+/**
+ * @typedef {object} Options
+ * @property {boolean} isDifferent whether the regions differ
+ * @property {(part: Part) => boolean} differs
+ * @property {number} nowMs
+ * @property {Target} [target] where changes go, if this copy may be changed
+ */
+
+/**
+ * @param {Copy} copy
+ * @param {Options} options
+ */
+function copyView(copy, options) {
+  const { region, state, variant, type, size = 0, parts = [], conflicts = [] } = copy;
+  const version = options.isDifferent && variant !== undefined && h("span.variant", { class: `variant-${variant % 4}` }, `Version ${String.fromCharCode(65 + (variant % 26))}`);
+  const head = h("div.copy-head", null, h("h3", null, region), state === "no_answer" ? badge("critical", "No answer") : version);
+  if (state !== "answered") return h("div.copy.silent", { key: region }, head, h("p.muted", null, prose(copy.message ?? "")));
+  if (!type && conflicts.length === 0) return h("div.copy", { key: region }, head, h("p.muted", null, "This region does not have the key."));
+  const siblings = parts.filter((part) => part.value !== undefined && part.field === undefined && part.at === undefined).length;
+  const summary = [
+    type ?? "deleted",
+    siblings > 1 ? `${siblings} siblings` : size > 1 && `${copy.is_whole ? "" : "at least "}${count(size)} ${PARTS[type ?? ""] ?? "parts"}`,
+    copy.expires && expiry(copy.expires, options.nowMs),
+  ];
+  return h(
+    "div.copy",
+    { key: region },
+    head,
+    h("p.muted", null, summary.filter(Boolean).join(" · ")),
+    h("ul.parts", null, parts.map((part) => partView(part, options, copy.expires))),
+    size > parts.length && h("p.muted", null, `and ${count(size - parts.length)} more`),
+    conflicts.length > 0 && [
+      h("h4", null, "Lost to a concurrent write"),
+      h("ul.parts.lost", null, conflicts.map((part) => partView(part, { ...options, differs: () => false, target: undefined }))),
+    ],
+  );
+}
+
+/**
+ * @param {Part} part
+ * @param {Options} options
+ * @param {string} [keyExpires] of a Redis key, which an edit must keep
+ */
+function partView(part, { differs, nowMs, target }, keyExpires) {
+  const name = part.field ?? part.id ?? (part.score === undefined ? undefined : part.member);
+  const content = part.entry ?? [part.value ?? part.counter?.toString() ?? part.score ?? part.member ?? ""];
+  const notes = [
+    part.written && h("time", { datetime: part.written, title: part.written }, `written ${part.region ? `in ${part.region} ` : ""}${relative(Date.parse(part.written), nowMs)}`),
+    part.shares?.map(({ region, sum }) => `${sum < 0 ? "" : "+"}${sum} in ${region}`).join(", "),
+    part.expires && expiry(part.expires, nowMs),
+    part.is_cut && `the beginning of ${bytes(part.bytes)}`,
+    content.some((bytes) => typeof bytes !== "string") && "binary",
+  ].filter((note) => !!note);
+  const isElement = (part.field ?? part.member ?? part.at ?? part.id) !== undefined;
+  return h(
+    "li",
+    { class: differs(part) && "differs" },
+    differs(part) && h("span.mark", { role: "img", "aria-label": "differs", title: "Not in all regions" }, "≠"),
+    name !== undefined && h("p.data.name", null, asText(name)),
+    part.deleted ? h("p.muted", null, "a delete") : h("p.data", null, contentText(content)),
+    notes.map((note) => h("small", null, note)),
+    target &&
+      h(
+        "div.buttons",
+        null,
+        canEdit(part) && button("Edit", () => editPart(target, { expires: keyExpires, ...part }), { class: "small" }),
+        isElement && !part.is_cut && button("Remove", () => removePart(target, part), { class: "small" }),
+      ),
+  );
+}
+
+/**
+ * @param {Bytes[]} content a value, or the fields and values of a stream's entry
+ * @returns {Content}
+ */
+function contentText(content) {
+  return content.map((bytes, index) => (index === 0 ? "" : index % 2 ? ": " : "\n") + asText(bytes)).join("") || h("em.muted", null, "empty");
+}
+
+/**
+ * @param {string} time
+ * @param {number} nowMs
+ */
+function expiry(time, nowMs) {
+  const atMs = Date.parse(time);
+  return `expires ${Number.isNaN(atMs) ? time : relative(atMs, nowMs)}`;
+}

@@ -1,0 +1,70 @@
+// The keyspaces: policy, size, where the partitions are, and the busiest keys.
+
+import { asText, percentEncoded } from "./bytes.js";
+import { h } from "./dom.js";
+import { bytes, count, rate } from "./format.js";
+import { keysAddress } from "./keys.js";
+import { watchKeyspaces } from "./live.js";
+import { progress } from "./progress.js";
+import { badge, card, heading, pending, regionLink, table } from "./widgets.js";
+
+/** @import { Context, Keyspace, Partition } from "./types.js" */
+
+const POLICIES = { lww: "Last writer wins", siblings: "Keeps siblings", redis: "Redis types" };
+/** More partitions are only counted. */
+const DRAWN_PARTITIONS_MAX = 64;
+
+/** @param {Context} context */
+export function keyspaces({ cluster }) {
+  const live = watchKeyspaces();
+  return [heading("Keyspaces"), ...progress(cluster), ...(live.data?.keyspaces.map(keyspaceCard) ?? [pending(live)])];
+}
+
+/** @param {Keyspace} keyspace */
+function keyspaceCard(keyspace) {
+  const facts = [
+    ["Merge", POLICIES[keyspace.merge]],
+    ["Consistency", keyspace.consistency],
+    ["Replicas in a region", keyspace.replication],
+    ["Partitions", keyspace.partitions],
+    ["Keys, about", count(keyspace.keys)],
+    ["Size, about", bytes(keyspace.bytes)],
+  ];
+  const rows = keyspace.regions.map((region) => [regionLink(region.name), count(region.keys), bytes(region.bytes), placement(region.partitions)]);
+  const legend = h("ul.legend", null, h("li", null, h("span.cell.leader"), "leader"), h("li", null, h("span.cell.follower"), "follower"));
+  return card(
+    keyspace.name,
+    h("a", { href: keysAddress({ keyspace: keyspace.name }), "aria-label": `Browse keys of ${keyspace.name}` }, "Browse keys"),
+    h("dl.facts", null, facts.map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value)))),
+    h("div.keyspace", null, h("div", null, table(`Regions of ${keyspace.name}`, ["Region", ">Keys", ">Size", "Partitions"], rows), legend), busiest(keyspace)),
+  );
+}
+
+/**
+ * A row for each node, with a cell for each partition.
+ * @param {Partition[]} partitions
+ */
+function placement(partitions) {
+  const nodes = [...new Set(partitions.flatMap((partition) => partition.replicas))].sort();
+  const leaderless = partitions.filter((partition) => partition.leader === null).length;
+  const rows = nodes.flatMap((node) => {
+    const roles = partitions.map(({ leader, replicas }) => (leader === node ? "leader" : replicas.includes(node) ? "follower" : "absent"));
+    const amount = (/** @type {string} */ wanted) => roles.filter((role) => role === wanted).length;
+    const cells = roles.length > DRAWN_PARTITIONS_MAX ? [] : roles.map((role, index) => h("span.cell", { class: role, title: `Partition ${index}: ${role}` }));
+    return [h("span", null, node), h("span.cells", { "aria-hidden": true }, cells), h("span.muted", null, `leads ${amount("leader")} of ${roles.length - amount("absent")}`)];
+  });
+  return [h("div.placement", null, rows), leaderless > 0 && badge("warning", `${leaderless} without a known leader`)];
+}
+
+/** @param {Keyspace} keyspace */
+function busiest({ name, busiest }) {
+  const items = busiest.map(({ key, database, requests_per_second }) =>
+    h(
+      "li",
+      { key: `${database} ${percentEncoded(key)}` },
+      h("a.data", { href: keysAddress({ keyspace: name, database, key: percentEncoded(key) }) }, asText(key)),
+      h("span", null, rate(requests_per_second)),
+    ),
+  );
+  return h("div.busiest", null, h("h3", null, "Busiest keys"), items.length > 0 ? h("ol", null, items) : h("p.muted", null, "No requests in the last seconds."));
+}

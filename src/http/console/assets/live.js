@@ -1,0 +1,111 @@
+// Keeps the page current. A view names the routes that it shows while it is drawn; only those are polled, and only while the tab
+// is visible.
+
+import { RequestError, request } from "./api.js";
+
+/** @import { Access, Cluster, Comparison, History, Keyspace, Playground } from "./types.js" */
+
+/**
+ * The last answer stays when a request fails.
+ * @template T
+ * @typedef {{data?: T, error?: RequestError}} Live
+ */
+
+/** @typedef {Live<unknown> & {everyMs: number, isShown: boolean, requests: number, timer?: number}} Poll */
+
+/** @type {Map<string, Poll>} */
+const polls = new Map();
+let draw = () => {};
+let isDrawDue = false;
+
+export const watchAccess = () => /** @type {Live<Access>} */ (watch("/v1/access", 30000));
+export const watchCluster = () => /** @type {Live<Cluster>} */ (watch("/v1/cluster", 2000));
+export const watchHistory = () => /** @type {Live<History>} */ (watch("/v1/cluster/history", 5000));
+export const watchKeyspaces = () => /** @type {Live<{keyspaces: Keyspace[]}>} */ (watch("/v1/cluster/keyspaces", 5000));
+export const watchPlayground = () => /** @type {Live<Playground>} */ (watch("/v1/dev/playground", 2000));
+export const watchKey = (/** @type {string} */ path) => /** @type {Live<Comparison>} */ (watch(path, 1500));
+
+/** @param {() => void} drawPage */
+export function start(drawPage) {
+  draw = drawPage;
+  document.addEventListener("visibilitychange", refresh);
+  redraw();
+}
+
+export function redraw() {
+  if (isDrawDue) return;
+  isDrawDue = true;
+  queueMicrotask(() => {
+    isDrawDue = false;
+    polls.forEach((poll) => (poll.isShown = false));
+    draw();
+    for (const [path, poll] of polls) {
+      if (!poll.isShown) polls.delete(path);
+    }
+  });
+}
+
+/** Asks for everything on the page at once, as after a change. */
+export async function refresh() {
+  await Promise.all([...polls].map(([path, poll]) => ask(path, poll)));
+}
+
+/**
+ * @param {string} path
+ * @param {number} everyMs
+ */
+function watch(path, everyMs) {
+  let poll = polls.get(path);
+  if (!poll) {
+    poll = { everyMs, isShown: true, requests: 0 };
+    polls.set(path, poll);
+    void ask(path, poll);
+  }
+  poll.isShown = true;
+  return poll;
+}
+
+/**
+ * @param {string} path
+ * @param {Poll} poll
+ */
+async function ask(path, poll) {
+  clearTimeout(poll.timer);
+  if (document.hidden || polls.get(path) !== poll) return;
+  const number = ++poll.requests;
+  const outcome = await request(path).then(
+    (data) => ({ data, error: undefined }),
+    (error) => ({ error }),
+  );
+  if (number !== poll.requests) return;
+  Object.assign(poll, outcome);
+  // Asking again does not help against a refusal, and would fill the audit log.
+  const isRefused = poll.error?.status === 401 || poll.error?.status === 403;
+  if (!isRefused) poll.timer = setTimeout(ask, poll.error ? 2000 : poll.everyMs, path, poll);
+  redraw();
+}
+
+/** Something that the user has started: whether it still runs, and why it has failed. */
+export class Action {
+  isRunning = false;
+  error = "";
+
+  /**
+   * Does nothing while the previous work runs.
+   * @param {() => Promise<unknown>} work
+   */
+  async run(work) {
+    if (this.isRunning) return;
+    Object.assign(this, { isRunning: true, error: "" });
+    redraw();
+    try {
+      await work();
+    } catch (error) {
+      if (!(error instanceof RequestError)) throw error;
+      this.error = error.message;
+    } finally {
+      this.isRunning = false;
+      redraw();
+    }
+  }
+}

@@ -1,0 +1,85 @@
+// The playground of `sterna dev`: the tour, and for each region its switches and a Redis prompt.
+
+import { request } from "./api.js";
+import { changeLinks, controlButton, controlFailure } from "./controls.js";
+import { h } from "./dom.js";
+import { watchPlayground } from "./live.js";
+import { mapCard } from "./map-card.js";
+import { prompt } from "./prompt.js";
+import { tour } from "./tour.js";
+import { REGION_STATES, badge, card, heading, pending } from "./widgets.js";
+
+/** @import { Cluster, Context, DevNode, Playground, Region } from "./types.js" */
+
+/** @param {Context} context */
+export function playground({ cluster, access }) {
+  const live = watchPlayground();
+  const state = live.data;
+  if (!state) return [heading("Playground"), pending(live)];
+  const changed = state.links.filter((link) => link.cut || link.rtt_ms !== link.normal_rtt_ms);
+  const healAll = () => Promise.all(changed.map((link) => changeLinks(link.a, link.b, { cut: false, rtt_ms: link.normal_rtt_ms })));
+  const switches = h(
+    "div.buttons",
+    null,
+    controlButton("all", state.load ? "Stop load" : "Start load", () => request("/v1/dev/load", { running: !state.load })),
+    state.links.length > 0 && controlButton("all", "Heal all links", changed.length > 0 && healAll),
+  );
+  return [
+    heading("Playground", switches),
+    controlFailure("all"),
+    h("div.beside-map.with-tour", null, tour(cluster, state), mapCard(withCuts(cluster, state), access)),
+    h("div.region-cards", null, cluster.regions.map((region) => regionCard(region, state))),
+  ];
+}
+
+/**
+ * Shows a cut at once; the nodes need some seconds to notice it.
+ * @param {Cluster} cluster
+ * @param {Playground} state
+ * @returns {Cluster}
+ */
+function withCuts(cluster, state) {
+  const isCut = (/** @type {string[]} */ ends) => state.links.some(({ a, b, cut }) => cut && ends.includes(a) && ends.includes(b));
+  return { ...cluster, links: cluster.links.map((link) => (isCut([link.a, link.b]) ? { ...link, state: "cut" } : link)) };
+}
+
+/**
+ * @param {Region} region
+ * @param {Playground} state
+ */
+function regionCard({ name, state: health }, state) {
+  const group = `region ${name}`;
+  const nodes = state.nodes.filter((node) => node.region === name);
+  const links = state.links.filter(({ a, b }) => a === name || b === name);
+  const isCutOff = links.every((link) => link.cut);
+  const isRunning = nodes.some((node) => node.running);
+  const servesPage = nodes.some((node) => node.name === state.node);
+  const reason = `${state.node} serves this page. To stop it, open the console on another node.`;
+  const nodeSwitch = (/** @type {DevNode} */ node) =>
+    controlButton(
+      group,
+      [h("span.track"), node.name],
+      node.name !== state.node && (() => request(`/v1/dev/nodes/${node.name}`, { running: !node.running })),
+      { class: "small", role: "switch", "aria-checked": node.running, title: node.name === state.node ? reason : node.running ? "Stop this node" : "Start this node" },
+    );
+  return card(
+    name,
+    badge(...REGION_STATES[health]),
+    h(
+      "div.padded",
+      { role: "group", "aria-label": `Switches of ${name}` },
+      h(
+        "div.buttons",
+        null,
+        links.length > 0 && controlButton(group, isCutOff ? "Reconnect" : "Cut off", () => changeLinks(name, "*", { cut: !isCutOff }), { class: "small" }),
+        controlButton(group, isRunning ? "Stop region" : "Start region", !servesPage && (() => request(`/v1/dev/regions/${name}`, { running: !isRunning })), {
+          class: "small",
+          title: servesPage && reason,
+        }),
+      ),
+      h("div.buttons", null, nodes.map(nodeSwitch)),
+      controlFailure(group),
+    ),
+    nodes.some((node) => node.redis) && prompt(name),
+  );
+}

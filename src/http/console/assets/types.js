@@ -1,0 +1,133 @@
+// The answers of the routes that the console uses. /openapi.json describes their fields.
+
+/**
+ * @typedef {number | null} Figure null if it is not known
+ * @typedef {string | {b64: string}} Bytes
+ *
+ * @typedef {object} Access
+ * @property {boolean} controlled
+ * @property {boolean} authenticated
+ * @property {string | null} name
+ * @property {boolean} read
+ * @property {boolean} write
+ * @property {boolean} admin
+ * @property {string | null} keyspace
+ * @property {Bytes | null} prefix
+ * @property {boolean} dev
+ *
+ * @typedef {object} Cluster
+ * @property {string} cluster
+ * @property {string} node
+ * @property {string} region
+ * @property {number} at_ms
+ * @property {Region[]} regions
+ * @property {Link[]} links
+ * @property {Finding[]} findings
+ * @property {{epoch: number, unsettled: Record<string, number>, waiting_for: string[], progress: Figure} | null} change
+ * @property {{level: number, level_known: number, nodes: number, nodes_upgraded: number} | null} upgrade
+ *
+ * @typedef {object} Region
+ * @property {string} name
+ * @property {number[] | null} location
+ * @property {"ok" | "degraded" | "down" | "unreachable"} state
+ * @property {Figure} requests_per_second
+ * @property {Figure} errors_per_second
+ * @property {Figure} lag_ms
+ * @property {ClusterNode[]} nodes
+ *
+ * @typedef {object} ClusterNode
+ * @property {string} name
+ * @property {string} zone
+ * @property {string} http
+ * @property {string | null} redis
+ * @property {"ready" | "not_ready" | "unreachable" | "earlier_release"} state
+ * @property {string | null} via
+ * @property {Figure} report_age_ms
+ * @property {Report | null} report
+ *
+ * @typedef {object} Report
+ * @property {string} version
+ * @property {Figure} uptime_ms
+ * @property {Figure} partitions
+ * @property {Figure} leading
+ * @property {Figure} connections
+ * @property {Figure} store_bytes
+ * @property {Figure} disk_free_bytes
+ * @property {Figure} memory_bytes
+ * @property {Figure} certificate_expires_at_ms
+ *
+ * @typedef {{lag_ms: Figure, backlog: Figure, bytes_per_second: Figure}} Flow
+ * @typedef {object} Link
+ * @property {string} a
+ * @property {string} b
+ * @property {"up" | "cut" | "one_way" | "unknown"} state
+ * @property {Figure} rtt_ms
+ * @property {boolean} replicates
+ * @property {string[]} relays
+ * @property {Flow} a_to_b
+ * @property {Flow} b_to_a
+ *
+ * @typedef {{severity: "critical" | "warning" | "info", regions: string[], summary: string, advice: string}} Finding
+ *
+ * @typedef {Record<"requests_per_second" | "errors_per_second" | "p50_ms" | "p99_ms", Figure[]>} Traffic
+ * @typedef {{name: string, http: Traffic, redis: Traffic, lag_ms: Figure[], conflicts_per_second: Figure[]}} RegionHistory
+ * @typedef {{at_ms: number[], regions: RegionHistory[]}} History
+ *
+ * @typedef {{index: number, leader: string | null, replicas: string[]}} Partition
+ * @typedef {object} Keyspace
+ * @property {string} name
+ * @property {"lww" | "siblings" | "redis"} merge
+ * @property {string} consistency
+ * @property {number} replication
+ * @property {number} partitions
+ * @property {Figure} keys
+ * @property {Figure} bytes
+ * @property {{name: string, keys: Figure, bytes: Figure, partitions: Partition[]}[]} regions
+ * @property {{key: Bytes, database?: number, requests_per_second: number}[]} busiest
+ *
+ * @typedef {{key: Bytes, type: string}} ListedKey
+ *
+ * @typedef {object} Part a value, counter, member, field, item or entry
+ * @property {Bytes} [value]
+ * @property {number | bigint} [counter]
+ * @property {Bytes} [member]
+ * @property {string} [score]
+ * @property {Bytes} [field]
+ * @property {string} [at]
+ * @property {string} [id]
+ * @property {number | bigint} [origin]
+ * @property {Bytes[]} [entry]
+ * @property {string} [deleted]
+ * @property {string} [expires]
+ * @property {number} [bytes]
+ * @property {boolean} [is_cut]
+ * @property {string} [region]
+ * @property {string} [written]
+ * @property {{region: string, sum: number | bigint}[]} [shares]
+ *
+ * @typedef {object} Copy what one region has of a key
+ * @property {string} region
+ * @property {"answered" | "no_answer" | "not_stored"} state
+ * @property {string} [message]
+ * @property {number} [variant]
+ * @property {string} [type]
+ * @property {number} [size]
+ * @property {boolean} [is_whole]
+ * @property {string} [expires]
+ * @property {Part[]} [parts]
+ * @property {Part[]} [conflicts]
+ * @typedef {{key: Bytes, agreement: "same" | "different" | "unknown", regions: Copy[]}} Comparison
+ *
+ * @typedef {{a: string, b: string, cut: boolean, rtt_ms: number, normal_rtt_ms: number}} EmulatedLink
+ * @typedef {{name: string, region: string, running: boolean, redis: boolean}} DevNode
+ * @typedef {{node: string, load: boolean, nodes: DevNode[], links: EmulatedLink[]}} Playground
+ *
+ * What every view gets.
+ * @typedef {object} Context
+ * @property {Access} access
+ * @property {Cluster} cluster
+ * @property {string[]} path the segments of the address after the view's name, percent-encoded
+ * @property {URLSearchParams} query
+ */
+
+export {};
