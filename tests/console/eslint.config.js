@@ -1,0 +1,19 @@
+// Paths are relative to the root of the repository, where `npm run lint` runs.
+
+import js from "@eslint/js";
+import globals from "globals";
+
+const HTML_SINKS = ["innerHTML", "outerHTML", "insertAdjacentHTML", "setHTMLUnsafe", "createContextualFragment", "srcdoc"];
+
+export default [
+  js.configs.recommended,
+  { rules: { eqeqeq: "error", "prefer-const": "error", "no-var": "error" } },
+  {
+    files: ["src/http/console/assets/**"],
+    languageOptions: { globals: globals.browser },
+    rules: {
+      "no-restricted-properties": ["error", ...HTML_SINKS.map((property) => ({ property, message: "Keys and values must stay text: use dom.js." }))],
+    },
+  },
+  { files: ["tests/console/**"], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
+];
