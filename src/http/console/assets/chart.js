@@ -49,6 +49,16 @@ function colour(name) {
   return getComputedStyle(document.body).getPropertyValue(`--${name}`);
 }
 
+/**
+ * A value between two gaps has no line, so it needs a point.
+ * @param {Plot} plot
+ * @param {number} series
+ */
+function isolatedPoints(plot, series) {
+  const values = [...plot.data[series]].map((value) => typeof value === "number");
+  return values.flatMap((isKnown, index) => (isKnown && !values[index - 1] && !values[index + 1] ? [index] : []));
+}
+
 class Chart {
   element = Object.assign(document.createElement("div"), { className: "chart" });
   canvas = Object.assign(document.createElement("div"), { className: "plot", ariaHidden: "true" });
@@ -83,7 +93,7 @@ class Chart {
           fill: () => `${colour(series.colour)}1a`,
           dash: series.colour === "second" ? [4 * devicePixelRatio, 2 * devicePixelRatio] : [],
           width: 1.5,
-          points: { show: false },
+          points: { show: false, size: 4, fill: () => colour(series.colour), filter: isolatedPoints },
         })),
       ],
       hooks: { setCursor: [() => this.showValues()] },

@@ -33,7 +33,7 @@ export function changeLinks(a, b, change) {
 export function controlButton(group, label, work, props) {
   const action = groups.get(group) ?? new Action();
   groups.set(group, action);
-  return button(label, work && !action.isRunning && (() => action.run(() => work().finally(() => void refresh()))), props);
+  return button(label, work && !action.isRunning && (() => action.run(() => work().finally(refresh))), props);
 }
 
 /** @param {string} group */

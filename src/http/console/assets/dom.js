@@ -98,6 +98,8 @@ function set(element, name, value) {
   else if (name === "style") Object.assign(element.style, value);
   else if (isAbsent) element.removeAttribute(name);
   else element.setAttribute(name, String(value));
+  // Once the user has changed a field, it ignores these attributes.
+  if (name === "selected" || (name === "value" && element instanceof HTMLInputElement)) Reflect.set(element, name, value);
 }
 
 /**

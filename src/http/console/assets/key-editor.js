@@ -62,7 +62,7 @@ function ask(target, { title, verb, body }, lines) {
   const onsubmit = submitted(async (field) => {
     if (action.isRunning) return;
     await action.run(() => write(target, lines(field("content"))));
-    void refresh();
+    refresh();
     if (action.error) return draw();
     dialog.close();
     target.onChange();

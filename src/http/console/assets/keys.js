@@ -5,7 +5,7 @@ import { asText, percentEncoded } from "./bytes.js";
 import { h, submitted } from "./dom.js";
 import { plural } from "./format.js";
 import { keyCard } from "./key.js";
-import { Action, redraw, watchKeyspaces } from "./live.js";
+import { Action, redraw, watchKeyspaceNames } from "./live.js";
 import { button, card, failure, heading, pending } from "./widgets.js";
 
 /** @import { Context, Keyspace, ListedKey } from "./types.js" */
@@ -32,7 +32,7 @@ addEventListener("hashchange", () => {
 /** @param {Context} context */
 export function keys(context) {
   const { access, cluster, path, query } = context;
-  const live = watchKeyspaces();
+  const live = watchKeyspaceNames();
   if (!live.data) return [heading("Keys"), pending(live)];
   const all = live.data.keyspaces;
   const keyspace = all.find(({ name }) => name === path[0]) ?? all[0];
@@ -78,8 +78,7 @@ function searchForm(all, keyspace, place) {
       h(
         "select",
         { onchange: (/** @type {Event} */ event) => go({ key: "", ...change(/** @type {HTMLSelectElement} */ (event.target).value) }) },
-        // A new element, because the browser ignores `selected` on one that the user has chosen before.
-        options.map((option) => h("option", { key: `${option} ${option === chosen}`, selected: option === chosen }, option)),
+        options.map((option) => h("option", { selected: option === chosen }, option)),
       ),
     );
   const open = () => {

@@ -11,7 +11,7 @@ import { RequestError, request } from "./api.js";
  * @typedef {{data?: T, error?: RequestError}} Live
  */
 
-/** @typedef {Live<unknown> & {everyMs: number, isShown: boolean, requests: number, timer?: number}} Poll */
+/** @typedef {Live<unknown> & {path: string, everyMs: number, isShown: boolean, requests: number, timer?: number}} Poll */
 
 /** @type {Map<string, Poll>} */
 const polls = new Map();
@@ -22,6 +22,7 @@ export const watchAccess = () => /** @type {Live<Access>} */ (watch("/v1/access"
 export const watchCluster = () => /** @type {Live<Cluster>} */ (watch("/v1/cluster", 2000));
 export const watchHistory = () => /** @type {Live<History>} */ (watch("/v1/cluster/history", 5000));
 export const watchKeyspaces = () => /** @type {Live<{keyspaces: Keyspace[]}>} */ (watch("/v1/cluster/keyspaces", 5000));
+export const watchKeyspaceNames = () => /** @type {Live<{keyspaces: Keyspace[]}>} */ (watch("/v1/cluster/keyspaces", 60000));
 export const watchPlayground = () => /** @type {Live<Playground>} */ (watch("/v1/dev/playground", 2000));
 export const watchKey = (/** @type {string} */ path) => /** @type {Live<Comparison>} */ (watch(path, 1500));
 
@@ -39,15 +40,15 @@ export function redraw() {
     isDrawDue = false;
     polls.forEach((poll) => (poll.isShown = false));
     draw();
-    for (const [path, poll] of polls) {
-      if (!poll.isShown) polls.delete(path);
+    for (const [id, poll] of polls) {
+      if (!poll.isShown) polls.delete(id);
     }
   });
 }
 
 /** Asks for everything on the page at once, as after a change. */
-export async function refresh() {
-  await Promise.all([...polls].map(([path, poll]) => ask(path, poll)));
+export function refresh() {
+  polls.forEach(ask);
 }
 
 /**
@@ -55,25 +56,23 @@ export async function refresh() {
  * @param {number} everyMs
  */
 function watch(path, everyMs) {
-  let poll = polls.get(path);
+  const id = `${everyMs} ${path}`;
+  let poll = polls.get(id);
   if (!poll) {
-    poll = { everyMs, isShown: true, requests: 0 };
-    polls.set(path, poll);
-    void ask(path, poll);
+    poll = { path, everyMs, isShown: true, requests: 0 };
+    polls.set(id, poll);
+    void ask(poll);
   }
   poll.isShown = true;
   return poll;
 }
 
-/**
- * @param {string} path
- * @param {Poll} poll
- */
-async function ask(path, poll) {
+/** @param {Poll} poll */
+async function ask(poll) {
   clearTimeout(poll.timer);
-  if (document.hidden || polls.get(path) !== poll) return;
+  if (document.hidden || !poll.isShown) return;
   const number = ++poll.requests;
-  const outcome = await request(path).then(
+  const outcome = await request(poll.path).then(
     (data) => ({ data, error: undefined }),
     (error) => ({ error }),
   );
@@ -81,7 +80,7 @@ async function ask(path, poll) {
   Object.assign(poll, outcome);
   // Asking again does not help against a refusal, and would fill the audit log.
   const isRefused = poll.error?.status === 401 || poll.error?.status === 403;
-  if (!isRefused) poll.timer = setTimeout(ask, poll.error ? 2000 : poll.everyMs, path, poll);
+  if (!isRefused) poll.timer = setTimeout(ask, poll.error ? 2000 : poll.everyMs, poll);
   redraw();
 }
 

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { count, duration, throughput } from "./format.js";
 import { LAG_CRITICAL_MS, LAG_WARNING_MS, linkHealth, linkName } from "./link-health.js";
 import { redraw, watchPlayground } from "./live.js";
-import { isCrowded, map } from "./map.js";
+import { focusLink, isCrowded, map } from "./map.js";
 import { badge, button } from "./widgets.js";
 
 /** @import { Access, Cluster, Flow, Link } from "./types.js" */
@@ -31,11 +31,12 @@ export function mapCard(cluster, access) {
 /** @param {string} name */
 function select(name) {
   selected = name;
+  focusLink(name);
   redraw();
 }
 
 function close() {
-  /** @type {SVGElement | null} */ (document.querySelector(".map-link[aria-pressed=true]"))?.focus();
+  focusLink(selected);
   select("");
 }
 
@@ -57,7 +58,7 @@ function legend(cluster, access) {
         null,
         entry("ok", `lag under ${duration(LAG_WARNING_MS)}`),
         entry("warning", `under ${duration(LAG_CRITICAL_MS)}`),
-        entry("critical", "more"),
+        entry("critical", `over ${duration(LAG_CRITICAL_MS)}`),
         entry("critical broken", "cut"),
         entry("unknown thick", "more traffic"),
       ),

@@ -39,6 +39,11 @@ export function isCrowded(cluster) {
   return cluster.links.length > LABELLED_LINKS_MAX;
 }
 
+/** @param {string} name */
+export function focusLink(name) {
+  [...element.querySelectorAll("g")].find((link) => link.dataset.name === name)?.focus({ preventScroll: true });
+}
+
 /**
  * @param {Cluster} cluster
  * @param {string} selected the name of a link
@@ -169,6 +174,7 @@ function linkView({ name, curve, tone, label, traffic, isBroken, isProminent }, 
     {
       key: name,
       class: [tone, isBroken && "broken", !isProminent && "faint"],
+      "data-name": name,
       role: "button",
       tabindex: isTabStop ? 0 : -1,
       "aria-label": `${name}: ${label}`,
@@ -192,7 +198,6 @@ function onArrowKey(event) {
   event.preventDefault();
   const links = [...element.querySelectorAll("g")];
   const next = links.at((links.findIndex((link) => link === event.target) + step) % links.length);
-  next?.focus();
   next?.dispatchEvent(new MouseEvent("click"));
 }
 

@@ -6,7 +6,7 @@ import { changeLinks, controlButton, controlFailure } from "./controls.js";
 import { h } from "./dom.js";
 import { AGREEMENTS } from "./key.js";
 import { keysAddress } from "./keys.js";
-import { watchKey, watchKeyspaces } from "./live.js";
+import { watchKey, watchKeyspaceNames } from "./live.js";
 import { databaseOf, type } from "./prompt.js";
 import { badge, card, icon, pending, prose } from "./widgets.js";
 
@@ -22,7 +22,7 @@ let key = "";
  * @param {Playground} playground
  */
 export function tour(cluster, playground) {
-  const live = watchKeyspaces();
+  const live = watchKeyspaceNames();
   if (!live.data) return card("Tour", null, pending(live));
   const keyspace = live.data.keyspaces.find(({ merge }) => merge === "redis");
   const hasPrompt = (/** @type {string} */ name) => playground.nodes.some((node) => node.region === name && node.redis);
@@ -36,7 +36,8 @@ export function tour(cluster, playground) {
   const steps = stepsBetween(here, there);
   const comparison = step > 0 ? watchKey(`/v1/keys/${keyspace.name}/${key}`).data : undefined;
   const isLast = step === steps.length - 1;
-  const isMerged = isLast && comparison?.agreement === "same";
+  const [ours, theirs] = [here, there].map((name) => comparison?.regions.find(({ region }) => region === name)?.variant);
+  const isMerged = isLast && ours !== undefined && ours === theirs;
   const items = steps.map(({ title, text }, index) => {
     const isDone = index < step || isMerged;
     return h(
@@ -77,7 +78,7 @@ function stepsBetween(here, there) {
   return [
     {
       title: `Cut ${there} off`,
-      text: "What happens to a counter if an ocean cable breaks? Find out in four clicks.",
+      text: "What happens to a counter when a region loses all its links? Find out in four clicks.",
       action: `Cut ${there} off`,
       run: () => {
         key = `likes-${Date.now().toString(36).slice(-4)}`;
@@ -104,7 +105,7 @@ function stepsBetween(here, there) {
     },
     {
       title: "See the sum",
-      text: `${FIRST_ADDS} + ${SECOND_ADDS} = ${FIRST_ADDS + SECOND_ADDS} in every region. Nobody waited, and no like was lost.`,
+      text: `${FIRST_ADDS} + ${SECOND_ADDS} = ${FIRST_ADDS + SECOND_ADDS} on both sides. Nobody waited, and no like was lost.`,
       action: "Start again",
       run: async () => {},
     },
