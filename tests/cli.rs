@@ -7,8 +7,12 @@ mod access;
 mod command;
 #[path = "cli/edges.rs"]
 mod edges;
+#[path = "cli/key_comparison.rs"]
+mod key_comparison;
 #[path = "cli/monitoring.rs"]
 mod monitoring;
+#[path = "cli/playground.rs"]
+mod playground;
 #[path = "harness/process.rs"]
 mod process;
 #[path = "harness/topology.rs"]

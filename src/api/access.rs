@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use sterna_core::Wall;
 use sterna_wire::hash_token;
 use subtle::ConstantTimeEq as _;
@@ -123,6 +124,17 @@ impl Caller {
             )));
         }
         Ok(())
+    }
+
+    /// The prefix of the token if that begins with this one, or else this one.
+    pub(crate) fn narrow(&self, prefix: Bytes) -> Bytes {
+        if let Self::Token(_, token) = self
+            && let Some(own) = &token.prefix
+            && own.as_bytes().starts_with(&prefix)
+        {
+            return own.clone().into();
+        }
+        prefix
     }
 
     /// A token whose rate is limited.

@@ -79,6 +79,16 @@ impl<N: NodeHandle> Api<N> {
         convert: impl Fn(Bytes, ListItem) -> Option<(T, usize)>,
     ) -> Result<Listing<T>, Error> {
         request.caller.check_key(&query.prefix)?;
+        self.list_stored(query, request, convert).await
+    }
+
+    /// The same for a prefix of stored keys, after the caller's rights were checked.
+    pub(crate) async fn list_stored<T>(
+        &self,
+        query: ListingQuery,
+        request: &RequestContext<'_>,
+        convert: impl Fn(Bytes, ListItem) -> Option<(T, usize)>,
+    ) -> Result<Listing<T>, Error> {
         let is_plain = query.is_plain() && request.keyspace.merge != MergePolicy::Redis;
         let is_other_cursor = match &query.cursor.after {
             Some(After::Record(_)) => !is_plain,
@@ -176,6 +186,7 @@ impl PartitionPage {
             | Data::Member(_)
             | Data::Field(..)
             | Data::Feed(_)
+            | Data::Inspection(_)
             | Data::Size(_) => return None,
         })
     }

@@ -14,6 +14,7 @@ mod evaluate;
 #[cfg(test)]
 pub(crate) mod fake;
 mod feed;
+mod inspect;
 mod listen;
 mod listing;
 mod node_handle;
@@ -32,6 +33,7 @@ pub(crate) use budget::Budget;
 pub(crate) use client_write::ClientWrite;
 pub(crate) use error::{Error, ErrorKind};
 pub(crate) use feed::{ChangesPage, ChangesQuery, KeyspacePosition, Progress};
+pub(crate) use inspect::{KeyCopy, Preview, type_name};
 pub(crate) use listen::{Client, ListenOptions, Listener, Protocol, Rejection};
 pub use listen::{Connections, REFUSALS_MAX};
 pub(crate) use listing::{After, Cursor, Listing, ListingQuery};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sterna_core::{
-    Collection, Data, Operation, Outcome, ReadWhat, RegionId, Session, Unavailable, Written,
+    Collection, Data, Listed, Operation, Outcome, ReadWhat, RegionId, Session, Unavailable, Written,
 };
 use tokio::time::Instant;
 
@@ -201,7 +201,10 @@ impl<N: NodeHandle> Api<N> {
         if let Operation::Read { key, .. } = &operation {
             request.caller.check_key(key)?;
         }
-        if request.keyspace.merge == MergePolicy::Redis {
+        // Any replica lists the keys of all types.
+        let is_search =
+            matches!(&operation, Operation::ListKeys { query, .. } if query.listed == Listed::Keys);
+        if request.keyspace.merge == MergePolicy::Redis && !is_search {
             return Box::pin(self.read_object(op, operation, request)).await;
         }
         let outcome = self.call(op, operation, request).await;

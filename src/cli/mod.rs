@@ -7,7 +7,6 @@ mod dev;
 mod emulated_links;
 mod error;
 mod file_limit;
-mod live;
 mod renewal;
 mod serve;
 mod web_pages;

@@ -3,6 +3,7 @@
 pub mod bench;
 pub mod commands;
 mod http;
+mod redis;
 pub mod workload;
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use sterna_core::Wall;
 
 pub use http::{Client, Credentials, Error, Metadata, Outcome, StoredValue};
+pub use redis::RedisConnection;
 
 #[expect(
     clippy::disallowed_methods,

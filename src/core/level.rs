@@ -53,6 +53,8 @@ pub enum Feature {
     /// Values of more than 4 MiB, and a higher default of their limit. Also frames for records with one such value of each region,
     /// which depend on the level of a connection.
     LargeValues,
+    /// Replicas list keys of all types, and show all that a key has.
+    Inspection,
     /// Leaders take typed requests and send typed replies, and may answer a pipeline in parts.
     Tasks,
 }
@@ -72,6 +74,7 @@ impl Feature {
             | Self::LongNames
             | Self::BoundedSweep
             | Self::LargeValues
+            | Self::Inspection
             | Self::Tasks => 7,
         }
     }

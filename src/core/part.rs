@@ -228,6 +228,7 @@ pub(crate) fn split_stored(stored: &[u8]) -> Option<(&[u8], &[u8])> {
 pub(crate) fn listed_tags(listed: Listed) -> (u8, u8) {
     match listed {
         Listed::Values => (0, 0),
+        Listed::Keys => (0, ITEM),
         Listed::Conflicts => (CONFLICT, CONFLICT),
         Listed::Counters => (COUNTER, COUNTER),
         Listed::Collections(Collection::Map) => (FIELD_COUNTER, FIELD),

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::evaluation::{KeyRequest, LEADER_GRACE, Program, ProgramOutcome, Task};
 use crate::state::{
-    FeedAnswer, FeedQuery, FieldValue, KeyChange, KeyPage, KeyQuery, KeyUpdate, ListPage,
-    ListQuery, LiveValue, MembersPage, Value,
+    FeedAnswer, FeedQuery, FieldValue, Inspection, KeyChange, KeyPage, KeyQuery, KeyUpdate,
+    ListPage, ListQuery, LiveValue, MembersPage, Value,
 };
 use crate::{
     Collection, Conflict, Dot, Duration, KeyspaceId, Part, RegionId, Timestamp, VersionVector, Wall,
@@ -92,6 +92,8 @@ pub enum Operation {
     FeedWithKeyExpiry(Box<FeedQuery>),
     /// Has something evaluated in a `redis` keyspace. Since level 7.
     Task(Box<Task>),
+    /// Reads all that a key has, in any kind of keyspace. Since level 7.
+    Inspect(Bytes),
 }
 
 impl Operation {
@@ -321,6 +323,8 @@ pub enum Data {
     Keys(KeyPage),
     /// The answer to [`Operation::Feed`].
     Feed(FeedAnswer),
+    /// The answer to [`Operation::Inspect`].
+    Inspection(Box<Inspection>),
 }
 
 /// Why a request is invalid.

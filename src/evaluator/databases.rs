@@ -5,10 +5,10 @@ use bytes::Bytes;
 /// Keys in databases other than 0 begin with this and the number of the database.
 const MARK: &[u8] = b"\0db";
 /// The number of databases.
-pub(crate) const DATABASES: u8 = 16;
+pub const DATABASES: u8 = 16;
 
 /// A key of a database as it is stored.
-pub(crate) fn stored_key(database: u8, key: &Bytes) -> Bytes {
+pub fn stored_key(database: u8, key: &Bytes) -> Bytes {
     if database == 0 && !key.starts_with(MARK) {
         return key.clone();
     }
@@ -16,7 +16,7 @@ pub(crate) fn stored_key(database: u8, key: &Bytes) -> Bytes {
 }
 
 /// The number of the database, and the key in it, from a stored key.
-pub(crate) fn client_key(stored: &Bytes) -> (u8, Bytes) {
+pub fn client_key(stored: &Bytes) -> (u8, Bytes) {
     match stored.strip_prefix(MARK) {
         Some([database, ..]) => (*database, stored.slice(MARK.len() + 1..)),
         Some(_) | None => (0, stored.clone()),

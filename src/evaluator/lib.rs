@@ -52,6 +52,7 @@ use tasks::Stopped;
 
 pub use cache::Discarded;
 pub use catalog::{Blocks, CommandInfo, check, commands, database, find, is_allowed, keys};
+pub use databases::{DATABASES, client_key, stored_key};
 pub use lines::{commands_of, line_of};
 pub use number::parse_integer;
 pub use requests::{PagePosition, etag};

@@ -17,6 +17,7 @@ use super::json::json;
 use super::links::LinkControl;
 use super::options::{OptionHeader, OptionHeaders};
 use super::path::decode_name;
+use super::playground::Playground;
 use super::problem::{EtagHex, Problem};
 use super::session_token::SessionTokens;
 use super::web_pages::{self, AllowedHosts};
@@ -51,6 +52,7 @@ pub(super) struct Settings {
     pub(super) has_open_metrics: bool,
     pub(super) allowed_hosts: AllowedHosts,
     pub(super) links: Option<Arc<dyn LinkControl>>,
+    pub(super) playground: Option<Arc<Playground>>,
 }
 
 impl<N: NodeHandle> HttpApi<N> {

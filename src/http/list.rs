@@ -15,7 +15,7 @@ use crate::placement::Topology;
 
 use super::cursor;
 use super::http_api::HttpApi;
-use super::path::{PAGE_LIMIT, bad_query, parse_limit, query_bytes};
+use super::path::{PAGE_LIMIT, bad_query, parse_database, parse_limit, query_bytes};
 use super::problem::{EtagHex, Problem};
 
 /// Bytes of an item beside its key and value.
@@ -32,6 +32,8 @@ pub(super) struct ListParameters {
     pub(super) query: ListingQuery,
     /// Whether to show the values of keys.
     has_values: bool,
+    /// That of Redis clients.
+    pub(super) database: u8,
 }
 
 /// Answers with one page of values, counters, sets or maps.
@@ -42,7 +44,9 @@ pub(super) async fn list<N: NodeHandle>(
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
     let topology = &http.api.topology;
-    let ListParameters { query, has_values } = ListParameters::parse(
+    let ListParameters {
+        query, has_values, ..
+    } = ListParameters::parse(
         uri,
         listed,
         &request,
@@ -82,7 +86,7 @@ impl ListParameters {
             prefix: Bytes::new(),
             cursor: Cursor::START,
         };
-        let mut has_values = false;
+        let (mut has_values, mut database) = (false, 0);
         for (name, value) in query_bytes(uri)? {
             match (name.as_str(), value.as_slice()) {
                 ("limit", text) => query.limit = parse_limit(text)?,
@@ -97,19 +101,26 @@ impl ListParameters {
                         _ => return Err(bad_query("values must be true or false")),
                     };
                 }
+                ("database", text) if listed == Listed::Keys => {
+                    database = parse_database(text, request.keyspace)?;
+                }
                 (name, _) => {
-                    let values = if listed == Listed::Values {
-                        ", values"
-                    } else {
-                        ""
+                    let more = match listed {
+                        Listed::Values => ", values",
+                        Listed::Keys => ", database",
+                        Listed::Conflicts | Listed::Counters | Listed::Collections(_) => "",
                     };
                     return Err(bad_query(format!(
-                        "unknown parameter `{name}`: this listing takes limit, prefix, cursor{values}"
+                        "unknown parameter `{name}`: this listing takes limit, prefix, cursor{more}"
                     )));
                 }
             }
         }
-        Ok(Self { query, has_values })
+        Ok(Self {
+            query,
+            has_values,
+            database,
+        })
     }
 }
 
@@ -133,7 +144,7 @@ fn to_json(
             });
         }
         ListItem::Collection => return Some(empty),
-        ListItem::Conflict(_) => return None,
+        ListItem::Conflict(_) | ListItem::Key(_) => return None,
     };
     let count = value.live.len();
     let entry = value.live.into_iter().next()?;

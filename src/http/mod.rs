@@ -16,6 +16,7 @@ mod cursor;
 mod dev;
 mod head_time;
 mod http_api;
+mod inspect;
 mod json;
 mod key;
 mod key_request;
@@ -25,6 +26,7 @@ mod listen;
 mod map;
 mod options;
 mod path;
+mod playground;
 mod problem;
 mod request_body;
 mod routes;
@@ -54,6 +56,8 @@ use listen::HttpServer;
 use service::HttpService;
 
 pub use links::{LinkControl, NoLink};
+pub(crate) use playground::NodeOrder;
+pub use playground::Playground;
 pub use web_pages::{AllowedHosts, host_name};
 
 /// Settings of the HTTP server.
@@ -63,6 +67,8 @@ pub struct Options {
     pub security: Option<Security>,
     /// The emulated links of a development cluster; `None` elsewhere.
     pub links: Option<Arc<dyn LinkControl>>,
+    /// Only in `sterna dev`.
+    pub playground: Option<Arc<Playground>>,
     /// Memory and time limits.
     pub limits: HttpLimits,
     /// The limit of open connections. Several servers may share it.
@@ -140,6 +146,7 @@ pub(crate) async fn serve<N: NodeHandle>(
         has_open_metrics: security.has_open_metrics,
         allowed_hosts: options.allowed_hosts,
         links: options.links,
+        playground: options.playground,
     };
     let service = HttpService::new(HttpApi::new(api, Arc::new(settings)), stop.clone());
     let server = HttpServer {

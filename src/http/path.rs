@@ -4,8 +4,10 @@ use std::borrow::Cow;
 
 use axum::http::Uri;
 use percent_encoding::percent_decode_str;
+use sterna_evaluator::DATABASES;
 
 use crate::api::Error;
+use crate::placement::{Keyspace, MergePolicy};
 
 use super::problem::{Code, Problem};
 
@@ -139,6 +141,18 @@ pub(super) fn parse_limit(text: &[u8]) -> Result<usize, Problem> {
     number
         .filter(|number| (1..=PAGE_LIMIT_MAX).contains(number))
         .ok_or_else(|| bad_query(format!("limit must be a number from 1 to {PAGE_LIMIT_MAX}")))
+}
+
+/// Parses the parameter `database`.
+pub(super) fn parse_database(text: &[u8], keyspace: &Keyspace) -> Result<u8, Problem> {
+    let number = std::str::from_utf8(text).ok();
+    match number.and_then(|text| text.parse().ok()) {
+        Some(0) => Ok(0),
+        Some(number @ ..DATABASES) if keyspace.merge == MergePolicy::Redis => Ok(number),
+        Some(_) | None => Err(bad_query(
+            "database must be 0, or up to 15 in a keyspace for Redis clients",
+        )),
+    }
 }
 
 fn query_problem(problem: Problem) -> Problem {

@@ -16,8 +16,9 @@ use super::http_api::HttpApi;
 use super::json::json_bytes;
 use super::options::{OptionHeader, OptionHeaders, READ_OPTIONS};
 use super::path::{decode_name, refuse_query};
+use super::playground::{self, Action};
 use super::problem::{Code, Problem};
-use super::{batch, changes, conflicts, dev, list, status, tokens, topology, wait};
+use super::{batch, changes, conflicts, dev, inspect, list, status, tokens, topology, wait};
 
 /// The OpenAPI document.
 pub(super) const OPENAPI: &str = include_str!("openapi.json");
@@ -38,6 +39,7 @@ pub(super) enum Endpoint {
     /// A key's value, counter, set or map. [`super::service`] answers these without the router.
     Key,
     List(Listed),
+    Compare,
     Wait,
     BatchGet,
     BatchPut,
@@ -61,6 +63,7 @@ pub(super) enum Endpoint {
     Links,
     ChangeLink,
     Clock,
+    Playground(Action),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +87,7 @@ const COUNTER: &str = "/v1/counter/{keyspace}/{key}";
 const SET: &str = "/v1/set/{keyspace}/{key}";
 const MAP: &str = "/v1/map/{keyspace}/{key}";
 
-pub(super) const ROUTES: [Route; 44] = [
+pub(super) const ROUTES: [Route; 51] = [
     route(Verb::Get, KEY, Endpoint::Key),
     route(Verb::Head, KEY, Endpoint::Key),
     route(Verb::Put, KEY, Endpoint::Key),
@@ -126,6 +129,12 @@ pub(super) const ROUTES: [Route; 44] = [
         "/v1/conflicts/{keyspace}",
         Endpoint::List(Listed::Conflicts),
     ),
+    route(
+        Verb::Get,
+        "/v1/keys/{keyspace}",
+        Endpoint::List(Listed::Keys),
+    ),
+    route(Verb::Get, "/v1/keys/{keyspace}/{key}", Endpoint::Compare),
     route(Verb::Get, "/v1/wait", Endpoint::Wait),
     route(Verb::Post, "/v1/batch/{keyspace}/get", Endpoint::BatchGet),
     route(Verb::Post, "/v1/batch/{keyspace}/put", Endpoint::BatchPut),
@@ -149,6 +158,31 @@ pub(super) const ROUTES: [Route; 44] = [
     route(Verb::Get, "/v1/dev/links", Endpoint::Links),
     route(Verb::Post, "/v1/dev/links/{a}/{b}", Endpoint::ChangeLink),
     route(Verb::Post, "/v1/dev/clock", Endpoint::Clock),
+    route(
+        Verb::Get,
+        "/v1/dev/playground",
+        Endpoint::Playground(Action::Show),
+    ),
+    route(
+        Verb::Post,
+        "/v1/dev/nodes/{node}",
+        Endpoint::Playground(Action::SwitchNode),
+    ),
+    route(
+        Verb::Post,
+        "/v1/dev/regions/{region}",
+        Endpoint::Playground(Action::SwitchRegion),
+    ),
+    route(
+        Verb::Post,
+        "/v1/dev/load",
+        Endpoint::Playground(Action::SwitchLoad),
+    ),
+    route(
+        Verb::Post,
+        "/v1/dev/redis/{region}",
+        Endpoint::Playground(Action::Prompt),
+    ),
 ];
 
 impl Verb {
@@ -204,7 +238,9 @@ impl Endpoint {
             | Self::Digests
             | Self::Leaders
             | Self::Wait => Need::Known,
-            Self::Key | Self::List(_) | Self::BatchGet | Self::Changes => Need::Read,
+            Self::Key | Self::List(_) | Self::Compare | Self::BatchGet | Self::Changes => {
+                Need::Read
+            }
             Self::BatchPut | Self::WriteLines => Need::Write,
             Self::Topology
             | Self::ChangeTopology
@@ -214,6 +250,7 @@ impl Endpoint {
             | Self::Scrub
             | Self::Links
             | Self::ChangeLink
+            | Self::Playground(_)
             | Self::Clock => Need::Admin,
         }
     }
@@ -248,7 +285,7 @@ impl Route {
         caller.check(endpoint.need(http), name.as_deref())?;
         if !matches!(
             endpoint,
-            Endpoint::List(_) | Endpoint::Wait | Endpoint::Changes
+            Endpoint::List(_) | Endpoint::Compare | Endpoint::Wait | Endpoint::Changes
         ) {
             refuse_query(uri)?;
         }
@@ -277,10 +314,14 @@ impl Route {
                 let request = context(READ_OPTIONS)?;
                 match listed {
                     Listed::Conflicts => conflicts::list(http, uri, request).await,
+                    Listed::Keys => inspect::search(http, uri, request).await,
                     Listed::Values | Listed::Counters | Listed::Collections(_) => {
                         list::list(http, listed, uri, request).await
                     }
                 }
+            }
+            Endpoint::Compare => {
+                inspect::compare(http, caller, ["{keyspace}", "{key}"].map(parameter), uri).await
             }
             Endpoint::Wait => wait::wait(http, uri, &options).await,
             Endpoint::BatchGet => batch::get(http, context(READ_OPTIONS)?, body).await,
@@ -307,6 +348,12 @@ impl Route {
                 dev::change_link(http, [parameter("{a}"), parameter("{b}")], body).await
             }
             Endpoint::Clock => dev::set_clock(http, body).await,
+            Endpoint::Playground(action) => {
+                let name = self
+                    .parameter("{node}", uri)
+                    .unwrap_or(parameter("{region}"));
+                playground::answer(http, action, name, body).await
+            }
         }
     }
 }

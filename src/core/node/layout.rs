@@ -93,7 +93,9 @@ impl Layout {
                 PartitionId::ONLY
             }
             Operation::Write(write) => Token::of(&write.key).partition_index(self.partitions),
-            Operation::Read { key, .. } => Token::of(key).partition_index(self.partitions),
+            Operation::Read { key, .. } | Operation::Inspect(key) => {
+                Token::of(key).partition_index(self.partitions)
+            }
             Operation::List { index, .. }
             | Operation::ListConflicts { index, .. }
             | Operation::ListKeys { index, .. }

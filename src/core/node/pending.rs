@@ -61,6 +61,7 @@ impl Pending {
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
             | Operation::FeedWithKeyExpiry(_)
+            | Operation::Inspect(_)
             | Operation::AwaitReplication { .. } => 0,
         }
     }
@@ -99,6 +100,7 @@ impl Pending {
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
             | Operation::FeedWithKeyExpiry(_)
+            | Operation::Inspect(_)
             | Operation::AwaitReplication { .. }
             | Operation::Evaluate(_)
             | Operation::Task(_) => None,
@@ -116,6 +118,7 @@ impl Pending {
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
             | Operation::FeedWithKeyExpiry(_)
+            | Operation::Inspect(_)
             | Operation::Evaluate(_)
             | Operation::Task(_) => Timestamp::ZERO,
         }

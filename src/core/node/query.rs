@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::compare::{DigestData, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredPage, ExpiredQuery};
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
-use crate::state::{self, ChangePage, FeedExpiry, PageQuery, State};
+use crate::state::{self, ChangePage, FeedExpiry, KeyTime, PageQuery, State};
 use crate::store::{Read, StoreError};
 use crate::{KeyspaceId, Part, PartitionId, Wall};
 
@@ -92,6 +92,9 @@ fn client(
     (keyspace, operation, now): (KeyspaceId, Operation, Wall),
     store: &impl Read,
 ) -> Result<Outcome, StoreError> {
+    let state = State::load(partition, store)?;
+    let closed = Wall(state.closed_timestamp.micros);
+    let time = KeyTime { now, closed };
     let data = match operation {
         Operation::Read { key, what } => read(keyspace, &key, what, now, store)?,
         Operation::List { query, .. } => {
@@ -111,6 +114,10 @@ fn client(
             let query = (*query, FeedExpiry::Key);
             Data::Feed(state::feed(partition, partitions, query, now, store)?)
         }
+        Operation::Inspect(key) => {
+            let found = state::inspect((partition, partitions), &key, time, store)?;
+            Data::Inspection(Box::new(found))
+        }
         // The leader handles these without the store.
         Operation::AwaitReplication { .. }
         | Operation::Write(_)
@@ -119,8 +126,7 @@ fn client(
             return Ok(Outcome::Unavailable(Unavailable::NoLeader));
         }
     };
-    let latest = State::load(partition, store)?.coverage.latest;
-    Ok(Outcome::Read(data, latest))
+    Ok(Outcome::Read(data, state.coverage.latest))
 }
 
 fn read(

@@ -304,6 +304,7 @@ fn is_too_far_in_future(request: &Request, wall: Wall, max_offset: Duration) -> 
         | Operation::ListKeys { .. }
         | Operation::Feed { .. }
         | Operation::FeedWithKeyExpiry(_)
+        | Operation::Inspect(_)
         | Operation::Evaluate(_)
         | Operation::Task(_) => session,
     };

@@ -6,8 +6,11 @@ use serde::{Deserialize, Serialize};
 use crate::part::{HASH_END, listed_tags, push_escaped, split_stored};
 use crate::record::{Clear, Conflict, Record};
 use crate::store::{ColumnFamily, StoreError, decode_value};
-use crate::{Collection, PartitionId, Read, RecordKey, Wall};
+use crate::{Collection, Part, PartitionId, Read, RecordKey, Wall};
 
+use super::State;
+use super::inspect::Filter;
+use super::key_view::KeyTime;
 use super::read::{Value, clear_of, etag_of, visible_counter, visible_part, visible_value};
 use super::walk::{Next, walk};
 
@@ -25,6 +28,8 @@ pub enum Listed {
     Counters,
     /// Keys with a set or map that is not empty.
     Collections(Collection),
+    /// Keys of any type, also in a `redis` keyspace. Since level 7.
+    Keys,
 }
 
 /// A key in a listing, or one of its conflicts.
@@ -38,6 +43,8 @@ pub enum ListItem {
     Counter(i128),
     /// It has a set or map.
     Collection,
+    /// The first part that it has, which tells its type. Since level 7.
+    Key(Part),
 }
 
 /// Asks for a page of a listing. Since level 3.
@@ -129,7 +136,9 @@ pub fn list(
 ) -> Result<ListPage<Value>, StoreError> {
     let convert = |item| match item {
         ListItem::Value(value) => Some(value),
-        ListItem::Conflict(_) | ListItem::Counter(_) | ListItem::Collection => None,
+        ListItem::Conflict(_) | ListItem::Counter(_) | ListItem::Collection | ListItem::Key(_) => {
+            None
+        }
     };
     let query = (Listed::Values, query);
     list_after(partition, partitions, query, now, store, convert)
@@ -145,7 +154,7 @@ pub fn conflicts(
 ) -> Result<ListPage<Conflict>, StoreError> {
     let convert = |item| match item {
         ListItem::Conflict(conflict) => Some(conflict),
-        ListItem::Value(_) | ListItem::Counter(_) | ListItem::Collection => None,
+        ListItem::Value(_) | ListItem::Counter(_) | ListItem::Collection | ListItem::Key(_) => None,
     };
     let query = (Listed::Conflicts, query);
     list_after(partition, partitions, query, now, store, convert)
@@ -196,7 +205,9 @@ fn scan(
         partition,
         listed: query.listed,
         now,
+        closed: Wall(State::load(partition, store)?.closed_timestamp.micros),
         clear: None,
+        filter: None,
     };
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut last, mut next) = (Vec::new(), None);
@@ -246,6 +257,10 @@ struct Viewer {
     partition: PartitionId,
     listed: Listed,
     now: Wall,
+    /// See [`KeyTime::closed`].
+    closed: Wall,
+    /// That of the last key.
+    filter: Option<Filter>,
     /// The last key with a collection, and the clear of that collection.
     clear: Option<(Bytes, Option<Clear>)>,
 }
@@ -258,7 +273,7 @@ impl Viewer {
         store: &(impl Read + ?Sized),
     ) -> Result<Option<(Bytes, ListItem)>, StoreError> {
         let record: Record = decode_value(ColumnFamily::Records, name, stored)?;
-        let Some(RecordKey { key, .. }) = RecordKey::of_stored(name) else {
+        let Some(RecordKey { key, part }) = RecordKey::of_stored(name) else {
             return Ok(None);
         };
         let item = match (self.listed, record) {
@@ -281,6 +296,16 @@ impl Viewer {
                 }
                 let clear = self.clear.as_ref().and_then(|(_, clear)| clear.as_ref());
                 visible_part(&record, clear, self.now).map(|_| ListItem::Collection)
+            }
+            (Listed::Keys, record) => {
+                if self.filter.as_ref().is_none_or(|filter| filter.key != key) {
+                    let (now, closed) = (self.now, self.closed);
+                    let time = KeyTime { now, closed };
+                    self.filter = Some(Filter::open(self.partition, &key, time, store)?);
+                }
+                let filter = self.filter.as_mut();
+                let visible = filter.and_then(|filter| filter.visible(&part, record));
+                visible.map(|_| ListItem::Key(part))
             }
             (Listed::Conflicts | Listed::Counters, _) => None,
         };

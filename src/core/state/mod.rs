@@ -8,6 +8,7 @@ mod command;
 mod feed;
 mod garbage;
 mod index;
+mod inspect;
 mod key_change;
 mod key_names;
 mod key_update;
@@ -48,6 +49,7 @@ use sweep::{SweptMembers, sweep_cost};
 pub use collect::expired_values;
 pub use command::{ChangePage, Command, Reply, Rules};
 pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
+pub use inspect::{InspectedPart, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};
 pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_names, key_tokens};
 pub use key_update::{Keep, KeyUpdate, Ttl};
@@ -85,7 +87,7 @@ pub struct State {
 
 impl State {
     /// Loads the state of a partition.
-    pub fn load(partition: PartitionId, store: &impl Read) -> Result<Self, StoreError> {
+    pub fn load(partition: PartitionId, store: &(impl Read + ?Sized)) -> Result<Self, StoreError> {
         let state = load(store, ColumnFamily::Meta, &names::state(partition))?;
         let state = state.unwrap_or_else(Self::empty);
         check_level(state.level)?;

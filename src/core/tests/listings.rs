@@ -38,7 +38,7 @@ fn find(listed: Listed, key: &Bytes, now: Wall, store: &Memory) -> Option<ListIt
             let size = size(keyspace, key, collection, now, store).unwrap();
             (size > 0).then_some(ListItem::Collection)
         }
-        Listed::Conflicts => panic!("conflicts are no part of this test"),
+        Listed::Conflicts | Listed::Keys => panic!("{listed:?} are no part of this test"),
     }
 }
 

@@ -96,7 +96,7 @@ pub(super) fn list(db: &mut Db<'_>, query: &KeyQuery) -> Result<Data> {
         Listed::Values | Listed::Counters => KeyType::String,
         Listed::Collections(Collection::Set) => KeyType::Set,
         Listed::Collections(Collection::Map) => KeyType::Hash,
-        Listed::Conflicts => return Err(KeyError::Invalid.into()),
+        Listed::Conflicts | Listed::Keys => return Err(KeyError::Invalid.into()),
     };
     let cursor = u64::try_from(counter(
         Some(query.from.clone()).filter(|it| !it.is_empty()),

@@ -196,6 +196,7 @@ async fn every_route_is_reached() {
             .replace("{keyspace}", "default")
             .replace("{key}", "k")
             .replace("{region}", "eu")
+            .replace("{node}", "eu-1")
             .replace("{token}", "shop");
         let method = name(route.verb).to_ascii_uppercase();
         let body: &[u8] = match route.path {

@@ -117,7 +117,7 @@ pub(super) fn list_command(query: &KeyQuery) -> Option<Command> {
         Listed::Values | Listed::Counters => "string",
         Listed::Collections(Collection::Set) => "set",
         Listed::Collections(Collection::Map) => "hash",
-        Listed::Conflicts => return None,
+        Listed::Conflicts | Listed::Keys => return None,
     };
     let from = Some(query.from.clone()).filter(|from| !from.is_empty());
     Some(vec![
@@ -140,7 +140,7 @@ pub(super) fn list_answer(query: &KeyQuery, reply: Reply, region: RegionId) -> O
         let item = match query.listed {
             Listed::Values => ListItem::Value(value(live(text(found)?, &expires, region))),
             Listed::Counters => ListItem::Counter(parse_integer(&text(found)?)?.into()),
-            Listed::Collections(_) | Listed::Conflicts => ListItem::Collection,
+            Listed::Collections(_) | Listed::Conflicts | Listed::Keys => ListItem::Collection,
         };
         Some((text(key)?, item))
     };

@@ -25,6 +25,8 @@ use super::{ChangeLogEntry, State, entries, names};
 
 use redis::Object;
 
+pub(super) use redis::register_and_counter;
+
 /// The length of the keyspace, with which stored keys begin.
 const KEYSPACE_BYTES: usize = 4;
 /// The most bytes of changes in a page.

@@ -233,7 +233,7 @@ impl<S: Read> Page<'_, S> {
 }
 
 /// In a `redis` keyspace: a register and the counter of what was added to it. Clients see their sum. `None` for other parts.
-fn register_and_counter(part: &Part) -> Option<(Part, Part)> {
+pub(in crate::state) fn register_and_counter(part: &Part) -> Option<(Part, Part)> {
     match part {
         Part::Value | Part::Counter => Some((Part::Value, Part::Counter)),
         Part::Field(name) | Part::FieldCounter(name) => {

@@ -4,24 +4,27 @@ use std::io::{self, IsTerminal as _, Write};
 
 use sterna_client::commands::table;
 use sterna_core::Duration;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use crate::cli::ServerError;
+use crate::http::NodeOrder;
 use crate::node::{Handle, RunningNode};
 use crate::placement::{Region, Topology};
 
-use super::ServerError;
-use super::dev::DevCluster;
+use super::nodes::DevCluster;
 
 /// Time between two tables on a terminal.
 const TERMINAL_EVERY: Duration = Duration::from_secs(1);
 /// Time between two tables in a log.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
-/// Prints the table for ever, and starts and stops nodes when the topology changes. On a terminal each table replaces the last one, unless `is_plain` is set.
+/// Prints the table for ever, and starts and stops nodes when the topology changes or the playground asks. On a terminal each
+/// table replaces the last one, unless `is_plain` is set.
 pub(super) async fn watch(
     out: &mut dyn Write,
-    cluster: &mut DevCluster,
-    nodes: &mut Vec<RunningNode>,
+    (cluster, nodes): (&mut DevCluster, &mut Vec<RunningNode>),
+    mut orders: mpsc::Receiver<NodeOrder>,
     is_plain: bool,
 ) -> Result<(), ServerError> {
     let replaces = !is_plain && io::stdout().is_terminal();
@@ -29,7 +32,7 @@ pub(super) async fn watch(
     let mut drawn_at = Instant::now();
     let mut lines = 0;
     loop {
-        tokio::time::sleep(TERMINAL_EVERY).await;
+        let order = tokio::time::timeout(TERMINAL_EVERY, orders.recv()).await;
         let handles = nodes.iter().map(RunningNode::handle);
         let newest = handles.max_by_key(|handle| handle.revision().epoch);
         let Some(newest) = newest else { continue };
@@ -37,6 +40,9 @@ pub(super) async fn watch(
         // While a handle exists, its node's port stays in use, even if the node has stopped.
         drop(newest);
         cluster.follow(&topology, &revision, nodes).await?;
+        if let Ok(Some(order)) = order {
+            cluster.obey(order, (&topology, &revision), nodes).await;
+        }
         let handles: Vec<Handle> = nodes.iter().map(RunningNode::handle).collect();
         if drawn_at.elapsed() < interval {
             continue;

@@ -1,52 +1,44 @@
 //! `sterna dev`: a development cluster in one process.
 
+mod live;
+mod load;
+mod nodes;
+
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::try_join_all;
 use sterna_client::commands::{Exit, read_topology, stop_signal};
-use sterna_core::{FIRST_LEVEL, LEVEL};
-use tokio::net::UdpSocket;
-use tokio::time::Instant;
+use sterna_core::LEVEL;
 
 use crate::api::Connections;
-use crate::http::{AllowedHosts, Options};
-use crate::net::wan::Wan;
-use crate::net::{Identity, PeerName, Pem, make_ca, make_node};
-use crate::node::{RunningNode, StartMode, store_revision};
+use crate::http::Playground;
+use crate::net::make_ca;
+use crate::node::{RunningNode, StartMode};
 use crate::placement::{Revision, Topology};
-use crate::storage::CacheSize;
-use crate::storage::DataDir;
 
 use super::ServerError;
 use super::cert::now;
-use super::cluster::{
-    NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start,
-};
+use super::cluster::{emulate_links, explain_deferred, lock, read_revision, run};
 use super::file_limit::FileLimit;
-use super::live::watch;
 use super::web_pages::WebPages;
 
-/// How long certificates are valid. Every start makes new ones.
-const CERTIFICATE_DAYS: u32 = 30;
-
-/// The port of a stopped node is free after this time.
-const RELEASED_WITHIN: Duration = Duration::from_secs(10);
+use live::watch;
+use nodes::DevCluster;
 
 /// Name and text of the topology file that is used if none is given.
 const DEFAULT_TOPOLOGY: (&str, &str) = (
     "regions/local.toml",
-    include_str!("../../regions/local.toml"),
+    include_str!("../../../regions/local.toml"),
 );
 
 /// Start a whole cluster in this process, for development.
 ///
-/// Disks, QUIC and TLS are real, and the distance between the regions is emulated. Stop it with Ctrl-C. At the next
-/// start it finds its data again.
+/// Disks, QUIC and TLS are real, and the distance between the regions is emulated. It first prints the address of the
+/// console, where you can cut links and stop nodes. Stop it with Ctrl-C. At the next start it finds its data again.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   sterna dev
@@ -93,6 +85,11 @@ impl DevArgs {
             }
             stored => first.or_stored(stored)?,
         };
+        let file = Arc::new(Topology::parse(&name, &text)?);
+        let topology = self.topology_of(&revision, &file)?;
+        if let Some(node) = topology.nodes().next() {
+            writeln!(out, "console: http://{}/ui", node.http)?;
+        }
         explain_deferred(out, &name, &revision)?;
         if revision.epoch > 0 && revision.text != text {
             writeln!(
@@ -100,13 +97,13 @@ impl DevArgs {
                 "using the topology that the cluster has stored, which differs from {name}"
             )?;
         }
-        let file = Arc::new(Topology::parse(&name, &text)?);
-        let topology = self.topology_of(&revision, &file)?;
         let mut stop = pin!(stop_signal()?);
         let files = FileLimit::reserve(topology.nodes().count())?;
         if files.is_scarce() {
             writeln!(out, "{files}")?;
         }
+        let (playground, orders) = Playground::new();
+        let playground = Arc::new(playground);
         let mut cluster = DevCluster {
             ca: make_ca(now(), &topology.cluster)?,
             wan: emulate_links(&topology, self.seed),
@@ -120,6 +117,8 @@ impl DevArgs {
                 StartMode::Normal
             },
             data: directory,
+            playground: Arc::clone(&playground),
+            stopped: BTreeMap::new(),
         };
         let mut nodes = Vec::new();
         tokio::select! {
@@ -131,7 +130,10 @@ impl DevArgs {
         }
         let greeting = greeting(&topology, &data);
         let view = async |out: &mut dyn Write, nodes: &mut Vec<RunningNode>| {
-            watch(out, &mut cluster, nodes, self.plain).await
+            tokio::select! {
+                ended = watch(out, (&mut cluster, nodes), orders, self.plain) => ended,
+                () = load::run(&playground) => Ok(()),
+            }
         };
         run(out, nodes, &greeting, stop, view).await?;
         writeln!(out, "stopped; the data is in {}", data.display())?;
@@ -149,104 +151,6 @@ impl DevArgs {
         }
         topology.move_ports(self.port_offset);
         Ok(Arc::new(topology))
-    }
-}
-
-/// Waits until the port of a stopped node is free. QUIC keeps it for a moment, to tell the peers.
-async fn released(address: &str) {
-    let began = Instant::now();
-    while UdpSocket::bind(address).await.is_err() && began.elapsed() < RELEASED_WITHIN {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-/// What the nodes of this process share.
-pub(super) struct DevCluster {
-    ca: Pem,
-    wan: Wan,
-    connections: Connections,
-    allowed_hosts: AllowedHosts,
-    file: Arc<Topology>,
-    port_offset: u16,
-    mode: StartMode,
-    /// The directory with those of the nodes, which have locks of their own.
-    data: DataDir,
-}
-
-impl DevCluster {
-    /// Renames the data directory of a removed node. If it is added again, it must start with an empty one.
-    fn set_aside(&self, node: &str) -> io::Result<()> {
-        let data = self.data.path();
-        let removed = data.join(format!("{node}.removed"));
-        if removed.exists() {
-            std::fs::remove_dir_all(&removed)?;
-        }
-        std::fs::rename(data.join(node), removed)
-    }
-
-    /// Starts the nodes that the topology has and `nodes` lacks, and stops those that it no longer has.
-    pub(super) async fn follow(
-        &mut self,
-        topology: &Arc<Topology>,
-        revision: &Revision,
-        nodes: &mut Vec<RunningNode>,
-    ) -> Result<(), ServerError> {
-        // A node may have been removed and added again since the last call. It still has the revision before its removal.
-        let is_removed = |node: &mut RunningNode| {
-            let handle = node.handle();
-            let has_returned = handle.is_removed() && handle.revision().epoch < revision.epoch;
-            has_returned || topology.node(handle.node()).is_none()
-        };
-        let removed: Vec<RunningNode> = nodes.extract_if(.., is_removed).collect();
-        for node in removed {
-            let name = node.handle().name();
-            let before = node.handle().topology();
-            node.stop().await;
-            if let Some(node) = before.node_named(&name) {
-                released(node.peer_listen()).await;
-            }
-            self.set_aside(&name)
-                .map_err(ServerError::file("rename the data of", Path::new(&name)))?;
-        }
-        let mut starting = Vec::new();
-        for region in &topology.regions {
-            for node in &region.nodes {
-                let mut running = nodes.iter().map(RunningNode::handle);
-                if running.any(|running| running.node() == node.id) {
-                    continue;
-                }
-                let name = PeerName {
-                    cluster: topology.cluster.clone(),
-                    region: region.name.clone(),
-                    node: node.name.clone(),
-                };
-                let data = lock(&self.data.path().join(&node.name))?;
-                if revision.epoch == 0 && revision.level > FIRST_LEVEL {
-                    // Nobody else stores the level before the first change.
-                    store_revision(data.path(), revision)
-                        .map_err(ServerError::file("write to", data.path()))?;
-                }
-                let options = NodeOptions {
-                    topology,
-                    revision,
-                    file: &self.file,
-                    port_offset: self.port_offset,
-                    data,
-                    cache: CacheSize::DEFAULT.shared_by(topology.nodes().count()),
-                    mode: self.mode,
-                    identity: identity(&self.ca, &name)?,
-                    server: Options {
-                        connections: self.connections.clone(),
-                        allowed_hosts: self.allowed_hosts.clone(),
-                        ..Options::default()
-                    },
-                    wan: Some(&self.wan),
-                };
-                starting.push(start(region, node, options));
-            }
-        }
-        nodes.extend(try_join_all(starting).await?);
-        Ok(())
     }
 }
 
@@ -288,15 +192,6 @@ fn read_or_default(file: Option<&Path>, default: &Path) -> Result<(String, Strin
         None if default.exists() => Ok((default.display().to_string(), read_topology(default)?)),
         None => Ok((DEFAULT_TOPOLOGY.0.to_owned(), DEFAULT_TOPOLOGY.1.to_owned())),
     }
-}
-
-fn identity(ca: &Pem, name: &PeerName) -> Result<Identity, ServerError> {
-    let pem = make_node(now(), ca, name, CERTIFICATE_DAYS)?;
-    Ok(Identity::from_pem(
-        &ca.certificate,
-        &pem.certificate,
-        &pem.key,
-    )?)
 }
 
 /// Names the data directory, and a command to try for each region.

@@ -1,0 +1,315 @@
+//! What one region has of a key, in a form that is short enough to show.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sterna_core::state::{InspectedPart, InspectedVersion, Inspection, KeyType};
+use sterna_core::{
+    Consistency, Data, Duration, Feature, KeyspaceId, Operation, Outcome, Part, RecordKey, Request,
+    Session, Shown, Unavailable, Wall, WhenBehind,
+};
+use sterna_wire::line::Content;
+use sterna_wire::{Blob, Utc};
+
+use crate::placement::{Keyspace, MergePolicy, Topology};
+
+use super::error::{Error, ErrorKind};
+use super::node_handle::NodeHandle;
+use super::operations::Api;
+use super::outcome::region_name;
+
+/// The most bytes that are shown of a part, of its name and its values together.
+const PART_BYTES_MAX: usize = 1 << 10;
+/// The most names and values that are shown of an entry of a stream.
+const ENTRY_TEXTS_MAX: usize = 64;
+/// The id of the record that has the last id of a stream. It is no entry.
+const NO_ENTRY: &str = "0-0";
+
+/// What a region has of a key, and what is needed to compare that.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct KeyCopy {
+    pub(crate) preview: Preview,
+    /// See [`Inspection::hash`].
+    hash: Option<u128>,
+    /// See [`Inspection::leaf`].
+    leaf: u128,
+}
+
+/// The beginning of a key.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Preview {
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    key_type: Option<String>,
+    size: u64,
+    /// Otherwise `size` is a lower bound.
+    is_whole: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<String>,
+    parts: Vec<PartPreview>,
+    conflicts: Vec<PartPreview>,
+}
+
+/// The beginning of a part. Its content has the names that lines of the change feed have.
+#[derive(PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct PartPreview {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    field: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    member: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    counter: Option<i128>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    score: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    entry: Option<Vec<Blob>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<String>,
+    /// The length of the whole value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes: Option<usize>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_cut: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    written: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    shares: Vec<Share>,
+}
+
+/// What a region has added to a counter.
+#[derive(PartialEq, Debug, Serialize, Deserialize)]
+struct Share {
+    region: String,
+    sum: i128,
+}
+
+impl<N: NodeHandle> Api<N> {
+    /// Refuses to inspect or search keys while nodes take part that do not know these operations.
+    pub(crate) fn check_inspection_level(&self) -> Result<(), Error> {
+        if Feature::Inspection.is_in(self.node.revision().level) {
+            return Ok(());
+        }
+        Err(Error::new(
+            ErrorKind::Unavailable,
+            "this cluster still lets nodes of earlier releases take part, which cannot show keys of all types. If there are none, type `sterna upgrade finish`",
+        ))
+    }
+}
+
+impl KeyCopy {
+    /// Reads a stored key from any replica in the region of a node. It checks no rights. The error is the end of a sentence.
+    pub(crate) async fn read(
+        node: &impl NodeHandle,
+        keyspace: KeyspaceId,
+        key: Bytes,
+        timeout: Duration,
+    ) -> Result<Self, &'static str> {
+        let topology = node.topology();
+        let stored_in = topology.keyspace(keyspace);
+        let stored_in = stored_in.ok_or("it does not know the keyspace yet")?;
+        let request = Request {
+            region: None,
+            keyspace,
+            operation: Operation::Inspect(key),
+            consistency: Some(Consistency::Eventual),
+            session: Session::default(),
+            fresh_as_of: None,
+            wait: Duration::ZERO,
+            when_behind: WhenBehind::Refuse,
+        };
+        let outcome = node.call(request, timeout).await;
+        if let Outcome::Read(Data::Inspection(found), _) = outcome {
+            Ok(Self::new(&found, stored_in, &topology))
+        } else if outcome == Outcome::Unavailable(Unavailable::Overloaded) {
+            Err("it is overloaded")
+        } else {
+            Err("no replica can read its data at present")
+        }
+    }
+
+    /// Whether two regions have the same writes of a key. `None` if it is too large to tell.
+    pub(crate) fn is_same(&self, other: &Self) -> Option<bool> {
+        if let (Some(ours), Some(theirs)) = (self.hash, other.hash) {
+            return Some(ours == theirs);
+        }
+        let (ours, theirs) = (&self.preview, &other.preview);
+        let has_fewer = |a: &Preview, b: &Preview| a.is_whole && a.size < b.size;
+        if has_fewer(ours, theirs)
+            || has_fewer(theirs, ours)
+            || ours.parts.iter().zip(&theirs.parts).any(|(a, b)| a != b)
+        {
+            return Some(false);
+        }
+        (self.leaf == other.leaf).then_some(true)
+    }
+
+    fn new(found: &Inspection, keyspace: &Keyspace, topology: &Topology) -> Self {
+        let first = found.parts.first();
+        let key_type = first.map(|first| type_name(keyspace, &first.part).to_owned());
+        let parts = found.parts.iter();
+        let mut parts: Vec<_> = parts
+            .map(|part| PartPreview::new(part, keyspace, topology))
+            .collect();
+        parts.retain(|part| part.id.as_deref() != Some(NO_ENTRY));
+        let conflicts = found.conflicts.iter().map(|version| {
+            let mut lost = PartPreview::default();
+            match &version.value {
+                Some(value) => lost.set_content(Content::Value(value.clone())),
+                None => lost.deleted = Some("value".to_owned()),
+            }
+            lost.with_version(version, topology)
+        });
+        let preview = Preview {
+            key_type,
+            size: found.size - (found.parts.len() - parts.len()) as u64,
+            is_whole: found.hash.is_some(),
+            expires: found.expires.map(time),
+            conflicts: conflicts.collect(),
+            parts,
+        };
+        Self {
+            preview,
+            hash: found.hash,
+            leaf: found.leaf,
+        }
+    }
+}
+
+impl PartPreview {
+    fn new(found: &InspectedPart, keyspace: &Keyspace, topology: &Topology) -> Self {
+        let shares = found.shares.iter().map(|(region, sum)| Share {
+            region: region_name(topology, *region).to_owned(),
+            sum: *sum,
+        });
+        let mut preview = Self {
+            shares: shares.collect(),
+            ..Self::default()
+        };
+        // There is none if a name is longer than what was read of it.
+        if let Some(content) = content(found, keyspace) {
+            preview.set_content(content);
+        }
+        match &found.version {
+            Some(version) => preview.with_version(version, topology),
+            None => preview,
+        }
+    }
+
+    fn with_version(mut self, version: &InspectedVersion, topology: &Topology) -> Self {
+        let read = version.value.as_ref().map_or(0, Bytes::len);
+        if read < version.bytes {
+            self.is_cut = true;
+            self.bytes = Some(self.bytes.unwrap_or(read) + version.bytes - read);
+        }
+        self.region = Some(region_name(topology, version.region).to_owned());
+        self.written = Some(time(Wall(version.timestamp.micros)));
+        self.expires = version.expires.map(time);
+        self
+    }
+
+    fn set_content(&mut self, content: Content) {
+        let (mut room, mut is_cut) = (PART_BYTES_MAX, false);
+        let mut short = |text: &Bytes| {
+            let shown = beginning(text, room);
+            is_cut |= shown.len() < text.len();
+            room -= shown.len();
+            Blob(shown)
+        };
+        let mut value = None;
+        match content {
+            Content::Value(text) => value = Some(text),
+            Content::Siblings(all) => value = all.into_iter().next(),
+            Content::Counter(sum) => self.counter = Some(sum),
+            Content::Field(name, text) => (self.field, value) = (Some(short(&name)), Some(text)),
+            Content::FieldCounter(name, sum) => {
+                (self.field, self.counter) = (Some(short(&name)), Some(sum));
+            }
+            Content::Member(name) => self.member = Some(short(&name)),
+            Content::Score(name, score) => {
+                (self.member, self.score) = (Some(short(&name)), Some(score));
+            }
+            Content::Item(at, text) => (self.at, value) = (Some(at), Some(text)),
+            Content::Entry(id, texts) => {
+                (self.id, self.origin) = (Some(id.id), id.origin);
+                self.entry = Some(texts.iter().take(ENTRY_TEXTS_MAX).map(&mut short).collect());
+                self.is_cut = texts.len() > ENTRY_TEXTS_MAX;
+            }
+        }
+        self.bytes = value.as_ref().map(Bytes::len);
+        self.value = value.as_ref().map(short);
+        self.is_cut |= is_cut;
+    }
+}
+
+/// The type of a key whose first part is this one.
+pub(crate) fn type_name(keyspace: &Keyspace, part: &Part) -> &'static str {
+    let is_redis = keyspace.merge == MergePolicy::Redis;
+    match KeyType::of(part) {
+        Some(KeyType::String) | None if is_redis => "string",
+        Some(KeyType::String) if *part == Part::Counter => "counter",
+        Some(KeyType::String) | None => "value",
+        Some(KeyType::Hash) if is_redis => "hash",
+        Some(KeyType::Hash) => "map",
+        Some(KeyType::Set) => "set",
+        Some(KeyType::SortedSet) => "zset",
+        Some(KeyType::List) => "list",
+        Some(KeyType::Stream) => "stream",
+    }
+}
+
+/// What clients read of a part.
+fn content(found: &InspectedPart, keyspace: &Keyspace) -> Option<Content> {
+    let written = found.version.as_ref().and_then(|it| it.value.clone());
+    let added = found.shares.values().copied().reduce(|a, b| a + b);
+    if keyspace.merge == MergePolicy::Redis {
+        let shown = Shown::Object {
+            written,
+            added,
+            expires: None,
+        };
+        let record = RecordKey::new(Bytes::new(), found.part.clone());
+        return sterna_evaluator::line_of(&record, shown)?
+            .content()
+            .cloned();
+    }
+    Some(match found.part.clone() {
+        Part::Value => Content::Value(written?),
+        Part::Counter => Content::Counter(added?),
+        Part::Field(name) => Content::Field(name, written?),
+        Part::FieldCounter(name) => Content::FieldCounter(name, added?),
+        Part::Member(name) => Content::Member(name),
+        Part::Clear(_)
+        | Part::Conflict(_)
+        | Part::Expiry
+        | Part::AddedScore(_)
+        | Part::Score(_)
+        | Part::Item(_) => return None,
+    })
+}
+
+/// At most so many bytes. Text stays text: it is not cut inside a character.
+fn beginning(text: &Bytes, bytes_max: usize) -> Bytes {
+    if text.len() <= bytes_max {
+        return text.clone();
+    }
+    let cut = text.slice(..bytes_max);
+    match std::str::from_utf8(&cut) {
+        Err(error) if error.error_len().is_none() => cut.slice(..error.valid_up_to()),
+        Ok(_) | Err(_) => cut,
+    }
+}
+
+fn time(at: Wall) -> String {
+    Utc(at).to_string()
+}

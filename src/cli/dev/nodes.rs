@@ -1,0 +1,189 @@
+//! Starts and stops the nodes of `sterna dev`, as the topology and the playground demand.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sterna_core::{FIRST_LEVEL, NodeId};
+use tokio::net::UdpSocket;
+use tokio::time::Instant;
+
+use crate::api::Connections;
+use crate::cli::ServerError;
+use crate::cli::cert::now;
+use crate::cli::cluster::{NodeOptions, lock, start};
+use crate::http::{AllowedHosts, NodeOrder, Options, Playground};
+use crate::net::wan::Wan;
+use crate::net::{Identity, PeerName, Pem, make_node};
+use crate::node::{RunningNode, StartMode, store_revision};
+use crate::placement::{Revision, Topology};
+use crate::storage::{CacheSize, DataDir};
+
+/// How long certificates are valid. Every start makes new ones.
+const CERTIFICATE_DAYS: u32 = 30;
+
+/// The port of a stopped node is free after this time.
+const RELEASED_WITHIN: Duration = Duration::from_secs(10);
+
+/// What the nodes of this process share.
+pub(super) struct DevCluster {
+    pub(super) ca: Pem,
+    pub(super) wan: Wan,
+    pub(super) connections: Connections,
+    pub(super) allowed_hosts: AllowedHosts,
+    pub(super) file: Arc<Topology>,
+    pub(super) port_offset: u16,
+    pub(super) mode: StartMode,
+    /// The directory with those of the nodes, which have locks of their own.
+    pub(super) data: DataDir,
+    pub(super) playground: Arc<Playground>,
+    /// The nodes that the playground has stopped, with their names.
+    pub(super) stopped: BTreeMap<NodeId, String>,
+}
+
+impl DevCluster {
+    /// Renames the data directory of a removed node. If it is added again, it must start with an empty one.
+    fn set_aside(&self, node: &str) -> io::Result<()> {
+        let data = self.data.path();
+        let removed = data.join(format!("{node}.removed"));
+        if removed.exists() {
+            std::fs::remove_dir_all(&removed)?;
+        }
+        std::fs::rename(data.join(node), removed)
+    }
+
+    /// Starts or stops nodes for the playground. A node that cannot start stays stopped.
+    pub(super) async fn obey(
+        &mut self,
+        order: NodeOrder,
+        (topology, revision): (&Arc<Topology>, &Revision),
+        nodes: &mut Vec<RunningNode>,
+    ) {
+        let named = order.nodes.iter().filter_map(|node| topology.node(*node));
+        let mut result = Ok(());
+        if order.should_run {
+            for node in named.clone() {
+                if self.stopped.remove(&node.id).is_some() {
+                    released(node.peer_listen()).await;
+                }
+            }
+            result = self.follow(topology, revision, nodes).await;
+        } else {
+            let is_named = |node: &mut RunningNode| order.nodes.contains(&node.handle().node());
+            let stopping: Vec<RunningNode> = nodes.extract_if(.., is_named).collect();
+            self.publish(nodes);
+            join_all(stopping.into_iter().map(RunningNode::stop)).await;
+        }
+        let stopped = named.filter(|node| self.playground.node(node.id).is_none());
+        let stopped: Vec<_> = stopped.map(|node| (node.id, node.name.clone())).collect();
+        self.stopped.extend(stopped);
+        // The client may have left.
+        _ = order.done.send(result.map_err(|error| error.to_string()));
+    }
+
+    fn publish(&self, nodes: &[RunningNode]) {
+        self.playground
+            .set_nodes(nodes.iter().map(RunningNode::handle));
+    }
+
+    /// Starts the nodes that the topology has and `nodes` lacks, unless the playground has stopped them. Stops those that it no longer
+    /// has.
+    pub(super) async fn follow(
+        &mut self,
+        topology: &Arc<Topology>,
+        revision: &Revision,
+        nodes: &mut Vec<RunningNode>,
+    ) -> Result<(), ServerError> {
+        // A node may have been removed and added again since the last call. It still has the revision before its removal.
+        let is_removed = |node: &mut RunningNode| {
+            let handle = node.handle();
+            let has_returned = handle.is_removed() && handle.revision().epoch < revision.epoch;
+            has_returned || topology.node(handle.node()).is_none()
+        };
+        let removed: Vec<RunningNode> = nodes.extract_if(.., is_removed).collect();
+        self.publish(nodes);
+        let gone = self
+            .stopped
+            .extract_if(.., |node, _| topology.node(*node).is_none());
+        let mut names: Vec<String> = gone.map(|(_, name)| name).collect();
+        for node in removed {
+            let name = node.handle().name();
+            let before = node.handle().topology();
+            node.stop().await;
+            if let Some(node) = before.node_named(&name) {
+                released(node.peer_listen()).await;
+            }
+            names.push(name);
+        }
+        for name in names {
+            self.set_aside(&name)
+                .map_err(ServerError::file("rename the data of", Path::new(&name)))?;
+        }
+        let mut starting = Vec::new();
+        for region in &topology.regions {
+            for node in &region.nodes {
+                let mut running = nodes.iter().map(RunningNode::handle);
+                if running.any(|running| running.node() == node.id)
+                    || self.stopped.contains_key(&node.id)
+                {
+                    continue;
+                }
+                let name = PeerName {
+                    cluster: topology.cluster.clone(),
+                    region: region.name.clone(),
+                    node: node.name.clone(),
+                };
+                let data = lock(&self.data.path().join(&node.name))?;
+                if revision.epoch == 0 && revision.level > FIRST_LEVEL {
+                    // Nobody else stores the level before the first change.
+                    store_revision(data.path(), revision)
+                        .map_err(ServerError::file("write to", data.path()))?;
+                }
+                let options = NodeOptions {
+                    topology,
+                    revision,
+                    file: &self.file,
+                    port_offset: self.port_offset,
+                    data,
+                    cache: CacheSize::DEFAULT.shared_by(topology.nodes().count()),
+                    mode: self.mode,
+                    identity: identity(&self.ca, &name)?,
+                    server: Options {
+                        connections: self.connections.clone(),
+                        allowed_hosts: self.allowed_hosts.clone(),
+                        playground: Some(Arc::clone(&self.playground)),
+                        ..Options::default()
+                    },
+                    wan: Some(&self.wan),
+                };
+                starting.push(start(region, node, options));
+            }
+        }
+        let mut result = Ok(());
+        for started in join_all(starting).await {
+            result = result.and(started.map(|node| nodes.push(node)));
+        }
+        self.publish(nodes);
+        result
+    }
+}
+
+/// Waits until the port of a stopped node is free. QUIC keeps it for a moment, to tell the peers.
+async fn released(address: &str) {
+    let began = Instant::now();
+    while UdpSocket::bind(address).await.is_err() && began.elapsed() < RELEASED_WITHIN {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+fn identity(ca: &Pem, name: &PeerName) -> Result<Identity, ServerError> {
+    let pem = make_node(now(), ca, name, CERTIFICATE_DAYS)?;
+    Ok(Identity::from_pem(
+        &ca.certificate,
+        &pem.certificate,
+        &pem.key,
+    )?)
+}

@@ -1,0 +1,256 @@
+//! All that one key has, of any type and in any kind of keyspace, with the writes behind it. Since level 7.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3Default;
+
+use crate::part::stored_key;
+use crate::record::{Clear, Record, Sum, Version};
+use crate::store::{ColumnFamily, Span, StoreError};
+use crate::{
+    Collection, DIGEST_LEAVES, KeyspaceKind, Part, PartitionId, Read, RecordKey, RegionId,
+    Timestamp, Token, Wall, codec,
+};
+
+use super::feed::register_and_counter;
+use super::key_view::{KeyTime, KeyType, KeyView, wall};
+use super::read::clear_of;
+use super::{entries, load_digest, read_record};
+
+/// The most records that are read. A record counts once more for each [`RECORD_BYTES`].
+const RECORDS_MAX: usize = 5_000;
+/// See [`RECORDS_MAX`].
+const RECORD_BYTES: usize = 4 << 10;
+/// The most parts in an answer.
+const PARTS_MAX: usize = 100;
+/// The most conflicts in an answer.
+const CONFLICTS_MAX: usize = 10;
+/// Values are cut to this length. It has room for the beginning of a long name, which is stored in the value.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+
+/// What a replica has of a key.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Inspection {
+    /// The first parts that clients see. Each sibling is one, the latest first.
+    pub parts: Vec<InspectedPart>,
+    /// The number of all parts. Without a `hash`, there may be more.
+    pub size: u64,
+    /// The first kept versions that lost to concurrent ones.
+    pub conflicts: Vec<InspectedVersion>,
+    /// When a key of a `redis` keyspace expires.
+    pub expires: Option<Wall>,
+    /// The hash of all parts and their writes. `None` if the key is too large to read at once.
+    pub hash: Option<u128>,
+    /// The leaf of the Merkle tree that has the key. If two regions have the same, they agree on a key of any size.
+    pub leaf: u128,
+}
+
+/// A value, counter, member, field or item. In a `redis` keyspace, clients see the sum of a version and what was added to it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct InspectedPart {
+    /// Which one.
+    pub part: Part,
+    /// What was written.
+    pub version: Option<InspectedVersion>,
+    /// What each region has added.
+    pub shares: BTreeMap<RegionId, i128>,
+}
+
+/// A write, with the beginning of its value.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct InspectedVersion {
+    /// The beginning of the value. `None` for a delete.
+    pub value: Option<Bytes>,
+    /// The length of the whole value.
+    pub bytes: usize,
+    /// When it was written.
+    pub timestamp: Timestamp,
+    /// Where it was written.
+    pub region: RegionId,
+    /// When it expires.
+    pub expires: Option<Wall>,
+}
+
+/// Reads a key of a partition, of `partitions` in its keyspace.
+pub fn inspect(
+    (partition, partitions): (PartitionId, u16),
+    key: &Bytes,
+    time: KeyTime,
+    store: &impl Read,
+) -> Result<Inspection, StoreError> {
+    let mut filter = Filter::open(partition, key, time, store)?;
+    let is_redis = filter.view.is_some();
+    let mut found = Inspection::default();
+    let (mut hash, mut cost, mut is_whole) = (Xxh3Default::new(), 0, true);
+    let (mut first, mut counted) = (Vec::new(), BTreeSet::new());
+    let span = Span::prefix(&stored_key(partition.keyspace, key));
+    let visit = |name: &[u8], record: Record| {
+        if cost >= RECORDS_MAX {
+            is_whole = false;
+            return ControlFlow::Break(());
+        }
+        cost += 1 + (name.len() + record.size()) / RECORD_BYTES;
+        if let Record::Conflict(conflict) = &record
+            && conflict.expires > time.now
+            && found.conflicts.len() < CONFLICTS_MAX
+        {
+            found.conflicts.push(InspectedVersion {
+                expires: Some(conflict.expires),
+                ..InspectedVersion::of(&conflict.loser)
+            });
+        }
+        if let Some(RecordKey { part, .. }) = RecordKey::of_stored(name)
+            && let Some(visible) = filter.visible(&part, record)
+        {
+            // Encoding cannot fail.
+            hash.update(&codec::encode(0, &(&part, &visible)).unwrap_or_default());
+            let siblings = visible.shown_versions(&part).count().max(1);
+            let pair = register_and_counter(&part).filter(|_| is_redis);
+            let part = pair.map_or(part, |(register, _)| register);
+            if counted.insert(part.clone()) {
+                found.size += siblings as u64;
+                first.extend((first.len() < PARTS_MAX).then_some(part));
+            }
+        }
+        ControlFlow::Continue(())
+    };
+    entries(store, ColumnFamily::Records, &span, visit)?;
+    for part in first {
+        found.parts.extend(filter.read(&part, store)?);
+    }
+    found.parts.truncate(PARTS_MAX);
+    let deadline = filter.view.and_then(|view| view.deadline());
+    found.expires = deadline.filter(|_| found.size > 0).map(wall);
+    hash.update(&found.expires.map_or(0, |at| at.0).to_be_bytes());
+    found.hash = is_whole.then(|| hash.digest128());
+    let leaf = Token::of(key).leaf_index(partition.range(partitions).1, DIGEST_LEAVES);
+    found.leaf = load_digest(partition, &(leaf..leaf + 1), store)?.leaf(leaf);
+    Ok(found)
+}
+
+impl InspectedVersion {
+    fn of(version: &Version) -> Self {
+        let value = version.value.as_ref();
+        Self {
+            value: value.map(|value| value.slice(..value.len().min(VALUE_BYTES_MAX))),
+            bytes: value.map_or(0, Bytes::len),
+            timestamp: version.timestamp,
+            region: version.dot.origin.region,
+            expires: version.expires,
+        }
+    }
+}
+
+/// What is left of a record without all that is deleted, cleared or expired.
+#[derive(Default, Serialize)]
+pub(super) struct Visible {
+    /// The latest comes first.
+    versions: Vec<Version>,
+    sums: Vec<Sum>,
+}
+
+impl Visible {
+    /// Clients see all siblings of a value, but only the latest version of a member or field.
+    fn shown_versions(&self, part: &Part) -> impl Iterator<Item = &Version> {
+        let most = if *part == Part::Value { usize::MAX } else { 1 };
+        self.versions.iter().take(most)
+    }
+}
+
+/// Decides what clients see of the records of a key. It must get them in their order, because a Redis key shows its first type.
+pub(super) struct Filter {
+    partition: PartitionId,
+    pub(super) key: Bytes,
+    now: Wall,
+    set: Option<Clear>,
+    map: Option<Clear>,
+    /// Only in a `redis` keyspace.
+    view: Option<KeyView>,
+    key_type: Option<KeyType>,
+}
+
+impl Filter {
+    pub(super) fn open(
+        partition: PartitionId,
+        key: &Bytes,
+        time: KeyTime,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        let keyspace = partition.keyspace;
+        let is_redis = partition.kind() == KeyspaceKind::Redis;
+        let view = is_redis.then(|| KeyView::open(keyspace, key, time, store));
+        Ok(Self {
+            partition,
+            key: key.clone(),
+            now: time.now,
+            set: clear_of(keyspace, key, Collection::Set, store)?,
+            map: clear_of(keyspace, key, Collection::Map, store)?,
+            view: view.transpose()?,
+            key_type: None,
+        })
+    }
+
+    /// `None` if clients see nothing of the record.
+    pub(super) fn visible(&mut self, part: &Part, record: Record) -> Option<Visible> {
+        let key_type = KeyType::of(part)?;
+        let clear = key_type.collection().and_then(|of| match of {
+            Collection::Set => self.set.as_ref(),
+            Collection::Map => self.map.as_ref(),
+        });
+        let has_expired = |mark| self.view.as_ref().is_some_and(|it| it.has_expired(mark));
+        let mut left = Visible::default();
+        match record {
+            Record::Latest(version) if !has_expired(Timestamp::ZERO) => left.versions.push(version),
+            Record::Siblings(siblings) => {
+                let is_cleared = |dot| clear.is_some_and(|clear| clear.covers(dot));
+                left.versions = siblings.versions;
+                left.versions
+                    .retain(|version| !is_cleared(version.dot) && !has_expired(version.mark()));
+            }
+            Record::Counter(sums) => {
+                left.sums = sums;
+                left.sums
+                    .retain(|sum| !sum.is_reset() && !has_expired(sum.mark));
+            }
+            Record::Latest(_) | Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => {}
+        }
+        left.versions.retain(|version| version.is_live(self.now));
+        left.versions
+            .sort_unstable_by_key(|version| std::cmp::Reverse(version.rank()));
+        if left.versions.is_empty() && left.sums.is_empty() {
+            return None;
+        }
+        let is_hidden = self.view.is_some() && *self.key_type.get_or_insert(key_type) != key_type;
+        (!is_hidden).then_some(left)
+    }
+
+    /// Reads a part. In a `redis` keyspace, that includes what was added to it.
+    fn read(&mut self, part: &Part, store: &impl Read) -> Result<Vec<InspectedPart>, StoreError> {
+        let pair = register_and_counter(part).filter(|_| self.view.is_some());
+        let mut both = Visible::default();
+        for part in [part.clone()].into_iter().chain(pair.map(|pair| pair.1)) {
+            let name = RecordKey::new(self.key.clone(), part);
+            let record = read_record(self.partition.keyspace, &name, store)?;
+            if let Some(visible) = record.and_then(|record| self.visible(&name.part, record)) {
+                both.versions.extend(visible.versions);
+                both.sums.extend(visible.sums);
+            }
+        }
+        let mut shares = BTreeMap::new();
+        for sum in &both.sums {
+            *shares.entry(sum.began.origin.region).or_default() += sum.value();
+        }
+        let versions = both.shown_versions(part).map(InspectedVersion::of);
+        let only_added = both.versions.is_empty().then_some(None);
+        let parts = versions.map(Some).chain(only_added);
+        let parts = parts.map(|version| InspectedPart {
+            part: part.clone(),
+            version,
+            shares: shares.clone(),
+        });
+        Ok(parts.collect())
+    }
+}

@@ -1,0 +1,187 @@
+//! Asks every region what it has of one key.
+
+use std::time::Duration;
+
+use axum::http::Uri;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::future::{join_all, select_ok};
+use serde::{Deserialize, Serialize};
+use sterna_core::{KeyspaceId, NodeId, PartitionId, Token};
+use sterna_wire::Blob;
+
+use crate::api::{Caller, KeyCopy, NodeHandle, Preview, check_sizes};
+use crate::http::http_api::HttpApi;
+use crate::http::json::json;
+use crate::http::path::{bad_query, decode, decode_name, parse_database, query_bytes};
+use crate::http::problem::Problem;
+use crate::placement::{MergePolicy, Placement};
+
+use super::agreement::{Agreement, judge};
+
+/// How long a region has to answer.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// If a replica has not answered after this time, the next one is asked, too.
+const NEXT_AFTER: Duration = Duration::from_millis(300);
+/// The time that a replica has for the read.
+const READ_TIME_MAX: Duration = Duration::from_millis(700);
+
+/// Asks a node what its region has of a key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::http) struct KeyQuestion {
+    keyspace: KeyspaceId,
+    /// As it is stored.
+    key: Blob,
+}
+
+#[derive(Serialize)]
+struct Comparison<'a> {
+    key: Blob,
+    agreement: Agreement,
+    regions: Vec<RegionView<'a>>,
+}
+
+#[derive(Serialize)]
+struct RegionView<'a> {
+    region: &'a str,
+    #[serde(flatten)]
+    state: State<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
+enum State<'a> {
+    Answered {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        variant: Option<usize>,
+        #[serde(flatten)]
+        preview: &'a Preview,
+    },
+    NoAnswer {
+        message: String,
+    },
+    NotStored {
+        message: String,
+    },
+}
+
+/// `path` has the keyspace, which the caller may read, and the key.
+pub(in crate::http) async fn compare<N: NodeHandle>(
+    http: &HttpApi<N>,
+    caller: &Caller,
+    path: [&str; 2],
+    uri: &Uri,
+) -> Result<Response, Problem> {
+    let (api, [keyspace, key]) = (&http.api, path);
+    let keyspace = api.keyspace(&decode_name(keyspace)?)?;
+    let key = Bytes::from(decode(key)?.into_owned());
+    caller.check_key(&key)?;
+    check_sizes(&api.topology.limits, &key, 0)?;
+    api.check_inspection_level()?;
+    let mut database = 0;
+    for (name, value) in query_bytes(uri)? {
+        if name != "database" {
+            let message = format!("unknown parameter `{name}`: this route takes database");
+            return Err(bad_query(message));
+        }
+        database = parse_database(&value, keyspace)?;
+    }
+    let (stored, index) = if keyspace.merge == MergePolicy::Redis {
+        let stored = sterna_evaluator::stored_key(database, &key);
+        (stored, PartitionId::ONLY)
+    } else {
+        let index = Token::of(&key).partition_index(api.topology.partitions);
+        (key.clone(), index)
+    };
+    let question = KeyQuestion {
+        keyspace: keyspace.id,
+        key: Blob(stored),
+    };
+    let partition = PartitionId {
+        keyspace: keyspace.id,
+        index,
+    };
+    let placement = Placement::new(&api.topology);
+    let regions = api.topology.regions.iter();
+    let (storing, others): (Vec<_>, Vec<_>) =
+        regions.partition(|region| !placement.replicas(partition, region.id).is_empty());
+    let asked = storing
+        .iter()
+        .map(|region| ask_region(http, placement.replicas(partition, region.id), &question));
+    let answers = join_all(asked).await;
+    let copies: Vec<_> = answers.iter().map(|answer| answer.as_ref().ok()).collect();
+    let (agreement, variants) = judge(&copies, |a, b| a.is_same(b));
+    let answers = storing.iter().zip(&answers).zip(variants);
+    let answers = answers.map(|((region, answer), variant)| RegionView {
+        region: &region.name,
+        state: match answer {
+            Ok(KeyCopy { preview, .. }) => State::Answered { variant, preview },
+            Err(why) => State::NoAnswer {
+                message: format!("{} has not answered: {why}", region.name),
+            },
+        },
+    });
+    let others = others.iter().map(|region| RegionView {
+        region: &region.name,
+        state: State::NotStored {
+            message: format!("{} does not store `{}`", region.name, keyspace.name),
+        },
+    });
+    Ok(json(&Comparison {
+        key: Blob(key),
+        agreement,
+        regions: answers.chain(others).collect(),
+    }))
+}
+
+impl KeyQuestion {
+    /// The answer of a node.
+    pub(in crate::http) async fn answer(&self, node: &impl NodeHandle) -> Result<KeyCopy, String> {
+        let read = KeyCopy::read(node, self.keyspace, self.key.0.clone(), READ_TIME_MAX);
+        Ok(read.await?)
+    }
+}
+
+/// The first answer of any replica. Those that are known to run are asked first, and always in the same order.
+async fn ask_region<N: NodeHandle>(
+    http: &HttpApi<N>,
+    replicas: &[NodeId],
+    question: &KeyQuestion,
+) -> Result<KeyCopy, String> {
+    let (me, peers) = (http.api.node.node(), http.api.node.stats().peers);
+    let runs = |node: NodeId| match &http.settings.playground {
+        Some(playground) => playground.node(node).is_some(),
+        None => node == me || peers.iter().any(|it| it.peer == node && it.is_connected),
+    };
+    let mut replicas = replicas.to_vec();
+    replicas.sort_by_key(|node| (*node != me, !runs(*node)));
+    // Without any of them, only a relay may reach a replica, and none is more likely than another.
+    let running = replicas.iter().filter(|node| runs(**node)).count();
+    let asked = replicas.iter().enumerate().map(|(turn, node)| {
+        Box::pin(async move {
+            let turn = if running > 0 { turn.min(2) } else { 0 };
+            tokio::time::sleep(NEXT_AFTER * u32::try_from(turn).unwrap_or(0)).await;
+            ask_node(http, *node, question).await
+        })
+    });
+    match tokio::time::timeout(WAIT_MAX, select_ok(asked)).await {
+        Ok(answer) => answer.map(|(copy, _)| copy),
+        Err(_elapsed) => Err("it is down, cut off or slow".to_owned()),
+    }
+}
+
+async fn ask_node<N: NodeHandle>(
+    http: &HttpApi<N>,
+    node: NodeId,
+    question: &KeyQuestion,
+) -> Result<KeyCopy, String> {
+    // The nodes of `sterna dev` are in this process. So its user sees both sides of an emulated cut.
+    if let Some(playground) = &http.settings.playground {
+        let node = playground.node(node).ok_or("its nodes are stopped")?;
+        return question.answer(&node).await;
+    }
+    if node == http.api.node.node() {
+        return question.answer(&http.api.node).await;
+    }
+    Err("this node cannot ask it".to_owned())
+}

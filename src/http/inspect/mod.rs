@@ -1,0 +1,8 @@
+//! Keys of all types, for people: a search by prefix, and one key side by side in every region.
+
+mod agreement;
+mod compare;
+mod search;
+
+pub(super) use compare::compare;
+pub(super) use search::search;

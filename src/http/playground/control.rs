@@ -1,0 +1,74 @@
+//! What the nodes of `sterna dev` share with the command that runs them.
+
+use std::collections::BTreeMap;
+
+use sterna_core::NodeId;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::node::Handle;
+
+/// The most orders that wait.
+const ORDERS_MAX: usize = 16;
+
+/// The running nodes of a development cluster, and the switches of its playground.
+#[derive(Debug)]
+pub struct Playground {
+    nodes: watch::Sender<BTreeMap<NodeId, Handle>>,
+    orders: mpsc::Sender<NodeOrder>,
+    load: watch::Sender<bool>,
+}
+
+/// Asks `sterna dev` to start or stop nodes.
+#[derive(Debug)]
+pub(crate) struct NodeOrder {
+    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) should_run: bool,
+    /// Gets the reason if a node has not started.
+    pub(crate) done: oneshot::Sender<Result<(), String>>,
+}
+
+impl Playground {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<NodeOrder>) {
+        let (orders, receiver) = mpsc::channel(ORDERS_MAX);
+        let playground = Self {
+            nodes: watch::Sender::default(),
+            orders,
+            load: watch::Sender::new(false),
+        };
+        (playground, receiver)
+    }
+
+    /// A running node. Do not keep the handle: it keeps the node's port in use.
+    pub(crate) fn node(&self, node: NodeId) -> Option<Handle> {
+        self.nodes.borrow().get(&node).cloned()
+    }
+
+    /// Any running node.
+    pub(crate) fn any_node(&self) -> Option<Handle> {
+        self.nodes.borrow().values().next().cloned()
+    }
+
+    pub(crate) fn set_nodes(&self, running: impl Iterator<Item = Handle>) {
+        let nodes = running.map(|handle| (handle.node(), handle));
+        self.nodes.send_replace(nodes.collect());
+    }
+
+    /// Whether the load should run.
+    pub(crate) fn load(&self) -> &watch::Sender<bool> {
+        &self.load
+    }
+
+    /// Returns when the nodes have started or stopped.
+    pub(super) async fn order(&self, nodes: Vec<NodeId>, should_run: bool) -> Result<(), String> {
+        let (done, result) = oneshot::channel();
+        let order = NodeOrder {
+            nodes,
+            should_run,
+            done,
+        };
+        let busy = |_full| "too many nodes wait to start or stop: try again".to_owned();
+        self.orders.try_send(order).map_err(busy)?;
+        let ended = |_closed| Err("the cluster is stopping".to_owned());
+        result.await.unwrap_or_else(ended)
+    }
+}
