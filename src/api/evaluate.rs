@@ -28,7 +28,7 @@ impl<N: NodeHandle> Api<N> {
         found.ok_or_else(|| {
             let message = match own {
                 Some(own) => format!("the token is for keyspace `{own}`, which is not for Redis clients"),
-                None if !Feature::Redis.is_in(self.node.revision().level) => "the cluster has no keyspace for Redis clients, and its level allows none: type `sterna upgrade finish`".to_owned(),
+                None if !Feature::Redis.is_in(self.node.revision().level) => "the cluster has no keyspace for Redis clients, and its cluster version allows none: type `sterna upgrade finish`".to_owned(),
                 None => "the cluster has no keyspace for Redis clients: add one with merge = \"redis\" to its topology".to_owned(),
             };
             Error::new(ErrorKind::NoKeyspace, message)

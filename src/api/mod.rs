@@ -1,8 +1,9 @@
 //! What every client protocol needs: who may do what, limits, defaults, sessions, memory, rates, audit and metrics.
 //!
 //! A protocol finds out who sends a request ([`Caller`]), checks what that caller may do, turns its options into a
-//! [`RequestContext`], and calls a method of [`Api`]. It gets a result, or an [`Error`] with a stable kind and a text. This
-//! module knows no protocol: texts name options as [`OptionNames`] says.
+//! [`RequestContext`], and calls a method of [`Api`]. It gets a result, or an [`Error`] with a stable kind and a message.
+//! This module reads no request from a socket, and messages name options as [`OptionNames`] says. It does build Redis commands, to
+//! write change records and to serve HTTP below cluster version 7.
 
 mod access;
 mod audit;

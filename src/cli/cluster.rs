@@ -70,7 +70,7 @@ pub(super) fn explain_deferred(
     }
     writeln!(
         out,
-        "the cluster has level {}, so that nodes can go back to an earlier release. Options in {file} that need a higher level, such \
+        "the cluster version is {}, so that nodes can go back to an earlier release. Options in {file} that need a higher one, such \
          as Redis keyspaces, take effect with `sterna upgrade finish`",
         revision.level
     )

@@ -195,7 +195,7 @@ impl Network {
         self.trusted.set_level(level);
         for peer in self.peers.load().present.values() {
             if peer.stats().level.is_some_and(|known| known < level) {
-                peer.disconnect("the level of the cluster was raised");
+                peer.disconnect("the cluster version was raised");
             }
         }
     }

@@ -49,7 +49,7 @@ pub(super) fn common_level(connection: &Connection) -> u16 {
 /// A peer does not know the level of the cluster. Both sides log this.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "the upgrade of the cluster to level {level} is finished, but node `{node}` knows only levels up to {known}: start a later release there"
+    "the upgrade to cluster version {level} is finished, but node `{node}` supports only versions up to {known}: start a later release there"
 )]
 pub(super) struct LevelError {
     node: String,

@@ -207,7 +207,7 @@ impl Handle {
             ),
             (
                 "upgrade_unfinished",
-                "1 while the cluster has a lower level than this node knows: see `sterna upgrade --help`.",
+                "1 while the cluster version is lower than this node supports: see `sterna upgrade --help`.",
                 u64::from(self.revision().level < LEVEL),
             ),
             (

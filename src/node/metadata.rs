@@ -140,7 +140,9 @@ fn nodes_below(topology: &Topology, level: u16, known: &BTreeMap<NodeId, u16>) -
     let nodes = topology.nodes();
     let lacking = nodes.filter_map(|node| match known.get(&node.id) {
         None => Some(format!("`{}` is not connected", node.name)),
-        Some(known) if *known < level => Some(format!("`{}` knows only level {known}", node.name)),
+        Some(known) if *known < level => {
+            Some(format!("`{}` supports only version {known}", node.name))
+        }
         Some(_) => None,
     });
     lacking.collect()
@@ -379,7 +381,7 @@ impl Handle {
             return Ok(());
         }
         Err(ChangeError::Impossible(format!(
-            "all nodes must be connected and know level {level}: {}. Upgrade and start them, or remove what is gone for good \
+            "all nodes must be connected and support cluster version {level}: {}. Upgrade and start them, or remove what is gone for good \
              from the topology",
             lacking.join(", ")
         )))
@@ -411,7 +413,7 @@ mod tests {
         let mut known = BTreeMap::from([(NodeId::of("us-1"), 2), (NodeId::of("us-2"), 1)]);
         assert_eq!(
             nodes_below(&topology, 2, &known),
-            ["`us-2` knows only level 1", "`us-3` is not connected"]
+            ["`us-2` supports only version 1", "`us-3` is not connected"]
         );
         known.extend([(NodeId::of("us-2"), 2), (NodeId::of("us-3"), 3)]);
         assert!(nodes_below(&topology, 2, &known).is_empty());

@@ -76,7 +76,7 @@ impl fmt::Display for NotReady {
                  with a new disk gets its data first"
             ),
             Self::Founding => f.write_str(
-                "the node is new, and is agreeing with the other nodes on the level of the cluster: start all of them",
+                "the node is new, and is agreeing with the other nodes on the cluster version: start all of them",
             ),
             Self::Disk(shortage) => write!(f, "clients' writes are refused: {shortage}"),
             Self::Topology => f.write_str(

@@ -155,7 +155,7 @@ impl Watch {
                     level = file.level,
                     absent = absent.join(", "),
                     "the first write came while nodes are absent that may run an earlier release, so the cluster begins with a lower \
-                     level: when all nodes run, type `sterna upgrade finish`"
+                     cluster version: when all nodes run, type `sterna upgrade finish`"
                 );
                 (file.level, file.level)
             }
@@ -174,10 +174,10 @@ impl Watch {
         match self.handle.parse(&revision) {
             Ok(topology) => {
                 if self.switch_to(revision, topology).await {
-                    tracing::info!(level, "the node has the level of the cluster");
+                    tracing::info!(level, "the node has learned the cluster version");
                 }
             }
-            Err(error) => tracing::error!(level, %error, "cannot use the level of the cluster"),
+            Err(error) => tracing::error!(level, %error, "cannot use the cluster version"),
         }
     }
 

@@ -16,7 +16,7 @@ pub(super) fn without_options_above(level: u16, text: &str) -> Result<String, To
         file: "topology".to_owned(),
         line: 1,
         message: format!(
-            "the cluster has level {level}, and cannot use this file without its newer options ({why}): start it with its earlier \
+            "the cluster version is {level}, so the node cannot use this file without its newer options ({why}): start it with its earlier \
              file, and type `sterna upgrade finish`"
         ),
     };

@@ -56,7 +56,7 @@ fn is_first_level(level: &u16) -> bool {
 pub enum StoredError {
     /// A later release has raised the level.
     #[error(
-        "the cluster has level {0}, but this release knows only levels up to {LEVEL}: start a later release"
+        "the cluster version is {0}, but this release supports only versions up to {LEVEL}: start a later release"
     )]
     Newer(u16),
     /// It has something that only a later release knows.
@@ -236,7 +236,7 @@ impl Revision {
         let next = Topology::parse(file, &text)?;
         if next.level() > self.level {
             return Err(ChangeError::Impossible(format!(
-                "{file} needs level {} (Redis clients need 4, values above 4 MiB need 7), but the cluster has level {}, so that \
+                "{file} needs cluster version {} (Redis clients need 4, values above 4 MiB need 7), but the cluster version is {}, so that \
                  nodes of earlier releases can take part: type `sterna upgrade finish` first",
                 next.level(),
                 self.level
@@ -393,7 +393,7 @@ impl Revision {
         };
         revision.with_entry(ChangeEntry {
             changes: vec![format!(
-                "finish the upgrade from level {} to {level}",
+                "finish the upgrade from cluster version {} to {level}",
                 self.level
             )],
             ..entry
@@ -556,7 +556,7 @@ mod tests {
         let json = format!("{{\"level\":{later},\"surprise\":[]}}");
         let error = Revision::parse(json.as_bytes()).unwrap_err().to_string();
         assert!(
-            error.contains(&format!("has level {later}"))
+            error.contains(&format!("cluster version is {later}"))
                 && error.contains("start a later release"),
             "{error}"
         );

@@ -23,7 +23,7 @@ pub(super) fn current() -> &'static str {
         match hash_program() {
             Ok(hash) => format!("{version}-{hash:016x}"),
             Err(error) => {
-                tracing::warn!(%error, "cannot read this program to identify its build");
+                tracing::warn!(%error, "cannot read this binary to identify its build");
                 version.to_owned()
             }
         }

@@ -72,7 +72,7 @@ pub struct NewTokenArgs {
     /// Allow only this keyspace
     #[arg(long, value_name = "NAME")]
     keyspace: Option<String>,
-    /// Allow only keys that begin with this text
+    /// Allow only keys that begin with this string
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
     /// When it ends, such as 12h or 90d from now [default: never]

@@ -19,7 +19,8 @@ use super::{CommandError, Exit};
 /// Upgrade one node after the other: stop it, and start the new release on the same data. Until all nodes have the new release,
 /// and you finish the upgrade, the cluster uses only what the previous release knows. So each node can go back to it.
 ///
-/// The level is a number that says what a release knows. Each node knows its own level and all lower ones.
+/// The cluster version is a number that says which formats and features the nodes may use. Each release supports all cluster
+/// versions up to its own. JSON calls it `level`.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:
   sterna upgrade status
@@ -34,7 +35,7 @@ pub struct UpgradeArgs {
 /// What to do about an upgrade.
 #[derive(Subcommand, Clone, Debug)]
 pub enum UpgradeAction {
-    /// Show which level each node knows, and that of the cluster; exit code 1 if the upgrade is not finished
+    /// Show the cluster version, and the highest that each node supports; exit code 1 if the upgrade is not finished
     Status {
         /// Print JSON
         #[arg(long)]
@@ -96,7 +97,7 @@ pub(super) fn reminder(status: &Status) -> Option<String> {
     let (level, known) = (status.level?, status.level_known?);
     (level < known).then(|| {
         format!(
-            "the cluster has level {level} of {known}, so that nodes can go back to the previous release: see `sterna upgrade \
+            "the cluster version is {level} of {known}, so that nodes can go back to the previous release: see `sterna upgrade \
              status`"
         )
     })
@@ -136,8 +137,8 @@ impl Levels {
                 state.to_owned(),
             ]
         });
-        write(out, &["node", "region", ">knows level", ""], rows)?;
-        writeln!(out, "\nThe cluster has level {}.", self.cluster)?;
+        write(out, &["node", "region", ">supports version", ""], rows)?;
+        writeln!(out, "\nThe cluster version is {}.", self.cluster)?;
         if !is_finished && can_finish {
             writeln!(
                 out,
@@ -150,7 +151,7 @@ impl Levels {
     async fn finish(self, client: &Client, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let level = self.known;
         if self.cluster >= level {
-            writeln!(out, "the cluster already has level {level}")?;
+            writeln!(out, "the cluster version is already {level}")?;
             return Ok(Exit::Success);
         }
         let epoch = current(client).await?.epoch;
@@ -158,7 +159,7 @@ impl Levels {
         let _: Reply<Value> = client.post_json("/v1/topology", &body).await?;
         writeln!(
             out,
-            "the cluster has level {level}: from now on, no node can go back to an earlier release"
+            "the cluster version is {level}: from now on, no node can go back to an earlier release"
         )?;
         Ok(Exit::Success)
     }
@@ -178,11 +179,11 @@ mod tests {
         let (exit, text) = run_to_exit(&fake, "upgrade status").await.unwrap();
         assert_eq!(exit, Exit::Negative);
         assert!(
-            text.contains("The cluster has level 1") && text.contains("upgrade finish"),
+            text.contains("The cluster version is 1") && text.contains("upgrade finish"),
             "{text}"
         );
         let status = run(&fake, "status").await.unwrap();
-        assert!(status.contains("has level 1 of 2"), "{status}");
+        assert!(status.contains("cluster version is 1 of 2"), "{status}");
         fake.state().levels = Some((2, 2));
         let (exit, text) = run_to_exit(&fake, "upgrade status").await.unwrap();
         assert_eq!(exit, Exit::Success);

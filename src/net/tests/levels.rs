@@ -47,7 +47,7 @@ async fn nodes_that_do_not_know_the_level_of_the_cluster_are_refused() {
         for node in &mut nodes {
             node.disconnected().await;
         }
-        let reason = "the upgrade of the cluster to level 2 is finished";
+        let reason = "the upgrade to cluster version 2 is finished";
         logs.line_with(&format!("reason=\"{reason}")).await;
         logs.line_with(&format!("closed by peer: {reason}")).await;
         assert!(

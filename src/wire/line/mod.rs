@@ -164,7 +164,7 @@ impl Content {
 pub enum LineError {
     /// It has too little, or parts that do not belong together.
     #[error(
-        "the line does not say what its key has: it needs a value, siblings, a counter, a member, or what is deleted"
+        "the change record does not say what its key has: it needs a value, siblings, a counter, a member, or what is deleted"
     )]
     Unclear,
     /// `expires` has this text.
@@ -175,7 +175,7 @@ pub enum LineError {
     Database,
     /// Only keyspaces for Redis clients have what it says.
     #[error(
-        "this line is from a keyspace for Redis clients: write it to one with merge = \"redis\""
+        "this change record is from a keyspace for Redis clients: write it to one with merge = \"redis\""
     )]
     OnlyRedis,
 }

@@ -165,7 +165,7 @@ fn loss(result: &ItemResult, acked: Acked) -> Option<String> {
         return Some("nothing".to_owned());
     };
     let Some(op) = op_of(value) else {
-        return Some("a value of another program".to_owned());
+        return Some("a value of another application".to_owned());
     };
     if op.n < acked.n {
         return Some(format!("write {}", op.n));

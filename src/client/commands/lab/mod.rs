@@ -153,7 +153,7 @@ fn read(dir: &Path) -> Result<Results, CommandError> {
         .map_err(|error| CommandError::usage(format!("{}: {error}", file.display())))?;
     if results.format != FORMAT {
         return Err(CommandError::usage(format!(
-            "{} has format {}, and this program reads {FORMAT}: run the experiment again",
+            "{} has format {}, and this release reads {FORMAT}: run the experiment again",
             file.display(),
             results.format
         )));

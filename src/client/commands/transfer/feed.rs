@@ -204,7 +204,7 @@ pub(super) fn check_feed_level(status: &Status) -> Result<(), CommandError> {
     // A node that is not ready may be about to learn a higher level.
     match status.level.filter(|_| status.ready) {
         Some(level) if !Feature::Feed.is_in(level) => Err(CommandError::usage(format!(
-            "this command needs the change feed of level {}, but the cluster has level {level}, so that nodes of earlier releases can \
+            "this command needs the change feed of cluster version {}, but the cluster version is {level}, so that nodes of earlier releases can \
              take part. If all nodes run this release, type `sterna upgrade finish`",
             Feature::Feed.level()
         ))),

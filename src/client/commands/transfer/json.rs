@@ -414,7 +414,7 @@ fn key(path: &str, value: &RawValue) -> Result<Bytes, String> {
         Some(inner) => format!(": give --key {}", shell_word(&format!("{path}.{inner}"))),
         None => String::new(),
     };
-    Err(format!("the key is no text or number, but {text}{hint}"))
+    Err(format!("the key is no string or number, but {text}{hint}"))
 }
 
 /// The bytes of a field `$binary`, as mongoexport writes it.

@@ -359,8 +359,8 @@ mod tests {
             r#"ndjson k v => {"k":"a\u00e9","v":{"b64":"QUI="}} => 1 aé=AB"#,
             r#"ndjson k v => {"k":{"b64":"QUI="},"v":{"b64":"","x":1}} => 1 AB={"b64":"","x":1}"#,
             r#"ndjson k v => {"k":"b","v":"\ud800"} => 1 ! "#,
-            r#"ndjson k v => {"k":true,"v":1} => 1 ! the key is no text or number"#,
-            "ndjson _id _id => {\"_id\":1}\n{\"_id\":{\"$oid\":\"5f\"}} => 1 1=1 => 2 ! the key is no text or number, but \
+            r#"ndjson k v => {"k":true,"v":1} => 1 ! the key is no string or number"#,
+            "ndjson _id _id => {\"_id\":1}\n{\"_id\":{\"$oid\":\"5f\"}} => 1 1=1 => 2 ! the key is no string or number, but \
              {\"$oid\":\"5f\"}: give --key '_id.$oid'",
             r#"ndjson k v => {"k":"b","v":{"b64":"%"}} => 1 b={"b64":"%"}"#,
             r#"ndjson k v => {"k":"b"} => 1 ! no field `v`"#,
@@ -443,7 +443,7 @@ mod tests {
     fn almost_the_right_format_is_refused_with_what_to_type() {
         let other = "has no column `id`: its columns are separated otherwise: give --format";
         check_all(&[
-            "ndjson _id => {\"_id\":{\"$oid\":\"5f\"}} => ! FILE needs another option: the key is no text or number, but {\"$oid\":\"5f\"}: \
+            "ndjson _id => {\"_id\":{\"$oid\":\"5f\"}} => ! FILE needs another option: the key is no string or number, but {\"$oid\":\"5f\"}: \
              give --key '_id.$oid'",
             "ndjson id => id;t\n1;a => ! FILE is not JSON: its columns are separated otherwise: give --format csv --d",
             &format!("csv id => id;t\n1;a => ! FILE {other} csv --delimiter ';'"),

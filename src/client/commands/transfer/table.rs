@@ -200,7 +200,7 @@ impl Table {
                 io::ErrorKind::InvalidInput,
                 format!(
                     "line {line} has `\\N`, which is NULL where backslashes begin escapes: give --escapes backslash if psql, \
-                     mysqldump or a similar program wrote the file, or --escapes none to store backslashes as they are"
+                     mysqldump or a similar tool wrote the file, or --escapes none to store backslashes as they are"
                 ),
             )),
             Some(_) | None => Ok(()),
@@ -214,7 +214,7 @@ impl Table {
         if let Some((line, text)) = found.and_then(|found| found.escape.as_ref()) {
             let text: String = text.chars().take(SHOWN_MAX).collect();
             notes.add(&format!(
-                "backslashes were stored as they are, such as `{text}` in line {line}. If psql, mysqldump or a similar program \
+                "backslashes were stored as they are, such as `{text}` in line {line}. If psql, mysqldump or a similar tool \
                  wrote the file, import it again with --escapes backslash"
             ));
         }

@@ -24,7 +24,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Print what changes in a keyspace, as it changes.
 ///
-/// Each line is a JSON object with what a part of a key has now: its value, counter, a member or a field. If a key changes
+/// Each line is a change record in JSON: the current state of a value, a counter, a member or a field. If a key changes
 /// quickly, only its last state may be printed. Values that expire print nothing: their lines have `expires`.
 ///
 /// The command waits until nodes are back, and goes on in another region if its own is down. The exit code is 1 if it was away
@@ -55,7 +55,7 @@ pub struct WatchArgs {
     /// Keep the position in this file, and go on from there the next time. After a crash, some lines may come again
     #[arg(long, value_name = "FILE")]
     position_file: Option<PathBuf>,
-    /// Print only keys that begin with this text
+    /// Print only keys that begin with this string
     #[arg(
         long,
         default_value = "",

@@ -17,7 +17,7 @@ pub(super) struct SelectionArgs {
     /// Make only this key as it was, of all types. What it has now is deleted. May be repeated
     #[arg(long, group = "some", value_name = "KEY")]
     key: Vec<String>,
-    /// Make only the keys that begin with this text as they were. Those that the backup lacks are deleted
+    /// Make only the keys that begin with this string as they were. Those that the backup lacks are deleted
     #[arg(long, group = "some", value_parser = clap::builder::NonEmptyStringValueParser::new(), value_name = "TEXT")]
     prefix: Option<String>,
     /// The database of Redis clients that has these keys [default: 0]

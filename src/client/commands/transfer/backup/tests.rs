@@ -211,7 +211,7 @@ async fn commands_that_need_the_feed_refuse_a_lower_level_at_once() {
         let ended = tokio::time::timeout(Duration::from_secs(10), setup.run(line)).await;
         let output = ended.expect(line);
         assert!(
-            output.contains("has level 4") && output.contains("`sterna upgrade finish`"),
+            output.contains("cluster version is 4") && output.contains("`sterna upgrade finish`"),
             "{line}: {output}"
         );
     }
