@@ -7,6 +7,8 @@ mod access;
 mod command;
 #[path = "cli/edges.rs"]
 mod edges;
+#[path = "cli/guide.rs"]
+mod guide;
 #[path = "cli/key_comparison.rs"]
 mod key_comparison;
 #[path = "cli/monitoring.rs"]

@@ -194,15 +194,60 @@ fn no_test_is_ignored() {
     check(&lines_with(&all, "#[ignore", |_| false));
 }
 
+fn documents() -> Vec<String> {
+    let folders = ["docs", "deploy", "examples"].map(|folder| files(folder, "md"));
+    let top = ["ARCHITECTURE.md", "CONTRIBUTING.md", "README.md"].map(str::to_owned);
+    [folders.concat(), top.to_vec()].concat()
+}
+
 #[test]
 fn documents_name_paths_that_exist() {
-    let mut documents = files("docs", "md");
-    documents.extend(["ARCHITECTURE.md", "README.md"].map(str::to_owned));
     let mut wrong = Vec::new();
-    for document in documents.iter().filter(|path| root().join(path).exists()) {
-        for (line, path) in names_paths(&read(document)) {
+    for document in documents() {
+        for (line, path) in names_paths(&read(&document)) {
             if !root().join(&path).exists() {
                 wrong.push(format!("{document}:{line}: `{path}` does not exist"));
+            }
+        }
+    }
+    check(&wrong);
+}
+
+/// The anchors that GitHub gives to the headings of a document.
+fn anchors(document: &str) -> Vec<String> {
+    let prose = document.split("```").step_by(2).flat_map(str::lines);
+    prose
+        .filter(|line| line.starts_with('#'))
+        .map(|line| {
+            let mut title = line.trim_start_matches(['#', ' ']).to_lowercase();
+            title.retain(|c| c.is_alphanumeric() || " -_".contains(c));
+            title.replace(' ', "-")
+        })
+        .collect()
+}
+
+#[test]
+fn links_lead_to_files_and_headings_that_exist() {
+    let mut wrong = Vec::new();
+    for document in documents() {
+        let text = read(&document);
+        let prose = text.split("```").step_by(2);
+        let links = prose.flat_map(|text| text.split("](").skip(1));
+        let links = links.filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let mut path = root().join(&document);
+            if !file.is_empty() {
+                path.set_file_name(file);
+            }
+            let has_anchor = |text: String| anchors(&text).iter().any(|found| found == anchor);
+            let exists = if anchor.is_empty() {
+                path.exists()
+            } else {
+                std::fs::read_to_string(path).is_ok_and(has_anchor)
+            };
+            if !exists {
+                wrong.push(format!("{document}: `{link}` leads nowhere"));
             }
         }
     }
