@@ -25,9 +25,9 @@ use super::ready::DiskShortage;
 const EVENTS_PER_TURN_MAX: usize = 512;
 /// Between two updates of the view for status and metrics.
 const VIEW_EVERY: Duration = Duration::from_millis(200);
-/// If one batch takes longer, the disk is slow, and other nodes should lead.
+/// If the store makes no progress for longer, the disk is slow, and other nodes should lead.
 const SLOW: Duration = Duration::from_millis(500);
-/// If one batch takes longer, the disk hangs, and the process ends.
+/// After so long, the disk hangs, and the process ends.
 const HUNG: Duration = sterna_core::evaluation::WRITER_TIME_MAX;
 /// The same for a checkpoint, which may have to wait until the engine has merged tables.
 const CHECKPOINT_HUNG: Duration = Duration::from_mins(5);

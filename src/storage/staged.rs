@@ -6,6 +6,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use sterna_core::{ColumnFamily, Read, Span, Store, StoreError, Visit};
+use tokio::time::Instant;
+
+use super::watchdog::BusySince;
+
+/// So many changes are progress. A large command is no slow disk, and takes as long on every replica.
+pub(super) const CHANGES_PER_STEP: usize = 1024;
 
 /// Changes by space and name; `None` deletes.
 pub(super) type Batch = BTreeMap<ColumnFamily, BTreeMap<Vec<u8>, Option<Bytes>>>;
@@ -19,15 +25,20 @@ pub(super) struct StagedStore<'a, S> {
     base: &'a S,
     /// The last values that were read from it. Who changes a value has usually just read it, and needs it again.
     last_read: RefCell<[Option<Found>; 3]>,
+    /// Begins again after each [`CHANGES_PER_STEP`].
+    busy: &'a BusySince,
+    changes: usize,
     /// The batch.
     pub(super) batch: Batch,
 }
 
 impl<'a, S> StagedStore<'a, S> {
-    pub(super) fn new(base: &'a S) -> Self {
+    pub(super) fn new(base: &'a S, busy: &'a BusySince) -> Self {
         Self {
             base,
             last_read: RefCell::default(),
+            busy,
+            changes: 0,
             batch: Batch::new(),
         }
     }
@@ -69,6 +80,10 @@ impl<S: Read> Read for StagedStore<'_, S> {
 impl<S: Read> Store for StagedStore<'_, S> {
     fn set(&mut self, space: ColumnFamily, name: Vec<u8>, value: Option<Bytes>) {
         self.batch.entry(space).or_default().insert(name, value);
+        self.changes += 1;
+        if self.changes.is_multiple_of(CHANGES_PER_STEP) {
+            self.busy.set(Some(Instant::now()));
+        }
     }
 }
 

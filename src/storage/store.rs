@@ -301,7 +301,7 @@ impl Store {
         _ = self.requests.send(request);
     }
 
-    /// How long the writer or the write-ahead log has been busy with its current work. A wait for a checkpoint makes the disk slow, but
+    /// How long the writer or the write-ahead log has been busy without progress. A wait for a checkpoint makes the disk slow, but
     /// does not mean that it hangs: it counts as at most [`evaluation::WRITER_TIME_MAX`].
     pub fn busy_for(&self) -> Duration {
         self.shared.watchdog.busy_for(Instant::now())

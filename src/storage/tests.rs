@@ -21,10 +21,10 @@ use tokio::time::Instant;
 
 use super::engine::Engine;
 use super::open::StoreFiles;
-use super::staged::StagedStore;
+use super::staged::{CHANGES_PER_STEP, StagedStore};
 use super::tail::Tail;
 use super::wal::{FILE_BYTES_FULL, Wal};
-use super::watchdog::merge_calls;
+use super::watchdog::{Watchdog, merge_calls};
 use super::{CacheSize, DataDir, Error, Store, StoreOptions, WhenDamaged, journal};
 
 proptest! {
@@ -42,7 +42,8 @@ proptest! {
         for (name, value) in &all {
             base.set(ColumnFamily::Records, name.clone(), Some(value.clone()));
         }
-        let mut staged = StagedStore::new(&base);
+        let watchdog = Watchdog::default();
+        let mut staged = StagedStore::new(&base, &watchdog.writer);
         for (name, change) in changes {
             staged.set(ColumnFamily::Records, vec![name], change.map(value));
             match change {
@@ -166,6 +167,19 @@ fn options(when_damaged: WhenDamaged) -> StoreOptions {
 }
 
 /// The engine's worker cannot write tables for a while, as during a long merge.
+#[test]
+fn a_writer_that_gets_on_with_a_large_batch_is_not_slow() {
+    let (base, watchdog) = (Memory::default(), Watchdog::default());
+    let long_ago = Instant::now() - WRITER_TIME_MAX;
+    watchdog.writer.set(Some(long_ago));
+    let mut staged = StagedStore::new(&base, &watchdog.writer);
+    for number in 0..CHANGES_PER_STEP {
+        assert!(watchdog.busy_for(Instant::now()) >= WRITER_TIME_MAX);
+        staged.set(ColumnFamily::Records, number.to_be_bytes().into(), None);
+    }
+    assert!(watchdog.busy_for(Instant::now()) < WRITER_TIME_MAX);
+}
+
 #[test]
 fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
     let directory = tempfile::tempdir().unwrap();

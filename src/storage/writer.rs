@@ -124,7 +124,7 @@ impl WriterThread {
 
     fn write(&mut self, work: Vec<StoreOp>) -> Result<(), Error> {
         let committed = self.shared.published.load();
-        let mut staged = StagedStore::new(&*committed);
+        let mut staged = StagedStore::new(&*committed, &self.shared.watchdog.writer);
         let applied = self.applier.stage(work, &mut staged)?;
         self.commit(staged.batch);
         drop(committed);
@@ -140,12 +140,10 @@ impl WriterThread {
         let mut is_done = false;
         while !is_done {
             let committed = self.shared.published.load();
-            let mut staged = StagedStore::new(&*committed);
+            let mut staged = StagedStore::new(&*committed, &self.shared.watchdog.writer);
             is_done = self.applier.clear(partition, &mut staged)?;
             self.commit(staged.batch);
             self.make_room();
-            // Start the busy time again: its limits are for a single batch.
-            self.shared.watchdog.writer.set(Some(Instant::now()));
         }
         Ok(())
     }
