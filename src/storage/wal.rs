@@ -35,8 +35,8 @@ const PREALLOCATED_BYTES: usize = 256 << 10;
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 /// With more old files than this, the log entries that still need the oldest file are written again.
 const OLD_FILES_MAX: usize = 16;
-/// If the logs are larger together, they are not written again to free old files.
-const REWRITTEN_BYTES_MAX: usize = 4 << 20;
+/// Logs are small if they fit so many times into a file. Small logs keep no old files: they are written again.
+const SMALL_LOGS_PER_FILE: u64 = 8;
 /// An old file that will be reused. Its blocks are already allocated.
 const SPARE: &str = "spare";
 
@@ -255,8 +255,7 @@ impl Wal {
         }
         self.sync(&bytes)?;
         self.release_files().map_err(write_error)?;
-        while self.old_files.len() > OLD_FILES_MAX {
-            self.rewrite_oldest()?;
+        while self.old_files.len() > 1 && self.rewrite_oldest()? {
             self.release_files().map_err(write_error)?;
         }
         Ok(())
@@ -274,17 +273,33 @@ impl Wal {
         self.begin_file(end)
     }
 
-    /// Writes the logs again that still need the oldest file. Each is synced separately, so that no sync takes long.
-    fn rewrite_oldest(&mut self) -> Result<(), Error> {
-        let Some((_, oldest)) = self.old_files.front() else {
-            return Ok(());
-        };
-        let needed = oldest.iter().filter(|entry| self.is_needed(*entry));
+    /// Writes the logs again that still need the oldest file, if they are small or there are too many files. Returns whether it has.
+    fn rewrite_oldest(&mut self) -> Result<bool, Error> {
+        let oldest = self.old_files.front().into_iter().flat_map(|(_, it)| it);
+        let needed = oldest.filter(|entry| self.is_needed(*entry));
         let partitions: Vec<PartitionId> = needed.map(|(partition, _)| *partition).collect();
-        for partition in partitions {
-            self.rewrite(&[partition])?;
+        if self.are_small(&partitions) {
+            self.rewrite(&partitions)?;
+        } else if self.old_files.len() > OLD_FILES_MAX {
+            // Each is synced separately, so that no sync takes long.
+            for partition in partitions {
+                self.rewrite(&[partition])?;
+            }
+        } else {
+            return Ok(false);
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Whether it costs little to write these logs again.
+    fn are_small(&self, partitions: &[PartitionId]) -> bool {
+        let bytes = |entry: &Entry| match &entry.payload {
+            Payload::Command(command) => command.len() as u64,
+            Payload::Noop | Payload::Membership(_) => 0,
+        };
+        let logs = partitions.iter().filter_map(|it| self.groups.get(it));
+        let bytes: u64 = logs.flat_map(|saved| &saved.entries).map(bytes).sum();
+        bytes <= self.file_bytes_full / SMALL_LOGS_PER_FILE
     }
 
     /// Writes some logs again, so that they need no old file.
@@ -315,18 +330,12 @@ impl Wal {
     /// Removes the spare file. If the logs are small, writes them to a new file and removes all others, too.
     pub(super) fn trim(&mut self) -> Result<(), Error> {
         self.remove_spare().map_err(write_error)?;
-        let bytes = |entry: &Entry| match &entry.payload {
-            Payload::Command(command) => command.len(),
-            Payload::Noop | Payload::Membership(_) => 0,
-        };
-        let entries = self.groups.values().flat_map(|saved| &saved.entries);
-        let needed: usize = entries.map(bytes).sum();
+        let all: Vec<PartitionId> = self.groups.keys().copied().collect();
         let is_short = self.old_files.is_empty() && self.allocated < self.file_bytes_full;
-        if is_short || needed > REWRITTEN_BYTES_MAX {
+        if is_short || !self.are_small(&all) {
             return Ok(());
         }
         self.next_file()?;
-        let all: Vec<PartitionId> = self.groups.keys().copied().collect();
         self.rewrite(&all)?;
         self.release_files().map_err(write_error)?;
         self.remove_spare().map_err(write_error)
@@ -633,7 +642,7 @@ mod tests {
         }
     }
 
-    /// An idle partition needs the oldest file. That must not cause the logs of other partitions to be written again.
+    /// An idle partition needs the oldest file. That must neither keep all files, nor cause the logs of other partitions to be written again.
     #[test]
     fn only_the_log_of_an_idle_partition_is_rewritten() {
         let directory = tempfile::tempdir().unwrap();
@@ -668,6 +677,7 @@ mod tests {
                 ..Persist::default()
             };
             wal.append(vec![(busy, persist)]).unwrap();
+            assert!(wal.old_files.len() <= 3, "{}", wal.old_files.len());
             written += if wal.number == number {
                 wal.length - before
             } else {
@@ -683,8 +693,17 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut wal = open(directory.path()).unwrap();
         append(&mut wal, 100);
-        let saved = wal.groups.values().next().unwrap().clone();
         assert!(wal.old_files.len() > 3);
+        let partition = *wal.groups.keys().next().unwrap();
+        let compaction = Persist {
+            log_start: Some(LogStart {
+                position: Position { term: 1, index: 99 },
+                ..LogStart::default()
+            }),
+            ..Persist::default()
+        };
+        wal.append(vec![(partition, compaction)]).unwrap();
+        let saved = wal.groups[&partition].clone();
         wal.trim().unwrap();
         assert!(wal.old_files.is_empty());
         // The file, and `tail`.
