@@ -4,9 +4,10 @@ use crate::generator::Command;
 use crate::replies::Reply;
 
 pub(crate) fn is_allowed(command: &Command, ours: &Reply, theirs: &Reply) -> bool {
-    // Redis ends the name in this error at a zero byte.
-    let is_unknown = |reply: &Reply| reply.starts_with("ERR unknown subcommand");
-    is_unknown(ours) && is_unknown(theirs)
+    let both_begin = |start| ours.starts_with(start) && theirs.starts_with(start);
+    // Redis ends the name in the first error at a zero byte. In the second, each server names its own setting.
+    both_begin("ERR unknown subcommand")
+        || both_begin("ERR string exceeds maximum allowed size")
         || command
             .rule
             .accepts(&without_negative_zero(ours), &without_negative_zero(theirs))
