@@ -94,7 +94,8 @@ function update(parent, node, child) {
  */
 function set(element, name, value) {
   const isAbsent = value === null || value === undefined || (value === false && !name.startsWith("aria-"));
-  if (name.startsWith("on")) Reflect.set(element, name, value || null);
+  // A handler that returned false would cancel its event.
+  if (name.startsWith("on")) Reflect.set(element, name, typeof value === "function" ? (/** @type {Event} */ event) => void value(event) : null);
   else if (name === "style") Object.assign(element.style, value);
   else if (isAbsent) element.removeAttribute(name);
   else element.setAttribute(name, String(value));

@@ -28,9 +28,10 @@ const PARTS = { map: "fields", hash: "fields", set: "members", zset: "members", 
  * @param {() => void} onChange
  */
 export function keyCard({ access, cluster }, { keyspace, database, key }, onChange) {
+  if (/^(\.|%2e){1,2}$/i.test(key)) return h("div.card", null, failure("A browser cannot ask for the keys `.` and `..`: use `sterna get`."));
   const live = watchKey(`/v1/keys/${keyspace.name}/${key}${database ? `?database=${database}` : ""}`);
   const comparison = live.data;
-  if (!comparison?.regions) return h("div.card", null, pending(live));
+  if (!comparison) return h("div.card", null, pending(live));
   const target = { keyspace, database, key: comparison.key, region: cluster.region, onChange };
   const answers = comparison.regions.filter((copy) => copy.state === "answered");
   const local = access.write ? answers.find((copy) => copy.region === cluster.region) : undefined;
