@@ -11,6 +11,7 @@ use sterna_core::node::{
     RegionView, RequestId, SettledReport, StoreOp, Topic, TopicKind, View,
 };
 use sterna_core::replicate::Settings;
+use sterna_core::state::Size;
 use sterna_core::{
     Consistency, Duration, KeyspaceId, Limits, Memory, NodeId, Outcome, PartitionId, RegionId,
     Request, Time, Unavailable, Wall,
@@ -21,8 +22,8 @@ use tokio::sync::Semaphore;
 use super::node_handle::NodeHandle;
 use crate::net::NetStats;
 use crate::node::{
-    ChangeProgress, MetadataChange, NodeStats, NotReady, PartitionDigest, Subscriber,
-    TopologyChangeError,
+    Answered, ChangeProgress, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats,
+    NotReady, PartitionDigest, Subscriber, TopologyChangeError,
 };
 use crate::placement::{
     ChangeEntry, ChangeError, Keyspace, Listen, MergePolicy, NodeDescriptor, Region, Revision,
@@ -293,6 +294,25 @@ impl NodeHandle for Arc<Fake> {
         None
     }
 
+    async fn keyspace_sizes(&self) -> KeyspaceSizes {
+        let size = Size {
+            keys: 3,
+            bytes: 400,
+        };
+        KeyspaceSizes::from([(KeyspaceId::of("default"), size)])
+    }
+
+    async fn ask(&self, _: NodeId, _: Bytes, _: Duration) -> Result<Answered<Bytes>, NoAnswer> {
+        // As the level in `stats` says.
+        Err(NoAnswer::EarlierRelease)
+    }
+
+    async fn next_question(&self) -> Option<IncomingQuestion> {
+        None
+    }
+
+    fn answer(&self, _: &IncomingQuestion, _: Result<Bytes, String>) {}
+
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
@@ -357,6 +377,7 @@ fn topology(limits: Limits) -> Topology {
     let region = |name: &str, node: &str| Region {
         id: RegionId::of(name),
         name: name.to_owned(),
+        location: None,
         nodes: vec![NodeDescriptor {
             id: NodeId::of(node),
             name: node.to_owned(),

@@ -8,8 +8,8 @@ use sterna_core::node::{Publication, Topic, TopicKind, View};
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, Request, Wall};
 
 use crate::node::{
-    ChangeProgress, Handle, MetadataChange, NodeStats, NotReady, PartitionDigest, Subscriber,
-    TopologyChangeError,
+    Answered, ChangeProgress, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer,
+    NodeStats, NotReady, PartitionDigest, Subscriber, TopologyChangeError,
 };
 use crate::placement::{Revision, Topology};
 use crate::storage::ScrubStats;
@@ -46,6 +46,19 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
     fn scrub(&self) -> ScrubStats;
 
     fn digests(&self) -> impl Future<Output = Arc<Vec<PartitionDigest>>> + Send;
+
+    fn keyspace_sizes(&self) -> impl Future<Output = KeyspaceSizes> + Send;
+
+    fn ask(
+        &self,
+        target: NodeId,
+        question: Bytes,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Answered<Bytes>, NoAnswer>> + Send;
+
+    fn next_question(&self) -> impl Future<Output = Option<IncomingQuestion>> + Send;
+
+    fn answer(&self, question: &IncomingQuestion, answer: Result<Bytes, String>);
 
     fn revision(&self) -> Arc<Revision>;
 
@@ -118,6 +131,27 @@ impl NodeHandle for Handle {
 
     fn digests(&self) -> impl Future<Output = Arc<Vec<PartitionDigest>>> + Send {
         Self::digests(self)
+    }
+
+    fn keyspace_sizes(&self) -> impl Future<Output = KeyspaceSizes> + Send {
+        Self::keyspace_sizes(self)
+    }
+
+    fn ask(
+        &self,
+        target: NodeId,
+        question: Bytes,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Answered<Bytes>, NoAnswer>> + Send {
+        Self::ask(self, target, question, timeout)
+    }
+
+    fn next_question(&self) -> impl Future<Output = Option<IncomingQuestion>> + Send {
+        Self::next_question(self)
+    }
+
+    fn answer(&self, question: &IncomingQuestion, answer: Result<Bytes, String>) {
+        Self::answer(self, question, answer);
     }
 
     fn revision(&self) -> Arc<Revision> {

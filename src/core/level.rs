@@ -57,6 +57,10 @@ pub enum Feature {
     Inspection,
     /// Leaders take typed requests and send typed replies, and may answer a pipeline in parts.
     Tasks,
+    /// Nodes ask each other for what the console shows. This depends on the level of a connection.
+    Inquiries,
+    /// `location` of a region in the topology file.
+    Locations,
 }
 
 impl Feature {
@@ -75,7 +79,9 @@ impl Feature {
             | Self::BoundedSweep
             | Self::LargeValues
             | Self::Inspection
-            | Self::Tasks => 7,
+            | Self::Tasks
+            | Self::Inquiries
+            | Self::Locations => 7,
         }
     }
 

@@ -80,6 +80,7 @@ pub struct Evaluator {
     caches: BTreeMap<PartitionId, Cache>,
     scripts: Scripts,
     sizes: Sizes,
+    expired_keys: u64,
 }
 
 /// Reads a monotonic clock.
@@ -103,6 +104,11 @@ impl Evaluator {
     /// The memory of the keys that it remembers, in bytes.
     pub fn cached_bytes(&self) -> usize {
         self.caches.values().map(Cache::bytes).sum()
+    }
+
+    /// How many expired keys it has deleted.
+    pub fn expired_keys(&self) -> u64 {
+        self.expired_keys
     }
 
     /// Large values that the last batch has given up, so that another thread can free them. Otherwise the next batch does.
@@ -162,6 +168,7 @@ impl Evaluate for Evaluator {
             );
             let stop = match tasks::evaluate(&mut db, &batch, &stopped, began) {
                 Ok(results) => {
+                    self.expired_keys += db.swept_keys() as u64;
                     let evaluation = db.finish(results);
                     self.evict();
                     return Ok(BatchOutcome::Evaluated(evaluation));

@@ -11,6 +11,7 @@ mod changes;
 mod collection;
 mod collection_query;
 mod conflicts;
+mod console;
 mod counter;
 mod cursor;
 mod dev;
@@ -148,10 +149,13 @@ pub(crate) async fn serve<N: NodeHandle>(
         links: options.links,
         playground: options.playground,
     };
-    let service = HttpService::new(HttpApi::new(api, Arc::new(settings)), stop.clone());
+    let http = HttpApi::new(api, Arc::new(settings));
+    let service = Arc::new(HttpService::new(http, stop.clone()));
     let server = HttpServer {
-        service: Arc::new(service),
+        service: Arc::clone(&service),
         limits: options.limits,
     };
-    Listener::new(server, listen, stop).run(listener).await;
+    let for_consoles = stop.run_until_cancelled(console::questions::answer_all(&service));
+    let for_clients = Listener::new(server, listen, stop.clone()).run(listener);
+    tokio::join!(for_clients, for_consoles);
 }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Caller, Client, Entry, Error, ErrorKind, Need, NodeHandle};
 use crate::net::AdminCertificate;
 
+use super::console::page;
 use super::http_api::HttpApi;
 use super::key_request::KeyRequest;
 use super::options::OptionHeaders;
@@ -55,6 +56,11 @@ impl<N: NodeHandle> HttpService<N> {
             current: ArcSwap::from_pointee(Dispatcher::new(http)),
             stop,
         }
+    }
+
+    /// The API with the node's current topology.
+    pub(super) fn http(&self) -> Arc<HttpApi<N>> {
+        Arc::clone(&self.dispatcher().http)
     }
 
     fn dispatcher(&self) -> Arc<Dispatcher<N>> {
@@ -112,7 +118,7 @@ impl<N: NodeHandle> HttpService<N> {
             entry.or_insert_with(|| length.into());
         }
         let headers = response.headers_mut();
-        headers.insert(header::CACHE_CONTROL, NOT_STORED);
+        headers.entry(header::CACHE_CONTROL).or_insert(NOT_STORED);
         let received = unread.drain_or_close(headers).await;
         if self.stop.is_cancelled() {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -198,8 +204,11 @@ impl<N: NodeHandle> Dispatcher<N> {
         request: Request<RequestBody>,
         caller: Caller,
     ) -> Result<Response, Problem> {
-        let options = OptionHeaders::parse(request.method(), request.headers())?;
         let (mut parts, body) = request.into_parts();
+        if let Some(answer) = page::answer(&parts, &caller) {
+            return answer;
+        }
+        let options = OptionHeaders::parse(&parts.method, &parts.headers)?;
         if let Some(path) = KeyPath::parse(parts.uri.path()) {
             if !matches!(caller, Caller::Anybody) {
                 let is_read = [Method::GET, Method::HEAD].contains(&parts.method);

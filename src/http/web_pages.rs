@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, Method, Uri, header};
 
-use crate::api::{Error, ErrorKind};
+use crate::api::{Caller, Error, ErrorKind};
 use crate::placement::Topology;
 
 /// Top-level domains in which nobody can register a name.
@@ -107,6 +107,14 @@ pub(super) fn refuse_page(
     Err(forbidden(format!(
         "a web page of `{origin}` has sent the request: if it reaches this node through a proxy, start the node with `--allow-host {host}`"
     )))
+}
+
+/// Refuses a request that needs no token, if it is for a foreign host name or comes from a foreign page.
+pub(super) fn refuse_foreign(caller: &Caller) -> Result<(), Error> {
+    match caller {
+        Caller::Stranger(why) if why.kind == ErrorKind::Forbidden => Err(Error::clone(why)),
+        Caller::Anybody | Caller::Stranger(_) | Caller::Admin(_) | Caller::Token(..) => Ok(()),
+    }
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {

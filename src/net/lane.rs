@@ -24,7 +24,7 @@ pub enum Lane {
     Changes,
     /// Snapshots, and the answers of anti-entropy.
     Bulk,
-    /// Published messages, and who subscribes to them. Since level 4.
+    /// Published messages, and who subscribes to them. Since level 4. Also inquiries: the event loop handles none of these.
     Published,
 }
 
@@ -72,7 +72,9 @@ impl Lane {
                 RegionMessage::DigestRequest(_) | RegionMessage::DigestResponse(_) => Self::Bulk,
             },
             Message::FetchSnapshot { .. } | Message::Snapshot { .. } => Self::Bulk,
-            Message::Published(_) | Message::Subscribers(_) => Self::Published,
+            Message::Published(_) | Message::Subscribers(_) | Message::Inquiry(_) => {
+                Self::Published
+            }
         }
     }
 }

@@ -233,6 +233,11 @@ impl Network {
         peer.is_some_and(|peer| peer.send(lane, message))
     }
 
+    /// Statistics of one peer.
+    pub fn stats_of(&self, peer: NodeId) -> Option<NetStats> {
+        Some(self.peers.load().present.get(&peer)?.stats())
+    }
+
     /// Statistics of all peers, in order of their ids.
     pub fn stats(&self) -> Vec<NetStats> {
         let peers = self.peers.load();

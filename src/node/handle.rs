@@ -17,9 +17,11 @@ use crate::storage::{ScrubStats, Store};
 
 use super::clock::Clock;
 use super::founding::Founding;
+use super::inquiry::Inquiries;
 use super::latency::{LatencyRecorder, LatencySummary};
 use super::pubsub::PubSub;
 use super::ready::{DiskShortage, NotReady};
+use super::sizes::SizeEstimates;
 
 /// How long a call waits after its deadline for the event loop to answer.
 const GRACE: Duration = Duration::from_secs(1);
@@ -55,6 +57,8 @@ pub(super) struct NodeState {
     pub(super) region_offset: AtomicI64,
     pub(super) network: Network,
     pub(super) pubsub: PubSub,
+    pub(super) inquiries: Inquiries,
+    pub(super) sizes: SizeEstimates,
     pub(super) store: Arc<Store>,
     /// Free bytes of the data directory's file system at the last check.
     pub(super) disk_free: AtomicU64,
@@ -93,6 +97,14 @@ pub struct NodeStats {
     pub values: Vec<(&'static str, &'static str, u64)>,
     /// Statistics of the connection to each other node.
     pub peers: Vec<NetStats>,
+}
+
+impl NodeStats {
+    /// The counter or gauge with this name.
+    pub fn value(&self, name: &str) -> Option<u64> {
+        let found = self.values.iter().find(|(known, ..)| *known == name);
+        found.map(|(.., value)| *value)
+    }
 }
 
 /// Counts a request as in flight until it is dropped.
@@ -225,6 +237,11 @@ impl Handle {
                 "store_queries_total",
                 "Queries answered by the store.",
                 store.queries,
+            ),
+            (
+                "expired_keys_total",
+                "Expired keys of Redis clients that this node has deleted as their leader.",
+                store.expired_keys,
             ),
             (
                 "scrub_running",

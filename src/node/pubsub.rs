@@ -130,6 +130,8 @@ impl NodeState {
             state.deliver(&publication, audience.topics);
         } else if let Message::Subscribers(counts) = message {
             self.pubsub.write().subscriptions.on_counts(from, counts);
+        } else if let Message::Inquiry(inquiry) = message {
+            self.on_inquiry(from, *inquiry);
         }
     }
 }

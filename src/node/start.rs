@@ -23,8 +23,10 @@ use super::disk;
 use super::event_loop::{EventLoop, LoopState};
 use super::founding::{Founding, mark_if_new, report_of};
 use super::handle::{Handle, NodeState};
+use super::inquiry::Inquiries;
 use super::latency::LatencyRecorder;
 use super::pubsub::{self, PubSub};
+use super::sizes::{self, SizeEstimates};
 use super::tasks::Tasks;
 use super::watch;
 
@@ -213,6 +215,8 @@ impl RunningNode {
             region_offset: AtomicI64::new(node.region_offset()),
             network,
             pubsub: PubSub::new(options.node),
+            inquiries: Inquiries::new(),
+            sizes: SizeEstimates::default(),
             store: Arc::new(store),
             disk_free: AtomicU64::new(free.unwrap_or(u64::MAX)),
             view: ArcSwap::from_pointee(node.view(now)),
@@ -251,6 +255,7 @@ impl RunningNode {
         tasks.spawn(watched);
         tasks.spawn(claim_store(options.data.clone(), tasks.stopping()));
         let handle = Handle { shared, calls };
+        tasks.spawn(sizes::run(handle.clone(), tasks.stopping()));
         if options.mode != StartMode::ExportOnly {
             let watched = watch::watch(handle.clone(), data, layouts, tasks.stopping());
             tasks.spawn(watched);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use sterna_core::{Duration, NodeId, RegionId};
 
-use super::{Placement, Topology};
+use super::{Location, Placement, Topology};
 
 /// Describes what has changed, with the old and the new values. `None` if nothing has.
 fn describe<const N: usize>(what: &str, values: [(&str, String, String); N]) -> Option<String> {
@@ -136,8 +136,15 @@ impl Topology {
     pub fn describe_change(&self, next: &Self) -> Vec<String> {
         let mut lines = Vec::new();
         for region in &next.regions {
-            if self.region(region.id).is_none() {
-                lines.push(format!("add region {}", region.name));
+            let text = |location: Option<Location>| {
+                location.map_or_else(|| "none".to_owned(), |at| at.to_string())
+            };
+            match self.region(region.id) {
+                None => lines.push(format!("add region {}", region.name)),
+                Some(old) => lines.extend(describe(
+                    &format!("change region {}", region.name),
+                    [("location", text(old.location), text(region.location))],
+                )),
             }
         }
         for region in &self.regions {

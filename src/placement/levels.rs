@@ -29,6 +29,11 @@ pub(super) fn without_options_above(level: u16, text: &str) -> Result<String, To
     {
         *bytes = most.min(*bytes);
     }
+    if !Feature::Locations.is_in(level) {
+        for region in tables(&mut file, "region") {
+            region.remove("location");
+        }
+    }
     if !Feature::Feed.is_in(level)
         && let Some(Value::Table(limits)) = file.get_mut("limits")
     {

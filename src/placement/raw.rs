@@ -47,6 +47,7 @@ pub(super) struct RawLimits {
 #[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct RawRegion {
     pub(super) name: Spanned<String>,
+    pub(super) location: Option<Spanned<Vec<f64>>>,
     #[serde(default)]
     pub(super) node: Vec<RawNode>,
 }

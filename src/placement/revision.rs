@@ -236,7 +236,7 @@ impl Revision {
         let next = Topology::parse(file, &text)?;
         if next.level() > self.level {
             return Err(ChangeError::Impossible(format!(
-                "{file} needs cluster version {} (Redis clients need 4, values above 4 MiB need 7), but the cluster version is {}, so that \
+                "{file} needs cluster version {} (Redis clients need 4, values above 4 MiB and locations need 7), but the cluster version is {}, so that \
                  nodes of earlier releases can take part: type `sterna upgrade finish` first",
                 next.level(),
                 self.level

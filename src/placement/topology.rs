@@ -7,6 +7,7 @@ use sterna_core::{
 };
 
 use super::check;
+use super::location::Location;
 
 /// A checked, consistent topology.
 #[derive(Clone, PartialEq, Debug)]
@@ -34,6 +35,8 @@ pub struct Region {
     pub id: RegionId,
     /// Its name.
     pub name: String,
+    /// Its location, if the file has one. See [`Region::place`].
+    pub location: Option<Location>,
     /// Its nodes, in the order of the file.
     pub nodes: Vec<NodeDescriptor>,
 }
@@ -211,6 +214,8 @@ impl Topology {
                 .any(|keyspace| keyspace.merge == MergePolicy::Redis);
         if self.limits.value_bytes_max > Limits::EARLIER_VALUE_BYTES_MAX {
             Feature::LargeValues.level()
+        } else if self.regions.iter().any(|region| region.location.is_some()) {
+            Feature::Locations.level()
         } else if self.limits.changes_kept.is_some() {
             Feature::Feed.level()
         } else if has_redis {

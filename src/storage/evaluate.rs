@@ -1,5 +1,6 @@
 //! The thread that evaluates the programs of clients. Scripts may take long, so no other work waits for it.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock, mpsc};
 
 use sterna_core::evaluation::{Batch, Evaluate as _};
@@ -36,6 +37,8 @@ impl EvaluatorThread {
                 .evaluate(partition, number, *batch, &*snapshot)
             {
                 Ok(evaluation) => {
+                    let expired = self.evaluator.expired_keys();
+                    self.shared.counters.expired_keys.store(expired, Relaxed);
                     let result = Input::Evaluated(number, partition, evaluation);
                     self.shared.send(result);
                     self.free_discarded();

@@ -11,7 +11,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use sterna_consensus::Persist;
 use sterna_core::node::{Applier, Input, Query, StoreOp};
-use sterna_core::{Limits, NodeId, PartitionId, StoreError, evaluation};
+use sterna_core::state::{Size, estimate_size};
+use sterna_core::{Limits, NodeId, PartitionId, StoreError, Wall, evaluation};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
@@ -94,6 +95,8 @@ pub struct StoreStats {
     pub sync_micros: u64,
     /// Answered queries.
     pub queries: u64,
+    /// Expired keys of Redis clients that were deleted.
+    pub expired_keys: u64,
     /// The size of the database's tables, without what is still in memory.
     pub bytes: u64,
 }
@@ -106,6 +109,7 @@ pub(super) struct Counters {
     pub(super) syncs: AtomicU64,
     pub(super) sync_micros: AtomicU64,
     pub(super) queries: AtomicU64,
+    pub(super) expired_keys: AtomicU64,
 }
 
 /// The state that all threads share.
@@ -327,8 +331,28 @@ impl Store {
             syncs: counters.syncs.load(Relaxed),
             sync_micros: counters.sync_micros.load(Relaxed),
             queries: counters.queries.load(Relaxed),
+            expired_keys: counters.expired_keys.load(Relaxed),
             bytes: self.shared.published.load().database.disk_space(),
         }
+    }
+
+    /// Estimates the size of a partition from at most `keys_max` keys; blocks.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn estimate_size(
+        &self,
+        partition: PartitionId,
+        keys_max: usize,
+        now: Wall,
+    ) -> Result<Size, StoreError> {
+        let snapshot = self.shared.published.load();
+        estimate_size(
+            (partition, self.shared.partitions),
+            keys_max,
+            now,
+            &*snapshot,
+        )
     }
 
     /// Starts a scrub now unless one is running.

@@ -35,7 +35,7 @@ pub use conflicts::ConflictsArgs;
 pub use counter::CounterArgs;
 pub use error::{CommandError, Exit};
 pub use kv::{DeleteArgs, GetArgs, PutArgs};
-pub use lab::{LabArgs, LabCommand, Rate};
+pub use lab::{LabArgs, LabCommand, PLOT_SCRIPT, PLOT_STYLE, Rate};
 pub use link::LinkArgs;
 pub use ls::LsArgs;
 pub use map::MapArgs;

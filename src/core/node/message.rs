@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_consensus::LogStart;
 
@@ -103,6 +104,32 @@ pub enum Message {
     Subscribers(Vec<(Topic, u32)>),
     /// The level of the sender. `None` if it is new, and asks for that of the receiver. Only between nodes that know level 7.
     Level(Option<LevelReport>),
+    /// A question to a node, or its answer. Only between nodes that know level 7.
+    Inquiry(Box<Inquiry>),
+}
+
+/// A question that one node asks another for its console, or the answer. A third node may relay both.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Inquiry {
+    /// The asking node's number for the question.
+    pub id: u64,
+    /// The node that asks.
+    pub asker: NodeId,
+    /// The node that answers.
+    pub target: NodeId,
+    /// The question or the answer.
+    pub body: InquiryBody,
+}
+
+/// What an [`Inquiry`] carries. Questions and answers are JSON, so that releases can add fields.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum InquiryBody {
+    /// The question.
+    Question(Bytes),
+    /// The answer, or why the target has none.
+    Answer(Result<Bytes, String>),
+    /// The relay cannot reach the target.
+    NoRoute,
 }
 
 /// The level with which a node runs.

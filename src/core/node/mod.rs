@@ -42,7 +42,7 @@ pub use clock::ClockDifferences;
 pub use context::{LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX};
 pub use event::{DiskSpace, Input, Output, Present, Report, RequestId};
 pub use layout::{DiskId, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
-pub use message::{Answer, ConsensusMessages, LevelReport, Message};
+pub use message::{Answer, ConsensusMessages, Inquiry, InquiryBody, LevelReport, Message};
 pub use pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
@@ -459,7 +459,10 @@ impl Node {
                 });
             }
             // These are for [`Subscriptions`].
-            Message::Published(_) | Message::Subscribers(_) | Message::Level(_) => {}
+            Message::Published(_)
+            | Message::Subscribers(_)
+            | Message::Level(_)
+            | Message::Inquiry(_) => {}
         }
     }
 

@@ -201,14 +201,7 @@ fn scan(
     let mut prefix = Vec::new();
     push_escaped(&mut prefix, &query.prefix);
     let (first_tag, last_tag) = listed_tags(query.listed);
-    let mut viewer = Viewer {
-        partition,
-        listed: query.listed,
-        now,
-        closed: Wall(State::load(partition, store)?.closed_timestamp.micros),
-        clear: None,
-        filter: None,
-    };
+    let mut viewer = Viewer::new(partition, query.listed, now, store)?;
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut last, mut next) = (Vec::new(), None);
     let from = [&partition.keyspace.0.to_be_bytes()[..], &query.from].concat();
@@ -253,7 +246,7 @@ fn scan(
 }
 
 /// Finds out what a listing shows of a record.
-struct Viewer {
+pub(super) struct Viewer {
     partition: PartitionId,
     listed: Listed,
     now: Wall,
@@ -266,7 +259,18 @@ struct Viewer {
 }
 
 impl Viewer {
-    fn show(
+    pub(super) fn new(partition: PartitionId, listed: Listed, now: Wall, store: &(impl Read + ?Sized)) -> Result<Self, StoreError> {
+        Ok(Self {
+            partition,
+            listed,
+            now,
+            closed: Wall(State::load(partition, store)?.closed_timestamp.micros),
+            clear: None,
+            filter: None,
+        })
+    }
+
+    pub(super) fn show(
         &mut self,
         name: &[u8],
         stored: &[u8],

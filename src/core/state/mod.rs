@@ -5,6 +5,7 @@
 
 mod collect;
 mod command;
+mod estimate;
 mod feed;
 mod garbage;
 mod index;
@@ -48,6 +49,7 @@ use sweep::{SweptMembers, sweep_cost};
 
 pub use collect::expired_values;
 pub use command::{ChangePage, Command, Reply, Rules};
+pub use estimate::{Size, estimate_size};
 pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
 pub use inspect::{InspectedPart, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};

@@ -82,7 +82,7 @@ pub(super) fn walk(
 }
 
 /// The token in the name of a record, or the lowest one with a name that begins like this.
-fn token_of(name: &[u8]) -> Token {
+pub(super) fn token_of(name: &[u8]) -> Token {
     let mut token = [0; 8];
     for (to, byte) in token.iter_mut().zip(name.iter().skip(size_of::<u32>())) {
         *to = *byte;

@@ -43,6 +43,11 @@ impl Db<'_> {
         Ok(())
     }
 
+    /// How many expired keys this batch deletes.
+    pub(crate) fn swept_keys(&self) -> usize {
+        self.swept.len()
+    }
+
     /// Removes what has expired of a key, and its expiry. A key that must be loaded first is left to the next pass.
     fn sweep_key(&mut self, key: &Bytes, records: &mut usize) -> Result<()> {
         let view = self.source.view(key)?;

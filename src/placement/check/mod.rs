@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sterna_core::{Consistency, Duration, KeyspaceId, NodeId, RegionId};
 use toml::Spanned;
 
+use super::location::Location;
 use super::old_names::without_old_limits;
 use super::raw::{RawKeyspace, RawLink, RawNode, RawRegion, RawTopology};
 use super::topology::{
@@ -66,12 +67,27 @@ fn regions(source: &Source<'_>, raw: &[Spanned<RawRegion>]) -> Result<Vec<Region
         regions.push(Region {
             id,
             name,
+            location: raw
+                .location
+                .as_ref()
+                .map(|raw| location(source, raw))
+                .transpose()?,
             nodes: members,
         });
     }
     let nodes = raw.iter().flat_map(|region| &region.get_ref().node);
     check_loopback(source, &nodes.collect::<Vec<_>>())?;
     Ok(regions)
+}
+
+fn location(source: &Source<'_>, raw: &Spanned<Vec<f64>>) -> Result<Location, TopologyError> {
+    match *raw.get_ref().as_slice() {
+        [latitude, longitude] if latitude.abs() <= 90.0 && longitude.abs() <= 180.0 => Ok(Location { latitude, longitude }),
+        _ => Err(source.error(
+            raw.span().start,
+            "`location` must be a latitude from -90 to 90 and a longitude from -180 to 180: write it as [50.1, 8.7]",
+        )),
+    }
 }
 
 /// Rejects loopback addresses if the nodes are on several machines.

@@ -420,7 +420,7 @@ impl Simulation {
             Message::Request { .. } | Message::Response { .. } | Message::Goodbye { .. } => 2,
             Message::Region { .. } => 3,
             Message::FetchSnapshot { .. } | Message::Snapshot { .. } => 4,
-            Message::Published(_) | Message::Subscribers(_) => 5,
+            Message::Published(_) | Message::Subscribers(_) | Message::Inquiry(_) => 5,
         };
         let is_far = self.region_of(from) != self.region_of(to);
         let delay = if is_far { 30 * MILLISECOND } else { 100 };

@@ -31,6 +31,7 @@ use super::{CommandError, Exit};
 
 pub use experiment::Rate;
 use experiment::{Action, BUILT_IN, Experiment};
+pub use page::{PLOT_SCRIPT, PLOT_STYLE};
 use processes::Processes;
 use result::{EventPoint, FORMAT, Machine, Results};
 use sampler::Sampler;

@@ -9,8 +9,9 @@ use super::result::Results;
 const PAGE: &str = include_str!("page.html");
 const SCRIPT: &str = include_str!("page.js");
 /// uPlot 1.6.32 by Leon Sorokin, MIT licence.
-const PLOT_SCRIPT: &str = include_str!("uplot.min.js");
-const PLOT_STYLE: &str = include_str!("uplot.min.css");
+pub const PLOT_SCRIPT: &str = include_str!("uplot.min.js");
+/// The style sheet of uPlot.
+pub const PLOT_STYLE: &str = include_str!("uplot.min.css");
 
 /// Writes `report.html` to a directory.
 pub(super) fn write(dir: &Path, results: &[Results]) -> Result<PathBuf, CommandError> {

@@ -1,0 +1,72 @@
+//! What one node can ask another for its console. The asking node has checked the rights of its caller.
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sterna_core::{Duration, NodeId};
+
+use crate::api::NodeHandle;
+use crate::http::http_api::HttpApi;
+use crate::http::service::HttpService;
+use crate::node::{Answered, NoAnswer};
+
+/// Questions that are answered at the same time.
+const CONCURRENT_MAX: usize = 32;
+
+/// A question. It may arrive several times, so it must only read.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(in crate::http) enum Question {
+    /// The state of the node, with its samples after this time.
+    Report { after_ms: u64 },
+}
+
+/// Asks a node, which may be this one.
+pub(in crate::http) async fn ask<N: NodeHandle, T: DeserializeOwned>(
+    http: &HttpApi<N>,
+    node: NodeId,
+    question: &Question,
+    timeout: Duration,
+) -> Result<Answered<T>, NoAnswer> {
+    let question = encode(question).map_err(NoAnswer::Failed)?;
+    let Answered { value, via } = if node == http.api.node.node() {
+        let answer = tokio::time::timeout(timeout, answer(http, &question)).await;
+        let answer = answer.map_err(|_elapsed| NoAnswer::Unreachable)?;
+        Answered {
+            value: answer.map_err(NoAnswer::Failed)?,
+            via: None,
+        }
+    } else {
+        http.api.node.ask(node, question, timeout).await?
+    };
+    let value = serde_json::from_slice(&value).map_err(|error| {
+        NoAnswer::Failed(format!("its answer is that of another release: {error}"))
+    })?;
+    Ok(Answered { value, via })
+}
+
+/// Answers the questions of other nodes for as long as it is polled.
+pub(in crate::http) async fn answer_all<N: NodeHandle>(service: &HttpService<N>) {
+    let node = &service.http().api.node.clone();
+    let questions = stream::unfold((), |()| async { Some((node.next_question().await?, ())) });
+    let answering = questions.for_each_concurrent(CONCURRENT_MAX, |question| async move {
+        let answer = answer(&service.http(), &question.body).await;
+        node.answer(&question, answer);
+    });
+    answering.await;
+}
+
+/// The answer of this node as JSON, or why it has none.
+async fn answer<N: NodeHandle>(http: &HttpApi<N>, question: &[u8]) -> Result<Bytes, String> {
+    let question = serde_json::from_slice(question)
+        .map_err(|error| format!("its release does not know the question: {error}"))?;
+    match question {
+        Question::Report { after_ms } => encode(&(after_ms, http.api.not_ready())),
+    }
+}
+
+fn encode<T: Serialize>(value: &T) -> Result<Bytes, String> {
+    let json = serde_json::to_vec(value);
+    json.map(Bytes::from).map_err(|error| error.to_string())
+}

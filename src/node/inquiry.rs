@@ -1,0 +1,255 @@
+//! Asks another node a question over the network between nodes. If the direct way fails, one node of each region is asked to relay it.
+//!
+//! A question may thus arrive several times, and must only read. This module does not look into questions and answers.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use sterna_core::node::{Inquiry, InquiryBody, Message};
+use sterna_core::{Duration, Feature, NodeId};
+use tokio::sync::{self, mpsc};
+use tokio::time::{Instant, timeout_at};
+
+use crate::net::{Lane, NetStats};
+
+use super::handle::{Handle, NodeState};
+
+/// Questions that may wait for their answers here. Further ones are dropped.
+const QUESTIONS_MAX: usize = 256;
+/// The longest answer, so that answers do not hold up the published messages in their lane.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// Relays are tried if there is no answer this long after two round trips.
+const RELAY_AFTER: Duration = Duration::from_millis(100);
+
+/// An answer, and the way that it took.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Answered<T> {
+    /// The answer.
+    pub value: T,
+    /// The node that relayed it.
+    pub via: Option<NodeId>,
+}
+
+/// Why a question has no answer.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NoAnswer {
+    /// The node is down, cut off, or too slow.
+    #[error("it does not answer")]
+    Unreachable,
+    /// The node is connected, but knows no questions.
+    #[error("it runs an earlier release, which cannot answer")]
+    EarlierRelease,
+    /// The node says why.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// A question of another node, for [`Handle::answer`].
+#[derive(Debug)]
+pub struct IncomingQuestion {
+    /// The question.
+    pub body: Bytes,
+    id: u64,
+    asker: NodeId,
+    /// The asker, or its relay.
+    from: NodeId,
+}
+
+/// The questions that a node has asked, and those that it should answer.
+#[derive(Debug)]
+pub(super) struct Inquiries {
+    last_id: AtomicU64,
+    /// Takes what comes back, with the node that has sent it.
+    open: Mutex<BTreeMap<u64, mpsc::Sender<(NodeId, InquiryBody)>>>,
+    incoming: mpsc::Sender<IncomingQuestion>,
+    unanswered: sync::Mutex<mpsc::Receiver<IncomingQuestion>>,
+}
+
+/// Forgets a question when it is dropped.
+struct OpenQuestion<'a>(&'a Inquiries, u64);
+
+impl Drop for OpenQuestion<'_> {
+    fn drop(&mut self) {
+        self.0.lock_open().remove(&self.1);
+    }
+}
+
+impl Inquiries {
+    pub(super) fn new() -> Self {
+        let (incoming, unanswered) = mpsc::channel(QUESTIONS_MAX);
+        Self {
+            // A relay may still deliver an answer to the process that ran before.
+            last_id: AtomicU64::new(fastrand::u64(..)),
+            open: Mutex::default(),
+            incoming,
+            unanswered: sync::Mutex::new(unanswered),
+        }
+    }
+
+    fn lock_open(&self) -> MutexGuard<'_, BTreeMap<u64, mpsc::Sender<(NodeId, InquiryBody)>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Handle {
+    /// Asks another node. Returns before the timeout if no node is connected to it.
+    ///
+    /// # Errors
+    /// There is no answer.
+    pub async fn ask(
+        &self,
+        target: NodeId,
+        question: Bytes,
+        timeout: Duration,
+    ) -> Result<Answered<Bytes>, NoAnswer> {
+        let shared = &*self.shared;
+        let direct = shared
+            .network
+            .stats_of(target)
+            .filter(|peer| peer.is_connected);
+        if direct.as_ref().is_some_and(|peer| !knows_inquiries(peer)) {
+            return Err(NoAnswer::EarlierRelease);
+        }
+        let id = shared.inquiries.last_id.fetch_add(1, Ordering::Relaxed);
+        let (sender, mut replies) = mpsc::channel(shared.topology.load().regions.len() + 1);
+        shared.inquiries.lock_open().insert(id, sender);
+        let _open = OpenQuestion(&shared.inquiries, id);
+        let inquiry = Inquiry {
+            id,
+            asker: shared.node,
+            target,
+            body: InquiryBody::Question(question),
+        };
+        let began = Instant::now();
+        // The ways on which an answer may still come.
+        let (mut ways, mut reply) = (0, None);
+        if let Some(peer) = direct
+            && shared.send_inquiry(target, inquiry.clone())
+        {
+            let patience = (2 * peer.rtt + RELAY_AFTER).min(timeout / 2);
+            reply = timeout_at(began + patience, replies.recv())
+                .await
+                .ok()
+                .flatten();
+            ways += 1;
+        }
+        if reply.is_none() {
+            let relays = shared.relays(target).into_iter();
+            ways += relays
+                .filter(|relay| shared.send_inquiry(*relay, inquiry.clone()))
+                .count();
+        }
+        for _ in 0..ways {
+            if reply.is_none() {
+                reply = timeout_at(began + timeout, replies.recv())
+                    .await
+                    .ok()
+                    .flatten();
+            }
+            if let Some((from, InquiryBody::Answer(answer))) = reply.take() {
+                let via = (from != target).then_some(from);
+                let value = answer.map_err(NoAnswer::Failed)?;
+                return Ok(Answered { value, via });
+            }
+        }
+        Err(NoAnswer::Unreachable)
+    }
+
+    /// Waits for a question of another node.
+    pub async fn next_question(&self) -> Option<IncomingQuestion> {
+        self.shared.inquiries.unanswered.lock().await.recv().await
+    }
+
+    /// Sends the answer to a question, or the reason why there is none, back on the way that the question took.
+    pub fn answer(&self, question: &IncomingQuestion, answer: Result<Bytes, String>) {
+        let answer = answer.and_then(|answer| match answer.len() {
+            ..=ANSWER_BYTES_MAX => Ok(answer),
+            bytes => Err(format!(
+                "its answer has {bytes} bytes, more than the limit of {ANSWER_BYTES_MAX}"
+            )),
+        });
+        let inquiry = Inquiry {
+            id: question.id,
+            asker: question.asker,
+            target: self.shared.node,
+            body: InquiryBody::Answer(answer),
+        };
+        self.shared.send_inquiry(question.from, inquiry);
+    }
+}
+
+impl NodeState {
+    pub(super) fn on_inquiry(&self, from: NodeId, inquiry: Inquiry) {
+        let Inquiry {
+            id, asker, target, ..
+        } = inquiry;
+        match inquiry.body {
+            InquiryBody::Question(body) if target == self.node => {
+                let question = IncomingQuestion {
+                    body,
+                    id,
+                    asker,
+                    from,
+                };
+                // If too many wait, the asker's timeout ends this one.
+                _ = self.inquiries.incoming.try_send(question);
+            }
+            InquiryBody::Question(_) => {
+                if from == asker && !self.send_inquiry(target, inquiry) {
+                    let body = InquiryBody::NoRoute;
+                    self.send_inquiry(
+                        asker,
+                        Inquiry {
+                            id,
+                            asker,
+                            target,
+                            body,
+                        },
+                    );
+                }
+            }
+            body @ (InquiryBody::Answer(_) | InquiryBody::NoRoute) if asker == self.node => {
+                if let Some(replies) = self.inquiries.lock_open().get(&id) {
+                    // There is room for one reply on each way.
+                    _ = replies.try_send((from, body));
+                }
+            }
+            InquiryBody::Answer(_) | InquiryBody::NoRoute => {
+                if from == target {
+                    self.send_inquiry(asker, inquiry);
+                }
+            }
+        }
+    }
+
+    /// The nearest connected node of each region, without the target.
+    fn relays(&self, target: NodeId) -> Vec<NodeId> {
+        let mut peers = self.network.stats();
+        peers.retain(|peer| peer.peer != target && knows_inquiries(peer));
+        peers.sort_by_key(|peer| peer.rtt);
+        let layout = self.layout.load();
+        let mut relays = BTreeMap::new();
+        for peer in peers {
+            relays
+                .entry(layout.nodes.get(&peer.peer))
+                .or_insert(peer.peer);
+        }
+        relays.into_values().collect()
+    }
+
+    /// Returns whether it was queued. A node of an earlier release gets none: it would close the connection.
+    fn send_inquiry(&self, to: NodeId, inquiry: Inquiry) -> bool {
+        let message = Message::Inquiry(Box::new(inquiry));
+        self.network
+            .stats_of(to)
+            .is_some_and(|peer| knows_inquiries(&peer))
+            && self.network.send(to, Lane::of(&message), &message)
+    }
+}
+
+fn knows_inquiries(peer: &NetStats) -> bool {
+    peer.level
+        .is_some_and(|level| Feature::Inquiries.is_in(level))
+}
