@@ -9,6 +9,8 @@ mod certificates;
 mod changes;
 #[path = "crash/chaos.rs"]
 mod chaos;
+#[path = "crash/cluster_state.rs"]
+mod cluster_state;
 #[path = "harness/command.rs"]
 mod command;
 #[path = "cluster/src/history.rs"]

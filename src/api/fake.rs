@@ -313,8 +313,8 @@ impl NodeHandle for Arc<Fake> {
 
     fn answer(&self, _: &IncomingQuestion, _: Result<Bytes, String>) {}
 
-    fn warnings(&self) -> Vec<String> {
-        Vec::new()
+    fn warnings(&self) -> BTreeMap<&'static str, String> {
+        BTreeMap::new()
     }
 
     fn not_ready(&self) -> Vec<NotReady> {

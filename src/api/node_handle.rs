@@ -1,5 +1,6 @@
 //! The interface of a node for the API: [`Handle`] in production, a node in memory in tests.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -41,7 +42,7 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
 
     fn not_ready(&self) -> Vec<NotReady>;
 
-    fn warnings(&self) -> Vec<String>;
+    fn warnings(&self) -> BTreeMap<&'static str, String>;
 
     fn scrub(&self) -> ScrubStats;
 
@@ -121,7 +122,7 @@ impl NodeHandle for Handle {
         Self::not_ready(self)
     }
 
-    fn warnings(&self) -> Vec<String> {
+    fn warnings(&self) -> BTreeMap<&'static str, String> {
         Self::warnings(self)
     }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sterna_core::{
-    Collection, Data, Listed, Operation, Outcome, ReadWhat, RegionId, Session, Unavailable, Written,
+    Collection, Data, Duration, Listed, Operation, Outcome, ReadWhat, RegionId, Session,
+    Unavailable, Written,
 };
 use tokio::time::Instant;
 
@@ -126,15 +127,21 @@ impl<N: NodeHandle> Api<N> {
         texts
     }
 
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
     /// The metrics as Prometheus text.
-    pub(crate) fn metrics_text(&self) -> Vec<u8> {
+    pub(crate) async fn metrics_text(&self) -> Vec<u8> {
+        let sizes = self.node.keyspace_sizes().await;
         self.metrics.text(&ScrapeData {
             topology: &self.topology,
             node: self.node.node(),
             is_ready: self.not_ready().is_empty(),
             view: &self.node.view(),
             stats: &self.node.stats(),
-            uptime: self.started.elapsed(),
+            sizes: &sizes,
+            uptime: self.uptime(),
             bytes_in_flight: self.budget.used(),
         })
     }
@@ -155,6 +162,9 @@ impl<N: NodeHandle> Api<N> {
     ) -> Result<(Written, Session), Error> {
         request.caller.check_key(&write.key)?;
         check_parts(&self.topology.limits, &write.op)?;
+        self.metrics
+            .busiest
+            .count(request.keyspace.id, || [&write.key]);
         let label = write_label(&write.op);
         if request.keyspace.merge == MergePolicy::Redis {
             return Box::pin(self.write_object(label, write, request)).await;
@@ -200,6 +210,7 @@ impl<N: NodeHandle> Api<N> {
     ) -> Result<(Data, Session), Error> {
         if let Operation::Read { key, .. } = &operation {
             request.caller.check_key(key)?;
+            self.metrics.busiest.count(request.keyspace.id, || [key]);
         }
         // Any replica lists the keys of all types.
         let is_search =

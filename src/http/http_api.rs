@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::Response;
@@ -10,9 +10,14 @@ use bytes::BytesMut;
 use serde::Serialize;
 use sterna_core::{Etag, RegionId, Session, Timestamp};
 use sterna_wire::header as names;
+use tokio::sync::Mutex;
 
 use crate::api::{Api, Caller, Need, NodeHandle, OptionNames, RequestContext, RequestOptions};
+use crate::placement::Placement;
 
+use super::console::keyspaces::KeyspaceSurvey;
+use super::console::recorder::Recorder;
+use super::console::survey::Survey;
 use super::json::json;
 use super::links::LinkControl;
 use super::options::{OptionHeader, OptionHeaders};
@@ -44,15 +49,19 @@ pub(super) struct HttpApi<N> {
     /// The names of all regions.
     region_headers: BTreeMap<RegionId, HeaderValue>,
     session_tokens: SessionTokens,
+    placement: OnceLock<Placement>,
 }
 
-/// See [`super::Options`].
+/// What outlasts a change of the topology: see [`super::Options`], and what is kept for the console.
 #[derive(Debug)]
 pub(super) struct Settings {
     pub(super) has_open_metrics: bool,
     pub(super) allowed_hosts: AllowedHosts,
     pub(super) links: Option<Arc<dyn LinkControl>>,
     pub(super) playground: Option<Arc<Playground>>,
+    pub(super) recorder: Recorder,
+    pub(super) survey: Mutex<Survey>,
+    pub(super) keyspace_survey: Mutex<KeyspaceSurvey>,
 }
 
 impl<N: NodeHandle> HttpApi<N> {
@@ -68,6 +77,7 @@ impl<N: NodeHandle> HttpApi<N> {
             region_headers: regions.collect(),
             own_hosts: web_pages::hosts_of(&api.topology),
             session_tokens: SessionTokens::new(&api.topology.cluster),
+            placement: OnceLock::new(),
             settings,
             api,
         }
@@ -77,6 +87,11 @@ impl<N: NodeHandle> HttpApi<N> {
     pub(super) fn refreshed(&self) -> Option<Self> {
         let api = self.api.refreshed()?;
         Some(Self::new(api, Arc::clone(&self.settings)))
+    }
+
+    pub(super) fn placement(&self) -> &Placement {
+        self.placement
+            .get_or_init(|| Placement::new(&self.api.topology))
     }
 
     /// Looks up the keyspace of a path segment and checks the request's headers. Those that are not `allowed` are refused.

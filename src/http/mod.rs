@@ -47,11 +47,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, AuditLog, Connections, ListenOptions, Listener, NodeHandle};
 use crate::net::HttpTls;
 
+use console::questions::answer_all;
+use console::recorder::{Recorder, record_all};
 use http_api::{HttpApi, Settings};
 use listen::HttpServer;
 use service::HttpService;
@@ -148,6 +151,9 @@ pub(crate) async fn serve<N: NodeHandle>(
         allowed_hosts: options.allowed_hosts,
         links: options.links,
         playground: options.playground,
+        recorder: Recorder::default(),
+        survey: Mutex::default(),
+        keyspace_survey: Mutex::default(),
     };
     let http = HttpApi::new(api, Arc::new(settings));
     let service = Arc::new(HttpService::new(http, stop.clone()));
@@ -155,7 +161,8 @@ pub(crate) async fn serve<N: NodeHandle>(
         service: Arc::clone(&service),
         limits: options.limits,
     };
-    let for_consoles = stop.run_until_cancelled(console::questions::answer_all(&service));
+    let for_consoles = stop
+        .run_until_cancelled(async { tokio::join!(answer_all(&service), record_all(&service)) });
     let for_clients = Listener::new(server, listen, stop.clone()).run(listener);
     tokio::join!(for_clients, for_consoles);
 }

@@ -12,6 +12,7 @@ use sterna_core::{Collection, Listed};
 
 use crate::api::{Caller, ErrorKind, Need, NodeHandle};
 
+use super::console::{access, history, keyspaces, overview};
 use super::http_api::HttpApi;
 use super::json::json_bytes;
 use super::options::{OptionHeader, OptionHeaders, READ_OPTIONS};
@@ -48,6 +49,10 @@ pub(super) enum Endpoint {
     Health,
     Ready,
     Status,
+    Access,
+    Cluster,
+    History,
+    Keyspaces,
     Regions,
     Region,
     Digests,
@@ -87,7 +92,7 @@ const COUNTER: &str = "/v1/counter/{keyspace}/{key}";
 const SET: &str = "/v1/set/{keyspace}/{key}";
 const MAP: &str = "/v1/map/{keyspace}/{key}";
 
-pub(super) const ROUTES: [Route; 51] = [
+pub(super) const ROUTES: [Route; 55] = [
     route(Verb::Get, KEY, Endpoint::Key),
     route(Verb::Head, KEY, Endpoint::Key),
     route(Verb::Put, KEY, Endpoint::Key),
@@ -143,6 +148,10 @@ pub(super) const ROUTES: [Route; 51] = [
     route(Verb::Get, "/healthz", Endpoint::Health),
     route(Verb::Get, "/readyz", Endpoint::Ready),
     route(Verb::Get, "/v1/status", Endpoint::Status),
+    route(Verb::Get, "/v1/access", Endpoint::Access),
+    route(Verb::Get, "/v1/cluster", Endpoint::Cluster),
+    route(Verb::Get, "/v1/cluster/history", Endpoint::History),
+    route(Verb::Get, "/v1/cluster/keyspaces", Endpoint::Keyspaces),
     route(Verb::Get, "/v1/regions", Endpoint::Regions),
     route(Verb::Get, "/v1/regions/{region}", Endpoint::Region),
     route(Verb::Post, "/v1/scrub", Endpoint::Scrub),
@@ -229,10 +238,13 @@ impl Endpoint {
     /// What a request needs. Those of keys need permission to read or write, see [`super::service`].
     fn need<N: NodeHandle>(self, http: &HttpApi<N>) -> Need {
         match self {
-            Self::Health | Self::Ready | Self::OpenApi => Need::Open,
+            Self::Health | Self::Ready | Self::OpenApi | Self::Access => Need::Open,
             Self::Metrics | Self::Status if http.settings.has_open_metrics => Need::Open,
             Self::Metrics
             | Self::Status
+            | Self::Cluster
+            | Self::History
+            | Self::Keyspaces
             | Self::Regions
             | Self::Region
             | Self::Digests
@@ -331,6 +343,10 @@ impl Route {
             Endpoint::Health => Ok(status::health()),
             Endpoint::Ready => Ok(status::ready(api)),
             Endpoint::Status => Ok(status::status(api)),
+            Endpoint::Access => access::show(http, caller),
+            Endpoint::Cluster => Ok(overview::show(http).await),
+            Endpoint::History => Ok(history::show(http).await),
+            Endpoint::Keyspaces => Ok(keyspaces::show(http, caller).await),
             Endpoint::Regions => Ok(status::regions(api)),
             Endpoint::Region => status::region(api, parameter("{region}")),
             Endpoint::Digests => Ok(status::digests(api).await),
@@ -341,7 +357,7 @@ impl Route {
             Endpoint::CreateToken => tokens::create(api, caller, body).await,
             Endpoint::RevokeToken => tokens::revoke(api, caller, parameter("{token}")).await,
             Endpoint::Scrub => Ok(status::scrub(api)),
-            Endpoint::Metrics => Ok(status::metrics(api)),
+            Endpoint::Metrics => Ok(status::metrics(api).await),
             Endpoint::OpenApi => Ok(json_bytes(Bytes::from_static(OPENAPI.as_bytes()))),
             Endpoint::Links => dev::links(http),
             Endpoint::ChangeLink => {

@@ -83,7 +83,7 @@ pub(super) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         node,
         ready: not_ready.is_empty(),
         not_ready,
-        warnings: api.node.warnings(),
+        warnings: api.node.warnings().into_values().collect(),
         partitions: view.partitions as u64,
         available: view.with_leader as u64,
         leading: view.leading as u64,
@@ -239,8 +239,8 @@ pub(super) fn leaders<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Resp
 }
 
 /// The metrics as Prometheus text.
-pub(super) fn metrics<N: NodeHandle>(api: &Api<N>) -> Response {
-    let text = api.metrics_text();
+pub(super) async fn metrics<N: NodeHandle>(api: &Api<N>) -> Response {
+    let text = api.metrics_text().await;
     with_type(Body::from(text), "text/plain; version=0.0.4; charset=utf-8")
 }
 

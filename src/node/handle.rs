@@ -371,9 +371,9 @@ impl Handle {
         node.map_or_else(String::new, |node| node.name.clone())
     }
 
-    /// What an operator should do something about, although the node works.
-    pub fn warnings(&self) -> Vec<String> {
-        self.shared.lock_warnings().values().cloned().collect()
+    /// What an operator should do something about, although the node works, by topic.
+    pub fn warnings(&self) -> BTreeMap<&'static str, String> {
+        self.shared.lock_warnings().clone()
     }
 
     /// Replaces the warning about a topic. Logs it if it is new.

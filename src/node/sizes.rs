@@ -1,10 +1,10 @@
 //! Estimates the sizes of the keyspaces when somebody asks, and so seldom that it takes a small share of a core.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use sterna_core::node::METADATA;
 use sterna_core::state::Size;
-use sterna_core::{Duration, KeyspaceId};
+use sterna_core::{Duration, KeyspaceId, PartitionId};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -28,41 +28,56 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 /// For each keyspace, the size of the partitions that a node leads. The sum over the nodes of a region is that of the keyspace.
 pub type KeyspaceSizes = BTreeMap<KeyspaceId, Size>;
 
-/// The last estimate, and until when it is used.
+/// The last estimate of a node.
 #[derive(Debug, Default)]
 pub(super) struct SizeEstimates {
-    last: watch::Sender<(KeyspaceSizes, Option<Instant>)>,
+    last: watch::Sender<Option<Estimate>>,
     wanted: Notify,
 }
 
-impl SizeEstimates {
-    fn is_current(&self) -> bool {
-        let until = self.last.borrow().1;
-        until.is_some_and(|until| Instant::now() < until)
-    }
+#[derive(Debug)]
+struct Estimate {
+    sizes: KeyspaceSizes,
+    /// It is used as long as the node leads the same partitions, but not after `until`.
+    partitions: Vec<PartitionId>,
+    until: Instant,
 }
 
 impl Handle {
     /// Estimates of the keys and bytes in the partitions that this node leads.
     pub async fn keyspace_sizes(&self) -> KeyspaceSizes {
-        let sizes = &self.shared.sizes;
-        let mut last = sizes.last.subscribe();
-        if !sizes.is_current() {
-            sizes.wanted.notify_one();
+        let mut last = self.shared.sizes.last.subscribe();
+        if !self.has_current_estimate() {
+            self.shared.sizes.wanted.notify_one();
             _ = timeout(WAIT_MAX, last.changed()).await;
         }
-        last.borrow().0.clone()
+        let last = last.borrow();
+        last.as_ref()
+            .map(|last| last.sizes.clone())
+            .unwrap_or_default()
+    }
+
+    fn has_current_estimate(&self) -> bool {
+        let last = self.shared.sizes.last.borrow();
+        last.as_ref().is_some_and(|last| {
+            Instant::now() < last.until && last.partitions == self.led_partitions()
+        })
+    }
+
+    fn led_partitions(&self) -> Vec<PartitionId> {
+        let view = self.view();
+        let led = view.leaders.iter().filter(|(partition, leader)| {
+            **leader == self.node() && partition.keyspace != METADATA
+        });
+        led.map(|(partition, _)| *partition).collect()
     }
 
     /// Blocks.
-    fn estimate_sizes(&self) -> KeyspaceSizes {
-        let (topology, view) = (self.topology(), self.view());
+    fn estimate(&self) -> Estimate {
+        let (began, partitions) = (Instant::now(), self.led_partitions());
         let mut sizes = KeyspaceSizes::new();
-        for (&partition, &leader) in &view.leaders {
-            if leader != self.node() || topology.keyspace(partition.keyspace).is_none() {
-                continue;
-            }
-            let (_, count) = partition.range(topology.partitions);
+        for &partition in &partitions {
+            let (_, count) = partition.range(self.topology().partitions);
             let keys_max = (SAMPLE_KEYS / usize::from(count)).max(PARTITION_SAMPLE_KEYS_MIN);
             // The scrub and the readers report damage.
             if let Ok(size) = self
@@ -75,28 +90,28 @@ impl Handle {
                 sum.bytes = sum.bytes.saturating_add(size.bytes);
             }
         }
-        sizes
+        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        Estimate {
+            sizes,
+            partitions,
+            until: Instant::now() + pause,
+        }
     }
 }
 
 /// Makes estimates when they are wanted, until `stop`.
 pub(super) async fn run(handle: Handle, stop: CancellationToken) {
-    let shared = Arc::clone(&handle.shared);
-    let sizes = &shared.sizes;
+    let sizes = &handle.shared.sizes;
     while stop
         .run_until_cancelled(sizes.wanted.notified())
         .await
         .is_some()
     {
-        if sizes.is_current() {
-            continue;
-        }
-        let (handle, began) = (handle.clone(), Instant::now());
-        if let Some(found) = Tasks::blocking(move || handle.estimate_sizes()).await {
-            let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        if !handle.has_current_estimate() {
+            let handle = handle.clone();
             sizes
                 .last
-                .send_replace((found, Some(Instant::now() + pause)));
+                .send_replace(Tasks::blocking(move || handle.estimate()).await);
         }
     }
 }

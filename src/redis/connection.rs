@@ -3,7 +3,6 @@
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +22,7 @@ use super::reply::{encoded, error, error_text};
 use super::request::{COMMAND_BYTES_MAX, Parser, ProtocolError};
 use super::session::{Session, Silence};
 use super::subscribe::messages;
-use super::{RedisServer, audit, own};
+use super::{RedisServer, audit, own, stats};
 
 /// Shorter replies are not counted.
 const REPLY_BYTES_FREE: usize = 4 << 10;
@@ -88,6 +87,9 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     async fn serve(&mut self, close: &CancellationToken) -> Result<(), Gone> {
         loop {
             let api = self.server.api();
+            if let received @ 1.. = std::mem::take(&mut self.input.uncounted_bytes) {
+                api.metrics.redis.input_bytes.inc_by(received as u64);
+            }
             self.session.identify(&api);
             if self.session.is_stranger() && self.session.subscriber.is_some() {
                 // Its token was revoked, and it does not expect a reply.
@@ -172,6 +174,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             let silence = self.session.silence;
             let audited = api.audit.as_ref().map(|_log| audit::name(&command));
             self.session.take(command, &mut batch, self.server, api);
+            stats::on_command(&api.metrics.redis, &last, batch.last_reply());
             if let (Some(name), Some(reply)) = (audited, batch.last_reply())
                 && !reply.starts_with(b"+QUEUED")
             {
@@ -280,6 +283,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         let steps = Arc::clone(&program.steps);
         let only_reads = matches!(batch.special, Special::OnAllKeys(_));
         let is_first_write = !self.has_written && !only_reads && may_write(&program);
+        let began = Instant::now();
         let done = match &batch.special {
             Special::OnAllKeys(command) => {
                 let reply = Box::pin(self.on_all_keys(command, api, close)).await;
@@ -300,8 +304,9 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             };
             vec![error(text); steps.len()]
         });
-        let count = u64::try_from(replies.len()).unwrap_or(0);
-        self.server.commands.fetch_add(count, Ordering::Relaxed);
+        let keyspace = api.program_keyspace(&self.session.caller).ok();
+        let keyspace = keyspace.map(|keyspace| keyspace.id);
+        stats::on_replies(&api.metrics, keyspace, &steps, &replies, began.elapsed());
         self.session.audit_steps(&steps, &replies, api);
         batch.steps = steps.get(replies.len()..).unwrap_or_default().to_vec();
         match (

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use crate::api::{Api, NodeHandle};
-use crate::metrics::{processor_time, resident_bytes};
+use crate::metrics::{float, processor_time, resident_bytes};
 
 use super::own::REDIS_VERSION;
 use super::{RedisServer, address};
 
-const SECTIONS: [&str; 9] = [
+const SECTIONS: [&str; 10] = [
     "server",
     "clients",
     "memory",
@@ -19,6 +19,7 @@ const SECTIONS: [&str; 9] = [
     "stats",
     "replication",
     "cpu",
+    "commandstats",
     "cluster",
     "keyspace",
 ];
@@ -30,7 +31,8 @@ pub(super) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
             .iter()
             .any(|it| it.eq_ignore_ascii_case(name.as_bytes()))
     };
-    arguments.is_empty() || [section, "all", "default", "everything"].iter().any(has)
+    let is_default = section != "commandstats" && (arguments.is_empty() || has(&"default"));
+    is_default || [section, "all", "everything"].iter().any(has)
 }
 
 impl<N: NodeHandle> RedisServer<N> {
@@ -48,6 +50,8 @@ impl<N: NodeHandle> RedisServer<N> {
             // Writing to a string does not fail.
             _ = write!(text, "{name}:{value}\r\n");
         };
+        let redis = &api.metrics.redis;
+        let stored = |name| api.node.stats().value(name).unwrap_or(0);
         match section {
             "server" => {
                 let uptime = self.started.elapsed().as_secs();
@@ -93,6 +97,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 let is_loading = !api.node.not_ready().is_empty();
                 add("loading", &0);
                 add("sterna_ready", &u8::from(!is_loading));
+                add("sterna_store_bytes", &stored("store_bytes"));
                 add("rdb_changes_since_last_save", &0);
                 add("rdb_bgsave_in_progress", &0);
                 add("rdb_last_bgsave_status", &"ok");
@@ -104,13 +109,22 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("total_connections_received", &self.clients.total());
                 add(
                     "total_commands_processed",
-                    &self.commands.load(Ordering::Relaxed),
+                    &redis.total(|command| &command.calls),
                 );
+                add("total_net_input_bytes", &redis.input_bytes.get());
+                add("total_net_output_bytes", &redis.output_bytes.get());
                 add(
                     "rejected_connections",
                     &api.metrics.connections_refused.get(),
                 );
+                add("expired_keys", &stored("expired_keys_total"));
                 add("evicted_keys", &0);
+                add("keyspace_hits", &redis.hits.get());
+                add("keyspace_misses", &redis.misses.get());
+                add(
+                    "total_error_replies",
+                    &redis.total(|command| &command.failed),
+                );
             }
             "replication" => {
                 add("role", &"master");
@@ -123,6 +137,18 @@ impl<N: NodeHandle> RedisServer<N> {
                 let [user, system] = processor_time().unwrap_or_default();
                 add("used_cpu_sys", &format_args!("{:.6}", system.as_secs_f64()));
                 add("used_cpu_user", &format_args!("{:.6}", user.as_secs_f64()));
+            }
+            "commandstats" => {
+                for (name, counters) in redis.used_commands() {
+                    let (calls, usec) = (counters.calls.get(), counters.micros.get());
+                    let (each, failed) = (float(usec) / float(calls), counters.failed.get());
+                    add(
+                        &format!("cmdstat_{name}"),
+                        &format_args!(
+                            "calls={calls},usec={usec},usec_per_call={each:.2},rejected_calls=0,failed_calls={failed}"
+                        ),
+                    );
+                }
             }
             "cluster" => add("cluster_enabled", &0),
             _ => {}

@@ -20,6 +20,8 @@ pub(super) struct Input<S> {
     pub(super) stream: ReadHalf<S>,
     pub(super) buffer: BytesMut,
     memory: Memory,
+    /// Bytes that were read, and are not in the metrics yet.
+    pub(super) uncounted_bytes: usize,
     /// The client has closed the connection, or only its own direction: that looks the same.
     pub(super) has_left: bool,
 }
@@ -30,6 +32,7 @@ impl<S: AsyncRead> Input<S> {
             stream,
             buffer: BytesMut::new(),
             memory: Memory::default(),
+            uncounted_bytes: 0,
             has_left: false,
         }
     }
@@ -42,6 +45,7 @@ impl<S: AsyncRead> Input<S> {
         }
         self.buffer.reserve(BUFFER_BYTES_IDLE);
         let count = self.stream.read_buf(&mut self.buffer).await?;
+        self.uncounted_bytes += count;
         while self.buffer.len() == self.buffer.capacity()
             && self.buffer.len() < BUFFER_BYTES_FULL
             && !budget.is_scarce()
@@ -49,7 +53,7 @@ impl<S: AsyncRead> Input<S> {
             self.buffer.reserve(3 * self.buffer.len());
             // An error or the end comes again with the next read.
             match self.stream.read_buf(&mut self.buffer).now_or_never() {
-                Some(Ok(1..)) => {}
+                Some(Ok(more @ 1..)) => self.uncounted_bytes += more,
                 _ => break,
             }
         }

@@ -27,12 +27,13 @@ mod request;
 mod scripts;
 mod session;
 mod settings;
+mod stats;
 mod subscribe;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -75,13 +76,13 @@ pub(crate) async fn serve<N: NodeHandle>(
         metrics: Arc::clone(&api.metrics),
         stop_max: options.stop_max,
     };
+    api.metrics.redis.set_commands(stats::command_names());
     let server = RedisServer {
         current: ArcSwap::from_pointee(api),
         clients: Clients::default(),
         scripts: Scripts::default(),
         settings: Settings::default(),
         started: Instant::now(),
-        commands: AtomicU64::new(0),
         blocked: AtomicUsize::new(0),
     };
     Listener::new(server, listen, stop).run(listener).await;
@@ -95,8 +96,6 @@ struct RedisServer<N> {
     scripts: Scripts,
     settings: Settings,
     started: Instant,
-    /// Commands so far.
-    commands: AtomicU64,
     /// Clients that wait until there is something to take.
     blocked: AtomicUsize,
 }

@@ -35,6 +35,7 @@ const FINISHED_AFTER: Duration = Duration::from_secs(1);
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     /// Writes replies or messages, and reads ahead while the client does not take them.
     pub(super) async fn write(&mut self, mut bytes: &[u8], api: &Api<N>) -> Result<(), Gone> {
+        api.metrics.redis.output_bytes.inc_by(bytes.len() as u64);
         let is_stranger = self.session.is_stranger();
         let bytes_max = if is_stranger {
             BUFFER_BYTES_FULL

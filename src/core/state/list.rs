@@ -259,7 +259,12 @@ pub(super) struct Viewer {
 }
 
 impl Viewer {
-    pub(super) fn new(partition: PartitionId, listed: Listed, now: Wall, store: &(impl Read + ?Sized)) -> Result<Self, StoreError> {
+    pub(super) fn new(
+        partition: PartitionId,
+        listed: Listed,
+        now: Wall,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
         Ok(Self {
             partition,
             listed,

@@ -8,7 +8,7 @@ use sterna_consensus::Position;
 
 use super::{
     ChangePage, Command, KeyChange, KeyTime, NamesQuery, PageQuery, Reply, Rules, SWEEP_BUDGET,
-    StateMachine, key_names, read_record,
+    StateMachine, estimate_size, key_names, read_record,
 };
 use crate::{
     Collection, ColumnFamily, KeyspaceId, LEVEL, Origin, Part, PartitionId, Read, RecordKey,
@@ -358,4 +358,30 @@ fn a_listing_does_not_pass_what_the_engine_keeps_of_swept_keys() {
     assert_eq!((page.names.len(), page.next), (3, None));
     let passed = region.store.passed.get();
     assert!(passed < 2 * usize::from(crate::DIGEST_LEAVES), "{passed}");
+}
+
+#[test]
+fn a_size_is_exact_while_it_is_small_and_then_estimated_from_few_records() {
+    let mut region = Region::at_level(LEVEL);
+    let size =
+        |region: &Region| estimate_size((PARTITION, 1), 1_000, Wall(1), &region.store).unwrap();
+    let value = || WriteOp::Put {
+        value: vec![0; 1_000].into(),
+        context: None,
+    };
+    region.write("set".to_owned(), members(0..100), false);
+    region.write("counter".to_owned(), WriteOp::Add(1), false);
+    region.write("deleted".to_owned(), value(), false);
+    region.write("deleted".to_owned(), DELETE, false);
+    region.write("cleared".to_owned(), members(0..3), false);
+    region.write("cleared".to_owned(), CLEAR, false);
+    assert_eq!(size(&region).keys, 2);
+    for number in 0..20_000 {
+        region.write(number.to_string(), value(), false);
+    }
+    region.store.passed.set(0);
+    let size = size(&region);
+    assert!((18_000..22_000).contains(&size.keys), "{size:?}");
+    assert!((18_000_000..24_000_000).contains(&size.bytes), "{size:?}");
+    assert!(region.store.passed.get() < 2_000);
 }

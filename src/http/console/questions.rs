@@ -11,6 +11,9 @@ use crate::http::http_api::HttpApi;
 use crate::http::service::HttpService;
 use crate::node::{Answered, NoAnswer};
 
+use super::keyspaces;
+use super::report::Report;
+
 /// Questions that are answered at the same time.
 const CONCURRENT_MAX: usize = 32;
 
@@ -20,6 +23,8 @@ const CONCURRENT_MAX: usize = 32;
 pub(in crate::http) enum Question {
     /// The state of the node, with its samples after this time.
     Report { after_ms: u64 },
+    /// The leaders, sizes and busiest keys that the node knows.
+    Keyspaces,
 }
 
 /// Asks a node, which may be this one.
@@ -62,7 +67,8 @@ async fn answer<N: NodeHandle>(http: &HttpApi<N>, question: &[u8]) -> Result<Byt
     let question = serde_json::from_slice(question)
         .map_err(|error| format!("its release does not know the question: {error}"))?;
     match question {
-        Question::Report { after_ms } => encode(&(after_ms, http.api.not_ready())),
+        Question::Report { after_ms } => encode(&Report::new(http, after_ms)),
+        Question::Keyspaces => encode(&keyspaces::report(&http.api).await),
     }
 }
 

@@ -18,9 +18,12 @@ use super::listing::raise_level;
 fn need(route: &Route) -> Need {
     let is_read = matches!(route.verb, Verb::Get | Verb::Head);
     match route.path {
-        "/healthz" | "/readyz" | "/openapi.json" => Need::Open,
+        "/healthz" | "/readyz" | "/openapi.json" | "/v1/access" => Need::Open,
         "/metrics"
         | "/v1/status"
+        | "/v1/cluster"
+        | "/v1/cluster/history"
+        | "/v1/cluster/keyspaces"
         | "/v1/regions"
         | "/v1/regions/{region}"
         | "/v1/digests"
@@ -55,7 +58,7 @@ fn need(route: &Route) -> Need {
     }
 }
 
-fn token(secret: &str, permissions: &[Permission]) -> AccessToken {
+pub(super) fn token(secret: &str, permissions: &[Permission]) -> AccessToken {
     AccessToken {
         hash: hash_token(secret),
         permissions: permissions.iter().copied().collect::<BTreeSet<_>>(),
@@ -67,7 +70,7 @@ fn token(secret: &str, permissions: &[Permission]) -> AccessToken {
     }
 }
 
-async fn server() -> Server {
+pub(super) async fn server() -> Server {
     let security = Security {
         tls: None,
         is_controlled: true,
@@ -81,7 +84,7 @@ async fn server() -> Server {
     Server::start_with(Limits::default(), options).await
 }
 
-async fn add(server: &Server, name: &str, token: AccessToken) {
+pub(super) async fn add(server: &Server, name: &str, token: AccessToken) {
     let change = MetadataChange::CreateToken(name.to_owned(), token);
     let changed = server.fake.change_metadata(change, "ada".to_owned(), false);
     changed.await.unwrap();

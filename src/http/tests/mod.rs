@@ -6,6 +6,7 @@ mod changes;
 mod client;
 mod collections;
 mod conditions;
+mod console;
 mod contract;
 mod keys;
 mod limits;

@@ -9,3 +9,4 @@ mod manual;
 mod pipelines;
 mod protocol;
 mod repetition;
+mod stats;

@@ -3,6 +3,10 @@
 //! The API and its endpoints count into [`Metrics`]. What the node, its disk and its network count comes with [`ScrapeData`] and is
 //! copied into a new registry at each scrape.
 
+mod busiest;
+mod commands;
+mod traffic;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,10 +15,15 @@ use prometheus::{
     Encoder, Gauge, Histogram, HistogramOpts, IntCounter, IntGauge, Opts, Registry, TextEncoder,
 };
 
-use crate::node::NodeStats;
+use crate::node::{KeyspaceSizes, NodeStats};
 use crate::placement::Topology;
 use sterna_core::node::View;
 use sterna_core::{NodeId, RegionId};
+use tokio::time::Instant;
+
+pub(crate) use busiest::BusiestKeys;
+pub(crate) use commands::RedisStats;
+pub(crate) use traffic::Traffic;
 
 /// Upper bounds of the latency buckets in seconds. The last is the longest timeout.
 const BUCKETS: [f64; 18] = [
@@ -99,6 +108,8 @@ pub struct Metrics {
     pub connections_refused: IntCounter,
     /// Open connections.
     pub connections: IntGauge,
+    pub(crate) redis: RedisStats,
+    pub(crate) busiest: BusiestKeys,
 }
 
 /// The state of a node at the time of a scrape.
@@ -114,6 +125,8 @@ pub struct ScrapeData<'a> {
     pub view: &'a View,
     /// Disk and network.
     pub stats: &'a NodeStats,
+    /// The sizes of the partitions that the node leads.
+    pub sizes: &'a KeyspaceSizes,
     /// Time since the start.
     pub uptime: Duration,
     /// Bytes of requests and responses in flight.
@@ -158,6 +171,8 @@ impl Metrics {
             siblings,
             connections_refused,
             connections,
+            redis: RedisStats::default(),
+            busiest: BusiestKeys::new(Instant::now()),
         })
     }
 
@@ -181,6 +196,8 @@ impl Metrics {
         scrape.node(data);
         scrape.regions(data);
         scrape.peers(data);
+        scrape.keyspaces(data);
+        scrape.redis(&self.redis);
         for (name, help, value) in &data.stats.values {
             scrape.count(&format!("sterna_{name}"), help, &[], *value);
         }
@@ -309,6 +326,66 @@ impl Scrape {
         }
     }
 
+    fn keyspaces(&self, data: &ScrapeData<'_>) {
+        for keyspace in &data.topology.keyspaces {
+            let size = data.sizes.get(&keyspace.id).copied().unwrap_or_default();
+            let labels = [("keyspace", keyspace.name.as_str())];
+            let help = "Estimate of the keys in the partitions that this node leads.";
+            self.count("sterna_keys", help, &labels, size.keys);
+            let help =
+                "Estimate of the bytes in the partitions that this node leads, before compression.";
+            self.count("sterna_keyspace_bytes", help, &labels, size.bytes);
+        }
+    }
+
+    fn redis(&self, stats: &RedisStats) {
+        for (name, help, value) in [
+            (
+                "sterna_redis_keyspace_hits_total",
+                "Reads of Redis clients that found something.",
+                &stats.hits,
+            ),
+            (
+                "sterna_redis_keyspace_misses_total",
+                "Reads of Redis clients that found nothing.",
+                &stats.misses,
+            ),
+            (
+                "sterna_redis_net_input_bytes_total",
+                "Bytes received from Redis clients.",
+                &stats.input_bytes,
+            ),
+            (
+                "sterna_redis_net_output_bytes_total",
+                "Bytes of replies to Redis clients.",
+                &stats.output_bytes,
+            ),
+        ] {
+            self.count(name, help, &[], value.get());
+        }
+        for (command, counters) in stats.used_commands() {
+            for (name, help, value) in [
+                (
+                    "sterna_redis_commands_total",
+                    "Commands of Redis clients.",
+                    &counters.calls,
+                ),
+                (
+                    "sterna_redis_commands_failed_total",
+                    "Commands whose reply was an error.",
+                    &counters.failed,
+                ),
+                (
+                    "sterna_redis_commands_micros_total",
+                    "Time that commands waited for their replies, in microseconds.",
+                    &counters.micros,
+                ),
+            ] {
+                self.count(name, help, &[("cmd", command)], value.get());
+            }
+        }
+    }
+
     fn peers(&self, data: &ScrapeData<'_>) {
         for peer in &data.stats.peers {
             let Some(node) = data.topology.node(peer.peer) else {
@@ -350,7 +427,7 @@ fn with_labels(name: &str, help: &str, labels: &[(&str, &str)]) -> Opts {
     clippy::cast_precision_loss,
     reason = "Prometheus values are doubles, which are exact up to 2^53"
 )]
-fn float(value: u64) -> f64 {
+pub(crate) fn float(value: u64) -> f64 {
     value as f64
 }
 
@@ -382,14 +459,18 @@ pub(crate) fn processor_time() -> Option<[Duration; 2]> {
 #[cfg(test)]
 mod tests {
     use crate::net::NetStats;
+    use sterna_core::KeyspaceId;
     use sterna_core::node::RegionView;
+    use sterna_core::state::Size;
 
     use super::*;
 
     fn text(view: &View, stats: &NodeStats) -> String {
         let metrics = Metrics::new().unwrap();
         metrics.observe(Op::Put, OutcomeLabel::Ok, Duration::from_millis(3));
-        let text = include_str!("../regions/local.toml");
+        metrics.redis.set_commands(["get", "set"]);
+        metrics.redis.command(b"GET").unwrap().calls.inc_by(2);
+        let text = include_str!("../../regions/local.toml");
         let topology = Topology::parse("local.toml", text).unwrap();
         let data = ScrapeData {
             topology: &topology,
@@ -397,6 +478,7 @@ mod tests {
             is_ready: true,
             view,
             stats,
+            sizes: &KeyspaceSizes::from([(KeyspaceId::of("default"), Size { keys: 7, bytes: 90 })]),
             uptime: Duration::from_secs(9),
             bytes_in_flight: 0,
         };
@@ -429,6 +511,9 @@ mod tests {
             &[
                 "sterna_request_seconds_count{op=\"put\",outcome=\"ok\"} 1",
                 "sterna_uptime_seconds 9",
+                "sterna_keys{keyspace=\"default\"} 7",
+                "sterna_keyspace_bytes{keyspace=\"default\"} 90",
+                "sterna_redis_commands_total{cmd=\"get\"} 2",
                 "sterna_store_commits_total 5",
                 "sterna_replication_lag_seconds{from=\"eu-west\",to=\"us-east\"} 1.5",
                 "# TYPE sterna_store_commits_total counter",

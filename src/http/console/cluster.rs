@@ -1,0 +1,94 @@
+//! What follows from a survey and the topology: the states of regions, and that of an upgrade.
+
+use serde::Serialize;
+use sterna_core::{LEVEL, NodeId};
+
+use crate::placement::{Placement, Region, Revision, Topology};
+
+use super::survey::Survey;
+
+/// The cluster as the node `me` sees it.
+pub(super) struct Cluster<'a> {
+    pub(super) topology: &'a Topology,
+    pub(super) placement: &'a Placement,
+    pub(super) revision: &'a Revision,
+    pub(super) me: NodeId,
+    pub(super) survey: &'a Survey,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum RegionState {
+    Ok,
+    /// A node does not answer, or is not ready.
+    Degraded,
+    /// A partition has lost the majority of its replicas.
+    Down,
+    /// No node answers.
+    Unreachable,
+}
+
+#[derive(Serialize)]
+pub(super) struct Upgrade {
+    pub(super) level: u16,
+    /// The highest level that a node knows.
+    level_known: u16,
+    pub(super) nodes: usize,
+    /// Those that have reported that level.
+    pub(super) nodes_upgraded: usize,
+}
+
+impl Cluster<'_> {
+    pub(super) fn state_of(&self, region: &Region) -> RegionState {
+        let survey = self.survey;
+        let silent = region
+            .nodes
+            .iter()
+            .filter(|node| survey.is_silent(node.id))
+            .count();
+        if silent == region.nodes.len() {
+            RegionState::Unreachable
+        } else if silent > 0 && !self.has_majorities(region) {
+            RegionState::Down
+        } else if silent > 0
+            || survey
+                .reports(region)
+                .any(|report| !report.state.not_ready.is_empty())
+        {
+            RegionState::Degraded
+        } else {
+            RegionState::Ok
+        }
+    }
+
+    fn has_majorities(&self, region: &Region) -> bool {
+        let ids = region.nodes.iter().map(|node| node.id);
+        let gone: Vec<NodeId> = ids.filter(|node| self.survey.is_gone(*node)).collect();
+        let mut affected = gone
+            .iter()
+            .flat_map(|node| self.placement.partitions_of(*node));
+        affected.all(|partition| {
+            let replicas = self.placement.replicas(*partition, region.id);
+            2 * replicas.iter().filter(|node| !gone.contains(node)).count() > replicas.len()
+        })
+    }
+
+    /// The upgrade that has begun, if a node knows a higher level than the cluster has.
+    pub(super) fn upgrade(&self) -> Option<Upgrade> {
+        let nodes = self
+            .topology
+            .nodes()
+            .filter(|node| !self.survey.has_earlier_release(node.id));
+        let reports = nodes.filter_map(|node| self.survey.node(node.id)?.last.as_ref());
+        let levels: Vec<u16> = reports
+            .map(|(report, _)| report.state.level_known)
+            .collect();
+        let level_known = levels.iter().copied().fold(LEVEL, u16::max);
+        (self.revision.level < level_known).then(|| Upgrade {
+            level: self.revision.level,
+            level_known,
+            nodes: self.topology.nodes().count(),
+            nodes_upgraded: levels.iter().filter(|level| **level == level_known).count(),
+        })
+    }
+}

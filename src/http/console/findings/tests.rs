@@ -1,0 +1,198 @@
+//! Findings for reports that are changed by hand. Outages of real nodes are in `tests/crash/cluster_state.rs`.
+
+use sterna_core::{LEVEL, NodeId, RegionId};
+
+use crate::node::Answered;
+use crate::placement::{Placement, Revision};
+
+use super::super::links::links;
+use super::super::report::{RegionReport, Report};
+use super::super::survey::Survey;
+use super::*;
+
+type Answers = BTreeMap<&'static str, Result<Report, NoAnswer>>;
+
+const NODES: [&str; 9] = [
+    "us-east-1",
+    "us-east-2",
+    "us-east-3",
+    "eu-west-1",
+    "eu-west-2",
+    "eu-west-3",
+    "ap-northeast-1",
+    "ap-northeast-2",
+    "ap-northeast-3",
+];
+
+/// The findings, each as `severity kind: summary`, after a change to the answers of a healthy cluster.
+fn found(level: u16, change: impl FnOnce(&mut Answers)) -> Vec<String> {
+    let text = include_str!("../../../../regions/local.toml");
+    let revision = Revision::first("local.toml", text)
+        .unwrap()
+        .with_level(level);
+    let topology = revision.topology().unwrap();
+    let healthy = || {
+        let mut report = Report::default();
+        (report.state.version, report.state.level_known) = ("1.0".to_owned(), LEVEL);
+        report.peers = NODES.map(|name| (NodeId::of(name), 1000)).into();
+        let regions = topology.regions.iter().map(|region| RegionReport {
+            region: region.id,
+            is_heard: true,
+            lag_ms: Some(80),
+            backlog: 0,
+        });
+        report.regions = regions.collect();
+        Ok(report)
+    };
+    let mut answers: Answers = NODES.map(|name| (name, healthy())).into();
+    change(&mut answers);
+    let mut survey = Survey::default();
+    for (name, answer) in answers {
+        survey.on_answer(
+            NodeId::of(name),
+            answer.map(|value| Answered { value, via: None }),
+        );
+    }
+    let cluster = Cluster {
+        topology: &topology,
+        placement: &Placement::new(&topology),
+        revision: &revision,
+        me: NodeId::of("us-east-1"),
+        survey: &survey,
+    };
+    let all = findings(&cluster, &links(&topology, &survey)).into_iter();
+    all.map(|one| format!("{:?} {}: {}", one.severity, one.kind, one.summary))
+        .collect()
+}
+
+/// The reports of the nodes whose names begin like this.
+fn reports<'a>(answers: &'a mut Answers, prefix: &'a str) -> impl Iterator<Item = &'a mut Report> {
+    let matching = answers
+        .iter_mut()
+        .filter(move |(name, _)| name.starts_with(prefix));
+    matching.filter_map(|(_, answer)| answer.as_mut().ok())
+}
+
+fn kill(answers: &mut Answers, names: &[&'static str]) {
+    for name in names {
+        answers.insert(name, Err(NoAnswer::Unreachable));
+        reports(answers, "")
+            .for_each(|report| report.peers.retain(|(peer, _)| *peer != NodeId::of(name)));
+    }
+}
+
+fn set_lag(answers: &mut Answers, is_heard: bool) {
+    for seen in reports(answers, "eu").flat_map(|report| &mut report.regions) {
+        if seen.region == RegionId::of("us-east") {
+            (seen.lag_ms, seen.is_heard) = (Some(12_300), is_heard);
+        }
+    }
+}
+
+#[test]
+fn an_outage_is_named_once() {
+    assert_eq!(found(LEVEL, |_| {}), [""; 0]);
+    for (down, expected) in [
+        (
+            &NODES[3..4],
+            "Warning node_unreachable: Node eu-west-1 does not answer.",
+        ),
+        (
+            &NODES[3..5],
+            "Critical no_majority: Region eu-west has no majority: no answer from eu-west-1, eu-west-2.",
+        ),
+        (
+            &NODES[3..6],
+            "Critical region_unreachable: Region eu-west is down or cut off.",
+        ),
+        (
+            &NODES[3..],
+            "Critical cut_off: Region us-east reaches no other region.",
+        ),
+    ] {
+        assert_eq!(found(LEVEL, |answers| kill(answers, down)), [expected]);
+    }
+}
+
+#[test]
+fn a_slow_region_is_not_called_down() {
+    let slow = found(LEVEL, |answers| {
+        answers.extend(
+            NODES[3..6]
+                .iter()
+                .map(|name| (*name, Err(NoAnswer::Unreachable))),
+        )
+    });
+    assert_eq!(
+        slow,
+        [
+            "Warning region_unreachable: Region eu-west is connected, but does not answer within a second."
+        ]
+    );
+}
+
+#[test]
+fn lag_is_named_with_its_direction() {
+    assert_eq!(
+        found(LEVEL, |answers| set_lag(answers, true)),
+        ["Warning region_behind: Region eu-west is 12 s behind us-east."]
+    );
+    assert_eq!(
+        found(LEVEL, |answers| set_lag(answers, false)),
+        [
+            "Critical link_one_way: Region us-east hears eu-west, but eu-west has not heard us-east for 12 s."
+        ]
+    );
+}
+
+#[test]
+fn disks_certificates_and_clocks_are_named_with_the_worst_first() {
+    let all = found(LEVEL, |answers| {
+        reports(answers, "us-east-1")
+            .for_each(|report| report.state.disk_free_bytes = Some(1500 << 20));
+        reports(answers, "eu-west-1").for_each(|report| {
+            report.state.disk_free_bytes = Some(500 << 20);
+            report.state.not_ready.push("the disk".to_owned());
+            report
+                .warnings
+                .insert("certificate".to_owned(), "renew it".to_owned());
+        });
+        reports(answers, "").for_each(|report| {
+            drop(
+                report
+                    .warnings
+                    .insert("clocks".to_owned(), "set them".to_owned()),
+            )
+        });
+    });
+    assert_eq!(
+        all,
+        [
+            "Critical disk_low: The disk of eu-west-1 is nearly full: 500 MiB are free.",
+            "Warning disk_low: The disk of us-east-1 is nearly full: 1500 MiB are free.",
+            "Warning certificate_expiring: A certificate must be renewed, according to eu-west-1.",
+            "Warning clock_offset: Clocks differ, according to us-east-1, us-east-2, us-east-3 and 6 more.",
+        ]
+    );
+}
+
+#[test]
+fn nodes_of_an_earlier_release_are_not_called_down() {
+    let mixed = found(LEVEL - 1, |answers| {
+        answers.extend(
+            NODES[1..]
+                .iter()
+                .map(|name| (*name, Err(NoAnswer::EarlierRelease))),
+        )
+    });
+    assert_eq!(
+        mixed,
+        [
+            "Info mixed_versions: The nodes run different releases: 1.0 on us-east-1; an earlier release on us-east-2, us-east-3, eu-west-1 and 5 more."
+        ]
+    );
+    assert!(
+        found(LEVEL - 1, |_| {})[0]
+            .starts_with("Info upgrade_unfinished: The upgrade is not finished: 9 of 9")
+    );
+}

@@ -1,0 +1,246 @@
+//! The keyspaces with their sizes, partitions and busiest keys, as far as the caller's token allows.
+
+use std::collections::BTreeMap;
+
+use axum::response::Response;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use sterna_core::{KeyspaceId, NodeId, PartitionId, RegionId};
+use sterna_wire::Blob;
+use tokio::time::Instant;
+
+use crate::api::{Api, Caller, Need, NodeHandle, region_name};
+use crate::http::http_api::HttpApi;
+use crate::http::json::json;
+use crate::placement::Keyspace;
+
+use super::questions::{Question, ask};
+use super::recorder::rounded;
+use super::survey::{ANSWER_TIMEOUT, CURRENT_FOR};
+
+/// The busiest keys of a keyspace that are shown.
+const BUSIEST_SHOWN: usize = 10;
+/// Those that a node reports. They are more, because the nodes' sums may have another order, and a token may hide some.
+const BUSIEST_REPORTED: usize = 30;
+
+/// What a node knows about a keyspace.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct KeyspaceReport {
+    id: KeyspaceId,
+    /// The partitions that it leads.
+    leading: Vec<u16>,
+    /// Their keys and bytes.
+    size: Option<(u64, u64)>,
+    /// Of its own clients.
+    busiest: Vec<BusyKey>,
+}
+
+/// The last answers to [`Question::Keyspaces`].
+#[derive(Debug, Default)]
+pub(in crate::http) struct KeyspaceSurvey {
+    ended: Option<Instant>,
+    reports: BTreeMap<NodeId, Vec<KeyspaceReport>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct BusyKey {
+    key: Blob,
+    requests_per_second: f64,
+}
+
+/// `GET /v1/cluster/keyspaces`.
+#[derive(Serialize)]
+struct Keyspaces<'a> {
+    keyspaces: Vec<KeyspaceEntry<'a>>,
+}
+
+#[derive(Serialize)]
+struct KeyspaceEntry<'a> {
+    name: &'a str,
+    merge: String,
+    consistency: String,
+    replication: usize,
+    partitions: u16,
+    keys: Option<u64>,
+    bytes: Option<u64>,
+    regions: Vec<RegionEntry<'a>>,
+    busiest: Vec<BusyKey>,
+}
+
+#[derive(Serialize)]
+struct RegionEntry<'a> {
+    name: &'a str,
+    keys: Option<u64>,
+    bytes: Option<u64>,
+    partitions: Vec<PartitionEntry<'a>>,
+}
+
+#[derive(Serialize)]
+struct PartitionEntry<'a> {
+    index: u16,
+    leader: Option<&'a str>,
+    replicas: Vec<&'a str>,
+}
+
+/// The answer of this node to [`Question::Keyspaces`].
+pub(super) async fn report<N: NodeHandle>(api: &Api<N>) -> Vec<KeyspaceReport> {
+    let sizes = api.node.keyspace_sizes().await;
+    let (view, me) = (api.node.view(), api.node.node());
+    let of_keyspace = |id: KeyspaceId| {
+        let led = view
+            .leaders
+            .iter()
+            .filter(|(partition, leader)| partition.keyspace == id && **leader == me);
+        let busiest = api
+            .metrics
+            .busiest
+            .top(id, BUSIEST_REPORTED, Instant::now())
+            .into_iter();
+        let busiest = busiest.map(|(key, requests_per_second)| BusyKey {
+            key: Blob(key.into()),
+            requests_per_second,
+        });
+        KeyspaceReport {
+            id,
+            leading: led.map(|(partition, _)| partition.index).collect(),
+            size: sizes.get(&id).map(|size| (size.keys, size.bytes)),
+            busiest: busiest.collect(),
+        }
+    };
+    api.topology
+        .keyspaces
+        .iter()
+        .map(|keyspace| of_keyspace(keyspace.id))
+        .collect()
+}
+
+pub(in crate::http) async fn show<N: NodeHandle>(http: &HttpApi<N>, caller: &Caller) -> Response {
+    let topology = &*http.api.topology;
+    let mut survey = http.settings.keyspace_survey.lock().await;
+    if survey
+        .ended
+        .is_none_or(|ended| ended.elapsed() >= CURRENT_FOR)
+    {
+        let answers = topology.nodes().map(|node| async move {
+            let answer = ask(http, node.id, &Question::Keyspaces, ANSWER_TIMEOUT).await;
+            Some((node.id, answer.ok()?.value))
+        });
+        survey.reports = join_all(answers).await.into_iter().flatten().collect();
+        survey.ended = Some(Instant::now());
+    }
+    let keyspaces = topology.keyspaces.iter();
+    let allowed =
+        keyspaces.filter(|keyspace| caller.check(Need::Known, Some(&keyspace.name)).is_ok());
+    json(&Keyspaces {
+        keyspaces: allowed
+            .map(|keyspace| survey.entry(http, keyspace, caller))
+            .collect(),
+    })
+}
+
+impl KeyspaceSurvey {
+    fn entry<'a, N: NodeHandle>(
+        &self,
+        http: &'a HttpApi<N>,
+        keyspace: &'a Keyspace,
+        caller: &Caller,
+    ) -> KeyspaceEntry<'a> {
+        let may_read =
+            |key: &[u8]| caller.check(Need::Read, None).is_ok() && caller.check_key(key).is_ok();
+        let regions = keyspace
+            .regions
+            .iter()
+            .map(|region| self.in_region(http, keyspace, *region));
+        let mut regions: Vec<RegionEntry<'a>> = regions.collect();
+        if !may_read(b"") {
+            for region in &mut regions {
+                (region.keys, region.bytes) = (None, None);
+            }
+        }
+        let mut rates: BTreeMap<&Blob, f64> = BTreeMap::new();
+        let reports = self
+            .reports
+            .keys()
+            .filter_map(|node| self.report(*node, keyspace));
+        for busy in reports
+            .flat_map(|report| &report.busiest)
+            .filter(|busy| may_read(&busy.key.0))
+        {
+            *rates.entry(&busy.key).or_default() += busy.requests_per_second;
+        }
+        let mut rates: Vec<_> = rates.into_iter().collect();
+        rates.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+        let busiest = rates
+            .into_iter()
+            .take(BUSIEST_SHOWN)
+            .map(|(key, rate)| BusyKey {
+                key: key.clone(),
+                requests_per_second: rounded(rate),
+            });
+        KeyspaceEntry {
+            name: &keyspace.name,
+            merge: keyspace.merge.to_string(),
+            consistency: keyspace.consistency.to_string(),
+            replication: keyspace.replication.into(),
+            partitions: keyspace.partition_count(http.api.topology.partitions),
+            keys: regions.iter().filter_map(|region| region.keys).max(),
+            bytes: regions.iter().filter_map(|region| region.bytes).max(),
+            regions,
+            busiest: busiest.collect(),
+        }
+    }
+
+    fn in_region<'a, N: NodeHandle>(
+        &self,
+        http: &'a HttpApi<N>,
+        keyspace: &Keyspace,
+        region: RegionId,
+    ) -> RegionEntry<'a> {
+        let topology = &*http.api.topology;
+        let name = |node: &NodeId| Some(topology.node(*node)?.name.as_str());
+        let nodes = topology
+            .region(region)
+            .into_iter()
+            .flat_map(|region| &region.nodes);
+        let reports = nodes.filter_map(|node| Some((node.id, self.report(node.id, keyspace)?)));
+        let (mut leaders, mut size) = (BTreeMap::new(), Some((0_u64, 0_u64)));
+        for (node, report) in reports.filter(|(_, report)| !report.leading.is_empty()) {
+            leaders.extend(report.leading.iter().map(|index| (*index, node)));
+            size = size
+                .zip(report.size)
+                .map(|(sum, more)| (sum.0.saturating_add(more.0), sum.1.saturating_add(more.1)));
+        }
+        let partitions = keyspace.partitions(topology.partitions).map(|index| {
+            let partition = PartitionId {
+                keyspace: keyspace.id,
+                index,
+            };
+            PartitionEntry {
+                index: partition.range(topology.partitions).0,
+                leader: leaders.get(&index).and_then(name),
+                replicas: http
+                    .placement()
+                    .replicas(partition, region)
+                    .iter()
+                    .filter_map(name)
+                    .collect(),
+            }
+        });
+        let partitions: Vec<PartitionEntry<'a>> = partitions.collect();
+        // The sum of some partitions would look like a loss of keys.
+        let size = size.filter(|_| leaders.len() == partitions.len());
+        RegionEntry {
+            name: region_name(topology, region),
+            keys: size.map(|(keys, _)| keys),
+            bytes: size.map(|(_, bytes)| bytes),
+            partitions,
+        }
+    }
+
+    fn report(&self, node: NodeId, keyspace: &Keyspace) -> Option<&KeyspaceReport> {
+        self.reports
+            .get(&node)?
+            .iter()
+            .find(|report| report.id == keyspace.id)
+    }
+}

@@ -1,0 +1,161 @@
+//! Keeps the last 15 minutes of this node's traffic, so that a console has them when it is opened.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use sterna_core::{Duration, NodeId, RegionId};
+use tokio::time::{Instant, sleep};
+
+use crate::api::{Api, NodeHandle};
+use crate::http::service::HttpService;
+use crate::metrics::{Traffic, float};
+
+/// The time of one sample. Samples of all nodes end at multiples of it.
+pub(super) const STEP_MS: u64 = 5000;
+/// The samples that are kept.
+pub(super) const STEPS: u64 = 180;
+
+/// What has happened at a node in one step.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Sample {
+    /// Its end.
+    pub(super) at_ms: u64,
+    pub(super) http: Traffic,
+    pub(super) redis: Traffic,
+    pub(super) conflicts: u64,
+    /// The greatest lag behind another region, at its end.
+    pub(super) lag_ms: Option<u64>,
+}
+
+/// The samples of one node, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Samples(VecDeque<Sample>);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(in crate::http) struct Recorder(Mutex<Recorded>);
+
+#[derive(Debug, Default)]
+pub(super) struct Recorded {
+    pub(super) samples: Samples,
+    /// Bytes that were sent to each region in the last step.
+    pub(super) sent: BTreeMap<RegionId, u64>,
+    /// The counts since the start, at the end of the last step.
+    totals: Sample,
+    sent_totals: BTreeMap<NodeId, u64>,
+}
+
+impl Samples {
+    /// Adds the newest sample. If the clock was set back, it replaces those that seem newer.
+    pub(super) fn push(&mut self, sample: Sample) {
+        while self.last().is_some_and(|last| last.at_ms >= sample.at_ms) {
+            self.0.pop_back();
+        }
+        // A history ends a little before the newest sample.
+        let oldest = sample.at_ms.saturating_sub((STEPS + 1) * STEP_MS);
+        while self.0.front().is_some_and(|first| first.at_ms < oldest) {
+            self.0.pop_front();
+        }
+        self.0.push_back(sample);
+    }
+
+    pub(super) fn last(&self) -> Option<&Sample> {
+        self.0.back()
+    }
+
+    pub(super) fn after(&self, at_ms: u64) -> impl Iterator<Item = &Sample> {
+        self.0
+            .range(self.0.partition_point(|sample| sample.at_ms <= at_ms)..)
+    }
+}
+
+impl Recorder {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Recorded> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record<N: NodeHandle>(&self, api: &Api<N>, at_ms: u64) {
+        let (view, peers) = (api.node.view(), api.node.stats().peers);
+        let regions = view
+            .regions
+            .iter()
+            .filter(|(id, _)| api.topology.region(**id).is_some());
+        let totals = Sample {
+            at_ms,
+            http: api.metrics.http_traffic(),
+            redis: api.metrics.redis_traffic(),
+            conflicts: view.lost.values().sum(),
+            lag_ms: regions
+                .filter_map(|(_, region)| region.lag)
+                .max()
+                .map(millis),
+        };
+        let recorded = &mut *self.lock();
+        let before = std::mem::replace(&mut recorded.totals, totals.clone());
+        recorded.samples.push(Sample {
+            http: totals.http.since(&before.http),
+            redis: totals.redis.since(&before.redis),
+            conflicts: totals.conflicts.saturating_sub(before.conflicts),
+            ..totals
+        });
+        recorded.sent.clear();
+        for peer in peers {
+            let before = recorded.sent_totals.insert(peer.peer, peer.sent_bytes);
+            if let Some(region) = api.topology.region_of(peer.peer) {
+                *recorded.sent.entry(region.id).or_default() +=
+                    peer.sent_bytes.saturating_sub(before.unwrap_or(0));
+            }
+        }
+    }
+}
+
+/// Takes a sample at the end of each step, for as long as it is polled.
+pub(in crate::http) async fn record_all<N: NodeHandle>(service: &HttpService<N>) -> Infallible {
+    let node = service.http().api.node.clone();
+    let now_ms = || node.now().0 / 1000;
+    loop {
+        // The region's clock moves a little, so that a step may seem to have not quite ended.
+        let end = (now_ms() + STEP_MS / 10).next_multiple_of(STEP_MS);
+        sleep(Duration::from_millis(
+            end.saturating_sub(now_ms()).min(2 * STEP_MS),
+        ))
+        .await;
+        let http = service.http();
+        http.settings.recorder.record(&http.api, end);
+        http.api.metrics.busiest.on_tick(Instant::now());
+    }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The rate of what was counted in one step.
+pub(super) fn per_second(count: u64) -> f64 {
+    float(count) / float(STEP_MS / 1000)
+}
+
+/// Without digits that say nothing, which would make up most of a response.
+pub(super) fn rounded(number: f64) -> f64 {
+    (number * 100.0).round() / 100.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_are_limited_and_follow_a_clock_that_is_set_back() {
+        let mut samples = Samples::default();
+        let at = |step| Sample {
+            at_ms: step * STEP_MS,
+            ..Sample::default()
+        };
+        (1..1000).for_each(|step| samples.push(at(step)));
+        assert_eq!(samples.after(0).count() as u64, STEPS + 2);
+        samples.push(at(900));
+        assert_eq!(samples.after(898 * STEP_MS).count(), 2);
+    }
+}

@@ -1,0 +1,114 @@
+//! What a node tells another about itself. A later release may only add fields that have a default.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use sterna_core::{LEVEL, NodeId, RegionId};
+
+use crate::api::NodeHandle;
+use crate::http::http_api::HttpApi;
+use crate::metrics::resident_bytes;
+
+use super::recorder::{Sample, millis};
+
+/// The answer to [`Question::Report`](super::questions::Question::Report).
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) state: NodeState,
+    /// By topic.
+    pub(super) warnings: BTreeMap<String, String>,
+    /// The nodes to which it is connected, with their round-trip times in microseconds.
+    pub(super) peers: Vec<(NodeId, u64)>,
+    /// Other regions, if it leads a partition that they have.
+    pub(super) regions: Vec<RegionReport>,
+    /// Bytes that it has sent to each region in the last step.
+    pub(super) sent: Vec<(RegionId, u64)>,
+    pub(super) samples: Vec<Sample>,
+}
+
+/// The part of a report that `GET /v1/cluster` shows as it is.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct NodeState {
+    pub(super) version: String,
+    pub(super) level_known: u16,
+    epoch: u64,
+    uptime_ms: u64,
+    pub(super) not_ready: Vec<String>,
+    partitions: usize,
+    available: usize,
+    leading: usize,
+    connections: i64,
+    store_bytes: Option<u64>,
+    pub(super) disk_free_bytes: Option<u64>,
+    memory_bytes: Option<u64>,
+    certificate_expires_at_ms: Option<u64>,
+}
+
+/// The replication with another region.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RegionReport {
+    pub(super) region: RegionId,
+    /// Whether its messages arrive.
+    pub(super) is_heard: bool,
+    /// How far the node is behind it.
+    pub(super) lag_ms: Option<u64>,
+    /// Changes that it has not acknowledged.
+    pub(super) backlog: u64,
+}
+
+impl Report {
+    /// The report of this node, with its samples after a time.
+    pub(super) fn new<N: NodeHandle>(http: &HttpApi<N>, after_ms: u64) -> Self {
+        let api = &http.api;
+        let (view, stats) = (api.node.view(), api.node.stats());
+        let state = NodeState {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            level_known: LEVEL,
+            epoch: api.node.revision().epoch,
+            uptime_ms: millis(api.uptime()),
+            not_ready: api.not_ready(),
+            partitions: view.partitions,
+            available: view.with_leader,
+            leading: view.leading,
+            connections: api.metrics.connections.get(),
+            store_bytes: stats.value("store_bytes"),
+            disk_free_bytes: stats
+                .value("disk_free_bytes")
+                .filter(|free| *free < u64::MAX),
+            memory_bytes: resident_bytes(),
+            certificate_expires_at_ms: stats
+                .value("certificate_expires_seconds")
+                .map(|at| at.saturating_mul(1000)),
+        };
+        let warnings = api.node.warnings().into_iter();
+        let peers = stats.peers.iter().filter(|peer| peer.is_connected);
+        let regions = view.regions.iter().map(|(region, seen)| RegionReport {
+            region: *region,
+            is_heard: seen.is_reachable,
+            lag_ms: seen.lag.map(millis),
+            backlog: seen.backlog,
+        });
+        let recorded = http.settings.recorder.lock();
+        Self {
+            state,
+            warnings: warnings
+                .map(|(topic, text)| (topic.to_owned(), text))
+                .collect(),
+            peers: peers
+                .map(|peer| {
+                    (
+                        peer.peer,
+                        u64::try_from(peer.rtt.as_micros()).unwrap_or(u64::MAX),
+                    )
+                })
+                .collect(),
+            regions: regions.collect(),
+            sent: recorded.sent.clone().into_iter().collect(),
+            samples: recorded.samples.after(after_ms).cloned().collect(),
+        }
+    }
+
+    pub(super) fn region(&self, region: RegionId) -> Option<&RegionReport> {
+        self.regions.iter().find(|known| known.region == region)
+    }
+}

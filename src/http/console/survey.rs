@@ -1,0 +1,145 @@
+//! Asks all nodes for their reports, once for all open consoles, and keeps the last report of a node that does not answer.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use sterna_core::{Duration, NodeId};
+use tokio::sync::MutexGuard;
+use tokio::time::{Instant, timeout};
+
+use crate::api::NodeHandle;
+use crate::http::http_api::HttpApi;
+use crate::node::{Answered, ChangeProgress, NoAnswer};
+use crate::placement::Region;
+
+use super::questions::{Question, ask};
+use super::recorder::Samples;
+use super::report::Report;
+
+/// How long a node may take to answer. This is enough for a way around the earth through a relay.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Answers are used again for so long.
+pub(super) const CURRENT_FOR: Duration = Duration::from_millis(500);
+
+/// What this node knows about all nodes.
+#[derive(Debug, Default)]
+pub(in crate::http) struct Survey {
+    /// When the nodes were asked.
+    pub(super) at_ms: u64,
+    ended: Option<Instant>,
+    nodes: BTreeMap<NodeId, Surveyed>,
+    /// What holds up a change of the topology, if there is one and this region can read it.
+    pub(super) change: Option<ChangeProgress>,
+}
+
+/// What is known about one node.
+#[derive(Debug)]
+pub(super) struct Surveyed {
+    /// The relay of its answer, or why there is none.
+    pub(super) contact: Result<Option<NodeId>, NoAnswer>,
+    /// Its last report, and the [`Survey::at_ms`] of that.
+    pub(super) last: Option<(Report, u64)>,
+    pub(super) samples: Samples,
+}
+
+/// The survey, which is made anew unless it is current.
+pub(super) async fn current<N: NodeHandle>(http: &HttpApi<N>) -> MutexGuard<'_, Survey> {
+    let mut survey = http.settings.survey.lock().await;
+    let (node, topology) = (&http.api.node, &http.api.topology);
+    let is_complete = topology.nodes().all(|node| survey.node(node.id).is_some());
+    if is_complete
+        && survey
+            .ended
+            .is_some_and(|ended| ended.elapsed() < CURRENT_FOR)
+    {
+        return survey;
+    }
+    let at_ms = node.now().0 / 1000;
+    let reports = join_all(topology.nodes().map(|node| {
+        let last = survey.node(node.id).and_then(|known| known.samples.last());
+        let after_ms = last.map_or(0, |sample| sample.at_ms.min(at_ms));
+        async move {
+            (
+                node.id,
+                ask(
+                    http,
+                    node.id,
+                    &Question::Report { after_ms },
+                    ANSWER_TIMEOUT,
+                )
+                .await,
+            )
+        }
+    }));
+    let change = async {
+        if node.revision().unfinished.is_empty() {
+            return None;
+        }
+        timeout(ANSWER_TIMEOUT, node.change_progress())
+            .await
+            .ok()
+            .flatten()
+    };
+    let (reports, change) = tokio::join!(reports, change);
+    (survey.at_ms, survey.ended, survey.change) = (at_ms, Some(Instant::now()), change);
+    survey.nodes.retain(|id, _| topology.node(*id).is_some());
+    for (node, answer) in reports {
+        survey.on_answer(node, answer);
+    }
+    survey
+}
+
+impl Survey {
+    pub(super) fn on_answer(&mut self, node: NodeId, answer: Result<Answered<Report>, NoAnswer>) {
+        let known = self.nodes.entry(node).or_insert_with(|| Surveyed {
+            contact: Ok(None),
+            last: None,
+            samples: Samples::default(),
+        });
+        known.contact = answer.map(|Answered { mut value, via }| {
+            value
+                .samples
+                .drain(..)
+                .for_each(|sample| known.samples.push(sample));
+            known.last = Some((value, self.at_ms));
+            via
+        });
+    }
+
+    pub(super) fn node(&self, node: NodeId) -> Option<&Surveyed> {
+        self.nodes.get(&node)
+    }
+
+    /// The report of a node, if it has answered this time.
+    pub(super) fn report(&self, node: NodeId) -> Option<&Report> {
+        let known = self.node(node).filter(|known| known.contact.is_ok())?;
+        known.last.as_ref().map(|(report, _)| report)
+    }
+
+    /// The reports of those nodes of a region that have answered this time.
+    pub(super) fn reports<'a>(
+        &'a self,
+        region: &'a Region,
+    ) -> impl Iterator<Item = &'a Report> + Clone {
+        region.nodes.iter().filter_map(|node| self.report(node.id))
+    }
+
+    pub(super) fn has_earlier_release(&self, node: NodeId) -> bool {
+        self.node(node)
+            .is_some_and(|known| known.contact == Err(NoAnswer::EarlierRelease))
+    }
+
+    /// Whether a node should have answered, and has not.
+    pub(super) fn is_silent(&self, node: NodeId) -> bool {
+        self.report(node).is_none() && !self.has_earlier_release(node)
+    }
+
+    /// Whether a node is silent, and no node that answers is connected to it.
+    pub(super) fn is_gone(&self, node: NodeId) -> bool {
+        let reports = self.nodes.keys().filter_map(|id| self.report(*id));
+        self.is_silent(node)
+            && reports
+                .flat_map(|report| &report.peers)
+                .all(|(peer, _)| *peer != node)
+    }
+}

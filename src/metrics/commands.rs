@@ -1,0 +1,78 @@
+//! What the Redis endpoint counts, for `INFO` and `/metrics`.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// No command has a longer name.
+const NAME_BYTES_MAX: usize = 24;
+
+/// A number that only grows. Counting takes no lock.
+#[derive(Debug, Default)]
+pub(crate) struct Count(AtomicU64);
+
+/// The counters of all Redis connections of a node.
+#[derive(Debug, Default)]
+pub(crate) struct RedisStats {
+    commands: OnceLock<HashMap<&'static str, CommandCounters>>,
+    /// Reads that found something.
+    pub(crate) hits: Count,
+    pub(crate) misses: Count,
+    pub(crate) input_bytes: Count,
+    pub(crate) output_bytes: Count,
+}
+
+/// The counters of one command.
+#[derive(Debug, Default)]
+pub(crate) struct CommandCounters {
+    pub(crate) calls: Count,
+    /// Calls whose reply was an error.
+    pub(crate) failed: Count,
+    /// The time until the replies. Commands that are sent to the leader together share theirs.
+    pub(crate) micros: Count,
+}
+
+impl Count {
+    pub(crate) fn inc_by(&self, amount: u64) {
+        self.0.fetch_add(amount, Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
+impl RedisStats {
+    /// Sets the names of all commands, once. So a client cannot add any.
+    pub(crate) fn set_commands(&self, names: impl IntoIterator<Item = &'static str>) {
+        let counters = names
+            .into_iter()
+            .map(|name| (name, CommandCounters::default()));
+        self.commands.get_or_init(|| counters.collect());
+    }
+
+    /// The counters of a command, by its name in small or capital letters.
+    pub(crate) fn command(&self, name: &[u8]) -> Option<&CommandCounters> {
+        let mut buffer = [0; NAME_BYTES_MAX];
+        let lower = buffer.get_mut(..name.len())?;
+        lower.copy_from_slice(name);
+        lower.make_ascii_lowercase();
+        self.commands.get()?.get(str::from_utf8(lower).ok()?)
+    }
+
+    /// The commands that were called, by name.
+    pub(crate) fn used_commands(&self) -> BTreeMap<&'static str, &CommandCounters> {
+        let all = self.commands.get().into_iter().flatten();
+        all.filter(|(_, counters)| counters.calls.get() > 0)
+            .map(|(name, counters)| (*name, counters))
+            .collect()
+    }
+
+    /// The sum of a counter over all commands.
+    pub(crate) fn total(&self, of: fn(&CommandCounters) -> &Count) -> u64 {
+        self.used_commands()
+            .into_values()
+            .map(|counters| of(counters).get())
+            .sum()
+    }
+}
