@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::playground::{get, playground, post, post_to, redis};
-use crate::process::ProcessCluster;
+use crate::playground::{curl, get, playground, post, post_to, redis};
+use crate::process::{ProcessCluster, sterna};
+use crate::topology::topology;
 use crate::wait::until;
 
 /// Waits until the regions agree. Returns what `eu` has.
@@ -177,4 +178,63 @@ async fn a_region_without_a_majority_shows_a_replica_and_a_stopped_one_says_so()
     let found = get(&cluster, "keys/redis/k");
     assert_eq!(found["agreement"], "unknown");
     assert_eq!(found["regions"][1]["state"], "no_answer");
+}
+
+#[tokio::test]
+async fn separate_nodes_ask_each_other_for_the_keys_that_a_token_allows() {
+    let redis = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
+    let mut cluster = ProcessCluster::new(&topology("ask", &[("us", 1), ("eu", 1)], "", redis));
+    let (certs, ca) = (cluster.path("certs"), cluster.path("certs/ca.pem"));
+    let mut admin = sterna();
+    admin.args(["cert", "client", "--cluster", "ask", "--name", "ada"]);
+    assert!(admin.arg("--certs").arg(&certs).status().unwrap().success());
+    for node in ["us-1", "eu-1"] {
+        let mut command = cluster.serve(node, &cluster.file(), &certs);
+        command.args(["--secure", "--emulate-links"]);
+        cluster.spawn(node, command);
+    }
+    let ask = |node: &str, path: &str, arguments: &[&str]| {
+        let url = format!("https://{}/{path}", cluster.endpoint(node));
+        let trust = ["--cacert", ca.to_str().unwrap()];
+        curl(&url, &[&trust, arguments].concat())
+    };
+    for node in ["us-1", "eu-1"] {
+        until("it is ready", async || ask(node, "readyz", &[]).0 == 200).await;
+    }
+    let mut create = sterna();
+    create.args(["token", "create", "--name", "shop", "--read"]);
+    create.args(["--keyspace", "redis", "--prefix", "shop:", "--endpoint"]);
+    create.arg(format!("https://{}", cluster.endpoint("us-1")));
+    let (ada, ada_key) = (certs.join("ada.pem"), certs.join("ada.key"));
+    create.env("STERNA_CA", &ca).env("STERNA_CLIENT_CERT", &ada);
+    let token = String::from_utf8(create.output().unwrap().stdout).unwrap();
+    let header = format!("Authorization: Bearer {}", token.trim());
+    let shop = |path: &str| ask("us-1", &format!("v1/{path}"), &["-H", &header]);
+    let as_admin = |path: &str, body: Value| {
+        let [cert, key] = [&ada, &ada_key].map(|file| file.to_str().unwrap());
+        let arguments = ["--cert", cert, "--key", key, "-d", &body.to_string()];
+        ask("us-1", &format!("v1/{path}"), &arguments).0
+    };
+    let lines = ["shop:1", "secret"].map(|key| json!({"key": key, "database": 2, "value": "v"}));
+    assert_eq!(as_admin("changes/redis", json!({"items": lines})), 200);
+
+    let key = "keys/redis/shop:1?database=2";
+    until("they agree", async || shop(key).1["agreement"] == "same").await;
+    assert_eq!(each(&shop(key).1["regions"][1], "value"), json!(["v"]));
+    let found = shop("keys/redis?database=2").1;
+    assert_eq!(found["items"], json!([{"key": "shop:1", "type": "string"}]));
+    for path in [
+        "keys/redis/secret?database=2",
+        "keys/redis?prefix=sec",
+        "keys/default/shop:1",
+        "keys/default",
+    ] {
+        assert_eq!(shop(path).0, 403, "{path}");
+    }
+    assert_eq!(ask("us-1", &format!("v1/{key}"), &[]).0, 401);
+    assert_eq!(as_admin("dev/load", json!({"running": true})), 404);
+    assert_eq!(as_admin("dev/links/us/eu", json!({"cut": true})), 200);
+    let cut = shop(key).1;
+    assert_eq!(cut["agreement"], "unknown");
+    assert_eq!(cut["regions"][1]["state"], "no_answer");
 }

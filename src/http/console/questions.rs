@@ -8,6 +8,7 @@ use sterna_core::{Duration, NodeId};
 
 use crate::api::NodeHandle;
 use crate::http::http_api::HttpApi;
+use crate::http::inspect::KeyQuestion;
 use crate::http::service::HttpService;
 use crate::node::{Answered, NoAnswer};
 
@@ -25,6 +26,8 @@ pub(in crate::http) enum Question {
     Report { after_ms: u64 },
     /// The leaders, sizes and busiest keys that the node knows.
     Keyspaces,
+    /// What the region of the node has of a key.
+    Key(KeyQuestion),
 }
 
 /// Asks a node, which may be this one.
@@ -69,6 +72,7 @@ async fn answer<N: NodeHandle>(http: &HttpApi<N>, question: &[u8]) -> Result<Byt
     match question {
         Question::Report { after_ms } => encode(&Report::new(http, after_ms)),
         Question::Keyspaces => encode(&keyspaces::report(&http.api).await),
+        Question::Key(key) => encode(&key.answer(&http.api.node).await?),
     }
 }
 

@@ -11,10 +11,12 @@ use sterna_core::{KeyspaceId, NodeId, PartitionId, Token};
 use sterna_wire::Blob;
 
 use crate::api::{Caller, KeyCopy, NodeHandle, Preview, check_sizes};
+use crate::http::console::questions::{Question, ask};
 use crate::http::http_api::HttpApi;
 use crate::http::json::json;
 use crate::http::path::{bad_query, decode, decode_name, parse_database, query_bytes};
 use crate::http::problem::Problem;
+use crate::node::NoAnswer;
 use crate::placement::{MergePolicy, Placement};
 
 use super::agreement::{Agreement, judge};
@@ -25,6 +27,8 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const NEXT_AFTER: Duration = Duration::from_millis(300);
 /// The time that a replica has for the read.
 const READ_TIME_MAX: Duration = Duration::from_millis(700);
+/// Why a region may not answer.
+const SILENT: &str = "it is down, cut off or slow";
 
 /// Asks a node what its region has of a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -155,7 +159,7 @@ async fn ask_region<N: NodeHandle>(
     };
     let mut replicas = replicas.to_vec();
     replicas.sort_by_key(|node| (*node != me, !runs(*node)));
-    // Without any of them, only a relay may reach a replica, and none is more likely than another.
+    // If none is known to run, all are asked at once, because a relay takes time.
     let running = replicas.iter().filter(|node| runs(**node)).count();
     let asked = replicas.iter().enumerate().map(|(turn, node)| {
         Box::pin(async move {
@@ -166,7 +170,7 @@ async fn ask_region<N: NodeHandle>(
     });
     match tokio::time::timeout(WAIT_MAX, select_ok(asked)).await {
         Ok(answer) => answer.map(|(copy, _)| copy),
-        Err(_elapsed) => Err("it is down, cut off or slow".to_owned()),
+        Err(_elapsed) => Err(SILENT.to_owned()),
     }
 }
 
@@ -180,8 +184,10 @@ async fn ask_node<N: NodeHandle>(
         let node = playground.node(node).ok_or("its nodes are stopped")?;
         return question.answer(&node).await;
     }
-    if node == http.api.node.node() {
-        return question.answer(&http.api.node).await;
-    }
-    Err("this node cannot ask it".to_owned())
+    let question = Question::Key(question.clone());
+    let answer = ask(http, node, &question, WAIT_MAX).await;
+    answer.map(|it| it.value).map_err(|why| match why {
+        NoAnswer::Unreachable => SILENT.to_owned(),
+        NoAnswer::EarlierRelease | NoAnswer::Failed(_) => why.to_string(),
+    })
 }

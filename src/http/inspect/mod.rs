@@ -4,5 +4,5 @@ mod agreement;
 mod compare;
 mod search;
 
-pub(super) use compare::compare;
+pub(super) use compare::{KeyQuestion, compare};
 pub(super) use search::search;
