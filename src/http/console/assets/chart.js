@@ -11,6 +11,7 @@ import { clock } from "./format.js";
  * @typedef {object} Drawing
  * @property {string} title
  * @property {number[]} atMs
+ * @property {number} fromMs the start of the time axis
  * @property {Series[]} series
  * @property {number} top the end of the scale
  * @property {(value: Figure) => string} format
@@ -81,9 +82,9 @@ class Chart {
       padding: drawing.hasAxes ? [8, 14, 0, 0] : [3, 0, 1, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false }, sync: { key: "history" }, points: { size: 6 } },
-      scales: { y: { range: () => [0, this.drawing.top] } },
+      scales: { x: { range: (_, __, end) => [this.drawing.fromMs, end] }, y: { range: () => [0, this.drawing.top] } },
       axes: [
-        { ...axis, size: 26, space: 70, grid: { show: false }, values: (_, times) => times.map((time) => clock(time).slice(0, 5)) },
+        { ...axis, size: 26, space: 70, incrs: [60000, 120000, 300000, 600000], grid: { show: false }, values: (_, times) => times.map((time) => clock(time).slice(0, 5)) },
         { ...axis, size: 58, space: 32, values: (_, values) => values.map(drawing.format) },
       ],
       series: [
@@ -123,6 +124,7 @@ class Chart {
       h("span", null, label && [h("span.swatch", { class: colour }), h("small.series", null, `${label} `)], format(values.at(index) ?? null)),
     );
     const time = index >= 0 && h("small.time", null, clock(atMs[index]));
-    patch(this.element, [h("p.chart-title", null, title), h("p.values", null, values), this.canvas, time]);
+    const isKnown = series.some(({ values }) => typeof values.at(index) === "number");
+    patch(this.element, [h("p.chart-title", null, title), h("p.values", null, isKnown ? values : h("span.muted", null, "no data")), this.canvas, time]);
   }
 }

@@ -22,6 +22,8 @@ const byProtocol = (field) => (region) => [
 /** @type {(field: "lag_ms" | "conflicts_per_second") => Measure["series"]} */
 const single = (field) => (region) => [{ label: "", colour: "plain", values: region[field] }];
 
+const MINUTES_MIN = 2;
+
 /** @type {Measure} */
 const MEDIAN = { title: "Latency, median", least: 2, format: duration, series: byProtocol("p50_ms") };
 /** @type {Measure[]} */
@@ -39,9 +41,9 @@ const MEASURES = [
  */
 export function allHistories(cluster) {
   const live = watchHistory();
-  const history = live.data;
+  const history = live.data && recorded(live.data);
   const legend = h("ul.legend", null, h("li", null, h("span.swatch.first"), "HTTP"), h("li", null, h("span.swatch.second"), "Redis"));
-  if (!history) return card("Last 15 minutes", legend, pending(live));
+  if (!history) return card("History", legend, pending(live));
   const tops = MEASURES.map((measure) => top(measure, history.regions));
   const rows = history.regions.map((region) => {
     const state = cluster.regions.find(({ name }) => name === region.name)?.state;
@@ -53,17 +55,29 @@ export function allHistories(cluster) {
     );
   });
   const titles = h("div.history-row.titles", { "aria-hidden": true }, h("span", null, "Region"), MEASURES.map(({ title }) => h("span", null, title)));
-  return card("Last 15 minutes", legend, titles, rows);
+  return card(history.title, legend, titles, rows);
 }
 
 /** @param {string} name */
 export function regionHistory(name) {
   const live = watchHistory();
-  const history = live.data;
+  const history = live.data && recorded(live.data);
   const region = history?.regions.find((region) => region.name === name);
-  if (!history || !region) return card("Last 15 minutes", null, pending(live));
+  if (!history || !region) return card("History", null, pending(live));
   const charts = MEASURES.toSpliced(1, 0, MEDIAN).map((measure) => draw(history, region, measure, { top: top(measure, [region]), hasAxes: true }));
-  return card("Last 15 minutes", null, h("div.large-charts", null, charts));
+  return card(history.title, null, h("div.large-charts", null, charts));
+}
+
+/**
+ * Adds the whole minutes for which there are values, so that the charts of a new cluster are not mostly empty.
+ * @param {History} history
+ */
+function recorded(history) {
+  const { at_ms: times, regions } = history;
+  const first = times.find((_, index) => regions.some((region) => region.http.requests_per_second[index] !== null));
+  const end = times[times.length - 1];
+  const minutes = Math.max(MINUTES_MIN, Math.ceil((end - (first ?? end)) / 60000));
+  return { ...history, title: `Last ${minutes} minutes`, fromMs: end - minutes * 60000 };
 }
 
 /**
@@ -76,11 +90,11 @@ function top(measure, regions) {
 }
 
 /**
- * @param {History} history
+ * @param {ReturnType<typeof recorded>} history
  * @param {RegionHistory} region
  * @param {Measure} measure
  * @param {{top: number, hasAxes: boolean}} scale
  */
 function draw(history, region, { title, format, series }, scale) {
-  return chart(`${region.name} ${title} ${scale.hasAxes}`, { title, format, atMs: history.at_ms, series: series(region), ...scale });
+  return chart(`${region.name} ${title} ${scale.hasAxes}`, { title, format, atMs: history.at_ms, fromMs: history.fromMs, series: series(region), ...scale });
 }

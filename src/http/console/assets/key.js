@@ -93,13 +93,22 @@ function copyView(copy, options) {
     { key: region },
     head,
     h("p.muted", null, summary.filter(Boolean).join(" · ")),
-    h("ul.parts", null, parts.map((part) => partView(part, options, copy.expires))),
+    h("ul.parts", null, parts.toSorted(byField).map((part) => partView(part, options, copy.expires))),
     size > parts.length && h("p.muted", null, `and ${count(size - parts.length)} more`),
     conflicts.length > 0 && [
       h("h4", null, "Lost to a concurrent write"),
       h("ul.parts.lost", null, conflicts.map((part) => partView(part, { ...options, differs: () => false, target: undefined }))),
     ],
   );
+}
+
+/**
+ * Regions may have the fields of a hash in different orders. Other parts keep theirs.
+ * @param {Part} a
+ * @param {Part} b
+ */
+function byField(a, b) {
+  return asText(a.field ?? "").localeCompare(asText(b.field ?? ""), "en");
 }
 
 /**
@@ -122,9 +131,6 @@ function partView(part, { differs, nowMs, target }, keyExpires) {
     "li",
     { class: differs(part) && "differs" },
     differs(part) && h("span.mark", { role: "img", "aria-label": "differs", title: "Not in all regions" }, "≠"),
-    name !== undefined && h("p.data.name", null, asText(name)),
-    part.deleted ? h("p.muted", null, "a delete") : h("p.data", null, contentText(content)),
-    notes.map((note) => h("small", null, note)),
     target &&
       h(
         "div.buttons",
@@ -132,6 +138,9 @@ function partView(part, { differs, nowMs, target }, keyExpires) {
         canEdit(part) && button("Edit", () => editPart(target, { expires: keyExpires, ...part }), { class: "small" }),
         isElement && !part.is_cut && button("Remove", () => removePart(target, part), { class: "small" }),
       ),
+    name !== undefined && h("p.data.name", null, asText(name)),
+    part.deleted ? h("p.muted", null, "a delete") : h("p.data", null, contentText(content)),
+    notes.map((note) => h("small", null, note)),
   );
 }
 

@@ -143,7 +143,10 @@ export class Space {
    */
   on(curve, label, others) {
     const boxes = [0.5, 0.42, 0.58, 0.34, 0.66, 0.26, 0.74, 0.18, 0.82].map((t) => ({ ...label, ...along(curve, t) }));
-    const free = boxes.filter((box) => this.conflict(box) === 0);
+    const isFree = (/** @type {Box} */ box) => this.conflict(box) === 0;
+    // On a short link, the label may only touch it.
+    const touching = boxes.flatMap((box) => [-1, 1].map((side) => ({ ...box, y: box.y + (side * box.height) / 2 })));
+    const free = (boxes.some(isFree) ? boxes : touching).filter(isFree);
     if (free.length === 0) return undefined;
     const best = cheapest(free, (box) => covered(box, others));
     this.taken.push(best);

@@ -67,7 +67,7 @@ function lags({ regions, links }) {
     const lag = (link.a === from ? link.a_to_b : link.b_to_a).lag_ms;
     const { isBroken, state, tone: linkTone } = linkHealth(link);
     const tone = isBroken ? linkTone : lagTone(lag);
-    return h("td", { class: tone }, isAlarming(tone) && icon(tone), duration(lag), isBroken && h("small", null, state));
+    return h("td", { class: tone }, isAlarming(tone) && icon(tone), (lag !== null || !isBroken) && duration(lag), isBroken && h("small", null, state));
   };
   const head = h("tr", null, h("th", { scope: "col" }, "From ↓ to →"), regions.map(({ name }) => h("th", { scope: "col" }, name)));
   const rows = regions.map((from) => h("tr", null, h("th", { scope: "row" }, from.name), regions.map((to) => cell(from.name, to.name))));

@@ -26,7 +26,9 @@ export function region({ cluster, path }) {
   );
   const choice = tabs.length > 1 && h("nav.chips", { "aria-label": "Regions" }, tabs);
   if (!shown) return [heading("No such region"), choice];
-  const findings = cluster.findings.filter((finding) => finding.regions.includes(name));
+  // If the region of the serving node is cut off, that is why it cannot reach this one.
+  const findings = cluster.findings.filter(({ kind, regions }) => regions.includes(name) || (kind === "cut_off" && shown.state === "unreachable"));
+  const reports = shown.nodes.map((node) => (node.state === "unreachable" ? null : node.report));
   return [
     heading(name, badge(...REGION_STATES[shown.state])),
     choice,
@@ -35,8 +37,8 @@ export function region({ cluster, path }) {
       ["Requests", rate(shown.requests_per_second)],
       ["Errors", rate(shown.errors_per_second)],
       ["Greatest lag", duration(shown.lag_ms)],
-      ["Connections", count(sum(shown.nodes.map((node) => node.report?.connections)))],
-      ["Data on disk", bytes(sum(shown.nodes.map((node) => node.report?.store_bytes)))],
+      ["Connections", count(sum(reports.map((report) => report?.connections)))],
+      ["Data on disk", bytes(sum(reports.map((report) => report?.store_bytes)))],
     ]),
     findings.length > 0 && card("Needs attention", null, findingList(findings)),
     card("Nodes", null, table(`Nodes of ${name}`, COLUMNS, shown.nodes.map((node) => nodeRow(node, cluster.at_ms)))),
@@ -49,7 +51,7 @@ export function region({ cluster, path }) {
  * @param {number} nowMs
  */
 function nodeRow({ name, http, redis, state, via, zone, report, report_age_ms }, nowMs) {
-  const note = state === "unreachable" ? report_age_ms && `figures of ${relative(nowMs - report_age_ms, nowMs)}` : via && `through ${via}`;
+  const note = state === "unreachable" ? report_age_ms && `last seen ${relative(nowMs - report_age_ms, nowMs)}` : via && `through ${via}`;
   return [
     [name, h("small", null, `HTTP ${http}`), redis && h("small", null, `Redis ${redis}`)],
     [badge(...NODE_STATES[state]), !!note && h("small", null, note)],

@@ -67,7 +67,7 @@
  * @property {Flow} a_to_b
  * @property {Flow} b_to_a
  *
- * @typedef {{severity: "critical" | "warning" | "info", regions: string[], summary: string, advice: string}} Finding
+ * @typedef {{severity: "critical" | "warning" | "info", kind: string, regions: string[], summary: string, advice: string}} Finding
  *
  * @typedef {Record<"requests_per_second" | "errors_per_second" | "p50_ms" | "p99_ms", Figure[]>} Traffic
  * @typedef {{name: string, http: Traffic, redis: Traffic, lag_ms: Figure[], conflicts_per_second: Figure[]}} RegionHistory

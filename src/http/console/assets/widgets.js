@@ -77,7 +77,7 @@ export function stats(figures) {
 }
 
 /**
- * A table that scrolls sideways on a narrow screen. The first cell of a row is its header.
+ * A table whose rows become blocks on a phone. The first cell of a row is its header.
  * @param {string} label
  * @param {string[]} columns those that begin with `>` hold numbers
  * @param {Content[][]} rows
@@ -86,8 +86,8 @@ export function table(label, columns, rows) {
   const align = (/** @type {number} */ index) => columns[index].startsWith(">") && "number";
   const head = columns.map((name, index) => h("th", { scope: "col", class: align(index) }, name.replace(">", "")));
   const cells = (/** @type {Content[]} */ row) =>
-    row.map((cell, index) => (index === 0 ? h("th", { scope: "row" }, cell) : h("td", { class: align(index) }, cell)));
-  return scrolling(label, h("table", null, h("thead", null, h("tr", null, head)), h("tbody", null, rows.map((row) => h("tr", null, cells(row))))));
+    row.map((cell, index) => (index === 0 ? h("th", { scope: "row" }, cell) : h("td", { class: align(index), "data-label": columns[index].replace(">", "") }, cell)));
+  return scrolling(label, h("table.records", null, h("thead", null, h("tr", null, head)), h("tbody", null, rows.map((row) => h("tr", null, cells(row))))));
 }
 
 /**
