@@ -5,6 +5,8 @@
 mod access;
 #[path = "harness/command.rs"]
 mod command;
+#[path = "cli/console.rs"]
+mod console;
 #[path = "cli/edges.rs"]
 mod edges;
 #[path = "cli/guide.rs"]

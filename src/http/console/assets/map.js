@@ -168,7 +168,7 @@ function regionView(region, point, box, { isRoomy, isRelay }) {
  */
 function linkView({ name, curve, tone, label, traffic, isBroken, isProminent }, { isSelected, isTabStop }, select) {
   const d = `M${curve.from.x} ${curve.from.y}Q${curve.control.x} ${curve.control.y} ${curve.to.x} ${curve.to.y}`;
-  const width = isProminent ? Math.min(6, Math.max(1.5, Math.log10((traffic ?? 0) + 1) - 2)) : 1;
+  const width = isProminent ? Math.min(6, Math.max(isBroken ? 2.2 : 1.5, Math.log10((traffic ?? 0) + 1) - 2)) : 1;
   return h(
     "g.map-link",
     {
