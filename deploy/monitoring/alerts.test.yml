@@ -1,0 +1,239 @@
+# promtool test rules alerts.test.yml
+# Each case has a time at which its alert must be silent, and one at which it must fire.
+rule_files: [alerts.yml]
+tests:
+  - name: a node is down, unlike a target of another job
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="n1",job="sterna",region="us"}', values: 1x4 0x9}
+      - {series: 'up{job="other"}', values: 0x14}
+    alert_rule_test:
+      - {alertname: SternaNodeDown, eval_time: 6m}
+      - alertname: SternaNodeDown
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
+            exp_annotations:
+              summary: Prometheus cannot scrape n1.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+
+  - name: one restart is normal, three are not
+    interval: 1m
+    input_series:
+      - {series: 'sterna_uptime_seconds{instance="n1",job="sterna",region="us"}', values: 900 10 70 130 10 70 10}
+    alert_rule_test:
+      - {alertname: SternaNodeRestarts, eval_time: 5m}
+      - alertname: SternaNodeRestarts
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
+            exp_annotations:
+              summary: n1 has restarted at least three times in 30 minutes.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+
+  - name: a node stays not ready
+    interval: 1m
+    input_series:
+      - {series: 'sterna_ready{instance="n1",job="sterna",region="us"}', values: 0x4 1 0x15}
+    alert_rule_test:
+      - {alertname: SternaNodeNotReady, eval_time: 15m}
+      - alertname: SternaNodeNotReady
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
+            exp_annotations:
+              summary: n1 refuses some or all writes.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-not-ready
+
+  - name: two nodes that miss one peer make one alert
+    interval: 1m
+    input_series:
+      - {series: 'sterna_peer_up{instance="n1",job="sterna",region="us",peer="eu-1"}', values: 1 0x9}
+      - {series: 'sterna_peer_up{instance="n2",job="sterna",region="us",peer="eu-1"}', values: 1 0x9}
+    alert_rule_test:
+      - {alertname: SternaPeerUnreachable, eval_time: 5m}
+      - alertname: SternaPeerUnreachable
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {region: us, peer: eu-1, severity: warning}
+            exp_annotations:
+              summary: Nodes of us have no connection to eu-1.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+
+  - name: one node misses leaders, then all do
+    interval: 1m
+    input_series:
+      - {series: 'sterna_partitions{instance="n1",job="sterna",region="us"}', values: 16x9}
+      - {series: 'sterna_partitions{instance="n2",job="sterna",region="us"}', values: 16x9}
+      - {series: 'sterna_available_partitions{instance="n1",job="sterna",region="us"}', values: 0x9}
+      - {series: 'sterna_available_partitions{instance="n2",job="sterna",region="us"}', values: 16x4 15x4}
+    alert_rule_test:
+      - {alertname: SternaPartitionWithoutLeader, eval_time: 5m}
+      - alertname: SternaPartitionWithoutLeader
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {region: us, severity: critical}
+            exp_annotations:
+              summary: Partitions of us have no leader.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
+
+  - name: refused requests are no failures, unavailable ones are
+    interval: 1m
+    input_series:
+      - {series: 'sterna_request_seconds_count{instance="n1",job="sterna",region="us",op="put",outcome="ok"}', values: 0+100x30}
+      - {series: 'sterna_request_seconds_count{instance="n1",job="sterna",region="us",op="put",outcome="refused"}', values: 0+100x30}
+      - {series: 'sterna_request_seconds_count{instance="n1",job="sterna",region="us",op="put",outcome="unavailable"}', values: 0x15 100+100x14}
+    alert_rule_test:
+      - {alertname: SternaRequestsFail, eval_time: 15m}
+      - alertname: SternaRequestsFail
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {region: us, severity: critical}
+            exp_annotations:
+              summary: More than 5 % of the requests in us fail.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
+
+  - name: one node is behind, then the whole region
+    interval: 1m
+    input_series:
+      - {series: 'sterna_replication_lag_seconds{instance="n1",job="sterna",region="us",from="eu",to="us"}', values: 0+60x9}
+      - {series: 'sterna_replication_lag_seconds{instance="n2",job="sterna",region="us",from="eu",to="us"}', values: 0x4 60+60x4}
+    alert_rule_test:
+      - {alertname: SternaRegionCutOff, eval_time: 4m}
+      - alertname: SternaRegionCutOff
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {from: eu, to: us, severity: critical}
+            exp_annotations:
+              summary: us is more than 30 seconds behind eu.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-region-is-cut-off
+
+  - name: a cut is not reported as lag too
+    interval: 1m
+    input_series:
+      - {series: 'sterna_replication_lag_seconds{instance="n1",job="sterna",region="us",from="eu",to="us"}', values: 60x14 10x14}
+    alert_rule_test:
+      - {alertname: SternaReplicationLags, eval_time: 14m}
+      - alertname: SternaReplicationLags
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {from: eu, to: us, severity: warning}
+            exp_annotations:
+              summary: us is more than 5 seconds behind eu.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-lags
+
+  - name: old repairs do not count, new ones do
+    interval: 1m
+    input_series:
+      - {series: 'sterna_antientropy_repaired_records_total{instance="n1",job="sterna",region="us",from="eu"}', values: 7x9 8}
+    alert_rule_test:
+      - {alertname: SternaReplicasDiffer, eval_time: 9m}
+      - alertname: SternaReplicasDiffer
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {region: us, from: eu, severity: warning}
+            exp_annotations:
+              summary: Records of us differed from those of eu, and were repaired.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replicas-differ
+
+  - name: requests are refused for long
+    interval: 1m
+    input_series:
+      - {series: 'sterna_request_seconds_count{instance="n1",job="sterna",region="us",op="put",outcome="overloaded"}', values: 0 5x19 10+5x19}
+      - {series: 'sterna_connections_refused_total{instance="n1",job="sterna",region="us"}', values: 0x40}
+    alert_rule_test:
+      - {alertname: SternaNodeOverloaded, eval_time: 12m}
+      - alertname: SternaNodeOverloaded
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
+            exp_annotations:
+              summary: n1 refuses requests or connections.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-overloaded
+
+  - name: connections are refused for long
+    interval: 1m
+    input_series:
+      - {series: 'sterna_request_seconds_count{instance="n1",job="sterna",region="us",op="put",outcome="overloaded"}', values: 0x20}
+      - {series: 'sterna_connections_refused_total{instance="n1",job="sterna",region="us"}', values: 0+5x20}
+    alert_rule_test:
+      - {alertname: SternaNodeOverloaded, eval_time: 5m}
+      - alertname: SternaNodeOverloaded
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
+            exp_annotations:
+              summary: n1 refuses requests or connections.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-overloaded
+
+  - name: syncs take 1 ms, then 200 ms
+    interval: 1m
+    input_series:
+      - {series: 'sterna_fsyncs_total{instance="n1",job="sterna",region="us"}', values: 0+100x40}
+      - {series: 'sterna_fsync_micros_total{instance="n1",job="sterna",region="us"}', values: 0+100000x19 21900000+20000000x20}
+    alert_rule_test:
+      - {alertname: SternaDiskSlow, eval_time: 19m}
+      - alertname: SternaDiskSlow
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
+            exp_annotations:
+              summary: A sync takes more than 100 ms on n1.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-disk-is-slow
+
+  - name: a disk loses 3 GB an hour; a young node has no trend yet
+    interval: 5m
+    input_series:
+      - {series: 'sterna_disk_free_bytes{instance="n1",job="sterna",region="us"}', values: 80000000000-250000000x96}
+      - {series: 'sterna_uptime_seconds{instance="n1",job="sterna",region="us"}', values: 0+300x96}
+    alert_rule_test:
+      - {alertname: SternaDiskFillsUp, eval_time: 6h}
+      - alertname: SternaDiskFillsUp
+        eval_time: 8h
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
+            exp_annotations:
+              summary: At this rate, the disk of n1 is full within a day.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#the-disk-is-nearly-full
+
+  - name: free space falls below 2 GiB
+    interval: 1m
+    input_series:
+      - {series: 'sterna_disk_free_bytes{instance="n1",job="sterna",region="us"}', values: 2200000000x4 2100000000x4}
+    alert_rule_test:
+      - {alertname: SternaDiskNearlyFull, eval_time: 5m}
+      - alertname: SternaDiskNearlyFull
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: critical}
+            exp_annotations:
+              summary: n1 has less than 2 GiB of free disk space.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#the-disk-is-nearly-full
+
+  - name: a certificate has 21 days and 5 minutes left
+    interval: 1m
+    input_series:
+      - {series: 'sterna_certificate_expires_seconds{instance="n1",job="sterna",region="us"}', values: 1814700x9}
+    alert_rule_test:
+      - {alertname: SternaCertificateExpires, eval_time: 4m}
+      - alertname: SternaCertificateExpires
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
+            exp_annotations:
+              summary: The certificate of n1 expires within 21 days.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
+
+  - name: an upgrade may take a day
+    interval: 5m
+    input_series:
+      - {series: 'sterna_upgrade_unfinished{instance="n1",job="sterna",region="us"}', values: 1x300}
+    alert_rule_test:
+      - {alertname: SternaUpgradeUnfinished, eval_time: 23h}
+      - alertname: SternaUpgradeUnfinished
+        eval_time: 24h
+        exp_alerts:
+          - exp_labels: {region: us, severity: info}
+            exp_annotations:
+              summary: Nodes of us support a higher cluster version than the cluster has.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#an-upgrade-is-not-finished

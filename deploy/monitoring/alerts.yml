@@ -1,0 +1,132 @@
+# Alerts for one Sterna cluster. They need the job name `sterna` and the label `region`, as in prometheus.yml.
+groups:
+  - name: sterna
+    rules:
+      - alert: SternaNodeDown
+        expr: up{job="sterna"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+
+      - alert: SternaNodeRestarts
+        expr: resets(sterna_uptime_seconds[30m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted at least three times in 30 minutes."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+
+      - alert: SternaNodeNotReady
+        expr: sterna_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses some or all writes."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-not-ready
+
+      - alert: SternaPeerUnreachable
+        # Also if only a link is broken, and replication takes a detour through another region.
+        expr: count by (region, peer) (sterna_peer_up == 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes of {{ $labels.region }} have no connection to {{ $labels.peer }}."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+
+      - alert: SternaPartitionWithoutLeader
+        # The minimum, because a single node that is cut off knows no leaders either.
+        expr: min by (region) (sterna_partitions - sterna_available_partitions) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Partitions of {{ $labels.region }} have no leader."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
+
+      - alert: SternaRequestsFail
+        expr: >-
+          sum by (region) (rate(sterna_request_seconds_count{outcome=~"unavailable|unknown"}[5m]))
+          / sum by (region) (rate(sterna_request_seconds_count[5m])) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "More than 5 % of the requests in {{ $labels.region }} fail."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
+
+      - alert: SternaRegionCutOff
+        # The minimum, so all nodes of the region are behind.
+        expr: min by (from, to) (sterna_replication_lag_seconds) > 30
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.to }} is more than 30 seconds behind {{ $labels.from }}."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-region-is-cut-off
+
+      - alert: SternaReplicationLags
+        expr: >-
+          max by (from, to) (sterna_replication_lag_seconds) > 5
+          unless min by (from, to) (sterna_replication_lag_seconds) > 30
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.to }} is more than 5 seconds behind {{ $labels.from }}."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-lags
+
+      - alert: SternaReplicasDiffer
+        expr: sum by (region, from) (increase(sterna_antientropy_repaired_records_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Records of {{ $labels.region }} differed from those of {{ $labels.from }}, and were repaired."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replicas-differ
+
+      - alert: SternaNodeOverloaded
+        expr: >-
+          sum without (op, outcome) (rate(sterna_request_seconds_count{outcome="overloaded"}[5m]))
+          + rate(sterna_connections_refused_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests or connections."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-overloaded
+
+      - alert: SternaDiskSlow
+        expr: rate(sterna_fsync_micros_total[5m]) / rate(sterna_fsyncs_total[5m]) > 100e3
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A sync takes more than 100 ms on {{ $labels.instance }}."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-disk-is-slow
+
+      - alert: SternaDiskFillsUp
+        # The default of disk_low_bytes is 1 GiB.
+        expr: >-
+          predict_linear(sterna_disk_free_bytes[6h], 24 * 3600) < 2^30
+          and sterna_uptime_seconds > 6 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "At this rate, the disk of {{ $labels.instance }} is full within a day."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#the-disk-is-nearly-full
+
+      - alert: SternaDiskNearlyFull
+        expr: sterna_disk_free_bytes < 2 * 2^30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has less than 2 GiB of free disk space."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#the-disk-is-nearly-full
+
+      - alert: SternaCertificateExpires
+        expr: sterna_certificate_expires_seconds - time() < 21 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 21 days."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
+
+      - alert: SternaUpgradeUnfinished
+        expr: max by (region) (sterna_upgrade_unfinished) == 1
+        for: 1d
+        labels: {severity: info}
+        annotations:
+          summary: "Nodes of {{ $labels.region }} support a higher cluster version than the cluster has."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#an-upgrade-is-not-finished

@@ -1,0 +1,22 @@
+# Scrapes a cluster with TLS and tokens. Put these files beside this one:
+#   alerts.yml
+#   ca.pem              the CA of the cluster
+#   prometheus.token    sterna token create --name prometheus --read --prefix unused: > prometheus.token
+#                       Any token may read metrics, and the prefix keeps this one from the data.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+rule_files: [alerts.yml]
+scrape_configs:
+  - job_name: sterna
+    scheme: https
+    tls_config: {ca_file: ca.pem}
+    authorization: {credentials_file: prometheus.token}
+    # The `http` addresses of the topology file, for which the certificates are valid.
+    static_configs:
+      - labels: {region: us-east}
+        targets: ["10.0.1.1:7101", "10.0.1.2:7101", "10.0.1.3:7101"]
+      - labels: {region: eu-west}
+        targets: ["10.0.2.1:7101", "10.0.2.2:7101", "10.0.2.3:7101"]
+      - labels: {region: ap-northeast}
+        targets: ["10.0.3.1:7101", "10.0.3.2:7101", "10.0.3.3:7101"]
