@@ -15,7 +15,7 @@ import { signIn, signOut } from "./sign-in.js";
 import { badge, button, heading, icon, pending } from "./widgets.js";
 
 /** @import { Content } from "./dom.js" */
-/** @import { Access, Cluster, Context } from "./types.js" */
+/** @import { Access, Cluster, Context, Region } from "./types.js" */
 
 /** @type {{name: string, title: string, draw: (context: Context) => Content, isOffered?: (access: Access) => boolean}[]} */
 const VIEWS = [
@@ -56,7 +56,7 @@ function page() {
   if (permissions.error?.status === 401 || access?.authenticated === false) return frame(null, signIn(permissions.error?.message));
   if (!access) return frame(null, [heading("Console"), pending(permissions)]);
   const live = watchCluster();
-  const cluster = live.data;
+  const cluster = live.data && withSlowRegions(live.data);
   if (live.error?.status === 401) return frame(null, signIn(live.error.message));
   if (!cluster) return frame(null, [heading("Console"), pending(live)]);
 
@@ -88,6 +88,17 @@ function page() {
 function frame(bar, content) {
   const brand = h("a.brand", { href: "#/" }, h("img", { src: "/ui/icon.svg", alt: "", width: 26, height: 26 }), "Sterna");
   return [h("header", null, h("div.bar", null, brand, bar)), h("main", null, content)];
+}
+
+/**
+ * A region that has not answered in time, but is connected, is not shown as lost.
+ * @param {Cluster} cluster
+ * @returns {Cluster}
+ */
+function withSlowRegions(cluster) {
+  const connected = new Set(cluster.links.flatMap((link) => (link.state === "up" ? [link.a, link.b] : [])));
+  const isSlow = (/** @type {Region} */ { name, state }) => state === "unreachable" && connected.has(name);
+  return { ...cluster, regions: cluster.regions.map((region) => (isSlow(region) ? { ...region, state: "slow" } : region)) };
 }
 
 /** @param {Cluster} cluster */

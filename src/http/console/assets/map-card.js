@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { count, duration, throughput } from "./format.js";
 import { LAG_CRITICAL_MS, LAG_WARNING_MS, linkHealth, linkName } from "./link-health.js";
 import { redraw, watchPlayground } from "./live.js";
-import { focusLink, isCrowded, map } from "./map.js";
+import { focusLink, hasLand, isCrowded, map } from "./map.js";
 import { badge, button } from "./widgets.js";
 
 /** @import { Access, Cluster, Flow, Link } from "./types.js" */
@@ -62,7 +62,7 @@ function legend(cluster, access) {
         entry("critical broken", "cut"),
         entry("unknown thick", "more traffic"),
       ),
-    h("small.credit", null, "Made with Natural Earth"),
+    h("small.credit", null, hasLand(cluster) ? "Made with Natural Earth" : "With a location in the topology file, regions appear on a world map."),
   );
 }
 

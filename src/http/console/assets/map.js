@@ -39,6 +39,11 @@ export function isCrowded(cluster) {
   return cluster.links.length > LABELLED_LINKS_MAX;
 }
 
+/** @param {Cluster} cluster */
+export function hasLand(cluster) {
+  return cluster.regions.some((region) => region.location);
+}
+
 /** @param {string} name */
 export function focusLink(name) {
   [...element.querySelectorAll("g")].find((link) => link.dataset.name === name)?.focus({ preventScroll: true });
@@ -51,6 +56,8 @@ export function focusLink(name) {
  */
 export function map(cluster, selected, select) {
   element.classList.toggle("crowded", isCrowded(cluster));
+  element.classList.toggle("landless", !hasLand(cluster));
+  element.classList.toggle("linkless", cluster.links.length === 0);
   if (size.width === 0) return element;
   const key = JSON.stringify([size, cluster.regions.map(({ name, location }) => [name, location])]);
   if (cached?.key !== key) cached = { key, layout: layOut(cluster) };
@@ -86,7 +93,7 @@ export function map(cluster, selected, select) {
         { ...canvas, role: "toolbar", "aria-label": "Links between regions", onkeydown: onArrowKey },
         links.map((link) => linkView(link, { isSelected: link.name === selected, isTabStop: link === tabStop }, select)),
       ),
-    h("div", { "aria-hidden": true }, linkLabels(links, space, { selected, isRoomy, hasTraffic: !isCrowded(cluster) }, select)),
+    h("div", { "aria-hidden": true }, linkLabels(links, space, { selected, isRoomy, hasDetail: isRoomy && !isCrowded(cluster) }, select)),
   ]);
   return element;
 }
@@ -146,7 +153,7 @@ function pointing(link) {
 function regionView(region, point, box, { isRoomy, isRelay }) {
   const [tone, state] = REGION_STATES[region.state];
   const nodes = `${readyNodes(region)}/${region.nodes.length}`;
-  const detail = tone === "critical" ? state : `${nodes} nodes · ${isRelay ? "relay" : rate(region.requests_per_second)}`;
+  const detail = tone === "critical" || region.state === "slow" ? state : `${nodes} nodes · ${isRelay ? "relay" : rate(region.requests_per_second)}`;
   const [enter, leave] = [pointAt("region", region.name), pointAt("region", "")];
   return h(
     "div.map-region",
@@ -205,16 +212,16 @@ function onArrowKey(event) {
  * The most important labels get their place first. Those that find none are left out: the table of lags has all numbers.
  * @param {DrawnLink[]} links
  * @param {Space} space
- * @param {{selected: string, isRoomy: boolean, hasTraffic: boolean}} options
+ * @param {{selected: string, isRoomy: boolean, hasDetail: boolean}} options
  * @param {(name: string) => void} select
  */
-function linkLabels(links, space, { selected, isRoomy, hasTraffic }, select) {
+function linkLabels(links, space, { selected, isRoomy, hasDetail }, select) {
   const rank = (/** @type {DrawnLink} */ { tone }) => ["critical", "warning", "ok", "unknown"].indexOf(tone);
   const ranked = links.filter((link) => link.isProminent).sort((a, b) => rank(a) - rank(b));
   return ranked.flatMap(({ link, name, curve, tone, state, label, traffic, isBroken }) => {
     const relay = link.relays.length > 1 ? `via ${link.relays.length} regions` : link.relays.length > 0 && `via ${link.relays[0]}`;
-    const detail = isRoomy && (relay || (hasTraffic && !isBroken && throughput(traffic)));
-    const text = isBroken && !isRoomy ? state : label;
+    const detail = hasDetail && (relay || (!isBroken && throughput(traffic)));
+    const text = relay && !hasDetail ? "Relayed" : isBroken && !isRoomy ? state : label;
     const hasIcon = isAlarming(tone);
     // All digits count as wide ones, so that a label stays in its place while its number changes.
     const widthOf = (/** @type {string} */ text, /** @type {number} */ fontSize) => textWidth(text.replace(/[\d.]+/g, "000"), fontSize);

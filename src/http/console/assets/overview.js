@@ -30,7 +30,7 @@ export function overview({ cluster, access }) {
 
 /** @param {Cluster} cluster */
 function figures({ regions, links }) {
-  const serving = regions.filter((region) => region.state === "ok" || region.state === "degraded").length;
+  const serving = regions.filter((region) => region.state !== "down" && region.state !== "unreachable").length;
   const ready = sum(regions.map(readyNodes)) ?? 0;
   const nodes = regions.flatMap((region) => region.nodes).length;
   const up = links.filter((link) => link.state === "up").length;
@@ -40,10 +40,10 @@ function figures({ regions, links }) {
   return stats([
     ["Regions up", share(serving, regions.length), serving < regions.length && "critical"],
     ["Nodes ready", share(ready, nodes), ready < nodes && "warning"],
-    ["Links up", share(up, links.length), up < links.length && "warning"],
+    links.length > 0 && ["Links up", share(up, links.length), up < links.length && "warning"],
     ["Requests", rate(sum(regions.map((region) => region.requests_per_second)))],
     ["Errors", rate(errors), !!errors && "warning"],
-    ["Greatest lag", duration(lag), isAlarming(lagTone(lag)) && lagTone(lag)],
+    links.length > 0 && ["Greatest lag", duration(lag), isAlarming(lagTone(lag)) && lagTone(lag)],
   ]);
 }
 

@@ -29,7 +29,7 @@
  * @typedef {object} Region
  * @property {string} name
  * @property {number[] | null} location
- * @property {"ok" | "degraded" | "down" | "unreachable"} state
+ * @property {"ok" | "degraded" | "down" | "unreachable" | "slow"} state `slow` is added by app.js
  * @property {Figure} requests_per_second
  * @property {Figure} errors_per_second
  * @property {Figure} lag_ms
@@ -48,7 +48,6 @@
  * @typedef {object} Report
  * @property {string} version
  * @property {Figure} uptime_ms
- * @property {Figure} partitions
  * @property {Figure} leading
  * @property {Figure} connections
  * @property {Figure} store_bytes

@@ -21,6 +21,7 @@ const ICONS = {
 export const REGION_STATES = {
   ok: ["ok", "Healthy"],
   degraded: ["warning", "Degraded"],
+  slow: ["warning", "Slow to answer"],
   down: ["critical", "Down"],
   unreachable: ["critical", "Unreachable"],
 };
@@ -71,9 +72,10 @@ export function button(label, onclick, props) {
   return h("button", { type: "button", onclick, "aria-disabled": onclick ? null : true, ...props }, label);
 }
 
-/** @param {[label: string, value: Content, tone?: Tone | false][]} figures */
+/** @param {([label: string, value: Content, tone?: Tone | false] | false)[]} figures */
 export function stats(figures) {
-  return h("dl.stats", null, figures.map(([label, value, tone]) => h("div", null, h("dt", null, label), h("dd", null, value, tone && icon(tone)))));
+  const shown = figures.filter((figure) => !!figure);
+  return h("dl.stats", null, shown.map(([label, value, tone]) => h("div", null, h("dt", null, label), h("dd", null, value, tone && icon(tone)))));
 }
 
 /**
