@@ -77,7 +77,7 @@ function page() {
   ];
   return frame(bar, [
     live.error && staleNotice(cluster, access, live.error),
-    h("div.view", { key: view.name, class: live.error && "stale" }, view.draw({ access, cluster, path, query })),
+    h("div.view", { key: view.name, class: live.error && "stale" }, view.draw({ access, cluster, isStale: !!live.error, path, query })),
   ]);
 }
 

@@ -38,6 +38,7 @@ export function linkHealth(link) {
     return { tone, state: isAlarming(tone) ? "Behind" : "Up", label: duration(lag), traffic, isBroken: false };
   }
   const state = link.state === "cut" ? "Cut" : "One way";
-  const label = lag === null ? state : `${state} · ${duration(lag)}`;
+  // Right after a cut, the lag is still that of the healthy link.
+  const label = lag === null || (lag < LAG_WARNING_MS && link.relays.length === 0) ? state : `${state} · ${duration(lag)}`;
   return { tone: link.relays.length > 0 ? "warning" : "critical", state, label, traffic, isBroken: true };
 }

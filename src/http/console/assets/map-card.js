@@ -78,7 +78,7 @@ function linkDetails(link, access) {
       "div",
       null,
       h("dt", null, `${from} → ${to}`),
-      h("dd", null, `lag ${duration(flow.lag_ms)} · backlog ${count(flow.backlog)} · ${throughput(flow.bytes_per_second)}`),
+      h("dd", null, flowText(flow)),
     );
   return h(
     "div.map-foot.link-details",
@@ -96,6 +96,12 @@ function linkDetails(link, access) {
     ),
     controlFailure("link"),
   );
+}
+
+/** @param {Flow} flow */
+function flowText({ lag_ms, backlog, bytes_per_second }) {
+  const figures = [lag_ms !== null && `lag ${duration(lag_ms)}`, backlog !== null && `backlog ${count(backlog)}`, bytes_per_second !== null && throughput(bytes_per_second)];
+  return figures.filter(Boolean).join(" · ") || "not known";
 }
 
 /** @param {Link} link */

@@ -13,13 +13,13 @@ import { card, findingList, heading, icon, isAlarming, readyNodes, scrolling, st
 /** @import { Cluster, Context } from "./types.js" */
 
 /** @param {Context} context */
-export function overview({ cluster, access }) {
+export function overview({ cluster, access, isStale }) {
   const hasLinks = cluster.links.length > 0;
   const invitation = h("p.invitation", null, h("span", null, "Cut a region off and watch the data merge."), h("a.button.primary", { href: "#/playground" }, "Take the tour"));
   return [
     heading("Overview", hasPlayground(access) && hasLinks && invitation),
     figures(cluster),
-    h("div.beside-map", null, mapCard(cluster, access), status(cluster)),
+    h("div.beside-map", null, mapCard(cluster, access), status(cluster, isStale)),
     ...progress(cluster),
     // A crowded map cannot show all lags.
     isCrowded(cluster) && lags(cluster),
@@ -47,8 +47,12 @@ function figures({ regions, links }) {
   ]);
 }
 
-/** @param {Cluster} cluster */
-function status({ findings, links }) {
+/**
+ * @param {Cluster} cluster
+ * @param {boolean} isStale
+ */
+function status({ findings, links }, isStale) {
+  if (isStale && findings.length === 0) return card("Status", null, h("div.calm", null, icon("unknown"), h("p.summary", null, "Not known")));
   const calm = h(
     "div.calm",
     null,

@@ -125,6 +125,7 @@
  * @typedef {object} Context
  * @property {Access} access
  * @property {Cluster} cluster
+ * @property {boolean} isStale whether `cluster` is the last answer of a node that no longer answers
  * @property {string[]} path the segments of the address after the view's name, percent-encoded
  * @property {URLSearchParams} query
  */
