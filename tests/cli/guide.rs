@@ -1,4 +1,4 @@
-//! Types the recipes of `docs/guide.md`, and compares what they print with the page.
+//! Types the example of the README and the recipes of `docs/guide.md`, and compares what they print with the pages.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,7 +10,10 @@ use crate::dev_command;
 use crate::process::{ProcessCluster, sterna};
 use crate::topology::free_port;
 
-const GUIDE: &str = include_str!("../../docs/guide.md");
+const PAGES: &str = concat!(
+    include_str!("../../README.md"),
+    include_str!("../../docs/guide.md")
+);
 const TOPOLOGY: &str = include_str!("../../regions/local.toml");
 
 /// Errors count as output, and `redis-cli` prints as on a terminal.
@@ -52,7 +55,7 @@ async fn the_recipes_of_the_guide_print_what_it_shows() {
         println!("not tested: redis-cli is not installed");
         return;
     }
-    let [topology, guide] = with_free_ports([TOPOLOGY, GUIDE]);
+    let [topology, guide] = with_free_ports([TOPOLOGY, PAGES]);
     let mut cluster = ProcessCluster::new(&topology);
     fs::create_dir(cluster.path("regions")).unwrap();
     fs::write(cluster.path("regions/local.toml"), topology).unwrap();
