@@ -1,0 +1,7 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ quote .Release.Name }}
+  labels: {{- include "sterna.labels" . | nindent 4 }}
+data:
+  topology.toml: {{ toJson .Values.topology }}
