@@ -26,7 +26,7 @@ pub(crate) fn read(path: &str) -> String {
         .unwrap_or_else(|error| panic!("read {path}: {error}"))
 }
 
-/// The sorted paths of all files with this extension in a directory and its subfolders.
+/// The sorted paths of all files with this extension in a directory and its subfolders, except installed packages.
 pub(crate) fn files(directory: &str, extension: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut directories = vec![root().join(directory)];
@@ -35,7 +35,7 @@ pub(crate) fn files(directory: &str, extension: &str) -> Vec<String> {
             continue;
         };
         for path in entries.map(|entry| entry.expect("list a directory").path()) {
-            if path.is_dir() {
+            if path.is_dir() && !path.ends_with("node_modules") {
                 directories.push(path);
             } else if path.extension().is_some_and(|found| found == extension) {
                 found.push(from_root(path));
