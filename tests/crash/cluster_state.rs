@@ -12,7 +12,9 @@ use super::topology::topology;
 use super::wait::until;
 
 const NODES: [&str; 3] = ["us-1", "eu-1", "ap-1"];
-const REDIS: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\nreplication = 1\n";
+/// In one region, so that expired keys are deleted at once.
+const REDIS: &str =
+    "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\nregions = [\"eu\"]\nreplication = 1\n";
 
 async fn start(name: &str) -> ProcessCluster {
     let text = topology(name, &[("us", 1), ("eu", 1), ("ap", 1)], "", REDIS);

@@ -1,14 +1,16 @@
 //! Findings for reports that are changed by hand. Outages of real nodes are in `tests/crash/cluster_state.rs`.
 
+use std::collections::BTreeMap;
+
 use sterna_core::{LEVEL, NodeId, RegionId};
 
-use crate::node::Answered;
+use crate::node::{Answered, NoAnswer};
 use crate::placement::{Placement, Revision};
 
 use super::super::links::links;
 use super::super::report::{RegionReport, Report};
 use super::super::survey::Survey;
-use super::*;
+use super::{Cluster, findings};
 
 type Answers = BTreeMap<&'static str, Result<Report, NoAnswer>>;
 
