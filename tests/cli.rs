@@ -7,6 +7,8 @@ mod access;
 mod command;
 #[path = "cli/console.rs"]
 mod console;
+#[path = "cli/doctor.rs"]
+mod doctor;
 #[path = "cli/edges.rs"]
 mod edges;
 #[path = "cli/guide.rs"]

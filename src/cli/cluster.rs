@@ -154,7 +154,7 @@ pub(super) async fn start(
     Ok(running)
 }
 
-fn resolve(address: &str) -> io::Result<SocketAddr> {
+pub(super) fn resolve(address: &str) -> io::Result<SocketAddr> {
     let first = address.to_socket_addrs()?.next();
     first.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
 }

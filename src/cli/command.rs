@@ -11,6 +11,7 @@ use tokio::runtime;
 use super::ServerError;
 use super::cert::CertCommand;
 use super::dev::DevArgs;
+use super::doctor::DoctorArgs;
 use super::serve::ServeArgs;
 
 /// A command with its arguments.
@@ -22,6 +23,7 @@ use super::serve::ServeArgs;
 pub enum Command {
     Dev(DevArgs),
     Serve(ServeArgs),
+    Doctor(DoctorArgs),
     #[command(flatten)]
     Client(Box<commands::Command>),
     /// Make certificates for the nodes of a cluster
@@ -43,6 +45,7 @@ impl Command {
         let exit = match self {
             Self::Dev(args) => runtime.block_on(args.run(out)),
             Self::Serve(args) => runtime.block_on(args.run(out)),
+            Self::Doctor(args) => runtime.block_on(args.run(out)),
             Self::Client(command) => runtime.block_on(command.run(out)).map_err(Into::into),
             Self::Cert(command) => command.run(out),
         };

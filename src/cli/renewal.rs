@@ -39,11 +39,8 @@ pub(super) async fn follow_certificates(
         };
         let left = node.certificate_expires().saturating_sub(now);
         node.set_warning("certificate", warning(problem, left));
-        let http_warning = http_expires
-            .map(|at| at.saturating_sub(now))
-            .filter(|left| *left < HTTP_WARN_DAYS * DAY_SECONDS)
-            .map(|left| format!("the certificate in http.pem {}: renew it", end(left)));
-        node.set_warning("certificate for clients", http_warning);
+        let http = http_expires.and_then(|at| http_warning(at.saturating_sub(now)));
+        node.set_warning("certificate for clients", http);
         let pause = tokio::time::sleep(LOOK_EVERY);
         if stop.run_until_cancelled(pause).await.is_none() {
             return;
@@ -88,12 +85,22 @@ fn warning(problem: Option<String>, left: u64) -> Option<String> {
             "{problem}. Until then, this node uses the certificate that it has, which {}",
             end(left)
         )),
-        None if left < WARN_DAYS * DAY_SECONDS => Some(format!(
+        None => expiry_warning(left),
+    }
+}
+
+pub(super) fn expiry_warning(left: u64) -> Option<String> {
+    (left < WARN_DAYS * DAY_SECONDS).then(|| {
+        format!(
             "the certificate of this node {}: renew it with `sterna cert node`",
             end(left)
-        )),
-        None => None,
-    }
+        )
+    })
+}
+
+pub(super) fn http_warning(left: u64) -> Option<String> {
+    (left < HTTP_WARN_DAYS * DAY_SECONDS)
+        .then(|| format!("the certificate in http.pem {}: renew it", end(left)))
 }
 
 fn end(left: u64) -> String {

@@ -15,8 +15,10 @@ use tokio_util::task::TaskTracker;
 use sterna_core::{Duration, NodeId};
 
 use super::config::NetConfig;
+use super::peer::Peer;
+use super::probe::status::{PeerStatus, answer};
 use super::session::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Session, SessionError};
-use super::tls::{CertificateError, LevelError, Tls, TrustedPeers};
+use super::tls::{CertificateError, LevelError, Tls, TrustedPeers, is_probe};
 use super::transport::{Distance, transport};
 
 /// Concurrent handshakes. Further connections are refused, and the peers try again.
@@ -31,6 +33,8 @@ const LOOKUP_PAUSE: Duration = Duration::from_secs(5);
 const REFUSALS_MAX: usize = 256;
 /// A refusal that has not occurred for this time is forgotten. Longer than the pauses between the attempts of a node.
 const REFUSAL_FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+/// Callers that are remembered for the doctor.
+const ATTEMPTS_MAX: usize = 1024;
 
 /// The task that accepts connections.
 #[derive(Debug)]
@@ -40,6 +44,7 @@ pub(super) struct Acceptor {
     pub(super) tls: Arc<Tls>,
     pub(super) trusted: Arc<TrustedPeers>,
     pub(super) inbound: Arc<InboundPeers>,
+    pub(super) attempts: Attempts,
     pub(super) stop: CancellationToken,
     pub(super) tasks: TaskTracker,
 }
@@ -47,6 +52,7 @@ pub(super) struct Acceptor {
 /// Where the sessions that a peer has dialed go.
 #[derive(Clone, Debug)]
 struct InboundPeer {
+    peer: Arc<Peer>,
     sessions: mpsc::Sender<Session>,
     opening: Arc<Semaphore>,
 }
@@ -56,9 +62,16 @@ struct InboundPeer {
 pub(super) struct InboundPeers(Mutex<BTreeMap<NodeId, InboundPeer>>);
 
 impl InboundPeers {
-    pub(super) fn add(&self, node: NodeId, sessions: mpsc::Sender<Session>) {
+    pub(super) fn add(&self, peer: Arc<Peer>, sessions: mpsc::Sender<Session>) {
         let opening = Arc::new(Semaphore::new(OPENING_MAX));
-        self.lock().insert(node, InboundPeer { sessions, opening });
+        self.lock().insert(
+            peer.node,
+            InboundPeer {
+                peer,
+                sessions,
+                opening,
+            },
+        );
     }
 
     pub(super) fn remove(&self, node: NodeId) {
@@ -69,8 +82,39 @@ impl InboundPeers {
         self.lock().get(&node).cloned()
     }
 
+    /// The names of the peers that have a connection, whoever has dialed it.
+    fn connected(&self) -> Vec<String> {
+        let all = self.lock();
+        let connected = all
+            .values()
+            .filter(|inbound| inbound.peer.stats().is_connected);
+        connected.map(|inbound| inbound.peer.name.clone()).collect()
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, InboundPeer>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// When each address last began to connect. This tells the doctor that packets arrive, even if the replies are lost.
+#[derive(Debug, Default)]
+pub(super) struct Attempts(Mutex<BTreeMap<SocketAddr, Instant>>);
+
+impl Attempts {
+    fn add(&self, address: SocketAddr, now: Instant) {
+        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if attempts.len() >= ATTEMPTS_MAX {
+            attempts.clear();
+        }
+        attempts.insert(address, now);
+    }
+
+    fn ages(&self) -> Vec<(SocketAddr, Duration)> {
+        let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        attempts
+            .iter()
+            .map(|(address, at)| (*address, at.elapsed()))
+            .collect()
     }
 }
 
@@ -173,6 +217,7 @@ impl Acceptor {
             };
             let began_at = Instant::now();
             let address = canonical(incoming.remote_address());
+            this.attempts.add(address, began_at);
             let distance = distances.of(address, &this.trusted).await;
             let task = Arc::clone(&this);
             let refusals = Arc::clone(&refusals);
@@ -216,7 +261,18 @@ impl Acceptor {
         let connection = tokio::time::timeout(timeout, incoming.accept_with(Arc::new(config))?)
             .await
             .map_err(|_elapsed| SessionError::Handshake(timeout))??;
-        let (sessions, opening) = self.admit(&connection).inspect_err(|error| {
+        let caller = self.trusted.identify(&certificate(&connection)?);
+        if is_probe(&connection) && !matches!(caller, Err(CertificateError::Removed { .. })) {
+            let status = PeerStatus {
+                is_node: true,
+                connected: self.inbound.connected(),
+                attempts: self.attempts.ages(),
+                ..PeerStatus::default()
+            };
+            _ = tokio::time::timeout(timeout, answer(&connection, status)).await;
+            return Ok(());
+        }
+        let (sessions, opening) = self.admit(caller, &connection).inspect_err(|error| {
             let code = if let AcceptError::Certificate(CertificateError::Removed { .. }) = error {
                 CLOSE_REMOVED
             } else {
@@ -231,12 +287,13 @@ impl Acceptor {
         Ok(())
     }
 
-    /// Checks who the peer is. Returns where its session goes, and the permit to open the lanes.
+    /// Checks whether the peer may connect. Returns where its session goes, and the permit to open the lanes.
     fn admit(
         &self,
+        caller: Result<NodeId, CertificateError>,
         connection: &Connection,
     ) -> Result<(mpsc::Sender<Session>, OwnedSemaphorePermit), AcceptError> {
-        let node = self.trusted.identify(&certificate(connection)?)?;
+        let node = caller?;
         self.trusted.check_level(node, connection)?;
         let peer = self.inbound.get(node).ok_or(AcceptError::Changing)?;
         let opening = peer.opening.try_acquire_owned();
@@ -294,7 +351,9 @@ pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
 }
 
 /// The peer's certificate, which TLS has already verified.
-fn certificate(connection: &Connection) -> Result<CertificateDer<'static>, CertificateError> {
+pub(super) fn certificate(
+    connection: &Connection,
+) -> Result<CertificateDer<'static>, CertificateError> {
     connection
         .peer_identity()
         .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok())

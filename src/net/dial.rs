@@ -18,9 +18,9 @@ use super::transport::{Distance, transport};
 /// If an address does not answer within this time, the next one is tried as well. Longer than most round trips.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(400);
 /// Addresses of one name that are tried.
-const ADDRESSES_MAX: usize = 8;
+pub(super) const ADDRESSES_MAX: usize = 8;
 /// The server name in the TLS handshake. It has no meaning: peers are identified by their certificates, not by host names.
-const SERVER_NAME: &str = "sterna";
+pub(super) const SERVER_NAME: &str = "sterna";
 
 /// Connects to one peer.
 #[derive(Debug)]

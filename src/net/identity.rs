@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, RootCertStore};
 use sterna_core::Duration;
@@ -242,6 +242,16 @@ impl Identity {
     pub fn http_expires(&self) -> Option<u64> {
         let (chain, _) = self.http.as_ref()?;
         expiry(chain.first()?)
+    }
+
+    /// Whether clients accept the node's certificate at this host name or IP address.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        let own = self
+            .chain
+            .first()
+            .and_then(|own| ParsedCertificate::try_from(own).ok());
+        own.zip(ServerName::try_from(host).ok())
+            .is_some_and(|(own, host)| rustls::client::verify_server_name(&own, &host).is_ok())
     }
 
     /// The names in the certificate.

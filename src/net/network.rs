@@ -16,7 +16,7 @@ use sterna_core::{Duration, NodeId};
 
 use crate::net::lane::Lane;
 
-use super::accept::{Acceptor, InboundPeers};
+use super::accept::{Acceptor, Attempts, InboundPeers};
 use super::config::{NetConfig, NetEvent, NetStats, PeerInfo};
 use super::connector::Connector;
 use super::dial::Dialer;
@@ -122,6 +122,7 @@ impl Network {
             tls: Arc::clone(&network.tls),
             trusted: Arc::clone(&network.trusted),
             inbound: Arc::clone(&network.inbound),
+            attempts: Attempts::default(),
             stop: network.stop.clone(),
             tasks: network.tasks.clone(),
         };
@@ -169,7 +170,7 @@ impl Network {
             self.tasks.spawn(liveness::watch(Arc::clone(&peer)));
         }
         let (sessions, receiver) = mpsc::channel(1);
-        self.inbound.add(peer.node, sessions.clone());
+        self.inbound.add(Arc::clone(&peer), sessions.clone());
         let connector = Connector {
             dialer: Dialer {
                 config: Arc::clone(&self.config),

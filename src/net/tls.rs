@@ -28,6 +28,10 @@ use super::identity::{Identity, PeerName};
 
 /// The protocols of TLS are named after the levels that a node knows. Of those that both sides have, it takes the highest.
 const PROTOCOL: &str = "sterna/";
+/// The protocol of the probes of `sterna doctor`.
+const PROBE_PROTOCOL: &str = "sterna-doctor/1";
+/// Doctors recognise a refusal by these words.
+pub(super) const NOT_IN_TOPOLOGY: &str = "not in this node's topology";
 
 fn protocols(level: u16) -> Vec<Vec<u8>> {
     let levels = (FIRST_LEVEL..=level).rev();
@@ -38,12 +42,18 @@ fn protocols(level: u16) -> Vec<Vec<u8>> {
 
 /// The highest level that both sides of a connection know.
 pub(super) fn common_level(connection: &Connection) -> u16 {
-    let data = connection.handshake_data();
-    let protocol = data
-        .and_then(|data| data.downcast::<HandshakeData>().ok())
-        .and_then(|data| String::from_utf8(data.protocol?).ok());
-    let level = protocol.and_then(|name| name.strip_prefix(PROTOCOL)?.parse().ok());
+    let level = protocol(connection).and_then(|name| name.strip_prefix(PROTOCOL)?.parse().ok());
     level.unwrap_or(FIRST_LEVEL)
+}
+
+/// Whether a doctor has opened this connection, and not a node.
+pub(super) fn is_probe(connection: &Connection) -> bool {
+    protocol(connection).is_some_and(|name| name == PROBE_PROTOCOL)
+}
+
+fn protocol(connection: &Connection) -> Option<String> {
+    let data = connection.handshake_data()?;
+    String::from_utf8(data.downcast::<HandshakeData>().ok()?.protocol?).ok()
 }
 
 /// A peer does not know the level of the cluster. Both sides log this.
@@ -71,7 +81,7 @@ pub(super) enum CertificateError {
     )]
     Cluster { name: PeerName, cluster: String },
     #[error(
-        "its certificate {name} names a node that is not in this node's topology: add it to the topology, or check the certificate"
+        "its certificate {name} names a node that is {NOT_IN_TOPOLOGY}: add it to the topology, or check the certificate"
     )]
     Unknown { name: PeerName },
     #[error("{name} was removed from the cluster")]
@@ -244,6 +254,22 @@ impl Tls {
 
     /// The configuration for a connection to one node.
     pub(super) fn client(&self, node: NodeId) -> Result<Arc<QuicClientConfig>, rustls::Error> {
+        self.client_of(node, protocols(self.level))
+    }
+
+    /// The configuration for a doctor's probe of one node.
+    pub(super) fn probe_client(
+        &self,
+        node: NodeId,
+    ) -> Result<Arc<QuicClientConfig>, rustls::Error> {
+        self.client_of(node, vec![PROBE_PROTOCOL.into()])
+    }
+
+    fn client_of(
+        &self,
+        node: NodeId,
+        protocols: Vec<Vec<u8>>,
+    ) -> Result<Arc<QuicClientConfig>, rustls::Error> {
         let current = self.current.load();
         let verifier = Arc::new(DialVerifier {
             roots: Arc::clone(&current.roots),
@@ -259,7 +285,7 @@ impl Tls {
                 current.identity.chain.clone(),
                 current.identity.key.clone_key(),
             )?;
-        config.alpn_protocols = protocols(self.level);
+        config.alpn_protocols = protocols;
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
         let config = QuicClientConfig::try_from(config)
@@ -282,6 +308,7 @@ impl Credentials {
                 .map_err(|error| rustls::Error::General(error.to_string()))?;
         let verifier = AcceptVerifier {
             chain,
+            own: identity.name().clone(),
             trusted: Arc::clone(trusted),
         };
         let mut config = rustls::ServerConfig::builder_with_provider(Arc::clone(provider))
@@ -289,6 +316,7 @@ impl Credentials {
             .with_client_cert_verifier(Arc::new(verifier))
             .with_single_cert(identity.chain.clone(), identity.key.clone_key())?;
         config.alpn_protocols = protocols(level);
+        config.alpn_protocols.push(PROBE_PROTOCOL.into());
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
@@ -316,6 +344,7 @@ fn chain_error(error: &rustls::Error) -> rustls::Error {
 /// Verifies the peer of an incoming connection.
 struct AcceptVerifier {
     chain: Arc<dyn ClientCertVerifier>,
+    own: PeerName,
     trusted: Arc<TrustedPeers>,
 }
 
@@ -343,6 +372,8 @@ impl ClientCertVerifier for AcceptVerifier {
         match self.trusted.identify(end_entity) {
             // It is told so after the handshake.
             Ok(_) | Err(CertificateError::Removed { .. }) => Ok(verified),
+            // This node's doctor. Anybody else with this name is refused after the handshake.
+            Err(CertificateError::Unknown { name }) if name == self.own => Ok(verified),
             Err(error) => Err(name_error(error)),
         }
     }

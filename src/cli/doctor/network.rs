@@ -1,0 +1,181 @@
+//! Examines the ports of this node, and probes all other nodes at the same time.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+
+use futures_util::future::join_all;
+use sterna_core::{Duration, NodeId};
+use tokio::time::Instant;
+
+use crate::cli::ServerError;
+use crate::cli::cluster::resolve;
+use crate::net::{Inbound, PeerInfo, Probe, Prober, Reply, bind};
+use crate::placement::NodeDescriptor;
+
+use super::finding::{Finding, Severity};
+use super::peers::{Arrived, Evidence};
+
+/// The socket from which the doctor sends.
+#[derive(Debug)]
+pub(super) struct Port {
+    pub(super) socket: UdpSocket,
+    /// The node's own address, if another process has it. Otherwise the socket has it, and the doctor stands in for the node.
+    pub(super) taken: Option<SocketAddr>,
+}
+
+/// Takes the node's port for other nodes if it is free, and then also checks those for clients.
+pub(super) fn open_port(node: &NodeDescriptor) -> (Vec<Finding>, Option<Port>) {
+    let fault = |address: &str, source| {
+        let (node, address) = (node.name.clone(), address.to_owned());
+        let error = ServerError::Listen {
+            node,
+            address,
+            source,
+        };
+        Severity::Fault.of("ports", error.to_string())
+    };
+    let opened = resolve(node.peer_listen()).and_then(|address| match bind(address) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Ok(Port {
+            socket: bind(SocketAddr::new(address.ip(), 0))?,
+            taken: Some(address),
+        }),
+        bound => bound.map(|socket| Port {
+            socket,
+            taken: None,
+        }),
+    });
+    match opened {
+        Ok(port) if port.taken.is_some() => (Vec::new(), Some(port)),
+        Ok(port) => {
+            let addresses = [node.http_listen(), node.peer_listen()].into_iter();
+            let mut findings: Vec<Finding> = (addresses.chain(node.redis_listen()))
+                .filter_map(|address| Some(fault(address, TcpListener::bind(address).err()?)))
+                .collect();
+            if findings.is_empty() {
+                findings.push(Severity::Ok.of("ports", "free: the node does not run"));
+            }
+            (findings, Some(port))
+        }
+        Err(error) => (vec![fault(node.peer_listen(), error)], None),
+    }
+}
+
+/// The examination of the other nodes.
+#[derive(Debug)]
+pub(super) struct Survey<'a> {
+    pub(super) prober: &'a Prober,
+    pub(super) own: &'a NodeDescriptor,
+    pub(super) peers: &'a BTreeMap<NodeId, PeerInfo>,
+    pub(super) wait: Duration,
+    pub(super) max_offset: Duration,
+}
+
+impl Survey<'_> {
+    /// Answers the other doctors in place of the node, until they have finished or the time is over.
+    pub(super) async fn in_place_of_node(&self) -> io::Result<Vec<Finding>> {
+        let deadline = Instant::now() + self.wait;
+        let mut inbound = self.prober.inbound();
+        let examined = async {
+            let probes = self.probe_all(deadline).await;
+            let is_needless = |inbound: &Inbound| {
+                probes.iter().all(|(node, probe)| match &probe.reply {
+                    Reply::Status(status, _) => status.is_node || inbound.visitors.contains(node),
+                    // Its doctor should learn that, too.
+                    Reply::Refuses(_) | Reply::Refused(_) => {
+                        arrived(inbound, *node, probe) == Arrived::Connection
+                    }
+                    Reply::EarlierRelease
+                    | Reply::NotListed
+                    | Reply::NoAddress(_)
+                    | Reply::Silence => true,
+                })
+            };
+            _ = tokio::time::timeout_at(deadline, inbound.wait_for(is_needless)).await;
+            probes
+        };
+        let probes = tokio::select! {
+            biased;
+            Err(error) = self.prober.listen() => return Err(error),
+            probes = examined => probes,
+        };
+        Ok(self.judge(&probes, &inbound.borrow()))
+    }
+
+    /// Asks the node at this address what it has received meanwhile.
+    pub(super) async fn beside_node(&self, address: SocketAddr) -> Vec<Finding> {
+        let began_at = Instant::now();
+        let probes = self.probe_all(began_at + self.wait).await;
+        let mut inbound = Inbound::default();
+        let own = match self.prober.ask_own(self.own.id, address).await {
+            Reply::Status(status, _) if status.is_node => {
+                let recent = status.attempts.iter().filter(|(_, age)| *age < began_at.elapsed());
+                inbound.heard = recent.map(|(address, _)| *address).collect();
+                inbound.visitors = status.connected.iter().map(|name| NodeId::of(name)).collect();
+                Severity::Ok.of("ports", "the node runs")
+            }
+            Reply::EarlierRelease => Severity::Ok.of("ports", "the node runs an earlier release"),
+            Reply::Status(..) => Severity::Warning.of(
+                "ports",
+                format!("another doctor has {address}: the node can start when that has ended"),
+            ),
+            Reply::NotListed | Reply::Refuses(_) | Reply::Refused(_) | Reply::NoAddress(_) | Reply::Silence => {
+                Severity::Fault.of(
+                    "ports",
+                    format!(
+                        "a process has {address}, but does not answer as this node with these certificates: find it with \
+                         `ss -ulpn`, and stop it or choose another port"
+                    ),
+                )
+            }
+        };
+        [vec![own], self.judge(&probes, &inbound)].concat()
+    }
+
+    async fn probe_all(&self, deadline: Instant) -> BTreeMap<NodeId, Probe> {
+        let probes = self.peers.iter().map(|(node, peer)| async move {
+            (
+                *node,
+                self.prober.probe(*node, &peer.addresses, deadline).await,
+            )
+        });
+        join_all(probes).await.into_iter().collect()
+    }
+
+    fn judge(&self, probes: &BTreeMap<NodeId, Probe>, inbound: &Inbound) -> Vec<Finding> {
+        let mut all: Vec<_> = self.peers.iter().zip(probes.values()).collect();
+        all.sort_by_key(|&((_, peer), _)| (peer.is_remote, &peer.name));
+        let witness = |name: &String| {
+            let found = all.iter().find(|(_, probe)| {
+                matches!(&probe.reply, Reply::Status(status, _) if status.connected.contains(name))
+            });
+            found.map(|&((_, peer), _)| peer.name.as_str())
+        };
+        let findings = all.iter().flat_map(|&((node, peer), probe)| {
+            let evidence = Evidence {
+                own: &self.own.name,
+                peer,
+                probe,
+                arrived: arrived(inbound, *node, probe),
+                witness: witness(&peer.name),
+                max_offset: self.max_offset,
+            };
+            evidence.findings()
+        });
+        findings.collect()
+    }
+}
+
+fn arrived(inbound: &Inbound, node: NodeId, probe: &Probe) -> Arrived {
+    let mut addresses = probe.addresses.iter();
+    let has_connected = addresses
+        .clone()
+        .any(|from| inbound.connected.contains(from));
+    if has_connected || inbound.visitors.contains(&node) {
+        Arrived::Connection
+    } else if addresses.any(|from| inbound.heard.contains(from)) {
+        Arrived::Packets
+    } else {
+        Arrived::Nothing
+    }
+}
