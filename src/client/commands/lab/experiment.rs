@@ -16,52 +16,22 @@ use super::super::topology::read_topology;
 
 /// The experiments of `benches/experiments`, by name.
 pub(super) const BUILT_IN: [(&str, &str); 9] = [
-    (
-        "steady",
-        include_str!("../../../../benches/experiments/steady.toml"),
-    ),
-    (
-        "region-cut",
-        include_str!("../../../../benches/experiments/region-cut.toml"),
-    ),
-    (
-        "packet-loss",
-        include_str!("../../../../benches/experiments/packet-loss.toml"),
-    ),
-    (
-        "slow-link",
-        include_str!("../../../../benches/experiments/slow-link.toml"),
-    ),
-    (
-        "node-dies",
-        include_str!("../../../../benches/experiments/node-dies.toml"),
-    ),
-    (
-        "ten-regions",
-        include_str!("../../../../benches/experiments/ten-regions.toml"),
-    ),
-    (
-        "hot-key",
-        include_str!("../../../../benches/experiments/hot-key.toml"),
-    ),
-    (
-        "saturation",
-        include_str!("../../../../benches/experiments/saturation.toml"),
-    ),
-    (
-        "churn",
-        include_str!("../../../../benches/experiments/churn.toml"),
-    ),
+    ("steady", include_str!("experiments/steady.toml")),
+    ("region-cut", include_str!("experiments/region-cut.toml")),
+    ("packet-loss", include_str!("experiments/packet-loss.toml")),
+    ("slow-link", include_str!("experiments/slow-link.toml")),
+    ("node-dies", include_str!("experiments/node-dies.toml")),
+    ("ten-regions", include_str!("experiments/ten-regions.toml")),
+    ("hot-key", include_str!("experiments/hot-key.toml")),
+    ("saturation", include_str!("experiments/saturation.toml")),
+    ("churn", include_str!("experiments/churn.toml")),
 ];
 
 /// The topologies that an experiment can name.
 const TOPOLOGIES: [(&str, &str); 3] = [
-    ("local", include_str!("../../../../regions/local.toml")),
-    (
-        "one-region",
-        include_str!("../../../../regions/one-region.toml"),
-    ),
-    ("global", include_str!("../../../../regions/global.toml")),
+    ("local", include_str!("regions/local.toml")),
+    ("one-region", include_str!("regions/one-region.toml")),
+    ("global", include_str!("regions/global.toml")),
 ];
 
 /// The time that a node has for a request.
