@@ -6,6 +6,8 @@
 mod circles;
 #[path = "tidy/layers.rs"]
 mod layers;
+#[path = "tidy/packages.rs"]
+mod packages;
 #[path = "tidy/source.rs"]
 mod source;
 
@@ -192,6 +194,11 @@ fn no_test_is_ignored() {
         .flat_map(sources)
         .collect();
     check(&lines_with(&all, "#[ignore", |_| false));
+}
+
+#[test]
+fn crates_contain_the_files_that_they_need() {
+    check(&packages::missing_files());
 }
 
 fn documents() -> Vec<String> {
