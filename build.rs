@@ -1,4 +1,5 @@
-//! Lists the files of the console, so that the binary contains all of them: see `src/http/console/page.rs`.
+//! Lists the files of the console, so that the binary contains all of them: see `src/http/console/page.rs`. Tells the
+//! binary the commit of a packaged crate.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -8,6 +9,9 @@ const ASSETS: &str = "src/http/console/assets";
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed={ASSETS}");
+    if let Some(commit) = packaged_commit() {
+        println!("cargo::rustc-env=STERNA_PACKAGED_COMMIT={commit}");
+    }
     let mut names = Vec::new();
     list("", &mut names)?;
     names.sort();
@@ -21,6 +25,16 @@ fn main() -> io::Result<()> {
     }
     let out = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
     fs::write(out.join("assets.rs"), code + "]")
+}
+
+/// The commit that `cargo package` has noted. Empty in other sources without a repository of their own, where git might find
+/// a foreign one above them. `None` in a checkout.
+fn packaged_commit() -> Option<String> {
+    if let Ok(info) = fs::read_to_string(".cargo_vcs_info.json") {
+        let mut strings = info.split('"').skip_while(|text| *text != "sha1");
+        return Some(strings.nth(2).unwrap_or_default().to_owned());
+    }
+    (!Path::new(".git").exists()).then(String::new)
 }
 
 /// Adds the files in a folder of the assets, and in those below it. `folder` is empty or ends with a slash.

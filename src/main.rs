@@ -2,8 +2,9 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser};
 use sterna::cli::{Command, ServerError};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -12,12 +13,27 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The version, and the commit if it is known. Only this file knows the commit, so that a new one does not rebuild the library.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let of_checkout = git_version::git_version!(
+        args = ["--always", "--exclude=*", "--abbrev=40"],
+        fallback = ""
+    );
+    // `build.rs` sets the second if the source is no checkout.
+    let commit = option_env!("STERNA_COMMIT").or(option_env!("STERNA_PACKAGED_COMMIT"));
+    match commit.unwrap_or(of_checkout) {
+        "" => env!("CARGO_PKG_VERSION").to_owned(),
+        commit => format!("{} ({commit:.12})", env!("CARGO_PKG_VERSION")),
+    }
+});
+
 /// Sterna: a multi-region, geo-replicated key-value store.
 ///
 /// Every region accepts writes. A write commits in its own region, is replicated to the others, and is merged there.
 /// Start a development cluster with `sterna dev`, and use it with the other commands or with curl.
+/// `sterna init` prepares a cluster on several hosts.
 #[derive(Parser, Debug)]
-#[command(version, max_term_width = 100)]
+#[command(version = VERSION.as_str(), max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -64,5 +80,5 @@ fn run() -> Result<ExitCode, ServerError> {
         .with(stderr)
         .with(filter)
         .init();
-    cli.command.run(&mut out)
+    cli.command.run(Cli::command, &mut out)
 }

@@ -13,6 +13,8 @@ mod doctor;
 mod edges;
 #[path = "cli/guide.rs"]
 mod guide;
+#[path = "cli/init.rs"]
+mod init;
 #[path = "cli/key_comparison.rs"]
 mod key_comparison;
 #[path = "cli/monitoring.rs"]

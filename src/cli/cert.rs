@@ -1,7 +1,9 @@
 //! `sterna cert`: makes the certificates with which nodes accept each other.
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -13,6 +15,9 @@ use crate::net::{Identity, IdentityError, PeerName, Pem, Subject, make_ca, make_
 use crate::placement::Topology;
 
 use super::ServerError;
+
+/// The file beside the certificates that remembers `--client-host`, one host a line.
+pub(super) const CLIENT_HOSTS: &str = "client-hosts";
 
 /// What to do with certificates.
 #[derive(Subcommand, Debug)]
@@ -72,9 +77,20 @@ pub struct CertNodeArgs {
     /// The name of one node [default: all nodes]
     #[arg(long, value_name = "ID")]
     node: Option<String>,
+    #[command(flatten)]
+    options: NodeCertOptions,
+}
+
+/// What the certificates of nodes are valid for.
+#[derive(Args, Debug)]
+pub(super) struct NodeCertOptions {
     /// How many days the certificates are valid
     #[arg(long, default_value_t = 365)]
-    days: u32,
+    pub(super) days: u32,
+    /// Another host at which clients reach the nodes, such as a load balancer. The file `client-hosts` beside the
+    /// certificates remembers it for later ones
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
+    client_host: Vec<String>,
 }
 
 /// The wall clock, for the dates in certificates.
@@ -90,6 +106,26 @@ pub(super) fn now() -> SystemTime {
 pub(super) fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or("", |(host, _)| host);
     host.trim_matches(['[', ']'])
+}
+
+/// Whether only this machine can reach a host.
+pub(super) fn is_loopback(host: &str) -> bool {
+    let address: Result<IpAddr, _> = host.parse();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// A DNS name in lower case, or an IP address in its usual form and without brackets.
+pub(super) fn parse_host(text: &str) -> Result<String, String> {
+    if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return Ok(address.to_string());
+    }
+    if text.ends_with('.') || rustls::pki_types::DnsName::try_from(text).is_err() {
+        return Err(format!(
+            "`{}` is no IP address and no DNS name: write a host without a port, such as 10.0.1.1 or db1.example",
+            text.escape_debug()
+        ));
+    }
+    Ok(text.to_ascii_lowercase())
 }
 
 impl CertCommand {
@@ -133,17 +169,42 @@ impl CertNodeArgs {
                 )));
             }
         }
-        make_all(&self.certs, &topology, self.days, out)
+        let client_hosts = self.options.client_hosts(&self.certs)?;
+        for (name, subject) in node_subjects(&topology, &client_hosts) {
+            certify(now(), &self.certs, name, &subject, self.options.days, out)?;
+        }
+        if self.options.names_client_hosts() {
+            let lines = client_hosts.join("\n") + "\n";
+            write_file(&self.certs.join(CLIENT_HOSTS), &lines, 0o644)?;
+        }
+        Ok(())
     }
 }
 
-/// Makes or renews the certificates of all nodes of a topology.
-pub(super) fn make_all(
-    dir: &Path,
-    topology: &Topology,
-    days: u32,
-    out: &mut dyn Write,
-) -> Result<(), ServerError> {
+impl NodeCertOptions {
+    pub(super) fn names_client_hosts(&self) -> bool {
+        !self.client_host.is_empty()
+    }
+
+    /// The hosts in the arguments, and those that the directory of the certificates remembers.
+    pub(super) fn client_hosts(&self, dir: &Path) -> Result<Vec<String>, ServerError> {
+        let file = dir.join(CLIENT_HOSTS);
+        let text = match fs::read_to_string(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            text => text.map_err(ServerError::file("read", &file))?,
+        };
+        let remembered = text.split_whitespace().map(str::to_owned);
+        let hosts: BTreeSet<String> = remembered.chain(self.client_host.clone()).collect();
+        Ok(hosts.into_iter().collect())
+    }
+}
+
+/// The name of each node of a topology, and what its certificate says.
+pub(super) fn node_subjects<'a>(
+    topology: &'a Topology,
+    client_hosts: &[String],
+) -> Vec<(&'a str, Subject)> {
+    let mut subjects = Vec::new();
     for region in &topology.regions {
         for node in &region.nodes {
             let name = PeerName {
@@ -151,27 +212,19 @@ pub(super) fn make_all(
                 region: region.name.clone(),
                 node: node.name.clone(),
             };
-            // Clients check the host in a URL.
-            let addresses = [node.http.as_str(), node.http_listen()];
-            let mut hosts = Vec::from(addresses.map(|address| host_of(address).to_owned()));
-            hosts.dedup();
-            if hosts
-                .iter()
-                .any(|host| host.starts_with("127.") || host == "::1")
-            {
-                hosts.push("localhost".to_owned());
+            // Clients check the host that they connect to.
+            let addresses = [node.http.as_str(), node.http_listen()].into_iter();
+            let addresses = addresses.chain(node.redis.as_deref());
+            let mut hosts: BTreeSet<&str> = addresses.map(host_of).collect();
+            if hosts.iter().any(|host| is_loopback(host)) {
+                hosts.insert("localhost");
             }
-            certify(
-                now(),
-                dir,
-                &node.name,
-                &Subject::Node(name, hosts),
-                days,
-                out,
-            )?;
+            hosts.extend(client_hosts.iter().map(String::as_str));
+            let hosts = hosts.into_iter().map(str::to_owned).collect();
+            subjects.push((node.name.as_str(), Subject::Node(name, hosts)));
         }
     }
-    Ok(())
+    subjects
 }
 
 /// Makes the CA of a cluster. An existing one is never replaced.
@@ -255,24 +308,9 @@ fn certify(
     days: u32,
     out: &mut dyn Write,
 ) -> Result<(), ServerError> {
-    let read = |file: &str| {
-        let path = dir.join(file);
-        if !path.exists() {
-            return Err(ServerError::usage(format!(
-                "{} does not exist: make the cluster's CA first, with `sterna cert init --cluster NAME --certs {}`",
-                path.display(),
-                dir.display()
-            )));
-        }
-        fs::read_to_string(&path).map_err(ServerError::file("read", &path))
-    };
-    let ca = Pem {
-        certificate: read("ca.pem")?,
-        key: read("ca.key")?,
-    };
+    let (certificate, key) = certificate_files(dir, name)?;
+    let ca = read_ca(dir)?;
     let pem = make_certificate(now, &ca, subject, days)?;
-    let certificate = dir.join(format!("{name}.pem"));
-    let key = dir.join(format!("{name}.key"));
     write_secret(&key, &pem.key)?;
     fs::write(&certificate, &pem.certificate).map_err(ServerError::file("write", &certificate))?;
     writeln!(
@@ -284,8 +322,45 @@ fn certify(
     Ok(())
 }
 
-/// Writes a file that only its owner can read, from its first byte on.
+/// The CA in a directory of certificates.
+pub(super) fn read_ca(dir: &Path) -> Result<Pem, ServerError> {
+    let read = |file: &str| {
+        let path = dir.join(file);
+        if !path.exists() {
+            return Err(ServerError::usage(format!(
+                "{} does not exist: make the cluster's CA first, with `sterna cert init --cluster NAME --certs {}`",
+                path.display(),
+                dir.display()
+            )));
+        }
+        fs::read_to_string(&path).map_err(ServerError::file("read", &path))
+    };
+    Ok(Pem {
+        certificate: read("ca.pem")?,
+        key: read("ca.key")?,
+    })
+}
+
+/// The files for the certificate and the key of a node or an administrator.
+pub(super) fn certificate_files(dir: &Path, name: &str) -> Result<(PathBuf, PathBuf), ServerError> {
+    if name.eq_ignore_ascii_case("ca") {
+        return Err(ServerError::usage(
+            "ca.pem and ca.key are the files of the CA: give the node or administrator another name than `ca`",
+        ));
+    }
+    Ok((
+        dir.join(format!("{name}.pem")),
+        dir.join(format!("{name}.key")),
+    ))
+}
+
+/// Writes a file that only its owner can read.
 fn write_secret(path: &Path, text: &str) -> Result<(), ServerError> {
+    write_file(path, text, 0o600)
+}
+
+/// Writes a file that has this mode from its first byte on.
+pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), ServerError> {
     let write = || -> io::Result<()> {
         if path.exists() {
             fs::remove_file(path)?;
@@ -293,7 +368,7 @@ fn write_secret(path: &Path, text: &str) -> Result<(), ServerError> {
         let mut file = OpenOptions::new()
             .write(true)
             .create_new(true)
-            .mode(0o600)
+            .mode(mode)
             .open(path)?;
         file.write_all(text.as_bytes())
     };
@@ -384,6 +459,11 @@ mod tests {
         init(now, dir.path(), "demo", &mut out).unwrap();
         let again = init(now, dir.path(), "demo", &mut out).unwrap_err();
         assert!(again.to_string().contains("exists"), "{again}");
+        let named_ca = PeerName {
+            node: "ca".to_owned(),
+            ..name("demo")
+        };
+        certify(now, dir.path(), &named_ca, 30, &mut out).unwrap_err();
         let other = certify(now, dir.path(), &name("other"), 30, &mut out).unwrap_err();
         assert!(other.to_string().contains("other"), "{other}");
     }

@@ -1,4 +1,4 @@
-//! The command line: commands that run nodes and make certificates. `sterna_client` has the others.
+//! The command line: commands that prepare and run nodes. `sterna_client` has the others.
 
 mod cert;
 mod cluster;
@@ -8,6 +8,8 @@ mod doctor;
 mod emulated_links;
 mod error;
 mod file_limit;
+mod init;
+mod manual;
 mod renewal;
 mod serve;
 mod web_pages;
@@ -17,4 +19,5 @@ pub use command::Command;
 pub use dev::DevArgs;
 pub use doctor::DoctorArgs;
 pub use error::ServerError;
+pub use init::InitArgs;
 pub use serve::ServeArgs;

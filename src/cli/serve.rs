@@ -1,7 +1,6 @@
 //! `sterna serve`: one node as a process of its own.
 
 use std::io::Write;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use crate::placement::{self, Revision, Topology};
 use crate::storage::CacheSize;
 
 use super::ServerError;
-use super::cert::host_of;
+use super::cert::{host_of, is_loopback};
 use super::cluster::{
     NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start,
 };
@@ -29,8 +28,8 @@ use super::web_pages::WebPages;
 
 /// Run one node of a cluster.
 ///
-/// The node needs the topology file, a directory for its data, and its certificate, which `sterna cert` makes. Stop it with
-/// Ctrl-C or SIGTERM.
+/// The node needs the topology file, a directory for its data, and its certificate, which `sterna init` or `sterna cert`
+/// makes. Stop it with Ctrl-C or SIGTERM.
 #[derive(Args, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 #[command(after_help = "Example:
@@ -94,11 +93,7 @@ pub struct ServeArgs {
 impl ServeArgs {
     /// Whether clients need TLS and a token: where others than this machine can reach the node.
     fn is_secure(&self, node: &placement::NodeDescriptor) -> bool {
-        let is_local = |address: &str| {
-            let host = host_of(address);
-            let address: Result<IpAddr, _> = host.parse();
-            host == "localhost" || address.is_ok_and(|address| address.is_loopback())
-        };
+        let is_local = |address: &str| is_loopback(host_of(address));
         let is_local = is_local(node.http_listen()) && node.redis_listen().is_none_or(is_local);
         self.secure || (!is_local && !self.insecure)
     }

@@ -1,0 +1,141 @@
+//! The directory of a cluster: which files it has, and what is in them. `docs/operations.md` shows it.
+
+use std::fs;
+use std::path::{self, Path, PathBuf};
+
+use crate::cli::ServerError;
+use crate::cli::cert::{
+    CLIENT_HOSTS, NodeCertOptions, certificate_files, host_of, node_subjects, now,
+};
+use crate::net::{Pem, Subject, make_certificate};
+use crate::placement::Topology;
+
+use super::output::Output;
+
+/// The name of the first administrator.
+const ADMIN: &str = "admin";
+
+/// The directory of a cluster.
+pub(super) struct Folder<'a> {
+    pub(super) dir: &'a Path,
+}
+
+/// A path as one word for a shell.
+pub(super) fn quoted(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-".contains(c);
+    if text.chars().all(is_plain) {
+        text.into_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+impl<'a> Folder<'a> {
+    pub(super) fn at(dir: &'a Path) -> Self {
+        Self { dir }
+    }
+
+    pub(super) fn topology(&self) -> PathBuf {
+        self.dir.join("topology.toml")
+    }
+
+    pub(super) fn certs(&self) -> PathBuf {
+        self.dir.join("certs")
+    }
+
+    pub(super) fn admin_env(&self) -> PathBuf {
+        self.dir.join("admin.env")
+    }
+
+    pub(super) fn node(&self, name: &str) -> PathBuf {
+        self.dir.join("nodes").join(name)
+    }
+
+    pub(super) fn has_certificate(&self, name: &str) -> bool {
+        self.certs().join(format!("{name}.pem")).exists()
+    }
+
+    /// The files that make the directory complete for a topology, and the nodes that get their first folder. Certificates that
+    /// exist are kept.
+    pub(super) fn files(
+        &self,
+        text: &str,
+        topology: &Topology,
+        ca: &Pem,
+        options: &NodeCertOptions,
+    ) -> Result<(Output, Vec<String>), ServerError> {
+        let mut output = Output::new(self.dir);
+        if !self.has_certificate("ca") {
+            output.add(self.certs().join("ca.key"), &ca.key);
+            output.add(self.certs().join("ca.pem"), &ca.certificate);
+        }
+        let client_hosts = options.client_hosts(&self.certs())?;
+        if options.names_client_hosts() {
+            let lines = client_hosts.join("\n") + "\n";
+            output.add(self.certs().join(CLIENT_HOSTS), &lines);
+        }
+        let certify = |output: &mut Output, name: &str, subject: &Subject| {
+            let pem = make_certificate(now(), ca, subject, options.days)?;
+            add_pem(output, &self.certs(), name, &pem).map(|()| pem)
+        };
+        if !self.has_certificate(ADMIN) {
+            let subject = Subject::Admin {
+                cluster: topology.cluster.clone(),
+                name: ADMIN.to_owned(),
+            };
+            certify(&mut output, ADMIN, &subject)?;
+        }
+        let mut new = Vec::new();
+        for (name, subject) in node_subjects(topology, &client_hosts) {
+            let pem = if self.has_certificate(name) && !options.names_client_hosts() {
+                self.read_pem(name)?
+            } else {
+                certify(&mut output, name, &subject)?
+            };
+            let folder = self.node(name);
+            add_pem(&mut output, &folder.join("certs"), name, &pem)?;
+            output.add(folder.join("certs/ca.pem"), &ca.certificate);
+            output.add(folder.join("topology.toml"), text);
+            // The operator may have added options.
+            if !folder.join("node.env").exists() {
+                let env = format!("STERNA_NODE={name}\nSTERNA_OPTIONS=--secure\n");
+                output.add(folder.join("node.env"), &env);
+                new.push(name.to_owned());
+            }
+        }
+        let hosts =
+            (topology.nodes()).map(|node| format!("{} {}\n", node.name, host_of(&node.peer)));
+        output.add(self.dir.join("hosts"), &hosts.collect::<String>());
+        output.add(self.admin_env(), &self.admin_variables(topology)?);
+        output.add(self.topology(), text);
+        Ok((output, new))
+    }
+
+    fn read_pem(&self, name: &str) -> Result<Pem, ServerError> {
+        let read = |path: &Path| fs::read_to_string(path).map_err(ServerError::file("read", path));
+        let (certificate, key) = certificate_files(&self.certs(), name)?;
+        Ok(Pem {
+            certificate: read(&certificate)?,
+            key: read(&key)?,
+        })
+    }
+
+    fn admin_variables(&self, topology: &Topology) -> Result<String, ServerError> {
+        let certs = path::absolute(self.certs()).map_err(ServerError::file("find", self.dir))?;
+        let first = topology.nodes().next().map_or("", |node| &node.http);
+        Ok(format!(
+            "# Makes the commands of this shell those of the administrator. `sterna init --add` writes this file anew.\n\
+             export STERNA_ENDPOINT='https://{first}'\nexport STERNA_CA={}\nexport STERNA_CLIENT_CERT={}\n",
+            quoted(&certs.join("ca.pem")),
+            quoted(&certs.join(format!("{ADMIN}.pem"))),
+        ))
+    }
+}
+
+fn add_pem(output: &mut Output, dir: &Path, name: &str, pem: &Pem) -> Result<(), ServerError> {
+    let (certificate, key) = certificate_files(dir, name)?;
+    output.add(key, &pem.key);
+    output.add(certificate, &pem.certificate);
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! Tells the operator which ports to open, what to copy where, and what to type next.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+
+use crate::cli::cert::{host_of, is_loopback};
+use crate::placement::{NodeDescriptor, Topology};
+
+use super::folder::{Folder, quoted};
+use super::topology_text::{bracketed, port_of};
+
+pub(super) fn for_new_cluster(
+    folder: &Folder<'_>,
+    topology: &Topology,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    writeln!(
+        out,
+        "Wrote cluster {} to {}. Keep this directory safe and off the nodes: it has the key of the CA.",
+        topology.cluster,
+        folder.dir.display()
+    )?;
+    if let Some(small) = (topology.regions.iter()).find(|region| region.nodes.len() < 3) {
+        writeln!(
+            out,
+            "Warning: {} has fewer than three nodes, so every region keeps only one copy of each key.",
+            small.name
+        )?;
+    }
+    start(folder, topology, &topology.nodes().collect::<Vec<_>>(), out)?;
+    writeln!(out, "\nWhen all nodes run, use the cluster from here:")?;
+    writeln!(out, "  . {}", quoted(&folder.admin_env()))?;
+    writeln!(out, "  sterna status")?;
+    writeln!(out, "  sterna put greeting hello --consistency all_regions")?;
+    if let Some(node) = (topology.regions.last()).and_then(|region| region.nodes.first()) {
+        writeln!(
+            out,
+            "  sterna get greeting --endpoint 'https://{}'",
+            node.http
+        )?;
+    }
+    writeln!(
+        out,
+        "\nApplications, Redis clients and the console need a token:\n  sterna token create --name app --read --write"
+    )
+}
+
+pub(super) fn for_more_nodes(
+    folder: &Folder<'_>,
+    topology: &Topology,
+    new: &[String],
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let dir = folder.dir.display();
+    if new.is_empty() {
+        return writeln!(out, "Updated the folders of all nodes in {dir}.");
+    }
+    writeln!(out, "Added {} to {dir}.", new.join(", "))?;
+    let nodes = topology.nodes().filter(|node| new.contains(&node.name));
+    start(folder, topology, &nodes.collect::<Vec<_>>(), out)?;
+    writeln!(
+        out,
+        "\nThen tell the cluster. The other nodes need no new files and no restart:\n  . {}\n  sterna topology apply {}",
+        quoted(&folder.admin_env()),
+        quoted(&folder.topology())
+    )
+}
+
+/// How to start some nodes of a topology.
+fn start(
+    folder: &Folder<'_>,
+    topology: &Topology,
+    nodes: &[&NodeDescriptor],
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    if nodes.iter().any(|node| !is_loopback(host_of(&node.peer))) {
+        let peer = ports(nodes.iter().map(|node| &node.peer));
+        let http = ports(nodes.iter().map(|node| &node.http));
+        let redis = ports(nodes.iter().flat_map(|node| &node.redis));
+        writeln!(out, "\nOpen these ports on the hosts:")?;
+        writeln!(out, "  UDP {peer} for all other nodes")?;
+        writeln!(out, "  TCP {peer} for the nodes of the same region")?;
+        writeln!(out, "  TCP {http} for HTTPS clients and the console")?;
+        if !redis.is_empty() {
+            writeln!(out, "  TCP {redis} for Redis clients")?;
+        }
+    }
+    // The unit runs one node on a host.
+    let (with_unit, by_hand): (Vec<&NodeDescriptor>, Vec<_>) =
+        nodes.iter().copied().partition(|node| {
+            let host = host_of(&node.peer);
+            let first = topology.nodes().find(|other| host_of(&other.peer) == host);
+            !is_loopback(host) && first.is_some_and(|first| first.id == node.id)
+        });
+    if !with_unit.is_empty() {
+        writeln!(
+            out,
+            "\nInstall Sterna's package on each host, and copy its folder:"
+        )?;
+        for node in with_unit {
+            let from = quoted(&folder.node(&node.name));
+            let to = format!("root@{}:/etc/sterna/", bracketed(host_of(&node.peer)));
+            writeln!(out, "  scp -r {from}/* '{to}'")?;
+        }
+        writeln!(
+            out,
+            "\nOn all hosts within a minute, check the machines and the network. Then start the nodes:\n  sudo sterna doctor\n  sudo systemctl enable --now sterna"
+        )?;
+    }
+    let mut last_host = "";
+    for node in by_hand {
+        let host = host_of(&node.peer);
+        let place = if is_loopback(host) {
+            "this machine"
+        } else {
+            host
+        };
+        if place != last_host {
+            writeln!(out, "\nStart these nodes on {place}, each with its folder:")?;
+            last_host = place;
+        }
+        let files = folder.node(&node.name);
+        writeln!(
+            out,
+            "  sterna serve --secure --node {} --topology {} --certs {} --data {} &",
+            node.name,
+            quoted(&files.join("topology.toml")),
+            quoted(&files.join("certs")),
+            quoted(&folder.dir.join("data").join(&node.name)),
+        )?;
+    }
+    Ok(())
+}
+
+fn ports<'a>(addresses: impl Iterator<Item = &'a String>) -> String {
+    let ports: BTreeSet<u16> = addresses.map(|address| port_of(address)).collect();
+    let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
+    ports.join(", ")
+}

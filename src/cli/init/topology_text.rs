@@ -1,0 +1,227 @@
+//! Gives new nodes their names, zones and ports, and adds them to the text of a topology file. What is there stays as it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use serde::Deserialize;
+use toml::{Spanned, Value};
+
+use crate::cli::ServerError;
+use crate::cli::cert::{host_of, is_loopback};
+use crate::placement::{NodeDescriptor, Topology};
+
+use super::hosts::RegionHosts;
+
+/// The ports of the first node on a host. Each further one takes the next that are free.
+const PORTS: [(&str, u16); 3] = [("http", 7101), ("peer", 7151), ("redis", 7111)];
+
+const KEYSPACES: &str = r#"
+# Of concurrent writes, the last one wins.
+[[keyspace]]
+name = "default"
+merge = "lww"
+
+# Concurrent writes are all kept.
+[[keyspace]]
+name = "siblings"
+merge = "siblings"
+
+# For Redis clients.
+[[keyspace]]
+name = "redis"
+merge = "redis"
+"#;
+
+/// The operator's choices for the addresses of new nodes.
+pub(super) struct Addressing {
+    pub(super) listen: Option<IpAddr>,
+    pub(super) port_offset: Option<u16>,
+}
+
+/// A node that is not yet in the file.
+pub(super) struct NewNode {
+    region: String,
+    name: String,
+    zone: String,
+    host: String,
+    /// In the order of [`PORTS`].
+    ports: [u16; 3],
+    listen: Option<IpAddr>,
+}
+
+/// The positions of the values of all nodes in a file.
+#[derive(Deserialize)]
+struct FileSpans {
+    #[serde(default)]
+    region: Vec<RegionSpans>,
+}
+
+#[derive(Deserialize)]
+struct RegionSpans {
+    name: String,
+    node: Vec<BTreeMap<String, Spanned<Value>>>,
+}
+
+/// A file without regions.
+pub(super) fn head(cluster: &str, partitions: u16) -> String {
+    format!(
+        "# After an edit, `sterna topology apply` changes the running cluster, and `sterna init --add` updates the folders in nodes/.\n\
+         cluster = {}\npartitions = {partitions}\n{KEYSPACES}",
+        Value::from(cluster)
+    )
+}
+
+/// Adds nodes to a file, and checks the result.
+pub(super) fn with_nodes(
+    mut text: String,
+    nodes: &[NewNode],
+) -> Result<(String, Topology), ServerError> {
+    for node in nodes {
+        if !text.ends_with('\n') {
+            text.push('\n');
+        }
+        insert(&mut text, node).ok_or_else(|| {
+            ServerError::usage(
+                "topology.toml has its regions or nodes in inline tables: add the new nodes to it by hand, then run \
+                 `sterna init --add` without --region",
+            )
+        })?;
+    }
+    // The line would be that of a file that is not written.
+    let topology = Topology::parse("", &text).map_err(|error| {
+        ServerError::usage(format!("the topology would be wrong: {}", error.message))
+    })?;
+    Ok((text, topology))
+}
+
+/// The port of a `host:port`.
+pub(super) fn port_of(address: &str) -> u16 {
+    let port = address.rsplit(':').next().unwrap_or_default();
+    port.parse().unwrap_or_default()
+}
+
+/// A host as it is written before a colon.
+pub(super) fn bracketed(host: &str) -> String {
+    if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.to_owned()
+    }
+}
+
+impl Addressing {
+    /// One node for each host. A new node does not get a name that `was_used`, so that it is not taken for a removed one.
+    pub(super) fn new_nodes(
+        &self,
+        before: Option<&Topology>,
+        regions: &[RegionHosts],
+        was_used: impl Fn(&str) -> bool,
+    ) -> Result<Vec<NewNode>, ServerError> {
+        let old: Vec<&NodeDescriptor> = before.into_iter().flat_map(Topology::nodes).collect();
+        let old_offset = (old.first()).map(|node| port_of(&node.http).saturating_sub(PORTS[0].1));
+        let offset = self.port_offset.or(old_offset).unwrap_or(0);
+        let addresses =
+            (old.iter()).flat_map(|node| [&node.http, &node.peer].into_iter().chain(&node.redis));
+        let mut taken: BTreeSet<(String, u16)> = addresses
+            .map(|address| (host_of(address).to_ascii_lowercase(), port_of(address)))
+            .collect();
+        let mut names: BTreeSet<String> = old.iter().map(|node| node.name.clone()).collect();
+        let mut zones: BTreeMap<&str, String> = (old.iter())
+            .map(|node| (host_of(&node.peer), node.zone.clone()))
+            .collect();
+        let hosts = regions.iter().flat_map(|region| &region.hosts);
+        let all_hosts = zones.keys().copied().chain(hosts.map(|host| &*host.name));
+        let families: BTreeSet<bool> = all_hosts.map(|host| host.contains(':')).collect();
+
+        let mut nodes = Vec::new();
+        for region in regions {
+            for host in &region.hosts {
+                let name = (1..=u32::MAX)
+                    .map(|number| format!("{}-{number}", region.name))
+                    .find(|name| !names.contains(name) && !was_used(name))
+                    .unwrap_or_default();
+                names.insert(name.clone());
+                let ports = free_ports(&host.name, offset, &taken)?;
+                taken.extend(ports.map(|port| (host.name.clone(), port)));
+                let host_zone = (zones.entry(&host.name))
+                    .or_insert_with(|| host.zone.as_ref().unwrap_or(&name).clone());
+                let default_listen = if is_loopback(&host.name) {
+                    None
+                } else if families.len() > 1 {
+                    // Only such a socket reaches both IPv4 and IPv6.
+                    Some(Ipv6Addr::UNSPECIFIED.into())
+                } else {
+                    // On the host itself, its name often stands for a loopback address.
+                    let is_name = host.name.parse::<IpAddr>().is_err();
+                    is_name.then_some(Ipv4Addr::UNSPECIFIED.into())
+                };
+                nodes.push(NewNode {
+                    region: region.name.clone(),
+                    name,
+                    zone: host.zone.as_ref().unwrap_or(host_zone).clone(),
+                    host: host.name.clone(),
+                    ports,
+                    listen: self.listen.or(default_listen),
+                });
+            }
+        }
+        Ok(nodes)
+    }
+}
+
+fn free_ports(
+    host: &str,
+    offset: u16,
+    taken: &BTreeSet<(String, u16)>,
+) -> Result<[u16; 3], ServerError> {
+    let highest = PORTS.iter().map(|(_, port)| *port).max().unwrap_or(0);
+    let is_free = |port: &u16| !taken.contains(&(host.to_owned(), *port));
+    (offset..=u16::MAX - highest)
+        .map(|offset| PORTS.map(|(_, port)| port + offset))
+        .find(|ports| ports.iter().all(is_free))
+        .ok_or_else(|| {
+            ServerError::usage(format!(
+                "a port on {host} would be above 65535: use a smaller --port-offset"
+            ))
+        })
+}
+
+/// Puts a node below the last one of its region, or with a new region at the end. `None` if that is no valid TOML.
+fn insert(text: &mut String, node: &NewNode) -> Option<()> {
+    let spans: FileSpans = toml::from_str(text).ok()?;
+    match (spans.region.iter()).find(|region| region.name == node.region) {
+        Some(region) => {
+            let values = region.node.iter().flat_map(BTreeMap::values);
+            let last = values.map(|value| value.span().end).max()?;
+            // The rest of that line, and the comments right below it, belong to the old node.
+            let mut lines = text.get(last..)?.split_inclusive('\n');
+            let rest = lines.next()?.len();
+            let comments = lines.take_while(|line| line.trim_start().starts_with('#'));
+            let end = last + rest + comments.map(str::len).sum::<usize>();
+            text.insert_str(end, &node.table());
+        }
+        None => {
+            let name = Value::from(node.region.as_str());
+            write!(text, "\n[[region]]\nname = {name}\n{}", node.table()).ok()?;
+        }
+    }
+    toml::from_str::<FileSpans>(text).ok().map(drop)
+}
+
+impl NewNode {
+    fn table(&self) -> String {
+        let line = |key: &str, value: &str| format!("{key} = {}\n", Value::from(value));
+        let mut table = "\n[[region.node]]\n".to_owned();
+        table += &line("id", &self.name);
+        table += &line("zone", &self.zone);
+        let listen = self.listen.map(|ip| (ip.to_string(), "_listen"));
+        for (host, suffix) in [(self.host.clone(), "")].into_iter().chain(listen) {
+            for ((key, _), port) in PORTS.iter().zip(self.ports) {
+                let address = format!("{}:{port}", bracketed(&host));
+                table += &line(&format!("{key}{suffix}"), &address);
+            }
+        }
+        table
+    }
+}
