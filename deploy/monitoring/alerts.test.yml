@@ -60,12 +60,12 @@ tests:
               summary: Nodes of us have no connection to eu-1.
               runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
 
-  - name: one node misses leaders, then all do
+  - name: only one node stores the partition that has no leader
     interval: 1m
     input_series:
       - {series: 'sterna_partitions{instance="n1",job="sterna",region="us"}', values: 16x9}
       - {series: 'sterna_partitions{instance="n2",job="sterna",region="us"}', values: 16x9}
-      - {series: 'sterna_available_partitions{instance="n1",job="sterna",region="us"}', values: 0x9}
+      - {series: 'sterna_available_partitions{instance="n1",job="sterna",region="us"}', values: 16x9}
       - {series: 'sterna_available_partitions{instance="n2",job="sterna",region="us"}', values: 16x4 15x4}
     alert_rule_test:
       - {alertname: SternaPartitionWithoutLeader, eval_time: 5m}

@@ -35,8 +35,8 @@ groups:
           runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
 
       - alert: SternaPartitionWithoutLeader
-        # The minimum, because a single node that is cut off knows no leaders either.
-        expr: min by (region) (sterna_partitions - sterna_available_partitions) > 0
+        # A node counts only the partitions that it stores, so one is enough. A node that is cut off from its region fires this, too.
+        expr: max by (region) (sterna_partitions - sterna_available_partitions) > 0
         for: 1m
         labels: {severity: critical}
         annotations:

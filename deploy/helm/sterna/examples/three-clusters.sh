@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs one Sterna in three Kubernetes clusters, whose contexts have the names of the regions.
 # Usage: three-clusters.sh DOMAIN [OPTIONS OF HELM]
+# Not with --wait: pods start when their secret exists, which is made afterwards.
 set -eu
 examples=$(dirname "$0")
 domain=${1:?give the DNS domain for the names of the nodes, such as sterna.example.com}
