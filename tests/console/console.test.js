@@ -73,6 +73,19 @@ describe("a development cluster", () => {
     await type("us-east", "INCRBY likes 2", "(integer) 2");
     await type("eu-west", "INCRBY likes 3", "(integer) 3");
     await isAccessible();
+
+    const redis = (region, command) => cluster.post(`/v1/dev/redis/${region}`, { command });
+    await Promise.all(["us-east", "eu-west"].map((region) => redis(region, "ZADD board 10 a 9 b -inf c inf d")));
+    await openKey("redis", "board");
+    await page.getByText("Only the writes that made it differ").waitFor();
+    assert.equal(await page.locator(".differs").count(), 0);
+    assert.deepEqual(await copy("eu-west").locator(".data").allInnerTexts(), ["c", "score -inf", "b", "score 9", "a", "score 10", "d", "score inf"]);
+    await Promise.all(["ZADD board 11 a", "EXPIRE board 36000"].map((command) => redis("eu-west", command)));
+    await copy("us-east").locator(".differs", { hasText: "does not expire" }).waitFor();
+    await sees("score 11", copy("eu-west").locator(".differs"));
+    assert.equal(await copy("eu-west").getByText("same data, different writes").count(), 3);
+    assert.equal(await copy("eu-west").locator(".differs").count(), 2);
+
     await openKey("redis", "likes");
     await sees("Regions differ");
     await sees("2", copy("us-east").locator(".differs"));
@@ -134,6 +147,8 @@ describe("a development cluster", () => {
   scenario("keys and values stay text, and can be edited and deleted", async () => {
     await cluster.run("put", KEY, VALUE);
     await show(page, "Keys");
+    assert.equal(await page.getByLabel("Keyspace").inputValue(), "redis");
+    await page.getByLabel("Keyspace").selectOption("default");
     await page.getByLabel("Prefix or key").fill("<script>");
     await press("Search");
     await page.getByRole("link", { name: KEY }).click();
@@ -173,8 +188,11 @@ describe("a development cluster", () => {
 
   scenario("every view is accessible on a dark phone, with a region down", async () => {
     await show(page, "Playground");
-    await press("Stop region", page.getByRole("group", { name: "Switches of moon" }));
-    await sees("Unreachable");
+    await press("Stop region", page.getByRole("group", { name: "Switches of eu-west" }));
+    await sees("Stopped", page.locator(".region-cards"));
+    await sees("Stopped", label("us-east – eu-west"));
+    await sees("?", page.locator(".counts"));
+    assert.ok(await page.getByText("3 + 4 = 7 on both sides").isVisible(), "the tour stays finished");
     await page.setViewportSize(PHONE);
     await page.emulateMedia({ colorScheme: "dark" });
     for (const view of ["Playground", "Overview", "Regions", "Keyspaces", "Keys"]) {

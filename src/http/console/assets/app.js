@@ -7,9 +7,9 @@ import { h, patch } from "./dom.js";
 import { clock, plural } from "./format.js";
 import { keys } from "./keys.js";
 import { keyspaces } from "./keyspaces.js";
-import { redraw, start, watchAccess, watchCluster } from "./live.js";
+import { redraw, start, watchAccess, watchCluster, watchPlayground } from "./live.js";
 import { overview } from "./overview.js";
-import { playground } from "./playground.js";
+import { playground, withSwitches } from "./playground.js";
 import { region } from "./region.js";
 import { signIn, signOut } from "./sign-in.js";
 import { badge, button, heading, icon, pending } from "./widgets.js";
@@ -56,7 +56,8 @@ function page() {
   if (permissions.error?.status === 401 || access?.authenticated === false) return frame(null, signIn(permissions.error?.message));
   if (!access) return frame(null, [heading("Console"), pending(permissions)]);
   const live = watchCluster();
-  const cluster = live.data && withSlowRegions(live.data);
+  const switches = hasPlayground(access) ? watchPlayground().data : undefined;
+  const cluster = live.data && withSlowRegions(withSwitches(live.data, switches));
   if (live.error?.status === 401) return frame(null, signIn(live.error.message));
   if (!cluster) return frame(null, [heading("Console"), pending(live)]);
 
@@ -70,7 +71,7 @@ function page() {
     h(
       "div.session",
       null,
-      h("span.served", null, h("strong", null, cluster.cluster), ` from ${cluster.node}`),
+      h("span.served", null, "Cluster ", h("strong", null, cluster.cluster), `, seen from node ${cluster.node}`),
       h("a", { href: "#/", "aria-live": "polite" }, live.error ? badge("unknown", "No answer") : health(cluster)),
       hasToken() && button(`Sign out ${access.name ?? ""}`, signOut, { class: "small" }),
     ),

@@ -8,7 +8,6 @@ import { canEdit, deleteKey, editPart, removePart } from "./key-editor.js";
 import { watchKey } from "./live.js";
 import { badge, button, failure, pending, prose } from "./widgets.js";
 
-/** @import { Content } from "./dom.js" */
 /** @import { Target } from "./key-editor.js" */
 /** @import { Bytes, Comparison, Context, Copy, Keyspace, Part } from "./types.js" */
 
@@ -21,6 +20,9 @@ export const AGREEMENTS = {
 
 /** @type {Record<string, string>} */
 const PARTS = { map: "fields", hash: "fields", set: "members", zset: "members", list: "items", stream: "entries" };
+
+/** A value with more characters scrolls in its box. */
+const LONG_TEXT = 200;
 
 /**
  * @param {Context} context
@@ -36,10 +38,12 @@ export function keyCard({ access, cluster }, { keyspace, database, key }, onChan
   const answers = comparison.regions.filter((copy) => copy.state === "answered");
   const local = access.write ? answers.find((copy) => copy.region === cluster.region) : undefined;
   const isDifferent = comparison.agreement === "different";
-  const contents = answers.map((copy) => new Set(copy.parts?.map(identity)));
-  const differs = (/** @type {Part} */ part) => isDifferent && contents.some((content) => !content.has(identity(part)));
+  const differs = lackedBySome(isDifferent ? answers : [], dataOf);
+  const writeDiffers = lackedBySome(isDifferent ? answers : [], stringify);
+  const expiryDiffers = isDifferent && new Set(answers.filter((copy) => copy.type).map((copy) => copy.expires)).size > 1;
+  const isMarked = expiryDiffers || answers.some((copy) => copy.parts?.some(differs));
   const copies = comparison.regions.map((copy) =>
-    copyView(copy, { isDifferent, differs, nowMs: cluster.at_ms, target: copy === local ? target : undefined }),
+    copyView(copy, { isDifferent, differs, writeDiffers, expiryDiffers, nowMs: cluster.at_ms, target: copy === local ? target : undefined }),
   );
   return h(
     "section.card.key",
@@ -52,22 +56,43 @@ export function keyCard({ access, cluster }, { keyspace, database, key }, onChan
       local && (local.type ? button("Delete key", () => deleteKey(target), { class: "small danger" }) : button("Write a value", () => editPart(target, { value: "" }), { class: "small" })),
     ),
     failure(live.error?.message),
+    isDifferent && !isMarked && h("p.explanation", null, unmarkedDifference(answers)),
     h("div.copies", null, copies),
   );
 }
 
 /**
- * Parts with the same content from the same write have the same identity.
+ * @param {Copy[]} copies
+ * @param {(part: Part) => string} identity
+ * @returns {(part: Part) => boolean}
+ */
+function lackedBySome(copies, identity) {
+  const contents = copies.map((copy) => new Set(copy.parts?.map(identity)));
+  return (part) => contents.some((content) => !content.has(identity(part)));
+}
+
+/**
+ * A part without the writes that made it.
  * @param {Part} part
  */
-function identity(part) {
-  return stringify(part);
+function dataOf(part) {
+  return stringify({ ...part, region: undefined, written: undefined, shares: undefined });
+}
+
+/** @param {Copy[]} copies that differ, but show the same data */
+function unmarkedDifference(copies) {
+  const isAllShown = copies.every(({ size = 0, parts = [] }) => size <= parts.length && !parts.some((part) => part.is_cut));
+  return isAllShown
+    ? "The data is the same. Only the writes that made it differ, and the regions have yet to merge them."
+    : "The difference is not among the shown elements. It lies in what is left out here, or only in the writes.";
 }
 
 /**
  * @typedef {object} Options
  * @property {boolean} isDifferent whether the regions differ
- * @property {(part: Part) => boolean} differs
+ * @property {(part: Part) => boolean} differs whether some region lacks this data
+ * @property {(part: Part) => boolean} writeDiffers whether some region lacks this write
+ * @property {boolean} expiryDiffers
  * @property {number} nowMs
  * @property {Target} [target] where changes go, if this copy may be changed
  */
@@ -83,21 +108,23 @@ function copyView(copy, options) {
   if (state !== "answered") return h("div.copy.silent", { key: region }, head, h("p.muted", null, prose(copy.message ?? "")));
   if (!type && conflicts.length === 0) return h("div.copy", { key: region }, head, h("p.muted", null, "This region does not have the key."));
   const siblings = parts.filter((part) => part.value !== undefined && part.field === undefined && part.at === undefined).length;
+  const lifetime = copy.expires && expiry(copy.expires, options.nowMs);
   const summary = [
     type ?? "deleted",
     siblings > 1 ? `${siblings} siblings` : size > 1 && `${copy.is_whole ? "" : "at least "}${count(size)} ${PARTS[type ?? ""] ?? "parts"}`,
-    copy.expires && expiry(copy.expires, options.nowMs),
+    !options.expiryDiffers && lifetime,
   ];
   return h(
     "div.copy",
     { key: region },
     head,
     h("p.muted", null, summary.filter(Boolean).join(" · ")),
-    h("ul.parts", null, parts.toSorted(byField).map((part) => partView(part, options, copy.expires))),
-    size > parts.length && h("p.muted", null, `and ${count(size - parts.length)} more`),
+    options.expiryDiffers && h("ul.parts", null, h("li.differs", null, mark(), lifetime ?? "does not expire")),
+    h("ul.parts", null, parts.toSorted(type === "zset" ? byScore : byField).map((part) => partView(part, options, copy.expires))),
+    size > parts.length && h("p.muted", null, `and ${count(size - parts.length)} more${type === "zset" ? ", which may have any score" : ""}`),
     conflicts.length > 0 && [
       h("h4", null, "Lost to a concurrent write"),
-      h("ul.parts.lost", null, conflicts.map((part) => partView(part, { ...options, differs: () => false, target: undefined }))),
+      h("ul.parts.lost", null, conflicts.map((part) => partView(part, { ...options, differs: () => false, writeDiffers: () => false, target: undefined }))),
     ],
   );
 }
@@ -112,25 +139,46 @@ function byField(a, b) {
 }
 
 /**
+ * Members with equal scores keep their order, which is that of their names.
+ * @param {Part} a
+ * @param {Part} b
+ */
+function byScore(a, b) {
+  const number = (/** @type {Part} */ { score = "" }) => Number(score.replace("inf", "Infinity"));
+  return number(a) - number(b) || 0;
+}
+
+function mark() {
+  return h("span.mark", { role: "img", "aria-label": "differs", title: "Not in all regions" }, "≠");
+}
+
+/**
  * @param {Part} part
  * @param {Options} options
  * @param {string} [keyExpires] of a Redis key, which an edit must keep
  */
-function partView(part, { differs, nowMs, target }, keyExpires) {
+function partView(part, { differs, writeDiffers, nowMs, target }, keyExpires) {
   const name = part.field ?? part.id ?? (part.score === undefined ? undefined : part.member);
   const content = part.entry ?? [part.value ?? part.counter?.toString() ?? part.score ?? part.member ?? ""];
   const notes = [
     part.written && h("time", { datetime: part.written, title: part.written }, `written ${part.region ? `in ${part.region} ` : ""}${relative(Date.parse(part.written), nowMs)}`),
     part.shares?.map(({ region, sum }) => `${sum < 0 ? "" : "+"}${sum} in ${region}`).join(", "),
     part.expires && expiry(part.expires, nowMs),
-    part.is_cut && `the beginning of ${bytes(part.bytes)}`,
+    writeDiffers(part) && !differs(part) && `same ${part.is_cut ? "beginning" : "data"}, different writes`,
     content.some((bytes) => typeof bytes !== "string") && "binary",
   ].filter((note) => !!note);
+  const text = contentText(content);
+  const isLong = text.length > LONG_TEXT;
   const isElement = (part.field ?? part.member ?? part.at ?? part.id) !== undefined;
   return h(
     "li",
     { class: differs(part) && "differs" },
-    differs(part) && h("span.mark", { role: "img", "aria-label": "differs", title: "Not in all regions" }, "≠"),
+    differs(part) && mark(),
+    name !== undefined && h("p.data.name", null, asText(name)),
+    part.is_cut && h("small", null, `The beginning of ${bytes(part.bytes)}`),
+    part.deleted
+      ? h("p.muted", null, "a delete")
+      : h("p.data", { class: isLong && "long", tabindex: isLong && 0 }, part.score !== undefined && h("span.muted", null, "score "), text || h("em.muted", null, "empty")),
     target &&
       h(
         "div.buttons",
@@ -138,18 +186,13 @@ function partView(part, { differs, nowMs, target }, keyExpires) {
         canEdit(part) && button("Edit", () => editPart(target, { expires: keyExpires, ...part }), { class: "small" }),
         isElement && !part.is_cut && button("Remove", () => removePart(target, part), { class: "small" }),
       ),
-    name !== undefined && h("p.data.name", null, asText(name)),
-    part.deleted ? h("p.muted", null, "a delete") : h("p.data", null, contentText(content)),
     notes.map((note) => h("small", null, note)),
   );
 }
 
-/**
- * @param {Bytes[]} content a value, or the fields and values of a stream's entry
- * @returns {Content}
- */
+/** @param {Bytes[]} content a value, or the fields and values of a stream's entry */
 function contentText(content) {
-  return content.map((bytes, index) => (index === 0 ? "" : index % 2 ? ": " : "\n") + asText(bytes)).join("") || h("em.muted", null, "empty");
+  return content.map((bytes, index) => (index === 0 ? "" : index % 2 ? ": " : "\n") + asText(bytes)).join("");
 }
 
 /**

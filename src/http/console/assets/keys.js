@@ -35,7 +35,8 @@ export function keys(context) {
   const live = watchKeyspaceNames();
   if (!live.data) return [heading("Keys"), pending(live)];
   const all = live.data.keyspaces;
-  const keyspace = all.find(({ name }) => name === path[0]) ?? all[0];
+  const wanted = path[0] || (access.dev && "redis");
+  const keyspace = all.find(({ name }) => name === wanted) ?? all[0];
   if (!keyspace) return [heading("Keys"), h("p.empty", null, "There is no keyspace that this token may read.")];
   const database = keyspace.merge === "redis" ? Number(query.get("database")) || 0 : 0;
   const place = { keyspace: keyspace.name, database, prefix: query.get("prefix") ?? "", key: path[1] };
@@ -108,11 +109,15 @@ function results(search, place, region) {
     const props = { href: keysAddress({ ...place, key: encoded }), "aria-current": encoded === place.key ? "true" : null };
     return h("li", { key: encoded }, h("a", props, h("span.data", null, asText(key)), h("small", null, type)));
   });
-  const nothing = cursor ? "No key so far." : place.prefix ? "No key begins with this prefix." : "This keyspace has no keys yet.";
+  const nothing = cursor ? "No key so far." : place.prefix ? "No key begins with this prefix." : "This keyspace has no keys here yet.";
+  const advice = [
+    place.prefix && "The prefix is taken literally, without patterns or escapes. ",
+    `Only the keys in ${region}, the region of this node, are listed. “Open key” also finds a key of another region, by its whole name.`,
+  ];
   return card(
     `In ${region}`,
     h("p.muted", { role: "status" }, action.isRunning ? "Searching…" : `${plural(found.length, "key")}${cursor ? " so far" : ""}`),
-    found.length > 0 ? h("ul.key-list", null, items) : !action.isRunning && !action.error && h("p.empty", null, nothing),
+    found.length > 0 ? h("ul.key-list", null, items) : !action.isRunning && !action.error && h("div.padded", null, h("p", null, nothing), h("p.muted", null, advice)),
     failure(action.error),
     !!cursor && h("div.padded", null, button("Search on", !action.isRunning && (() => search.more()))),
   );

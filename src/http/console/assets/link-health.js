@@ -32,6 +32,7 @@ export function linkHealth(link) {
   const lag = greatest([link.a_to_b.lag_ms, link.b_to_a.lag_ms]);
   const traffic = sum([link.a_to_b.bytes_per_second, link.b_to_a.bytes_per_second]);
   if (link.state === "unknown") return { tone: "unknown", state: "Unknown", label: "Unknown", traffic, isBroken: true };
+  if (link.state === "stopped") return { tone: "unknown", state: "Stopped", label: "Stopped", traffic, isBroken: true };
   if (link.state === "up") {
     if (!link.replicates) return { tone: "unknown", state: "No shared keyspace", label: "Idle", traffic, isBroken: false };
     const tone = lagTone(lag);

@@ -51,7 +51,7 @@ function legend(cluster, access) {
   return h(
     "div.map-foot",
     { key: "legend" },
-    h("p", null, hasLinks ? [isCrowded(cluster) && "Point at a region for its lags. ", hint] : "This cluster has one region, so there are no links."),
+    h("p", null, hasLinks ? ["The time on a link is its replication lag. ", isCrowded(cluster) && "Point at a region for its lags. ", hint] : "This cluster has one region, so there are no links."),
     hasLinks &&
       h(
         "ul.legend",

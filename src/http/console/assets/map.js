@@ -1,7 +1,7 @@
 // The map of regions and links. Links are one stop of the Tab key; the arrow keys move between them.
 
 import { h, patch } from "./dom.js";
-import { rate, throughput } from "./format.js";
+import { count, throughput } from "./format.js";
 import { LAND } from "./land.js";
 import { linkHealth, linkName } from "./link-health.js";
 import { redraw } from "./live.js";
@@ -109,7 +109,7 @@ function layOut({ regions, links }) {
   const space = new Space(size, placed.points);
   const labels = regions.map(({ name }, index) => {
     const width = Math.min(180, textWidth(name, isRoomy ? 13 : 11) + (isRoomy ? 20 : 12));
-    return space.beside(placed.points[index], hasTwoLines ? { width: Math.max(132, width), height: 44 } : { width, height: 24 }, onLinks);
+    return space.beside(placed.points[index], hasTwoLines ? { width: Math.max(164, width), height: 44 } : { width, height: 24 }, onLinks);
   });
   return { ...placed, curves, labels, isRoomy };
 }
@@ -153,7 +153,7 @@ function pointing(link) {
 function regionView(region, point, box, { isRoomy, isRelay }) {
   const [tone, state] = REGION_STATES[region.state];
   const nodes = `${readyNodes(region)}/${region.nodes.length}`;
-  const detail = tone === "critical" || region.state === "slow" ? state : `${nodes} nodes · ${isRelay ? "relay" : rate(region.requests_per_second)}`;
+  const detail = tone === "critical" || region.state === "slow" ? state : `${nodes} nodes · ${isRelay ? "relay" : `${count(region.requests_per_second)} requests/s`}`;
   const [enter, leave] = [pointAt("region", region.name), pointAt("region", "")];
   return h(
     "div.map-region",

@@ -30,7 +30,7 @@ export function overview({ cluster, access, isStale }) {
 
 /** @param {Cluster} cluster */
 function figures({ regions, links }) {
-  const serving = regions.filter((region) => region.state !== "down" && region.state !== "unreachable").length;
+  const serving = regions.filter((region) => !["down", "unreachable", "stopped"].includes(region.state)).length;
   const ready = sum(regions.map(readyNodes)) ?? 0;
   const nodes = regions.flatMap((region) => region.nodes).length;
   const up = links.filter((link) => link.state === "up").length;

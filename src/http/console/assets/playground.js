@@ -27,20 +27,26 @@ export function playground({ cluster, access }) {
   return [
     heading("Playground", switches),
     controlFailure("all"),
-    h("div.beside-map.with-tour", null, tour(cluster, state), mapCard(withCuts(cluster, state), access)),
+    h("div.beside-map.with-tour", null, tour(cluster, state), mapCard(cluster, access)),
     h("div.region-cards", null, cluster.regions.map((region) => regionCard(region, state))),
   ];
 }
 
 /**
- * Shows a cut at once; the nodes need some seconds to notice it.
+ * Shows cuts and stopped regions at once. The nodes need some seconds to notice them, and cannot tell one from the other.
  * @param {Cluster} cluster
- * @param {Playground} state
+ * @param {Playground | undefined} state
  * @returns {Cluster}
  */
-function withCuts(cluster, state) {
+export function withSwitches(cluster, state) {
+  if (!state) return cluster;
   const isCut = (/** @type {string[]} */ ends) => state.links.some(({ a, b, cut }) => cut && ends.includes(a) && ends.includes(b));
-  return { ...cluster, links: cluster.links.map((link) => (isCut([link.a, link.b]) ? { ...link, state: "cut" } : link)) };
+  const isStopped = (/** @type {string} */ name) => state.nodes.filter((node) => node.running).every((node) => node.region !== name);
+  return {
+    ...cluster,
+    regions: cluster.regions.map((region) => (isStopped(region.name) ? { ...region, state: "stopped" } : region)),
+    links: cluster.links.map((link) => ({ ...link, state: [link.a, link.b].some(isStopped) ? "stopped" : isCut([link.a, link.b]) ? "cut" : link.state })),
+  };
 }
 
 /**
@@ -54,13 +60,12 @@ function regionCard({ name, state: health }, state) {
   const isCutOff = links.every((link) => link.cut);
   const isRunning = nodes.some((node) => node.running);
   const servesPage = nodes.some((node) => node.name === state.node);
-  const reason = `${state.node} serves this page. To stop it, open the console on another node.`;
   const nodeSwitch = (/** @type {DevNode} */ node) =>
     controlButton(
       group,
       [h("span.track"), node.name],
       node.name !== state.node && (() => request(`/v1/dev/nodes/${node.name}`, { running: !node.running })),
-      { class: "small", role: "switch", "aria-checked": node.running, title: node.name === state.node ? reason : node.running ? "Stop this node" : "Start this node" },
+      { class: "small", role: "switch", "aria-checked": node.running, title: node.name !== state.node && (node.running ? "Stop this node" : "Start this node") },
     );
   return card(
     name,
@@ -72,12 +77,10 @@ function regionCard({ name, state: health }, state) {
         "div.buttons",
         null,
         links.length > 0 && controlButton(group, isCutOff ? "Reconnect" : "Cut off", () => changeLinks(name, "*", { cut: !isCutOff }), { class: "small" }),
-        controlButton(group, isRunning ? "Stop region" : "Start region", !servesPage && (() => request(`/v1/dev/regions/${name}`, { running: !isRunning })), {
-          class: "small",
-          title: servesPage && reason,
-        }),
+        controlButton(group, isRunning ? "Stop region" : "Start region", !servesPage && (() => request(`/v1/dev/regions/${name}`, { running: !isRunning })), { class: "small" }),
       ),
       h("div.buttons", null, nodes.map(nodeSwitch)),
+      servesPage && h("small", null, `${state.node} serves this page, so neither it nor its region can be stopped here. Use the console of another region.`),
       controlFailure(group),
     ),
     nodes.some((node) => node.redis) && prompt(name),

@@ -15,7 +15,9 @@ import { badge, card, icon, pending, prose } from "./widgets.js";
 const [FIRST_ADDS, SECOND_ADDS] = [3, 4];
 
 let step = 0;
-let key = "";
+let key = newKey();
+/** Stays true whatever happens to the regions after the sum has appeared. */
+let isMerged = false;
 
 /**
  * @param {Cluster} cluster
@@ -36,20 +38,22 @@ export function tour(cluster, playground) {
   const steps = stepsBetween(here, there);
   const comparison = step > 0 ? watchKey(`/v1/keys/${keyspace.name}/${key}`).data : undefined;
   const isLast = step === steps.length - 1;
-  const [ours, theirs] = [here, there].map((name) => comparison?.regions.find(({ region }) => region === name)?.variant);
-  const isMerged = isLast && ours !== undefined && ours === theirs;
+  const [ours, theirs] = [here, there].map((name) => comparison?.regions.find(({ region }) => region === name));
+  isMerged ||= isLast && !!ours?.type && ours.variant === theirs?.variant;
+  const isMerging = isLast && !isMerged;
   const items = steps.map(({ title, text }, index) => {
     const isDone = index < step || isMerged;
     return h(
       "li",
       { "aria-current": index === step ? "step" : null },
       isDone ? icon("ok") : h("span.step", { "aria-hidden": true }, index + 1),
-      h("div", null, h("p.summary", null, title), index === step && h("p.muted", null, isLast && !isMerged ? "The regions reconnect and merge…" : text)),
+      h("div", null, h("p.summary", null, title), index === step && h("p.muted", null, isMerging ? "The regions reconnect and merge…" : prose(text))),
     );
   });
   const advance = async () => {
     await steps[step].run();
     step = (step + 1) % steps.length;
+    isMerged = false;
   };
   return card(
     "Tour",
@@ -63,7 +67,7 @@ export function tour(cluster, playground) {
       h(
         "div.buttons",
         null,
-        controlButton("tour", steps[step].action, advance, { class: !isLast && "primary" }),
+        controlButton("tour", isMerging ? "Merging…" : steps[step].action, !isMerging && advance, { class: !isLast && "primary" }),
         step > 1 && h("a", { href: keysAddress({ keyspace: keyspace.name, key }) }, "Inspect the key"),
       ),
     ),
@@ -78,16 +82,13 @@ function stepsBetween(here, there) {
   return [
     {
       title: `Cut ${there} off`,
-      text: "What happens to a counter when a region loses all its links? Find out in four clicks.",
+      text: `The key \`${key}\` will count likes. What happens to it when a region loses all its links? Find out in four clicks.`,
       action: `Cut ${there} off`,
-      run: () => {
-        key = `likes-${Date.now().toString(36).slice(-4)}`;
-        return changeLinks(there, "*", { cut: true });
-      },
+      run: () => changeLinks(there, "*", { cut: true }),
     },
     {
       title: `Count in ${here}`,
-      text: `${there} is on its own now, and its lag grows. Both sides still accept writes.`,
+      text: `${there} is on its own, but still accepts writes. This page can read it only because \`sterna dev\` runs all nodes in one process.`,
       action: `Add ${FIRST_ADDS} in ${here}`,
       run: () => add(here, FIRST_ADDS),
     },
@@ -107,9 +108,14 @@ function stepsBetween(here, there) {
       title: "See the sum",
       text: `${FIRST_ADDS} + ${SECOND_ADDS} = ${FIRST_ADDS + SECOND_ADDS} on both sides. Nobody waited, and no like was lost.`,
       action: "Start again",
-      run: async () => {},
+      run: async () => (key = newKey()),
     },
   ];
+}
+
+/** Each tour counts from zero. */
+function newKey() {
+  return `likes-${Date.now().toString(36).slice(-4)}`;
 }
 
 /**

@@ -29,7 +29,7 @@
  * @typedef {object} Region
  * @property {string} name
  * @property {number[] | null} location
- * @property {"ok" | "degraded" | "down" | "unreachable" | "slow"} state `slow` is added by app.js
+ * @property {"ok" | "degraded" | "down" | "unreachable" | "slow" | "stopped"} state `slow` is added by app.js, `stopped` by playground.js
  * @property {Figure} requests_per_second
  * @property {Figure} errors_per_second
  * @property {Figure} lag_ms
@@ -59,7 +59,7 @@
  * @typedef {object} Link
  * @property {string} a
  * @property {string} b
- * @property {"up" | "cut" | "one_way" | "unknown"} state
+ * @property {"up" | "cut" | "one_way" | "unknown" | "stopped"} state `stopped` is added by playground.js
  * @property {Figure} rtt_ms
  * @property {boolean} replicates
  * @property {string[]} relays

@@ -24,6 +24,7 @@ export const REGION_STATES = {
   slow: ["warning", "Slow to answer"],
   down: ["critical", "Down"],
   unreachable: ["critical", "Unreachable"],
+  stopped: ["critical", "Stopped"],
 };
 
 /** @param {Tone} tone */
