@@ -328,7 +328,15 @@ impl Scrape {
 
     fn keyspaces(&self, data: &ScrapeData<'_>) {
         for keyspace in &data.topology.keyspaces {
-            let size = data.sizes.get(&keyspace.id).copied().unwrap_or_default();
+            let size = data.sizes.get(&keyspace.id).copied();
+            let mut leaders = data.view.leaders.iter();
+            if size.is_none()
+                && leaders.any(|(it, leader)| it.keyspace == keyspace.id && *leader == data.node)
+            {
+                // It is not known yet, and 0 would look like a loss of keys.
+                continue;
+            }
+            let size = size.unwrap_or_default();
             let labels = [("keyspace", keyspace.name.as_str())];
             let help = "Estimate of the keys in the partitions that this node leads.";
             self.count("sterna_keys", help, &labels, size.keys);

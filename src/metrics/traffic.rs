@@ -20,11 +20,10 @@ impl Metrics {
         self.traffic(|op| !matches!(op, Op::Evaluate | Op::Block | Op::Wait))
     }
 
-    /// Commands of Redis clients since the start. Latencies are those of pipelines, without commands that block.
+    /// Commands of Redis clients since the start. Errors and latencies are those of pipelines, without commands that block.
     pub(crate) fn redis_traffic(&self) -> Traffic {
         Traffic {
             requests: self.redis.total(|command| &command.calls),
-            errors: self.redis.total(|command| &command.failed),
             ..self.traffic(|op| op == Op::Evaluate)
         }
     }

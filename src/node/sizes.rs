@@ -44,7 +44,7 @@ struct Estimate {
 }
 
 impl Handle {
-    /// Estimates of the keys and bytes in the partitions that this node leads.
+    /// Estimates of the keys and bytes in the partitions that this node leads. Empty while there is none for these partitions.
     pub async fn keyspace_sizes(&self) -> KeyspaceSizes {
         let mut last = self.shared.sizes.last.subscribe();
         if !self.has_current_estimate() {
@@ -53,6 +53,7 @@ impl Handle {
         }
         let last = last.borrow();
         last.as_ref()
+            .filter(|last| last.partitions == self.led_partitions())
             .map(|last| last.sizes.clone())
             .unwrap_or_default()
     }

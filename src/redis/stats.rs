@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_core::KeyspaceId;
 use sterna_core::evaluation::Step;
-use sterna_evaluator::{Reply, commands, find, keys};
+use sterna_evaluator::{Reply, commands, find, keys, stored_key};
 
 use crate::metrics::{Metrics, RedisStats};
 
@@ -63,7 +63,8 @@ pub(super) fn on_replies(
                 continue;
             }
             if let Some(keyspace) = keyspace {
-                metrics.busiest.count(keyspace, || keys(command));
+                let stored = || keys(command).map(|key| stored_key(step.database, key));
+                metrics.busiest.count(keyspace, stored);
             }
             let (found, wanted) = lookups(command, reply);
             (hits, misses) = (hits + found, misses + wanted.saturating_sub(found));

@@ -166,7 +166,6 @@ fn options(when_damaged: WhenDamaged) -> StoreOptions {
     }
 }
 
-/// The engine's worker cannot write tables for a while, as during a long merge.
 #[test]
 fn a_writer_that_gets_on_with_a_large_batch_is_not_slow() {
     let (base, watchdog) = (Memory::default(), Watchdog::default());
@@ -180,6 +179,7 @@ fn a_writer_that_gets_on_with_a_large_batch_is_not_slow() {
     assert!(watchdog.busy_for(Instant::now()) < WRITER_TIME_MAX);
 }
 
+/// The engine's worker cannot write tables for a while, as during a long merge.
 #[test]
 fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
     let directory = tempfile::tempdir().unwrap();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::process::ProcessCluster;
-use super::topology::topology;
+use super::topology::{free_port, topology};
 use super::wait::until;
 
 const NODES: [&str; 3] = ["us-1", "eu-1", "ap-1"];
@@ -19,6 +19,8 @@ const REDIS: &str =
 async fn start(name: &str) -> ProcessCluster {
     let text = topology(name, &[("us", 1), ("eu", 1), ("ap", 1)], "", REDIS);
     let text = text.replace("name = \"eu\"\n", "name = \"eu\"\nlocation = [50.1, 8.7]\n");
+    let redis = format!("id = \"eu-1\"\nredis = \"127.0.0.1:{}\"\n", free_port());
+    let text = text.replace("id = \"eu-1\"\n", &redis);
     let mut cluster = ProcessCluster::new(&text);
     for node in NODES {
         let mut command = cluster.serve(node, &cluster.file(), &cluster.path("certs"));
@@ -185,4 +187,27 @@ async fn requests_sizes_and_busy_keys_of_another_region_are_shown() {
             .any(|text| text.contains("\nsterna_expired_keys_total 1\n"))
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_key_is_shown_with_its_database() {
+    let cluster = start("databases").await;
+    let address = cluster.topology.node_named("eu-1").unwrap().redis.clone();
+    let mut connection = TcpStream::connect(address.unwrap()).unwrap();
+    connection
+        .write_all(b"GET hot\r\nSELECT 1\r\nGET hot\r\nGET hot\r\nQUIT\r\n")
+        .unwrap();
+    connection.read_to_end(&mut Vec::new()).unwrap();
+    let busiest = |all: &Value| all["keyspaces"][1]["busiest"].clone();
+    let all = answer_when(&cluster, "/v1/cluster/keyspaces", "a key is busy", |all| {
+        busiest(all) != json!([])
+    })
+    .await;
+    let busiest = busiest(&all);
+    for (busy, database) in [(&busiest[0], json!(1)), (&busiest[1], Value::Null)] {
+        assert_eq!(
+            (&busy["key"], &busy["database"]),
+            (&json!("hot"), &database)
+        );
+    }
 }

@@ -6,13 +6,14 @@ use axum::response::Response;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use sterna_core::{KeyspaceId, NodeId, PartitionId, RegionId};
+use sterna_evaluator::client_key;
 use sterna_wire::Blob;
 use tokio::time::Instant;
 
 use crate::api::{Api, Caller, Need, NodeHandle, region_name};
 use crate::http::http_api::HttpApi;
 use crate::http::json::json;
-use crate::placement::Keyspace;
+use crate::placement::{Keyspace, MergePolicy};
 
 use super::questions::{Question, ask};
 use super::recorder::rounded;
@@ -44,7 +45,10 @@ pub(in crate::http) struct KeyspaceSurvey {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct BusyKey {
+    /// In a report, as it is stored.
     key: Blob,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    database: Option<u8>,
     requests_per_second: f64,
 }
 
@@ -98,6 +102,7 @@ pub(super) async fn report<N: NodeHandle>(api: &Api<N>) -> Vec<KeyspaceReport> {
             .into_iter();
         let busiest = busiest.map(|(key, requests_per_second)| BusyKey {
             key: Blob(key.into()),
+            database: None,
             requests_per_second,
         });
         KeyspaceReport {
@@ -157,24 +162,29 @@ impl KeyspaceSurvey {
                 (region.keys, region.bytes) = (None, None);
             }
         }
-        let mut rates: BTreeMap<&Blob, f64> = BTreeMap::new();
+        let mut rates: BTreeMap<_, f64> = BTreeMap::new();
         let reports = self
             .reports
             .keys()
             .filter_map(|node| self.report(*node, keyspace));
-        for busy in reports
-            .flat_map(|report| &report.busiest)
-            .filter(|busy| may_read(&busy.key.0))
-        {
-            *rates.entry(&busy.key).or_default() += busy.requests_per_second;
+        for busy in reports.flat_map(|report| &report.busiest) {
+            let (database, key) = if keyspace.merge == MergePolicy::Redis {
+                client_key(&busy.key.0)
+            } else {
+                (0, busy.key.0.clone())
+            };
+            if may_read(&key) {
+                *rates.entry((database, key)).or_default() += busy.requests_per_second;
+            }
         }
         let mut rates: Vec<_> = rates.into_iter().collect();
         rates.sort_by(|(_, a), (_, b)| b.total_cmp(a));
         let busiest = rates
             .into_iter()
             .take(BUSIEST_SHOWN)
-            .map(|(key, rate)| BusyKey {
-                key: key.clone(),
+            .map(|((database, key), rate)| BusyKey {
+                key: Blob(key),
+                database: (database > 0).then_some(database),
                 requests_per_second: rounded(rate),
             });
         KeyspaceEntry {

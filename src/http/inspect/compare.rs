@@ -17,7 +17,7 @@ use crate::http::json::json;
 use crate::http::path::{bad_query, decode, decode_name, parse_database, query_bytes};
 use crate::http::problem::Problem;
 use crate::node::NoAnswer;
-use crate::placement::{MergePolicy, Placement};
+use crate::placement::MergePolicy;
 
 use super::agreement::{Agreement, judge};
 
@@ -105,7 +105,7 @@ pub(in crate::http) async fn compare<N: NodeHandle>(
         keyspace: keyspace.id,
         index,
     };
-    let placement = Placement::new(&api.topology);
+    let placement = http.placement();
     let regions = api.topology.regions.iter();
     let (storing, others): (Vec<_>, Vec<_>) =
         regions.partition(|region| !placement.replicas(partition, region.id).is_empty());

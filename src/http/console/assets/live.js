@@ -24,7 +24,17 @@ export const watchHistory = () => /** @type {Live<History>} */ (watch("/v1/clust
 export const watchKeyspaces = () => /** @type {Live<{keyspaces: Keyspace[]}>} */ (watch("/v1/cluster/keyspaces", 5000));
 export const watchKeyspaceNames = () => /** @type {Live<{keyspaces: Keyspace[]}>} */ (watch("/v1/cluster/keyspaces", 60000));
 export const watchPlayground = () => /** @type {Live<Playground>} */ (watch("/v1/dev/playground", 2000));
-export const watchKey = (/** @type {string} */ path) => /** @type {Live<Comparison>} */ (watch(path, 1500));
+
+/**
+ * Every region reads the key to compare it, so a large one is asked for seldom.
+ * @param {string} path
+ */
+export function watchKey(path) {
+  const poll = /** @type {Poll & Live<Comparison>} */ (watch(path, 1500));
+  const isLarge = poll.data?.regions.some(({ size = 0, parts = [] }) => size > 200 || parts.some((part) => part.is_cut));
+  poll.everyMs = isLarge ? 30000 : 1500;
+  return poll;
+}
 
 /** @param {() => void} drawPage */
 export function start(drawPage) {

@@ -36,6 +36,9 @@ enum Severity {
 
 /// All findings, the worst first.
 pub(super) fn findings(cluster: &Cluster<'_>, links: &[Link<'_>]) -> Vec<Finding> {
+    if let Some(alone) = of_isolated_node(cluster) {
+        return vec![alone];
+    }
     let regions = &cluster.topology.regions;
     let (unreachable, answering): (Vec<&Region>, Vec<&Region>) = regions
         .iter()
@@ -94,6 +97,19 @@ impl Finding {
     }
 }
 
+/// A node that reaches neither its own region nor another one can tell nothing about them.
+fn of_isolated_node(cluster: &Cluster<'_>) -> Option<Finding> {
+    let (topology, me) = (cluster.topology, cluster.me);
+    let mut others = topology.nodes().filter(|node| node.id != me);
+    if topology.region_of(me)?.nodes.len() == 1 || !others.all(|it| cluster.survey.is_gone(it.id)) {
+        return None;
+    }
+    let node = topology.node(me)?;
+    let summary = format!("Node {} reaches no other node.", node.name);
+    let advice = "They are down, or it is cut off. Send its clients to another node, and open the console there.";
+    Some(Finding::new(Severity::Critical, "cut_off", summary, advice).at_nodes(cluster, &[node]))
+}
+
 fn of_unreachable(
     cluster: &Cluster<'_>,
     unreachable: &[&Region],
@@ -108,6 +124,7 @@ fn of_unreachable(
     if let ([own], [_, _, ..]) = (answering, unreachable)
         && unreachable.iter().all(is_gone)
         && cluster.topology.region_of(cluster.me) == Some(own)
+        && cluster.state_of(own) != RegionState::Down
     {
         let summary = format!("Region {} reaches no other region.", own.name);
         let advice = "It serves its clients, and its changes merge with those of the others when it is back. Check its network. To see the \

@@ -111,6 +111,10 @@ fn an_outage_is_named_once() {
             &NODES[3..],
             "Critical cut_off: Region us-east reaches no other region.",
         ),
+        (
+            &NODES[1..],
+            "Critical cut_off: Node us-east-1 reaches no other node.",
+        ),
     ] {
         assert_eq!(found(LEVEL, |answers| kill(answers, down)), [expected]);
     }
