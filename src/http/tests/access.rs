@@ -34,6 +34,8 @@ fn need(route: &Route) -> Need {
         | "/v1/set/{keyspace}"
         | "/v1/map/{keyspace}"
         | "/v1/conflicts/{keyspace}"
+        | "/v1/keys/{keyspace}"
+        | "/v1/keys/{keyspace}/{key}"
         | "/v1/batch/{keyspace}/get" => Need::Read,
         "/v1/batch/{keyspace}/put" => Need::Write,
         "/v1/kv/{keyspace}/{key}"
@@ -53,6 +55,11 @@ fn need(route: &Route) -> Need {
         | "/v1/scrub"
         | "/v1/dev/links"
         | "/v1/dev/links/{a}/{b}"
+        | "/v1/dev/playground"
+        | "/v1/dev/nodes/{node}"
+        | "/v1/dev/regions/{region}"
+        | "/v1/dev/load"
+        | "/v1/dev/redis/{region}"
         | "/v1/dev/clock" => Need::Admin,
         other => panic!("who may use {other}? Add it to this list"),
     }
