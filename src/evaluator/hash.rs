@@ -50,7 +50,7 @@ impl Hash {
 
     /// See [`HashOrdered::scan`].
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<(&Bytes, Bytes)>, u64) {
-        let (page, next) = self.fields.scan(cursor, count);
+        let (page, next) = self.fields.scan(cursor, count, |value| value.text().len());
         let texts = page.into_iter().map(|(name, value)| (name, value.text()));
         (texts.collect(), next)
     }

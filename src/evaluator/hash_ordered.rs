@@ -9,6 +9,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The lowest bits of a hash are not part of a cursor, so that JavaScript can hold it.
 const CURSOR_SHIFT: u32 = 12;
+/// A page of a scan is no larger than this, in bytes, or than its first element. So it fits in a reply.
+const PAGE_BYTES_MAX: usize = 4 << 20;
 /// A random name of a larger map is one of so many after a random hash.
 const NEIGHBOURS: usize = 64;
 
@@ -68,17 +70,25 @@ impl<V> HashOrdered<V> {
         self.0.iter().map(|((_, name), value)| (name, value))
     }
 
-    /// At least `count` names from a cursor on, and the cursor to go on with. It is 0 at the beginning and at the end.
-    pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<(&Bytes, &V)>, u64) {
+    /// At least `count` names from a cursor on, unless they are large, and the cursor to go on with. It is 0 at the beginning and at
+    /// the end.
+    pub(crate) fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        bytes_of: impl Fn(&V) -> usize,
+    ) -> (Vec<(&Bytes, &V)>, u64) {
         let mut page = Vec::new();
         let Some(first) = cursor.checked_mul(1 << CURSOR_SHIFT) else {
             return (page, 0);
         };
-        let mut last = 0;
+        let (mut last, mut bytes) = (0, 0);
         for ((hash, name), value) in self.0.range((first, Bytes::new())..) {
             let next = hash >> CURSOR_SHIFT;
+            bytes += name.len() + bytes_of(value);
+            let is_full = page.len() >= count || !page.is_empty() && bytes > PAGE_BYTES_MAX;
             // Names with the same cursor come together.
-            if page.len() >= count && next != last {
+            if is_full && next != last {
                 return (page, next);
             }
             last = next;
@@ -117,7 +127,7 @@ mod tests {
         }
         let (mut cursor, mut found, mut removed) = (0, std::collections::BTreeSet::new(), 0);
         loop {
-            let (page, next) = map.scan(cursor, 7);
+            let (page, next) = map.scan(cursor, 7, |_| 0);
             found.extend(page.into_iter().map(|(name, ())| name.clone()));
             map.remove(&name(removed));
             map.insert(&name(10_000 + removed), ());

@@ -39,7 +39,7 @@ impl Set {
 
     /// See [`HashOrdered::scan`].
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<&Bytes>, u64) {
-        let (page, next) = self.members.scan(cursor, count);
+        let (page, next) = self.members.scan(cursor, count, |()| 0);
         (page.into_iter().map(|(member, ())| member).collect(), next)
     }
 

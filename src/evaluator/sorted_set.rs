@@ -129,7 +129,7 @@ impl SortedSet {
 
     /// See [`HashOrdered::scan`].
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<Place>, u64) {
-        let (page, next) = self.scores.scan(cursor, count);
+        let (page, next) = self.scores.scan(cursor, count, |_| 0);
         let place = |(member, score): (&Bytes, &Score)| Place(score.value(), member.clone());
         (page.into_iter().map(place).collect(), next)
     }

@@ -67,6 +67,32 @@ fn small_answers_read_little_of_a_large_key() {
 }
 
 #[test]
+fn few_large_elements_are_scanned_in_pages() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    let long = "x".repeat(1 << 20);
+    for (add, scan, words_each) in [
+        (format!("HSET h # {long}"), "HSCAN h", 2),
+        (format!("SADD s #{long}"), "SSCAN s", 1),
+        (format!("ZADD z 1 #{long}"), "ZSCAN z", 2),
+    ] {
+        for number in 0..16 {
+            region.run(NOW, &add.replace('#', &number.to_string()));
+        }
+        let (mut cursor, mut words) = (0, 0);
+        loop {
+            let reply = region.run(NOW, &format!("{scan} {cursor} COUNT 100"));
+            let mut parts = reply.split(' ');
+            cursor = parts.next().unwrap().parse::<u64>().unwrap();
+            words += parts.count();
+            if cursor == 0 {
+                break;
+            }
+        }
+        assert_eq!(words, 16 * words_each, "{scan}");
+    }
+}
+
+#[test]
 fn only_the_clients_of_a_large_key_wait_while_it_is_loaded() {
     let mut region = large_keys(Sizes::DEFAULT);
     region.restart();
