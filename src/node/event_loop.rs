@@ -307,7 +307,9 @@ impl EventLoop {
         if self.state.is_slow != (busy > SLOW) {
             self.state.is_slow = busy > SLOW;
             if self.state.is_slow {
-                tracing::warn!("the disk is slow: other nodes should lead this node's partitions");
+                tracing::warn!(
+                    "the disk is slow, or the processors are overloaded: other nodes should lead this node's partitions"
+                );
             }
             self.node.step(now, Input::DiskSlow(self.state.is_slow));
         }
