@@ -112,6 +112,7 @@ impl Recorder {
 }
 
 /// Takes a sample at the end of each step, for as long as it is polled.
+#[expect(clippy::infinite_loop, reason = "its caller drops it")]
 pub(in crate::http) async fn record_all<N: NodeHandle>(service: &HttpService<N>) -> Infallible {
     let node = service.http().api.node.clone();
     let now_ms = || node.now().0 / 1000;

@@ -127,7 +127,7 @@ fn a_slow_region_is_not_called_down() {
             NODES[3..6]
                 .iter()
                 .map(|name| (*name, Err(NoAnswer::Unreachable))),
-        )
+        );
     });
     assert_eq!(
         slow,
@@ -168,7 +168,7 @@ fn disks_certificates_and_clocks_are_named_with_the_worst_first() {
                 report
                     .warnings
                     .insert("clocks".to_owned(), "set them".to_owned()),
-            )
+            );
         });
     });
     assert_eq!(
@@ -189,7 +189,7 @@ fn nodes_of_an_earlier_release_are_not_called_down() {
             NODES[1..]
                 .iter()
                 .map(|name| (*name, Err(NoAnswer::EarlierRelease))),
-        )
+        );
     });
     assert_eq!(
         mixed,
