@@ -326,6 +326,12 @@ fn certify(
 pub(super) fn read_ca(dir: &Path) -> Result<Pem, ServerError> {
     let read = |file: &str| {
         let path = dir.join(file);
+        if !path.exists() && dir.join("ca.pem").exists() {
+            return Err(ServerError::usage(format!(
+                "{} does not exist: bring it back from where you keep it. Only this key can make certificates for the cluster",
+                path.display()
+            )));
+        }
         if !path.exists() {
             return Err(ServerError::usage(format!(
                 "{} does not exist: make the cluster's CA first, with `sterna cert init --cluster NAME --certs {}`",

@@ -25,7 +25,7 @@ use network::{Survey, open_port};
 /// Enough to start the doctors of all nodes by hand.
 const WAIT_BEFORE_START: Duration = Duration::from_secs(60);
 /// A node that has no connection begins a new attempt within this time.
-const WAIT_BESIDE_NODE: Duration = Duration::from_secs(12);
+const WAIT_AFTER_START: Duration = Duration::from_secs(12);
 
 /// Check this node's machine, and its paths to the other nodes.
 ///
@@ -54,7 +54,7 @@ pub struct DoctorArgs {
     /// The directory for its data
     #[arg(long, default_value = "/var/lib/sterna", value_name = "DIR")]
     data: PathBuf,
-    /// How long to wait for nodes and doctors that do not answer [default: 60s, or 12s if this node runs]
+    /// How long to wait for nodes and doctors that do not answer [default: 60s, or 12s if this node has ever run]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
 }
@@ -70,7 +70,9 @@ impl DoctorArgs {
         let name = self.node_name()?;
         let path = (self.topology.clone()).unwrap_or_else(|| self.dir.join("topology.toml"));
         let file = Topology::parse(&path.display().to_string(), &read_topology(&path)?)?;
-        let mut topology = match read_revision(&self.data)? {
+        let stored = read_revision(&self.data)?;
+        let has_run = stored.is_some();
+        let mut topology = match stored {
             Some(stored) if stored.epoch > 0 => stored.topology()?,
             Some(_) | None => file.clone(),
         };
@@ -110,11 +112,16 @@ impl DoctorArgs {
         let prober = Prober::new(port.socket, identity, peers.clone())
             .map_err(|error| ServerError::usage(error.to_string()))?;
         peers.remove(&id);
-        let usual_wait = port.taken.map_or(WAIT_BEFORE_START, |_| WAIT_BESIDE_NODE);
+        let usual_wait = if has_run || port.taken.is_some() {
+            WAIT_AFTER_START
+        } else {
+            WAIT_BEFORE_START
+        };
         let survey = Survey {
             prober: &prober,
             own,
             peers: &peers,
+            is_standing_in: port.taken.is_none(),
             wait: self.wait.unwrap_or(usual_wait),
             max_offset: topology.limits.max_offset,
         };
@@ -123,7 +130,8 @@ impl DoctorArgs {
         } else {
             writeln!(
                 report.out,
-                "waiting up to {:?} for the other nodes: run `sterna doctor` now on those that have not started",
+                "waiting up to {:?} for the other nodes: run `sterna doctor` now on those that have not started. This node \
+                 cannot start meanwhile",
                 survey.wait
             )?;
             report.out.flush()?;

@@ -67,6 +67,7 @@ pub(super) struct Survey<'a> {
     pub(super) prober: &'a Prober,
     pub(super) own: &'a NodeDescriptor,
     pub(super) peers: &'a BTreeMap<NodeId, PeerInfo>,
+    pub(super) is_standing_in: bool,
     pub(super) wait: Duration,
     pub(super) max_offset: Duration,
 }
@@ -157,6 +158,7 @@ impl Survey<'_> {
                 peer,
                 probe,
                 arrived: arrived(inbound, *node, probe),
+                is_standing_in: self.is_standing_in,
                 witness: witness(&peer.name),
                 max_offset: self.max_offset,
             };

@@ -27,6 +27,8 @@ pub(super) struct Evidence<'a> {
     pub(super) peer: &'a PeerInfo,
     pub(super) probe: &'a Probe,
     pub(super) arrived: Arrived,
+    /// The doctor has the node's port, so it sees other doctors connect.
+    pub(super) is_standing_in: bool,
     /// A third node that is connected to the peer.
     pub(super) witness: Option<&'a str>,
     pub(super) max_offset: Duration,
@@ -45,7 +47,7 @@ impl Evidence<'_> {
                 let summary = format!("{who}, clock {:+.0} ms", offset.estimate_s * 1e3);
                 let mut findings = self.reached(&summary);
                 findings.extend(self.clock(*offset));
-                if !status.is_node && self.arrived != Arrived::Connection {
+                if self.is_standing_in && !status.is_node && self.arrived != Arrived::Connection {
                     let text = format!(
                         "it has not connected to {own}: see what its doctor says. One direction is enough"
                     );
@@ -203,6 +205,7 @@ mod tests {
                 tcp,
             },
             arrived,
+            is_standing_in: true,
             witness: None,
             max_offset: Duration::from_millis(500),
         };

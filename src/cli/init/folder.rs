@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::path::{self, Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use crate::cli::ServerError;
 use crate::cli::cert::{
     CLIENT_HOSTS, NodeCertOptions, certificate_files, host_of, node_subjects, now,
 };
-use crate::net::{Pem, Subject, make_certificate};
+use crate::net::{Identity, Pem, Subject, make_certificate};
 use crate::placement::Topology;
 
 use super::output::Output;
@@ -18,6 +19,15 @@ const ADMIN: &str = "admin";
 /// The directory of a cluster.
 pub(super) struct Folder<'a> {
     pub(super) dir: &'a Path,
+}
+
+/// The names of the nodes whose hosts need files.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// They get their first folder.
+    pub(super) new: Vec<String>,
+    /// They get another certificate.
+    pub(super) certified: Vec<String>,
 }
 
 /// A path as one word for a shell.
@@ -56,17 +66,19 @@ impl<'a> Folder<'a> {
         self.certs().join(format!("{name}.pem")).exists()
     }
 
-    /// The files that make the directory complete for a topology, and the nodes that get their first folder. Certificates that
-    /// exist are kept.
+    /// The files that make the directory complete for a topology, and what that changes. Certificates that still
+    /// fit are kept.
     pub(super) fn files(
         &self,
         text: &str,
         topology: &Topology,
         ca: &Pem,
         options: &NodeCertOptions,
-    ) -> Result<(Output, Vec<String>), ServerError> {
+    ) -> Result<(Output, Changes), ServerError> {
         let mut output = Output::new(self.dir);
         if !self.has_certificate("ca") {
+            // A pattern in the directory itself, so that no repository gets its keys.
+            output.add(self.dir.join(".gitignore"), "*.key\n");
             output.add(self.certs().join("ca.key"), &ca.key);
             output.add(self.certs().join("ca.pem"), &ca.certificate);
         }
@@ -86,11 +98,15 @@ impl<'a> Folder<'a> {
             };
             certify(&mut output, ADMIN, &subject)?;
         }
-        let mut new = Vec::new();
+        let mut changes = Changes::default();
         for (name, subject) in node_subjects(topology, &client_hosts) {
-            let pem = if self.has_certificate(name) && !options.names_client_hosts() {
-                self.read_pem(name)?
+            let kept = self.has_certificate(name).then(|| self.read_pem(name));
+            let pem = if let Some(pem) = kept.transpose()?.filter(|pem| fits(pem, ca, &subject)) {
+                pem
             } else {
+                if self.has_certificate(name) {
+                    changes.certified.push(name.to_owned());
+                }
                 certify(&mut output, name, &subject)?
             };
             let folder = self.node(name);
@@ -101,7 +117,7 @@ impl<'a> Folder<'a> {
             if !folder.join("node.env").exists() {
                 let env = format!("STERNA_NODE={name}\nSTERNA_OPTIONS=--secure\n");
                 output.add(folder.join("node.env"), &env);
-                new.push(name.to_owned());
+                changes.new.push(name.to_owned());
             }
         }
         let hosts =
@@ -109,7 +125,7 @@ impl<'a> Folder<'a> {
         output.add(self.dir.join("hosts"), &hosts.collect::<String>());
         output.add(self.admin_env(), &self.admin_variables(topology)?);
         output.add(self.topology(), text);
-        Ok((output, new))
+        Ok((output, changes))
     }
 
     fn read_pem(&self, name: &str) -> Result<Pem, ServerError> {
@@ -131,6 +147,18 @@ impl<'a> Folder<'a> {
             quoted(&certs.join(format!("{ADMIN}.pem"))),
         ))
     }
+}
+
+/// Whether other nodes and clients accept a certificate for all that it is needed for.
+fn fits(pem: &Pem, ca: &Pem, subject: &Subject) -> bool {
+    let identity = Identity::from_pem(&ca.certificate, &pem.certificate, &pem.key);
+    let (Ok(identity), Subject::Node(name, hosts)) = (identity, subject) else {
+        return false;
+    };
+    let since_1970 = now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    identity.check(since_1970.as_secs()).is_ok()
+        && identity.name() == name
+        && hosts.iter().all(|host| identity.is_valid_for(host))
 }
 
 fn add_pem(output: &mut Output, dir: &Path, name: &str, pem: &Pem) -> Result<(), ServerError> {

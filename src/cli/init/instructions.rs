@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use crate::cli::cert::{host_of, is_loopback};
 use crate::placement::{NodeDescriptor, Topology};
 
-use super::folder::{Folder, quoted};
+use super::folder::{Changes, Folder, quoted};
 use super::topology_text::{bracketed, port_of};
 
 pub(super) fn for_new_cluster(
@@ -48,10 +48,17 @@ pub(super) fn for_new_cluster(
 pub(super) fn for_more_nodes(
     folder: &Folder<'_>,
     topology: &Topology,
-    new: &[String],
+    Changes { new, certified }: &Changes,
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let dir = folder.dir.display();
+    if !certified.is_empty() {
+        writeln!(
+            out,
+            "Made new certificates for {}: copy the `certs` of their folders to their hosts.",
+            certified.join(", ")
+        )?;
+    }
     if new.is_empty() {
         return writeln!(out, "Updated the folders of all nodes in {dir}.");
     }
@@ -60,7 +67,7 @@ pub(super) fn for_more_nodes(
     start(folder, topology, &nodes.collect::<Vec<_>>(), out)?;
     writeln!(
         out,
-        "\nThen tell the cluster. The other nodes need no new files and no restart:\n  . {}\n  sterna topology apply {}",
+        "\nThen tell the cluster. The other nodes need no new topology file and no restart:\n  . {}\n  sterna topology apply {}",
         quoted(&folder.admin_env()),
         quoted(&folder.topology())
     )

@@ -84,10 +84,10 @@ impl InitArgs {
         } else {
             make_ca(now(), &topology.cluster)?
         };
-        let (output, new) = folder.files(&text, &topology, &ca, &self.certificates)?;
+        let (output, changes) = folder.files(&text, &topology, &ca, &self.certificates)?;
         output.write()?;
         if self.add {
-            instructions::for_more_nodes(&folder, &topology, &new, out)?;
+            instructions::for_more_nodes(&folder, &topology, &changes, out)?;
         } else {
             instructions::for_new_cluster(&folder, &topology, out)?;
         }

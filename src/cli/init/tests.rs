@@ -185,6 +185,26 @@ fn adding_keeps_edits_comments_and_certificates() {
 }
 
 #[test]
+fn only_certificates_that_no_longer_fit_are_replaced() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    init(dir, "--region us=a,b --client-host db.example").unwrap();
+    let before = files(dir);
+    init(dir, "--add --client-host db.example").unwrap();
+    assert_eq!(files(dir), before);
+
+    let moved = before["topology.toml"].replace("\"b:", "\"c:");
+    fs::write(dir.join("topology.toml"), moved).unwrap();
+    let printed = init(dir, "--add").unwrap();
+    assert!(printed.contains("new certificates for us-2:"), "{printed}");
+    let identity = Identity::load(&dir.join("nodes/us-2/certs"), "us-2").unwrap();
+    assert!(identity.is_valid_for("c") && identity.is_valid_for("db.example"));
+
+    fs::remove_file(dir.join("certs/ca.key")).unwrap();
+    assert!(init(dir, "--add").unwrap_err().contains("bring it back"));
+}
+
+#[test]
 fn a_failure_changes_no_file() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
