@@ -203,7 +203,13 @@ fn crates_contain_the_files_that_they_need() {
 
 fn documents() -> Vec<String> {
     let folders = ["docs", "deploy", "examples"].map(|folder| files(folder, "md"));
-    let top = ["ARCHITECTURE.md", "CONTRIBUTING.md", "README.md"].map(str::to_owned);
+    let top = [
+        "ARCHITECTURE.md",
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        "README.md",
+    ]
+    .map(str::to_owned);
     [folders.concat(), top.to_vec()].concat()
 }
 

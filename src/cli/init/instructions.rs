@@ -28,9 +28,14 @@ pub(super) fn for_new_cluster(
         )?;
     }
     start(folder, topology, &topology.nodes().collect::<Vec<_>>(), out)?;
-    writeln!(out, "\nWhen all nodes run, use the cluster from here:")?;
+    writeln!(
+        out,
+        "\nUse the cluster from here. Before the first write, wait until the node that has started last is ready:"
+    )?;
     writeln!(out, "  . {}", quoted(&folder.admin_env()))?;
-    writeln!(out, "  sterna status")?;
+    if let Some(last) = topology.nodes().last() {
+        writeln!(out, "  sterna status --endpoint 'https://{}'", last.http)?;
+    }
     writeln!(out, "  sterna put greeting hello --consistency all_regions")?;
     if let Some(node) = (topology.regions.last()).and_then(|region| region.nodes.first()) {
         writeln!(
