@@ -104,7 +104,7 @@ async function freeOffset(ports) {
       const server = createServer().once("error", () => resolve(false));
       server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
     });
-  const first = Number(process.env.STERNA_PORT_OFFSET ?? 23000);
+  const first = Number(process.env.STERNA_PORT_OFFSET ?? 24000);
   for (let offset = first; offset < first + 1500; offset += 13) {
     if ((await Promise.all(ports.map((port) => isFree(port + offset)))).every(Boolean)) return offset;
   }

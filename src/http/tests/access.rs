@@ -123,9 +123,10 @@ async fn every_route_needs_its_permission() {
                 (Need::Open, _) | (_, "admin") => true,
                 (_, "") | (Need::Admin, _) => false,
                 (Need::Read | Need::Write | Need::Known, "elsewhere") => !has_keyspace,
-                // A batch answers for each key.
+                // A batch answers for each key, and a search keeps to the prefix.
                 (Need::Read | Need::Write, "prefixed") => {
                     route.path.starts_with("/v1/batch")
+                        || route.path == "/v1/keys/{keyspace}"
                         || route.path.starts_with("/v1/changes") && need == Need::Write
                 }
                 (Need::Known, _) => true,
