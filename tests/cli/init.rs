@@ -84,10 +84,18 @@ async fn the_printed_commands_start_two_regions_and_add_a_node() {
     );
     let refused = words(&shell(&cluster, &stranger).output().unwrap());
     assert!(refused.contains("token"), "{refused}");
+    succeed(shell(
+        &cluster,
+        &format!("sterna init --dir other --region us={HOST}"),
+    ));
+    let other = format!("{}; sterna status --ca other/certs/ca.pem", commands[0]);
+    let refused = words(&shell(&cluster, &other).output().unwrap());
+    assert!(refused.contains("unknown CA"), "{refused}");
 
     let printed = succeed(shell(&cluster, &format!("{init} --add --region eu={HOST}")));
     let commands = start_nodes(&mut cluster, &printed);
     assert!(cluster.running.contains_key("eu-2"), "{printed}");
+    assert!(printed.contains("Warning: eu-2 shares"), "{printed}");
     succeed(shell(&cluster, &commands.join("\n")));
     let read = format!(
         "{}; sterna get greeting --endpoint {}",

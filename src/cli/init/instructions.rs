@@ -69,7 +69,18 @@ pub(super) fn for_more_nodes(
     }
     writeln!(out, "Added {} to {dir}.", new.join(", "))?;
     let nodes = topology.nodes().filter(|node| new.contains(&node.name));
-    start(folder, topology, &nodes.collect::<Vec<_>>(), out)?;
+    let nodes: Vec<_> = nodes.collect();
+    for node in nodes
+        .iter()
+        .filter(|node| !is_first_on_host(topology, node))
+    {
+        let (name, host) = (&node.name, host_of(&node.peer));
+        writeln!(
+            out,
+            "Warning: {name} shares {host} with another node. If that is a mistake, delete it from topology.toml."
+        )?;
+    }
+    start(folder, topology, &nodes, out)?;
     writeln!(
         out,
         "\nThen tell the cluster. The other nodes need no new topology file and no restart:\n  . {}\n  sterna topology apply {}",
@@ -98,12 +109,10 @@ fn start(
         }
     }
     // The unit runs one node on a host.
-    let (with_unit, by_hand): (Vec<&NodeDescriptor>, Vec<_>) =
-        nodes.iter().copied().partition(|node| {
-            let host = host_of(&node.peer);
-            let first = topology.nodes().find(|other| host_of(&other.peer) == host);
-            !is_loopback(host) && first.is_some_and(|first| first.id == node.id)
-        });
+    let (with_unit, by_hand): (Vec<&NodeDescriptor>, Vec<_>) = nodes
+        .iter()
+        .copied()
+        .partition(|node| !is_loopback(host_of(&node.peer)) && is_first_on_host(topology, node));
     if !with_unit.is_empty() {
         writeln!(
             out,
@@ -142,6 +151,12 @@ fn start(
         )?;
     }
     Ok(())
+}
+
+fn is_first_on_host(topology: &Topology, node: &NodeDescriptor) -> bool {
+    let host = host_of(&node.peer);
+    let first = topology.nodes().find(|other| host_of(&other.peer) == host);
+    first.is_some_and(|first| first.id == node.id)
 }
 
 fn ports<'a>(addresses: impl Iterator<Item = &'a String>) -> String {

@@ -140,6 +140,14 @@ impl Error {
             let why = "your certificate has expired: ask for a new one, from `sterna cert client`";
             return Self::Credentials(why.to_owned());
         }
+        // The first is for a CA of the same name, which `sterna init` gives to all.
+        if let Some(rustls::Error::AlertReceived(
+            AlertDescription::DecryptError | AlertDescription::UnknownCA,
+        )) = tls_error(deepest)
+        {
+            let why = "your certificate is of another CA than this cluster's: check --client-cert or STERNA_CLIENT_CERT";
+            return Self::Credentials(why.to_owned());
+        }
         if !error.is_connect() {
             return Self::ConnectionLost { authority, cause };
         }
@@ -169,7 +177,10 @@ fn explain(error: &rustls::Error) -> String {
     if let rustls::Error::InvalidMessage(_) = error {
         return "the node speaks plain HTTP: write http://".to_owned();
     }
-    if let rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) = error {
+    if let rustls::Error::InvalidCertificate(
+        CertificateError::UnknownIssuer | CertificateError::BadSignature,
+    ) = error
+    {
         let advice =
             "its certificate is of an unknown CA: name the file of the CA with --ca or STERNA_CA";
         return advice.to_owned();
