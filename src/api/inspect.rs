@@ -48,7 +48,7 @@ pub(crate) struct Preview {
     conflicts: Vec<PartPreview>,
 }
 
-/// The beginning of a part. Its content has the names that lines of the change feed have.
+/// The beginning of an element. Its JSON fields are named as in the change feed.
 #[derive(PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct PartPreview {

@@ -77,7 +77,7 @@ impl<'a> Folder<'a> {
     ) -> Result<(Output, Changes), ServerError> {
         let mut output = Output::new(self.dir);
         if !self.has_certificate("ca") {
-            // A pattern in the directory itself, so that no repository gets its keys.
+            // Keeps the keys out of Git if the directory is inside a repository.
             output.add(self.dir.join(".gitignore"), "*.key\n");
             output.add(self.certs().join("ca.key"), &ca.key);
             output.add(self.certs().join("ca.pem"), &ca.certificate);

@@ -140,7 +140,7 @@ impl Error {
             let why = "your certificate has expired: ask for a new one, from `sterna cert client`";
             return Self::Credentials(why.to_owned());
         }
-        // The first is for a CA of the same name, which `sterna init` gives to all.
+        // A node sends `DecryptError` if the other CA has the same name as its own.
         if let Some(rustls::Error::AlertReceived(
             AlertDescription::DecryptError | AlertDescription::UnknownCA,
         )) = tls_error(deepest)
