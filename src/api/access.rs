@@ -78,6 +78,16 @@ impl Caller {
         Ok(Self::Token(name.to_owned(), Box::new(token.clone())))
     }
 
+    /// Anybody who has chosen a keyspace, where access is not controlled.
+    pub(crate) fn in_keyspace(keyspace: &str) -> Self {
+        let token = AccessToken {
+            permissions: [Permission::Admin].into(),
+            keyspace: Some(keyspace.to_owned()),
+            ..AccessToken::default()
+        };
+        Self::Token(keyspace.to_owned(), Box::new(token))
+    }
+
     /// The name of the token or the administrator.
     pub(crate) fn name(&self) -> Option<&str> {
         match self {

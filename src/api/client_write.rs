@@ -7,6 +7,7 @@ use sterna_core::{Collection, Condition, IdempotencyKey, Limits, Wall, Write, Wr
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use crate::metrics::Op;
+use crate::placement::Keyspace;
 
 use super::request::{RequestContext, micros};
 
@@ -34,20 +35,11 @@ impl ClientWrite {
         }
     }
 
-    pub(super) fn into_write(
-        self,
-        request: &RequestContext<'_>,
-        limits: &Limits,
-        now: impl Fn() -> Wall,
-    ) -> Write {
-        let after = |duration| Wall(now().0.saturating_add(micros(duration)));
-        let idempotency = self.idempotency_key.map(|client_key| IdempotencyKey {
-            id: idempotency_id(&client_key, &self.op, &self.key),
-            expires: after(limits.operation_window),
-        });
-        let ttl = match self.op {
+    /// How long what it writes should live.
+    pub(super) fn ttl(&self, keyspace: &Keyspace) -> Option<Duration> {
+        match self.op {
             WriteOp::Put { .. } | WriteOp::ChangeSet { .. } | WriteOp::ChangeMap { .. } => {
-                self.ttl.or(request.keyspace.ttl)
+                self.ttl.or(keyspace.ttl)
             }
             WriteOp::Delete { .. }
             | WriteOp::Add(_)
@@ -55,7 +47,21 @@ impl ClientWrite {
             | WriteOp::Clear(_)
             | WriteOp::Change(_)
             | WriteOp::Update(_) => None,
-        };
+        }
+    }
+
+    pub(super) fn into_write(
+        self,
+        request: &RequestContext<'_>,
+        limits: &Limits,
+        now: impl Fn() -> Wall,
+    ) -> Write {
+        let ttl = self.ttl(request.keyspace);
+        let after = |duration| Wall(now().0.saturating_add(micros(duration)));
+        let idempotency = self.idempotency_key.map(|client_key| IdempotencyKey {
+            id: idempotency_id(&client_key, &self.op, &self.key),
+            expires: after(limits.operation_window),
+        });
         Write {
             expires: ttl.map(after),
             condition: self.condition,

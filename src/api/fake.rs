@@ -75,6 +75,7 @@ impl MemoryNode {
                 ..Settings::default()
             },
             log_entries_max: node::LOG_ENTRIES_MAX,
+            log_bytes_max: node::LOG_BYTES_MAX,
             unapplied_bytes_max: node::UNAPPLIED_BYTES_MAX,
             lost: BTreeSet::new(),
             recovers_without_quorum: false,
@@ -253,6 +254,8 @@ impl NodeHandle for Arc<Fake> {
             lowest_level: None,
             partitions: 8,
             with_leader: 7,
+            strong_unavailable: 0,
+            silent: BTreeSet::new(),
             leading: 6,
             moving: 0,
             settled: SettledReport {
@@ -394,6 +397,7 @@ fn topology(limits: Limits) -> Topology {
         id: KeyspaceId::of(name),
         name: name.to_owned(),
         merge: MergePolicy::Lww,
+        is_strong: false,
         regions: regions.iter().map(|name| RegionId::of(name)).collect(),
         closing: Vec::new(),
         joining: Vec::new(),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sterna_core::{
-    Collection, Data, Duration, Listed, Operation, Outcome, ReadWhat, RegionId, Session,
-    Unavailable, Written,
+    Collection, Consistency, Data, Duration, Listed, Operation, Outcome, ReadWhat, RegionId,
+    Session, Unavailable, Written,
 };
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use super::budget::Budget;
 use super::client_write::{ClientWrite, write_label};
 use super::error::{Error, ErrorKind};
 use super::node_handle::NodeHandle;
-use super::outcome::{WriteKind, outcome_error, outcome_label, unavailable};
+use super::outcome::{WriteKind, no_majority, outcome_error, outcome_label, unavailable};
 use super::rates::Rates;
 use super::request::{RequestContext, RequestOptions};
 use super::sizes::check_parts;
@@ -109,6 +109,7 @@ impl<N: NodeHandle> Api<N> {
         options: RequestOptions,
     ) -> Result<RequestContext<'a>, Error> {
         caller.check(need, Some(&keyspace.name))?;
+        check_level(options.consistency, need, keyspace)?;
         let now = self.node.now();
         Ok(RequestContext::new(caller, need, keyspace, options, now))
     }
@@ -169,15 +170,20 @@ impl<N: NodeHandle> Api<N> {
         if request.keyspace.merge == MergePolicy::Redis {
             return Box::pin(self.write_object(label, write, request)).await;
         }
+        let ttl = write.ttl(request.keyspace);
         let write = write.into_write(request, &self.topology.limits, || self.node.now());
         let kind = WriteKind::of(&write);
-        let operation = Operation::Write(Box::new(write));
+        let operation = match ttl.filter(|_| request.keyspace.is_strong) {
+            Some(ttl) => Operation::WriteWithTtl(Box::new(write), ttl),
+            None => Operation::Write(Box::new(write)),
+        };
         let outcome = self.call(label, operation, request).await;
         let Outcome::Written(written) = outcome else {
             return Err(kind.advise(self.error(&outcome, request), &outcome, request.names));
         };
         let mut session = request.session.clone();
-        session.see(self.own_region, [(self.own_region, written.timestamp)]);
+        let origin = request.keyspace.origin(self.own_region);
+        session.see(self.own_region, [(origin, written.timestamp)]);
         Ok((written, session))
     }
 
@@ -263,8 +269,28 @@ impl<N: NodeHandle> Api<N> {
                 format!("nothing was written: {shortage}; or use another node of the region"),
             );
         }
+        if *outcome == Outcome::Unavailable(Unavailable::NoLeader) && request.keyspace.is_strong {
+            return no_majority(request.keyspace, &self.topology, &self.node.view());
+        }
         outcome_error(outcome, request, &self.topology, self.own_region)
     }
+}
+
+/// Refuses a consistency level that a keyspace cannot give.
+fn check_level(level: Option<Consistency>, need: Need, keyspace: &Keyspace) -> Result<(), Error> {
+    let name = &keyspace.name;
+    let message = match (level, keyspace.is_strong) {
+        (Some(Consistency::Strong), false) => format!(
+            "keyspace `{name}` is not strong: its regions write independently, and merge. Use `regional`, or a keyspace with \
+             `strong = true`"
+        ),
+        (Some(Consistency::AllRegions), true) if need == Need::Write => format!(
+            "a write to the strong keyspace `{name}` waits for a majority of its replicas, and all regions can read it at once: use \
+             `strong`"
+        ),
+        _ => return Ok(()),
+    };
+    Err(Error::new(ErrorKind::BadLevel, message))
 }
 
 fn by_name(topology: &Topology) -> BTreeMap<String, Keyspace> {

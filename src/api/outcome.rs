@@ -1,11 +1,12 @@
 //! Turns the outcome of an operation into the error that the client gets.
 
+use sterna_core::node::View;
 use sterna_core::{
     Condition, Consistency, Denied, Limits, Outcome, Refusal, RegionId, Unavailable, Write, WriteOp,
 };
 
 use crate::metrics::OutcomeLabel;
-use crate::placement::Topology;
+use crate::placement::{Keyspace, Topology};
 
 use super::error::{Error, ErrorKind};
 use super::request::{OptionNames, RequestContext};
@@ -157,6 +158,18 @@ fn refused(refusal: Refusal, request: &RequestContext<'_>, topology: &Topology) 
             Error::new(ErrorKind::KeyspaceElsewhere, message)
         }
         Refusal::KeySize => key_too_long(limits),
+        Refusal::ValueSize
+            if request.keyspace.is_strong
+                && limits.value_bytes_max > Limits::STRONG_WRITE_BYTES_MAX =>
+        {
+            Error::new(
+                ErrorKind::ValueSize,
+                format!(
+                    "a write to a strong keyspace may have at most {} bytes, with its key",
+                    Limits::STRONG_WRITE_BYTES_MAX
+                ),
+            )
+        }
         Refusal::ValueSize => value_too_long(limits),
         Refusal::TooManyParts => too_many_parts(limits),
         Refusal::Consistency => Error::new(
@@ -175,6 +188,27 @@ fn refused(refusal: Refusal, request: &RequestContext<'_>, topology: &Topology) 
             ),
         ),
     }
+}
+
+/// No leader of a strong keyspace has answered. Names the regions of which this node hears no node.
+pub(super) fn no_majority(keyspace: &Keyspace, topology: &Topology, view: &View) -> Error {
+    let regions = keyspace
+        .regions
+        .iter()
+        .filter_map(|id| topology.region(*id));
+    let silent = regions.filter(|it| it.nodes.iter().all(|node| view.silent.contains(&node.id)));
+    let names: Vec<&str> = silent.map(|region| region.name.as_str()).collect();
+    let why = if names.is_empty() {
+        "If this persists, see `sterna status`".to_owned()
+    } else {
+        format!("This node hears nothing from {}", names.join(" and "))
+    };
+    let message = format!(
+        "nothing happened: the strong keyspace `{}` needs a majority of its replicas in all its regions, and no leader answered in \
+         time. {why}",
+        keyspace.name
+    );
+    Error::new(ErrorKind::Unavailable, message)
 }
 
 /// The label of an outcome in metrics.
@@ -239,6 +273,5 @@ pub(super) fn unavailable(reason: Unavailable) -> Error {
 
 /// The name of a region; `unknown` if it has left the cluster.
 pub(crate) fn region_name(topology: &Topology, id: RegionId) -> &str {
-    let region = topology.region(id);
-    region.map_or("unknown", |region| region.name.as_str())
+    topology.region_name(id).unwrap_or("unknown")
 }

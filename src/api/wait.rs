@@ -31,7 +31,8 @@ impl<N: NodeHandle> Api<N> {
         let (start, timeout) = (Instant::now(), timeout.unwrap_or(TIMEOUT_ALL_REGIONS));
         let own = self.own_region;
         let keyspaces = self.topology.keyspaces.iter();
-        let here = keyspaces.filter(|keyspace| keyspace.regions.contains(&own));
+        // Every region sees what a strong keyspace has acknowledged.
+        let here = keyspaces.filter(|it| !it.is_strong && it.regions.contains(&own));
         let requests = here.flat_map(|keyspace| {
             let others = keyspace.regions.iter().copied();
             let regions: Vec<RegionId> = others

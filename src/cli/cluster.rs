@@ -219,7 +219,12 @@ pub(super) async fn run(
     let printed = async {
         writeln!(out, "{greeting}")?;
         out.flush()?;
-        while !nodes.iter().all(|node| node.handle().is_ready()) {
+        // A process with several nodes has the whole cluster, so its strong keyspaces need no other.
+        let is_ready = |node: &RunningNode| {
+            let handle = node.handle();
+            handle.is_ready() && (nodes.len() == 1 || handle.view().strong_unavailable == 0)
+        };
+        while !nodes.iter().all(is_ready) {
             tokio::time::sleep(CHECK_EVERY).await;
         }
         writeln!(out, "ready")?;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Refused, ReplicaId};
 
 /// The most replicas that a group may have, learners included.
-pub(crate) const MAX_REPLICAS: usize = 16;
+pub(crate) const MAX_REPLICAS: usize = 32;
 
 /// The members of a group. While the voters change, a majority of both the old and the new ones is needed (joint consensus, §6).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -231,6 +231,11 @@ impl Raft {
         Ok(raft)
     }
 
+    /// Uses other times and limits from now on.
+    pub fn reconfigure(&mut self, config: Config) {
+        self.config = config;
+    }
+
     /// The log entry with the current membership. A replica that has applied it has everything from before it joined.
     pub fn membership_index(&self) -> LogIndex {
         self.log.membership().0
@@ -575,6 +580,11 @@ impl Raft {
     /// The last entry that is known to be committed.
     pub fn commit_index(&self) -> LogIndex {
         self.commit
+    }
+
+    /// The last entry that is on this replica's own disk.
+    pub fn durable_index(&self) -> LogIndex {
+        self.log.durable()
     }
 
     /// The entry at this index, if the log has one.

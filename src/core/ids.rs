@@ -31,6 +31,9 @@ impl NodeId {
 }
 
 impl RegionId {
+    /// In place of a region, for the Raft groups of strong keyspaces, and as the origin of their changes. Its name is `*`.
+    pub const ALL: Self = Self(0x8c28_7ca4);
+
     /// The id of the region with this name.
     pub fn of(name: &str) -> Self {
         Self(hash32(name, 2))
@@ -41,6 +44,11 @@ impl KeyspaceId {
     /// The id of the keyspace with this name.
     pub fn of(name: &str) -> Self {
         Self(hash32(name, 3))
+    }
+
+    /// The id of the strong keyspace with this name. It differs, so that the logs of several regions never become one.
+    pub fn of_strong(name: &str) -> Self {
+        Self(hash32(name, 4))
     }
 }
 

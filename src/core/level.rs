@@ -61,6 +61,8 @@ pub enum Feature {
     Inquiries,
     /// `location` of a region in the topology file.
     Locations,
+    /// Strong keyspaces, and writes whose time to live is a duration.
+    Strong,
 }
 
 impl Feature {
@@ -81,7 +83,8 @@ impl Feature {
             | Self::Inspection
             | Self::Tasks
             | Self::Inquiries
-            | Self::Locations => 7,
+            | Self::Locations
+            | Self::Strong => 7,
         }
     }
 

@@ -94,6 +94,9 @@ pub enum Operation {
     Task(Box<Task>),
     /// Reads all that a key has, in any kind of keyspace. Since level 7.
     Inspect(Bytes),
+    /// Changes a key. What it writes expires so long after the leader has proposed it, whatever the clocks of other regions show. Since
+    /// level 7.
+    WriteWithTtl(Box<Write>, Duration),
 }
 
 impl Operation {
@@ -101,8 +104,16 @@ impl Operation {
     pub fn may_write(&self) -> bool {
         match self.key_request() {
             Some(request) => matches!(request, KeyRequest::Write(_)),
-            None => self.is_task() || matches!(self, Self::Write(_)),
+            None => self.is_task() || self.write().is_some(),
         }
+    }
+
+    /// Its write, if that goes into the log as it is.
+    pub fn write(&self) -> Option<&Write> {
+        let (Self::Write(write) | Self::WriteWithTtl(write, _)) = self else {
+            return None;
+        };
+        Some(write)
     }
 
     /// Whether it is for the evaluator.
@@ -197,10 +208,17 @@ pub enum Consistency {
     /// A write returns when every region has it. A read first fetches the latest changes of every region. Not linearizable
     /// between regions.
     AllRegions,
+    /// Linearizable over all regions. Only strong keyspaces allow it. There, `Regional` means the same. Since level 7.
+    Strong,
 }
 
 impl Consistency {
-    const ALL: [Self; 3] = [Self::Eventual, Self::Regional, Self::AllRegions];
+    const ALL: [Self; 4] = [
+        Self::Eventual,
+        Self::Regional,
+        Self::AllRegions,
+        Self::Strong,
+    ];
     /// Names of an earlier release, which programs and topology files may still use.
     const OLD_NAMES: [(&str, Self); 5] = [
         ("one", Self::Eventual),
@@ -217,6 +235,7 @@ impl fmt::Display for Consistency {
             Self::Eventual => "eventual",
             Self::Regional => "regional",
             Self::AllRegions => "all_regions",
+            Self::Strong => "strong",
         })
     }
 }
@@ -228,7 +247,7 @@ impl FromStr for Consistency {
         let found = Self::ALL.into_iter().find(|one| one.to_string() == text);
         let old = || Self::OLD_NAMES.iter().find(|(name, _)| *name == text);
         found.or_else(|| Some(old()?.1)).ok_or_else(|| {
-            format!("no consistency level `{text}`: use eventual, regional or all_regions")
+            format!("no consistency level `{text}`: use eventual, regional, all_regions or strong")
         })
     }
 }

@@ -27,6 +27,15 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// The refusal of a step that would change more than so many bytes.
+    pub(crate) fn effects_too_large(bytes_max: usize) -> Self {
+        let text = format!(
+            "ERR the commands would change too much at once, more than {} MiB: nothing was written; use several smaller ones",
+            bytes_max >> 20
+        );
+        Self::Stopped(text.into())
+    }
+
     pub(crate) const WRONG_TYPE: Self =
         Self::new("WRONGTYPE Operation against a key holding the wrong kind of value");
     pub(crate) const SYNTAX: Self = Self::new("ERR syntax error");

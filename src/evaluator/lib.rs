@@ -60,13 +60,6 @@ pub use scripts::{NO_SCRIPT, ScriptTexts, ScriptUse};
 pub use sizes::Sizes;
 pub use sterna_core::evaluation::Reply;
 
-/// A step with larger effects is refused.
-const EFFECTS_BYTES_MAX: usize = 12 << 20;
-/// The refusal.
-const EFFECTS_TOO_LARGE: Error = Error::Stopped(Bytes::from_static(
-    b"ERR the commands would change too much at once, more than 12 MiB: nothing was written; use several smaller ones",
-));
-
 /// The reply to a step must fit into a message.
 const REPLY_BYTES_MAX: usize = 14 << 20;
 /// The refusal.

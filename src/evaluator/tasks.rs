@@ -11,12 +11,10 @@ use sterna_wire::resp;
 
 use crate::db::Db;
 use crate::error::Error;
-use crate::{
-    EFFECTS_BYTES_MAX, EFFECTS_TOO_LARGE, REPLY_BYTES_MAX, REPLY_TOO_LARGE, commands, requests,
-};
+use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE, commands, requests};
 
-/// A batch with effects of this size, in bytes, gets no further steps.
-const EFFECTS_BYTES_FULL: usize = 1 << 20;
+/// A batch gets no further steps if its effects are larger than those that a step may have, divided by this.
+const EFFECTS_FULL_DIVISOR: usize = 12;
 /// Nor does one that has read so many records.
 const RECORDS_READ_FULL: usize = 4_096;
 /// Nor does one that has taken so long. Changes of other regions wait for it.
@@ -67,8 +65,7 @@ pub(crate) fn evaluate(
             stopped: stopped.get(&number).unwrap_or(&not_stopped),
             full_at: began.after(BATCH_TIME_FULL),
         };
-        if db.effects_bytes() > EFFECTS_BYTES_FULL || number > last_stopped && run.has_run_long(db)
-        {
+        if has_many_effects(db) || number > last_stopped && run.has_run_long(db) {
             break;
         }
         let result = match task {
@@ -114,7 +111,7 @@ impl Run<'_> {
         let unchanged = db.changes();
         let last_stopped = self.stopped.steps.keys().next_back().copied();
         for (index, step) in program.steps.iter().enumerate() {
-            let is_full = db.effects_bytes() > EFFECTS_BYTES_FULL || bytes > REPLY_BYTES_FULL;
+            let is_full = has_many_effects(db) || bytes > REPLY_BYTES_FULL;
             let has_run_long = || index > last_stopped.unwrap_or(0) && self.has_run_long(db);
             if is_full || db.has_left_removals() || has_run_long() {
                 break;
@@ -152,9 +149,8 @@ impl Run<'_> {
                 return Err(self.stop(None, REPLY_TOO_LARGE));
             }
         }
-        if db.effects_bytes().saturating_sub(before) > EFFECTS_BYTES_MAX {
-            return Err(self.stop(None, EFFECTS_TOO_LARGE));
-        }
+        db.check_effects(db.effects_bytes().saturating_sub(before))
+            .map_err(|error| self.stop(None, error))?;
         Ok(Evaluated::Done(ProgramOutcome::Resp(out.freeze())))
     }
 
@@ -219,8 +215,10 @@ fn run_step(db: &mut Db<'_>, step: &Step) -> Result<Reply, Error> {
     if reply.size() > REPLY_BYTES_MAX {
         return Err(REPLY_TOO_LARGE);
     }
-    if db.effects_bytes().saturating_sub(before) > EFFECTS_BYTES_MAX {
-        return Err(EFFECTS_TOO_LARGE);
-    }
+    db.check_effects(db.effects_bytes().saturating_sub(before))?;
     Ok(reply)
+}
+
+fn has_many_effects(db: &Db<'_>) -> bool {
+    db.effects_bytes() > db.effects_bytes_max / EFFECTS_FULL_DIVISOR
 }

@@ -115,7 +115,10 @@ pub(super) async fn put<N: NodeHandle>(
             Ok((written, seen)) => {
                 http.api.extend_session(&mut session, &seen);
                 let mut result = ItemResult::new(key, 204);
-                let version = (written.timestamp, http.api.own_region);
+                let version = (
+                    written.timestamp,
+                    request.keyspace.origin(http.api.own_region),
+                );
                 result.set_version(&http.api.topology, version, written.etag);
                 result
             }

@@ -13,7 +13,7 @@ use sterna_wire::header as names;
 use tokio::sync::Mutex;
 
 use crate::api::{Api, Caller, Need, NodeHandle, OptionNames, RequestContext, RequestOptions};
-use crate::placement::Placement;
+use crate::placement::{ALL_REGIONS, Placement};
 
 use super::console::keyspaces::KeyspaceSurvey;
 use super::console::recorder::Recorder;
@@ -74,7 +74,9 @@ impl<N: NodeHandle> HttpApi<N> {
             )
         });
         Self {
-            region_headers: regions.collect(),
+            region_headers: regions
+                .chain([(RegionId::ALL, HeaderValue::from_static(ALL_REGIONS))])
+                .collect(),
             own_hosts: web_pages::hosts_of(&api.topology),
             session_tokens: SessionTokens::new(&api.topology.cluster),
             placement: OnceLock::new(),

@@ -200,7 +200,10 @@ async fn execute<N: NodeHandle>(
     let mut response = no_content();
     let headers = response.headers_mut();
     *headers = HeaderMap::with_capacity(8);
-    let version = (written.timestamp, http.api.own_region);
+    let version = (
+        written.timestamp,
+        request.keyspace.origin(http.api.own_region),
+    );
     http.put_version(headers, version, written.etag);
     http.put_session(headers, &session);
     Ok(response)

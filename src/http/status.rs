@@ -126,6 +126,7 @@ fn keyspaces(topology: &Topology) -> Vec<KeyspaceEntry> {
         .map(|keyspace| KeyspaceEntry {
             name: keyspace.name.clone(),
             merge: keyspace.merge.to_string(),
+            strong: keyspace.is_strong,
             regions: keyspace
                 .regions
                 .iter()

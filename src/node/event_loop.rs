@@ -390,7 +390,16 @@ fn clock_warning(topology: &Topology, me: NodeId, found: &ClockDifferences) -> O
             seconds(*millis)
         )
     });
-    let parts: Vec<String> = nodes.chain(own).chain(others).chain(waiting).collect();
+    let dropped = found.dropped.iter().map(|(region, millis)| {
+        format!(
+            "regions {} and {here} cannot work together on strong keyspaces, because the clocks of the first are {} ahead, more than \
+             `max_offset_ms`: set those that are wrong",
+            name(*region),
+            seconds(*millis)
+        )
+    });
+    let parts = nodes.chain(own).chain(others).chain(waiting).chain(dropped);
+    let parts: Vec<String> = parts.collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
@@ -481,6 +490,7 @@ mod tests {
             own: Some(120_000),
             others: BTreeMap::from([(RegionId::of("eu-west"), -90_000)]),
             waiting: BTreeMap::from([(RegionId::of("ap-northeast"), 80_000)]),
+            dropped: BTreeMap::new(),
         };
         let text = clock_warning(&topology, node("us-east-1"), &found).unwrap();
         for part in [

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use sterna_core::Unavailable;
 use sterna_core::node::{Layout, View};
-use sterna_core::{Duration, Feature, LEVEL, NodeId, Outcome, PartitionId, Request, Time, Wall};
+use sterna_core::{
+    Duration, Feature, KeyspaceId, LEVEL, NodeId, Outcome, PartitionId, Request, Time, Wall,
+};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -70,6 +72,8 @@ pub(super) struct NodeState {
     pub(super) warnings: Mutex<BTreeMap<&'static str, String>>,
     /// Requests without an answer, except programs that wait.
     pub(super) in_flight: AtomicUsize,
+    /// Those of them for strong keyspaces.
+    pub(super) strong_in_flight: AtomicUsize,
     pub(super) writes: LatencyRecorder,
     pub(super) reads: LatencyRecorder,
 }
@@ -109,21 +113,32 @@ impl NodeStats {
 
 /// Counts a request as in flight until it is dropped.
 #[derive(Debug)]
-pub(super) struct InFlightPermit(Arc<NodeState>);
+pub(super) struct InFlightPermit {
+    shared: Arc<NodeState>,
+    is_strong: bool,
+}
 
 impl InFlightPermit {
-    /// `None` if `requests_max` requests are in flight.
-    fn take(shared: &Arc<NodeState>) -> Option<Self> {
-        let limit = shared.topology.load().limits.requests_max;
-        let taken = shared.in_flight.fetch_add(1, Ordering::Relaxed);
-        let permit = Self(Arc::clone(shared));
-        (taken < limit).then_some(permit)
+    /// `None` if `requests_max` requests are in flight. Strong keyspaces get half of them, so that the others work in a region that is
+    /// cut off.
+    fn take(shared: &Arc<NodeState>, keyspace: KeyspaceId) -> Option<Self> {
+        let layout = shared.layout.load();
+        let (limit, is_strong) = (layout.limits.requests_max, layout.is_strong(keyspace));
+        let has_room = shared.in_flight.fetch_add(1, Ordering::Relaxed) < limit;
+        let has_share = !is_strong
+            || shared.strong_in_flight.fetch_add(1, Ordering::Relaxed) < limit.div_ceil(2);
+        let shared = Arc::clone(shared);
+        let permit = Self { shared, is_strong };
+        (has_room && has_share).then_some(permit)
     }
 }
 
 impl Drop for InFlightPermit {
     fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.shared.in_flight.fetch_sub(1, Ordering::Relaxed);
+        if self.is_strong {
+            self.shared.strong_in_flight.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }
 
@@ -155,7 +170,7 @@ impl Handle {
             None
         } else {
             // If the node is overloaded, refuse the request before it costs the event loop time.
-            let Some(permit) = InFlightPermit::take(&self.shared) else {
+            let Some(permit) = InFlightPermit::take(&self.shared, request.keyspace) else {
                 return Outcome::Unavailable(Unavailable::Overloaded);
             };
             Some(permit)
@@ -402,7 +417,7 @@ impl Handle {
         };
         let reasons = [
             is_stopping.then_some(NotReady::Stopping),
-            (view.with_leader < view.partitions).then_some(partitions),
+            (!view.is_available()).then_some(partitions),
             self.is_founding(&view).then_some(NotReady::Founding),
             DiskShortage::of(limits, self.disk_free()).map(NotReady::Disk),
             is_outdated.then_some(NotReady::Topology),

@@ -17,7 +17,8 @@ use sterna_core::{
 use tokio::time::Instant;
 
 use crate::placement::{
-    AccessToken, ChangeEntry, ChangeError, METADATA_KEY, Revision, Topology, TopologyError,
+    ALL_REGIONS, AccessToken, ChangeEntry, ChangeError, METADATA_KEY, Revision, Topology,
+    TopologyError,
 };
 use crate::storage::file;
 
@@ -293,7 +294,7 @@ impl Handle {
                     return Ok(current);
                 }
                 if is_forced && !has_working(&next)? {
-                    next.without_lost().map_err(ChangeError::from)?
+                    next.without_lost(|node| working.contains(&node))?
                 } else {
                     next
                 }
@@ -301,10 +302,13 @@ impl Handle {
             MetadataChange::Finish { .. } if current.unfinished.is_empty() => return Ok(current),
             MetadataChange::Finish { epoch } => {
                 let progress = self.change_progress().await;
-                let is_complete = progress
-                    .is_some_and(|known| known.epoch == epoch && known.unsettled.is_empty());
+                let progress = progress.filter(|known| known.epoch == epoch);
+                let is_complete = progress.as_ref().is_some_and(|it| it.unsettled.is_empty());
                 if !is_complete && (!is_forced || has_working(&current)?) {
                     return Err(TopologyChangeError::Moving);
+                }
+                if progress.is_none_or(|known| known.unsettled.contains_key(ALL_REGIONS)) {
+                    current.check_majorities(|node| working.contains(&node))?;
                 }
                 current.finish(entry).map_err(ChangeError::from)?
             }

@@ -8,9 +8,11 @@ use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use quinn::AsyncUdpSocket;
-use sterna_core::node::{LOG_ENTRIES_MAX, Layout, Node, NodeConfig, UNAPPLIED_BYTES_MAX};
+use sterna_core::node::{
+    LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Node, NodeConfig, UNAPPLIED_BYTES_MAX,
+};
 use sterna_core::replicate::Settings;
-use sterna_core::{Duration, Limits, NO_LEVEL, NodeId};
+use sterna_core::{Disk, Duration, Limits, NO_LEVEL, NodeId};
 use tokio::sync::{self, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -90,6 +92,12 @@ pub enum StartError {
         /// The cause.
         error: Error,
     },
+    /// The topology file was edited in a way that would hide the data of a keyspace.
+    #[error(
+        "keyspace `{0}` has data that was stored with another value of `strong`, which can never change: undo that in the topology \
+         file. To convert the keyspace, add one with another name, and fill it with `sterna restore --as`"
+    )]
+    OtherKind(String),
     /// The data directory cannot be written.
     #[error("write to {data}: {error}")]
     Directory {
@@ -155,6 +163,8 @@ impl RunningNode {
         let data = options.data.path().to_owned();
         let (events, store_events) = mpsc::channel(STORE_EVENTS_MAX);
         let recovers_without_quorum = options.mode == StartMode::WithoutQuorum;
+        // Later versions of the topology were checked when they were applied.
+        let unchecked = (options.revision.epoch == 0).then(|| Arc::clone(&options.file));
         let opened = Tasks::blocking(move || {
             let open = || -> Result<_, Error> {
                 let files = Store::open(&directory, &store_options)?;
@@ -163,6 +173,7 @@ impl RunningNode {
                     consensus: sterna_consensus::Config::default(),
                     regions: settings(&store_options.limits),
                     log_entries_max: LOG_ENTRIES_MAX,
+                    log_bytes_max: LOG_BYTES_MAX,
                     unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
                     layout: node_layout.clone(),
                     lost: files.lost.clone(),
@@ -179,12 +190,15 @@ impl RunningNode {
                 Store::mark_damaged(&directory, &error);
                 open()
             })?;
+            if let Some(name) = unchecked.and_then(|file| changed_keyspace(&file, &files)) {
+                return Ok(Err(StartError::OtherKind(name)));
+            }
             let store = Store::start(&directory, store_options, files, writer, events)?;
-            Ok((node, store))
+            Ok(Ok((node, store)))
         })
         .await;
         let (node, store) = match opened {
-            Some(Ok(opened)) => opened,
+            Some(Ok(opened)) => opened?,
             Some(Err(error)) => return Err(StartError::Store { data, error }),
             None => return Err(StartError::Interrupted),
         };
@@ -224,6 +238,7 @@ impl RunningNode {
             is_stopping: AtomicBool::new(false),
             warnings: Mutex::default(),
             in_flight: AtomicUsize::new(0),
+            strong_in_flight: AtomicUsize::new(0),
             writes: LatencyRecorder::new(),
             reads: LatencyRecorder::new(),
             topology: ArcSwap::new(Arc::clone(&topology)),
@@ -324,10 +339,19 @@ async fn claim_store(data: DataDir, stop: CancellationToken) {
     }
 }
 
-/// Whether every partition of this node has another replica in the region.
+/// The name of a keyspace whose data this disk has under another id.
+fn changed_keyspace(topology: &Topology, disk: &impl Disk) -> Option<String> {
+    let stored = disk.partitions();
+    let is_stored = |id| stored.iter().any(|partition| partition.keyspace == id);
+    let mut keyspaces = topology.keyspaces.iter();
+    let changed = keyspaces.find(|keyspace| keyspace.other_ids().any(is_stored))?;
+    Some(changed.name.clone())
+}
+
+/// Whether every partition of this node has another replica in its Raft group.
 fn has_other_replicas(layout: &Layout) -> bool {
     let mut own = layout.own_partitions().into_iter();
-    own.all(|partition| layout.replicas(partition, layout.region).len() > 1)
+    own.all(|partition| layout.members(partition).len() > 1)
 }
 
 /// The settings of the replication between regions, from the limits in the topology file.

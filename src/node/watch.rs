@@ -49,6 +49,7 @@ pub struct ChangeProgress {
     /// The epoch that this is about.
     pub epoch: u64,
     /// For each region, the number of partitions that are not where they belong, or whose data others still need.
+    /// Strong partitions are under `*`.
     pub unsettled: BTreeMap<String, usize>,
     /// Nodes that have not reported since the change.
     pub silent: Vec<String>,
@@ -135,7 +136,7 @@ impl Watch {
         let handle = self.handle.clone();
         let (shared, file) = (&handle.shared, Revision::clone(&handle.revision()));
         let (now, view) = (shared.clock.time(), handle.view());
-        if view.with_leader == view.partitions {
+        if view.is_available() {
             shared.founding.on_available(now);
         }
         shared.founding.tell_all(&shared.network);
@@ -400,13 +401,10 @@ impl Handle {
             .unsettled(&reports)
             .into_iter()
             .map(|(region, left)| {
-                let region = topology.region(region);
+                let name = topology.region_name(region).unwrap_or_default();
                 // The partition of the topology is no news to an operator, unless it is the only one.
                 let count = left.iter().filter(|one| one.keyspace != METADATA).count();
-                (
-                    region.map_or_else(String::new, |region| region.name.clone()),
-                    count.max(1),
-                )
+                (name.to_owned(), count.max(1))
             });
         let silent = topology
             .nodes()

@@ -17,7 +17,7 @@ pub enum Permission {
 }
 
 /// An access token. Its secret is not stored.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccessToken {
     /// The SHA-256 hash of its text, as hex digits.

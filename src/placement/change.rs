@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use sterna_core::{Duration, NodeId, RegionId};
 
-use super::{Location, Placement, Topology};
+use super::{Keyspace, Location, Placement, Topology};
 
 /// Describes what has changed, with the old and the new values. `None` if nothing has.
 fn describe<const N: usize>(what: &str, values: [(&str, String, String); N]) -> Option<String> {
@@ -44,7 +44,10 @@ impl Topology {
                 .keyspaces
                 .iter_mut()
                 .find(|keyspace| keyspace.id == old.id);
-            let Some(keyspace) = keyspace else { continue };
+            // The Raft groups of a strong keyspace move its data themselves.
+            let Some(keyspace) = keyspace.filter(|keyspace| !keyspace.is_strong) else {
+                continue;
+            };
             let regions = keyspace.regions.iter().copied();
             let joining = regions.filter(|region| !old.regions.contains(region));
             keyspace.joining.extend(joining);
@@ -102,13 +105,14 @@ impl Topology {
             }
         }
         for keyspace in &next.keyspaces {
-            let Some(old) = self.keyspace(keyspace.id) else {
+            let Some(old) = self.keyspace_named(&keyspace.name) else {
                 continue;
             };
-            if old.merge != keyspace.merge {
+            if old.kind() != keyspace.kind() {
                 return Err(format!(
                     "keyspace `{}` is `{}` and can never change: create another one and import the data",
-                    keyspace.name, old.merge
+                    keyspace.name,
+                    old.kind()
                 ));
             }
             if !keyspace
@@ -121,7 +125,11 @@ impl Topology {
                     keyspace.name
                 ));
             }
-            if keyspace.replication < old.replication && !keyspace.has_replication {
+            // A strong keyspace may have had fewer than it asked for.
+            let regions = keyspace.regions.iter().filter_map(|id| self.region(*id));
+            let most = regions.map(|region| region.nodes.len()).max().unwrap_or(0);
+            let had = usize::from(old.replication).min(most);
+            if usize::from(keyspace.replication) < had && !keyspace.has_replication {
                 return Err(format!(
                     "keyspace `{}` has {} copies in each region, and would have only {}, because a region would have fewer than three \
                      nodes: add nodes in the same file, or write `replication = {}` below this `[[keyspace]]`",
@@ -171,6 +179,9 @@ impl Topology {
         }
         for keyspace in &next.keyspaces {
             match self.keyspace(keyspace.id) {
+                None if keyspace.is_strong => {
+                    lines.push(format!("create strong keyspace {}", keyspace.name));
+                }
                 None => lines.push(format!("create keyspace {}", keyspace.name)),
                 Some(old) => {
                     let name = &keyspace.name;
@@ -186,6 +197,13 @@ impl Topology {
                     let removed = names(&old.regions, &keyspace.regions, self);
                     if !removed.is_empty() {
                         lines.push(format!("remove keyspace {name} from {removed}"));
+                    }
+                    let (before, after) = (old.regions.iter(), keyspace.regions.iter());
+                    let before = before.filter(|id| keyspace.regions.contains(id));
+                    let is_reordered = !before.eq(after.filter(|id| old.regions.contains(id)));
+                    if keyspace.is_strong && is_reordered {
+                        let order = names(&keyspace.regions, &[], next);
+                        lines.push(format!("lead keyspace {name} in this order: {order}"));
                     }
                     let seconds = |time: Option<Duration>| match time {
                         Some(time) => format!("{}s", time.as_secs()),
@@ -247,6 +265,7 @@ impl Topology {
             };
             for &id in &keyspace.regions {
                 if !after.regions.contains(&id)
+                    && !keyspace.is_strong
                     && let Some(region) = self.region(id)
                 {
                     let region = &region.name;
@@ -255,6 +274,17 @@ impl Topology {
                     ));
                 }
             }
+        }
+        let is_new = |it: &&Keyspace| it.is_strong && self.keyspace(it.id).is_none();
+        for keyspace in next.keyspaces.iter().filter(is_new) {
+            let name = &keyspace.name;
+            lines.push(format!(
+                "keyspace {name} begins to work when all nodes of the cluster are up"
+            ));
+        }
+        let losses = next.describe_losses();
+        if losses != self.describe_losses() {
+            lines.extend(losses);
         }
         lines
     }

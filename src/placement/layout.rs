@@ -38,6 +38,7 @@ pub fn layout(topology: &Topology, (epoch, level): (u64, u16), me: NodeId) -> La
             value_bytes_max: limits.value_bytes_max,
             parts_max: limits.parts_max,
             requests_max: limits.requests_max,
+            operation_window: limits.operation_window,
             max_offset: limits.max_offset,
             copy_bytes_per_second: limits.copy_bytes_per_second,
         },
@@ -62,19 +63,24 @@ fn keyspace(
             keyspace: keyspace.id,
             index,
         };
-        let mut regions: BTreeMap<RegionId, Vec<NodeId>> =
-            placement.regions(partition).iter().cloned().collect();
-        for (region, nodes) in &mut regions {
-            let leader = placement.leader(partition, *region);
-            nodes.sort_by_key(|node| Some(*node) != leader);
-        }
+        let regions = if keyspace.is_strong {
+            BTreeMap::from([(RegionId::ALL, placement.members(partition))])
+        } else {
+            let regions = placement.regions(partition).iter();
+            let regions = regions.map(|(id, _)| (*id, placement.leader_first(partition, *id)));
+            regions.collect()
+        };
         (index, regions)
     });
     Keyspace {
         rules,
         consistency: keyspace.consistency,
         replicas: replicas.collect(),
-        closing: keyspace.closing.iter().copied().collect(),
+        closing: keyspace
+            .closing
+            .iter()
+            .map(|id| keyspace.origin(*id))
+            .collect(),
         joining: keyspace.joining.iter().copied().collect(),
     }
 }

@@ -29,6 +29,11 @@ pub(super) fn without_options_above(level: u16, text: &str) -> Result<String, To
     {
         *bytes = most.min(*bytes);
     }
+    if !Feature::Strong.is_in(level)
+        && let Some(Value::Array(keyspaces)) = file.get_mut("keyspace")
+    {
+        keyspaces.retain(|one| one.get("strong").and_then(Value::as_bool) != Some(true));
+    }
     if !Feature::Locations.is_in(level) {
         for region in tables(&mut file, "region") {
             region.remove("location");

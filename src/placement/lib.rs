@@ -12,6 +12,7 @@ mod raw;
 mod replicas;
 mod revision;
 mod score;
+mod strong;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -23,6 +24,8 @@ pub use location::Location;
 pub use old_names::old_names;
 pub use replicas::Placement;
 pub use revision::{ChangeEntry, ChangeError, DroppedKeyspace, Revision, StoredError};
+pub use strong::RegionLoss;
 pub use topology::{
-    Keyspace, Link, LinkShape, Listen, MergePolicy, NodeDescriptor, Region, Topology, TopologyError,
+    ALL_REGIONS, Keyspace, Link, LinkShape, Listen, MergePolicy, NodeDescriptor, Region, Topology,
+    TopologyError,
 };

@@ -73,6 +73,7 @@ pub(super) struct RawNode {
 pub(super) struct RawKeyspace {
     pub(super) name: Spanned<String>,
     pub(super) merge: Spanned<String>,
+    pub(super) strong: Option<Spanned<bool>>,
     pub(super) regions: Option<Spanned<Vec<Spanned<String>>>>,
     pub(super) replication: Option<Spanned<i64>>,
     pub(super) consistency: Option<Spanned<String>>,

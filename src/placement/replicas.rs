@@ -51,7 +51,11 @@ impl Placement {
                         Token::of(keyspace.name.as_bytes()).partition_index(topology.partitions)
                     }
                 };
-                let regions = replicas_of(keyspace, &rankings, ranking);
+                let regions = if keyspace.is_strong {
+                    strong_replicas(keyspace, topology, ranking)
+                } else {
+                    replicas_of(keyspace, &rankings, ranking)
+                };
                 for node in regions.iter().flat_map(|(_, nodes)| nodes) {
                     partitions.entry(*node).or_default().push(partition);
                 }
@@ -84,6 +88,21 @@ impl Placement {
         nodes.get(turn % nodes.len().max(1)).copied()
     }
 
+    /// The replicas of a partition in a region, the one that should lead first.
+    pub(super) fn leader_first(&self, partition: PartitionId, region: RegionId) -> Vec<NodeId> {
+        let mut nodes = self.replicas(partition, region).to_vec();
+        let leader = self.leader(partition, region);
+        nodes.sort_by_key(|node| Some(*node) != leader);
+        nodes
+    }
+
+    /// The replicas of a strong partition in all regions, in the order in which they should lead.
+    pub fn members(&self, partition: PartitionId) -> Vec<NodeId> {
+        let regions = self.regions(partition).iter();
+        let members = regions.flat_map(|(region, _)| self.leader_first(partition, *region));
+        members.collect()
+    }
+
     /// The nodes of a region that store the cluster's topology.
     pub(super) fn metadata_nodes(region: &Region, index: u16) -> Vec<NodeId> {
         let weighted = region.nodes.iter().filter(|node| node.weight > 0).count();
@@ -93,7 +112,7 @@ impl Placement {
         nodes
     }
 
-    /// The replicas of a partition in each region, in the order of the topology.
+    /// The replicas of a partition in each region, in the order of [`Keyspace::regions`].
     pub fn regions(&self, partition: PartitionId) -> &[(RegionId, Vec<NodeId>)] {
         self.replicas.get(&partition).map_or(&[], Vec::as_slice)
     }
@@ -130,6 +149,27 @@ fn replicas_of(
             (*region, best.collect())
         })
         .collect()
+}
+
+/// The same for a strong keyspace. A region may have fewer nodes than it asks for, so those that are leaving are left out.
+fn strong_replicas(
+    keyspace: &Keyspace,
+    topology: &Topology,
+    index: u16,
+) -> Vec<(RegionId, Vec<NodeId>)> {
+    let regions = keyspace
+        .regions
+        .iter()
+        .filter_map(|id| topology.region(*id));
+    let replicas = regions.map(|region| {
+        let is_staying = |id: &NodeId| region.nodes.iter().any(|it| it.id == *id && it.weight > 0);
+        let nodes = rank(region, index).into_iter().filter(is_staying);
+        (
+            region.id,
+            nodes.take(usize::from(keyspace.replication)).collect(),
+        )
+    });
+    replicas.collect()
 }
 
 /// All nodes of a region, the best first: first the best node of each zone, then the second of each zone, and so on.

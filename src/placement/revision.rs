@@ -85,7 +85,7 @@ impl From<serde_json::Error> for StoredError {
 pub struct DroppedKeyspace {
     /// When, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Its merge policy.
+    /// See [`Keyspace::kind`](super::Keyspace::kind).
     pub merge: String,
 }
 
@@ -236,7 +236,7 @@ impl Revision {
         let next = Topology::parse(file, &text)?;
         if next.level() > self.level {
             return Err(ChangeError::Impossible(format!(
-                "{file} needs cluster version {} (Redis clients need 4, values above 4 MiB and locations need 7), but the cluster version is {}, so that \
+                "{file} needs cluster version {} (Redis clients need 4, strong keyspaces, values above 4 MiB and locations need 7), but the cluster version is {}, so that \
                  nodes of earlier releases can take part: type `sterna upgrade finish` first",
                 next.level(),
                 self.level
@@ -300,7 +300,7 @@ impl Revision {
                     UNDO_MAX_MS / 60_000
                 )));
             }
-            if old.merge != keyspace.merge.to_string() {
+            if old.merge != keyspace.kind() {
                 return Err(ChangeError::Impossible(format!(
                     "keyspace `{name}` was dropped and comes back with its data, so it must be `{}`: or choose another name",
                     old.merge
@@ -310,7 +310,7 @@ impl Revision {
         let is_gone = |name: &String| next.keyspaces.iter().all(|keyspace| keyspace.name != *name);
         let gone = before.keyspaces.iter().filter(|old| is_gone(&old.name));
         dropped.extend(gone.map(|old| {
-            let merge = old.merge.to_string();
+            let merge = old.kind();
             (
                 old.name.clone(),
                 DroppedKeyspace {
@@ -326,12 +326,31 @@ impl Revision {
     /// is complete only when all replicas are where they belong.
     ///
     /// # Errors
-    /// A text is damaged, or of another release.
-    pub fn without_lost(mut self) -> Result<Self, TopologyError> {
+    /// See [`Self::check_majorities`].
+    pub fn without_lost(
+        mut self,
+        is_working: impl Fn(NodeId) -> bool,
+    ) -> Result<Self, ChangeError> {
+        self.check_majorities(is_working)?;
         let lost: Vec<String> = self.leaving()?.map(|node| node.name).collect();
         self.removed.extend(lost);
         self.unfinished = vec![self.text.clone()];
         Ok(self)
+    }
+
+    /// Checks whether strong keyspaces can do without the nodes that are leaving, even if none of their replicas has moved yet.
+    ///
+    /// # Errors
+    /// They cannot, or a text is damaged.
+    pub fn check_majorities(&self, is_working: impl Fn(NodeId) -> bool) -> Result<(), ChangeError> {
+        let next = Topology::parse("topology", &self.text)?;
+        for text in &self.unfinished {
+            let before = Topology::parse("topology", text)?;
+            before
+                .check_majorities(&next, &is_working)
+                .map_err(ChangeError::Impossible)?;
+        }
+        Ok(())
     }
 
     /// The nodes that are leaving.

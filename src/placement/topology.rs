@@ -9,6 +9,9 @@ use sterna_core::{
 use super::check;
 use super::location::Location;
 
+/// The name of [`RegionId::ALL`].
+pub const ALL_REGIONS: &str = "*";
+
 /// A checked, consistent topology.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Topology {
@@ -121,13 +124,15 @@ pub struct Keyspace {
     pub name: String,
     /// How concurrent writes merge.
     pub merge: MergePolicy,
-    /// The regions that have it, in the order of the file.
+    /// Whether each partition is one Raft group for all its regions, so that nothing is merged.
+    pub is_strong: bool,
+    /// The regions that have it, in the order of the file. For a strong keyspace, in the order in which they should lead.
     pub regions: Vec<RegionId>,
     /// Regions that are about to lose it. They are also in `regions`.
     pub closing: Vec<RegionId>,
     /// Regions that have got it with a change that is not complete.
     pub joining: Vec<RegionId>,
-    /// Replicas in each region.
+    /// Replicas in each region. A strong keyspace has fewer in a region with fewer nodes.
     pub replication: u16,
     /// Whether the file says how many. The default depends on the number of nodes.
     pub has_replication: bool,
@@ -140,6 +145,30 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
+    /// What can never change about it, in words.
+    pub fn kind(&self) -> String {
+        let strong = if self.is_strong { "strong " } else { "" };
+        format!("{strong}{}", self.merge)
+    }
+
+    /// The ids of keyspaces with its name that store their data in another way.
+    pub fn other_ids(&self) -> impl Iterator<Item = KeyspaceId> {
+        let ids = [
+            KeyspaceId::of(&self.name),
+            KeyspaceId::of_strong(&self.name),
+        ];
+        ids.into_iter().filter(|id| *id != self.id)
+    }
+
+    /// The origin of the changes that the clients of a region make.
+    pub fn origin(&self, region: RegionId) -> RegionId {
+        if self.is_strong {
+            RegionId::ALL
+        } else {
+            region
+        }
+    }
+
     /// The indexes of its partitions, if most keyspaces have `partitions`.
     pub fn partitions(&self, partitions: u16) -> impl Iterator<Item = u16> + use<> {
         if self.merge == MergePolicy::Redis {
@@ -212,7 +241,9 @@ impl Topology {
                 .keyspaces
                 .iter()
                 .any(|keyspace| keyspace.merge == MergePolicy::Redis);
-        if self.limits.value_bytes_max > Limits::EARLIER_VALUE_BYTES_MAX {
+        if self.keyspaces.iter().any(|keyspace| keyspace.is_strong) {
+            Feature::Strong.level()
+        } else if self.limits.value_bytes_max > Limits::EARLIER_VALUE_BYTES_MAX {
             Feature::LargeValues.level()
         } else if self.regions.iter().any(|region| region.location.is_some()) {
             Feature::Locations.level()
@@ -269,6 +300,12 @@ impl Topology {
         self.regions.iter().find(|known| known.id == region)
     }
 
+    /// The name of a region, or of [`RegionId::ALL`].
+    pub fn region_name(&self, region: RegionId) -> Option<&str> {
+        let name = self.region(region).map(|region| region.name.as_str());
+        name.or((region == RegionId::ALL).then_some(ALL_REGIONS))
+    }
+
     /// All nodes of all regions, in the order of the file.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeDescriptor> {
         self.regions.iter().flat_map(|region| &region.nodes)
@@ -287,6 +324,11 @@ impl Topology {
     /// A keyspace by its id.
     pub fn keyspace(&self, keyspace: KeyspaceId) -> Option<&Keyspace> {
         self.keyspaces.iter().find(|known| known.id == keyspace)
+    }
+
+    /// A keyspace by its name.
+    pub fn keyspace_named(&self, name: &str) -> Option<&Keyspace> {
+        self.keyspaces.iter().find(|known| known.name == name)
     }
 
     /// The properties of the link between two regions. `None` if the file has no such link.

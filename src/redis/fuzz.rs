@@ -197,6 +197,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         is_space_low: false,
         key_bytes_max: 1000,
         value_bytes_max: 1000,
+        effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
     };
     let partition = PartitionId {
         keyspace: KeyspaceId(1),

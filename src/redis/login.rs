@@ -1,4 +1,4 @@
-//! `AUTH` and `HELLO`: the password is an access token.
+//! `AUTH` and `HELLO`: the password is an access token. Without access control, the user may be a keyspace.
 
 use bytes::Bytes;
 use sterna_evaluator::{Reply, parse_integer};
@@ -19,6 +19,8 @@ pub(super) enum Login {
     None,
     /// The text of its token. It is checked again before the client gets anything.
     Token(String),
+    /// The keyspace that it has named as its user, without access control.
+    Keyspace(String),
     /// It has tried to use a token where it needs none.
     Failed,
 }
@@ -48,24 +50,49 @@ impl Session {
         api: &Api<N>,
     ) -> Result<(), Bytes> {
         if !is_checked(password, api) {
-            let is_right = user == b"default" && !self.is_stranger();
-            return is_right.then_some(()).ok_or(WRONG_PASSWORD.into());
+            return self.choose_keyspace(user, api);
         }
         let checked = check_token(user, password, api);
         match &checked {
             Ok(token) => self.login = Login::Token(token.clone()),
             // Commands that were sent with `AUTH` must not reach the keyspace of those without a token.
-            Err(_) if matches!(self.caller, Caller::Anybody) => self.login = Login::Failed,
+            Err(_) if !api.is_controlled && !matches!(self.login, Login::Token(_)) => {
+                self.login = Login::Failed;
+            }
             Err(_) => {}
         }
         self.identify(api);
         checked.map(drop)
     }
 
+    /// Logs in without a token. `user` is a keyspace for Redis clients, or `default`.
+    fn choose_keyspace<N: NodeHandle>(&mut self, user: &[u8], api: &Api<N>) -> Result<(), Bytes> {
+        let name = String::from_utf8_lossy(user);
+        if name != "default" {
+            let found = api.program_keyspace(&Caller::in_keyspace(&name));
+            let Ok(keyspace) = found else {
+                // A lock that was sent with a mistyped name must not be taken in a keyspace that merges.
+                if api.topology.keyspaces.iter().any(|it| it.is_strong) {
+                    self.login = Login::Failed;
+                    self.identify(api);
+                }
+                return Err(WRONG_PASSWORD.into());
+            };
+            self.login = Login::Keyspace(keyspace.name.clone());
+        } else if self.is_stranger() {
+            return Err(WRONG_PASSWORD.into());
+        } else if matches!(self.login, Login::Keyspace(_)) {
+            self.login = Login::None;
+        }
+        self.identify(api);
+        Ok(())
+    }
+
     /// Finds out again who the client is: tokens and certificates end.
     pub(super) fn identify<N: NodeHandle>(&mut self, api: &Api<N>) {
         let found = match (&self.login, &self.client.admin) {
             (Login::Token(token), _) => api.token_holder(token),
+            (Login::Keyspace(name), _) => Ok(Caller::in_keyspace(name)),
             (Login::None, _) if !api.is_controlled => Ok(Caller::Anybody),
             (Login::None, Some(certificate)) => api.administrator(certificate),
             (Login::None | Login::Failed, _) => Err(unauthorized()),

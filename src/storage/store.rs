@@ -299,8 +299,8 @@ impl Store {
         _ = self.programs.send(request);
     }
 
-    /// Queues reading a part of a snapshot for the replica on another node.
-    pub fn read_snapshot_part(&self, partition: PartitionId, to: NodeId, part: u32) {
+    /// Queues reading a part of a snapshot for the replica on another node: its number, and its size in bytes.
+    pub fn read_snapshot_part(&self, partition: PartitionId, to: NodeId, part: (u32, usize)) {
         let request = ReadRequest::SnapshotPart(partition, to, part);
         _ = self.requests.send(request);
     }

@@ -10,8 +10,6 @@ use tokio::time::Instant;
 use super::snapshot::Snapshot;
 use super::store::{StoreState, lock};
 
-/// The size of a part of a snapshot, in bytes.
-const PART_BYTES: usize = 1 << 20;
 /// A snapshot transfer ends after this time without a request.
 const SNAPSHOT_IDLE: Duration = Duration::from_secs(60);
 
@@ -37,7 +35,7 @@ impl StoreState {
         &self,
         partition: PartitionId,
         to: NodeId,
-        part: u32,
+        (part, bytes): (u32, usize),
     ) -> Result<Option<Input>, StoreError> {
         self.end_idle_transfers();
         let mut transfers = lock(&self.transfers);
@@ -62,7 +60,7 @@ impl StoreState {
             partition,
             self.partitions,
             std::mem::take(&mut transfer.cursor),
-            PART_BYTES,
+            bytes,
             &*transfer.snapshot,
         )?;
         let (applied, is_last) = (transfer.applied, next.is_none());

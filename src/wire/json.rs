@@ -184,8 +184,10 @@ pub struct NodeEntry {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct KeyspaceEntry {
     pub name: String,
-    /// `lww` or `siblings`.
+    /// `lww`, `siblings` or `redis`.
     pub merge: String,
+    #[serde(default)]
+    pub strong: bool,
     pub regions: Vec<String>,
     /// Replicas in each region.
     pub replication: usize,

@@ -20,7 +20,7 @@ use crate::placement::MergePolicy;
 
 /// Keys that are written at the same time.
 const CONCURRENT_KEYS: usize = 256;
-/// A write of this size gets no further lines, so that it fits into a page for other regions.
+/// Lines are joined to a write of at most this size, so that it fits into a page for other regions, and into a strong keyspace.
 const WRITE_BYTES_FULL: usize = 1 << 20;
 
 /// A line, and its index in the request.
@@ -80,9 +80,9 @@ impl<N: NodeHandle> Api<N> {
             };
             let writes = keys.entry(line.key).or_default();
             let parts_max = self.topology.limits.parts_max;
-            let last = writes
-                .last_mut()
-                .filter(|last| last.indices.len() < parts_max && last.bytes < WRITE_BYTES_FULL);
+            let last = writes.last_mut().filter(|last| {
+                last.indices.len() < parts_max && last.bytes + write.bytes <= WRITE_BYTES_FULL
+            });
             if !last.is_some_and(|last| last.join(&write)) {
                 writes.push(write);
             }

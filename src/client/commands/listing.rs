@@ -17,7 +17,7 @@ pub(super) struct ListingArgs {
 
 fn consistency(text: &str) -> Result<Consistency, String> {
     match text.parse()? {
-        level @ (Consistency::Eventual | Consistency::Regional) => Ok(level),
+        level @ (Consistency::Eventual | Consistency::Regional | Consistency::Strong) => Ok(level),
         Consistency::AllRegions => {
             Err("a listing reads one region: use regional or eventual".into())
         }

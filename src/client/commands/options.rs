@@ -52,7 +52,7 @@ pub(super) struct KeyspaceArgs {
     #[arg(long, short = 'k', default_value = "default", value_name = "NAME")]
     pub(super) keyspace: String,
     /// `eventual` reads from any replica, `regional` is linearizable within the region, `all_regions` waits for all
-    /// regions [default: as the topology file says for the keyspace]
+    /// regions, `strong` insists on a strong keyspace [default: as the topology file says for the keyspace]
     #[arg(long, value_name = "LEVEL")]
     pub(super) consistency: Option<Consistency>,
 }

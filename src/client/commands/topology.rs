@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
-use sterna_core::{Duration, NodeId};
+use sterna_core::{Duration, NodeId, PartitionId};
 use sterna_placement::{LinkShape, Placement, Region, Topology, old_names};
 
 use super::topology_change::ChangeCommand;
@@ -83,6 +83,9 @@ fn check(file: &Path, out: &mut dyn Write) -> Result<(), CommandError> {
         count(topology.keyspaces.len(), "keyspace"),
         count(usize::from(topology.partitions), "partition"),
     )?;
+    for line in topology.describe_losses() {
+        writeln!(out, "{line}")?;
+    }
     Ok(())
 }
 
@@ -149,7 +152,7 @@ fn nodes(topology: &Topology, placement: &Placement) -> Table {
                 address(&node.peer, node.peer_listen()),
                 node.weight.to_string(),
                 held.to_string(),
-                partitions_led(placement, region, node.id).to_string(),
+                partitions_led(topology, placement, region, node.id).to_string(),
             ]);
             region_name = "";
         }
@@ -167,9 +170,18 @@ fn address(address: &str, listen: &str) -> String {
     }
 }
 
-fn partitions_led(placement: &Placement, region: &Region, node: NodeId) -> usize {
+fn partitions_led(
+    topology: &Topology,
+    placement: &Placement,
+    region: &Region,
+    node: NodeId,
+) -> usize {
+    let leader = |partition: PartitionId| match topology.keyspace(partition.keyspace) {
+        Some(keyspace) if keyspace.is_strong => placement.members(partition).first().copied(),
+        Some(_) | None => placement.leader(partition, region.id),
+    };
     let held = placement.partitions_of(node).iter();
-    held.filter(|partition| placement.leader(**partition, region.id) == Some(node))
+    held.filter(|partition| leader(**partition) == Some(node))
         .count()
 }
 
@@ -190,7 +202,7 @@ fn keyspaces(topology: &Topology) -> Table {
             .collect();
         table.add_row([
             keyspace.name.clone(),
-            keyspace.merge.to_string(),
+            keyspace.kind(),
             keyspace.replication.to_string(),
             keyspace.consistency.to_string(),
             keyspace.ttl.map_or_else(|| "-".to_owned(), duration),

@@ -68,7 +68,8 @@ async fn lost(
     let topology = Topology::parse("the cluster's topology", &current(client).await?.text)?;
     let lost = RegionId::of(region);
     let keyspaces = topology.keyspaces.iter();
-    let shared = keyspaces.filter(|one| one.regions.contains(&lost) && one.regions.len() > 1);
+    let shared = keyspaces
+        .filter(|one| !one.is_strong && one.regions.contains(&lost) && one.regions.len() > 1);
     let wanted = shared
         .map(|one| one.partitions(topology.partitions).count())
         .sum();

@@ -26,6 +26,8 @@ pub use reply::Reply;
 /// Time limits cannot ensure this. A slow script and a slow writer together exceed it, and an entry may wait for a majority for hours.
 /// So a leader sends no status while a command may be older and is not applied (`Evaluations::is_overdue`).
 pub const COMMAND_MICROS_MAX: u64 = 40_000_000;
+/// The most bytes that a command, a transaction or a script may change. Its log entry must fit into a message.
+pub const EFFECTS_BYTES_MAX: usize = 12 << 20;
 /// All scripts of a program may run for so long.
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(20);
 /// Until a batch has taken so long, the evaluator may begin it again without a step that it has stopped.
@@ -154,6 +156,8 @@ pub struct Batch {
     pub key_bytes_max: usize,
     /// The longest value, in bytes.
     pub value_bytes_max: usize,
+    /// A step with larger effects is refused, in bytes. At most [`EFFECTS_BYTES_MAX`].
+    pub effects_bytes_max: usize,
 }
 
 /// What the evaluator has done with a [`Batch`].

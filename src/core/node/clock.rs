@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::layout::Layout;
-use crate::{Duration, NodeId, RegionId, Time, Wall};
+use crate::{Duration, NodeId, RegionId, Time, Timestamp, Wall};
 
 /// How often the other nodes of a region learn the time of another region.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
@@ -27,6 +27,8 @@ pub struct ClockDifferences {
     pub others: BTreeMap<RegionId, i64>,
     /// How long changes of other regions must wait at most, because their timestamps are ahead of this region's time.
     pub waiting: BTreeMap<RegionId, i64>,
+    /// How far the Raft messages of other regions are ahead of this region's time, if they are dropped for that.
+    pub dropped: BTreeMap<RegionId, i64>,
 }
 
 impl ClockDifferences {
@@ -36,6 +38,7 @@ impl ClockDifferences {
             && signs(&self.nodes).eq(signs(&other.nodes))
             && signs(&self.others).eq(signs(&other.others))
             && self.waiting.keys().eq(other.waiting.keys())
+            && self.dropped.keys().eq(other.dropped.keys())
     }
 }
 
@@ -56,6 +59,8 @@ pub(super) struct RegionClock {
     renewed_at: BTreeMap<RegionId, Time>,
     /// The median of this region when it last agreed with another region. If it never did: the time of a majority of the regions.
     confirmed: Option<i128>,
+    /// See [`ClockDifferences::dropped`]; since the last check.
+    dropped: BTreeMap<RegionId, i64>,
     /// The differences at the last check, and those that were reported last.
     found: ClockDifferences,
     reported: ClockDifferences,
@@ -86,6 +91,7 @@ impl RegionClock {
             regions: BTreeMap::new(),
             renewed_at: BTreeMap::new(),
             confirmed: None,
+            dropped: BTreeMap::new(),
             found: ClockDifferences::default(),
             reported: ClockDifferences::default(),
         }
@@ -125,6 +131,24 @@ impl RegionClock {
             *renewed_at = now;
         }
         is_due
+    }
+
+    /// Whether to accept Raft messages with this clock. A leader whose clock is far ahead would end all times to live, so a node in
+    /// another region has no vote then, as if its links were cut.
+    pub(super) fn admits(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        clock: Timestamp,
+        layout: &Layout,
+    ) -> bool {
+        let ahead = Duration::from_micros(clock.micros.saturating_sub(self.region_time(now).0));
+        let is_admitted = ahead <= layout.limits.max_offset || layout.is_near(from);
+        if !is_admitted && let Some(region) = layout.nodes.get(&from) {
+            let millis = i64::try_from(ahead.as_millis()).unwrap_or(i64::MAX);
+            self.dropped.insert(*region, millis);
+        }
+        is_admitted
     }
 
     /// Forgets nodes and regions that the layout no longer has.
@@ -206,6 +230,7 @@ impl RegionClock {
                 .map(|(id, by)| (id, millis(by)))
                 .collect(),
             waiting,
+            dropped: std::mem::take(&mut self.dropped),
         };
         let is_new = found.is_like(&self.found) && !found.is_like(&self.reported);
         self.found = found;

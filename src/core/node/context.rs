@@ -12,11 +12,17 @@ use crate::{Duration, NodeId, PartitionId, RegionId, Time};
 
 /// The default for [`NodeConfig::log_entries_max`].
 pub const LOG_ENTRIES_MAX: u64 = 4_096;
+/// The default for [`NodeConfig::log_bytes_max`].
+pub const LOG_BYTES_MAX: u64 = 16 << 20;
 /// The default for [`NodeConfig::unapplied_bytes_max`].
 pub const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
 /// A node that has sent nothing for this long gets no requests, even if its connection is open: its process may be
 /// frozen. This is noticed at the next tick, early enough for a client that waits 0.6 s.
 const NODE_TIMEOUT: Duration = Duration::from_millis(450);
+/// The same for a node in another region.
+const FAR_NODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node that has run for so many ticks uses the clocks of its region, even if it has heard from no other region.
+const CLOCK_UNKNOWN_TICKS: u64 = 30;
 
 /// The configuration of a node.
 #[derive(Clone, Debug)]
@@ -29,8 +35,11 @@ pub struct NodeConfig {
     pub consensus: Config,
     /// Timeouts and limits of the replication between regions.
     pub regions: Settings,
-    /// A Raft log with more entries than this is compacted.
+    /// A Raft log with more entries than this is compacted, unless its keyspace is strong: each short outage of a link would cost
+    /// snapshots.
     pub log_entries_max: u64,
+    /// A Raft log with more bytes than this is compacted.
+    pub log_bytes_max: u64,
     /// New log entries wait while so many bytes of committed ones are not applied yet. Otherwise a follower that applies them
     /// slowly would keep ever more of them.
     pub unapplied_bytes_max: u64,
@@ -41,7 +50,7 @@ pub struct NodeConfig {
     pub recovers_without_quorum: bool,
 }
 
-/// Another node in the same region.
+/// Another node in the same region, or in any region if the cluster has a strong keyspace.
 #[derive(Debug)]
 pub(super) struct Neighbour {
     pub(super) disk: DiskId,
@@ -102,9 +111,22 @@ impl Context {
         }
     }
 
+    /// Whether this node has just started, and other regions may yet tell it that its clocks are wrong.
+    pub(super) fn awaits_time(&self) -> bool {
+        let layout = &self.config.layout;
+        self.ticks < CLOCK_UNKNOWN_TICKS
+            && !self.clock.is_confirmed()
+            && layout.nodes.values().any(|region| *region != layout.region)
+    }
+
     pub(super) fn is_alive(&self, node: NodeId, now: Time) -> bool {
+        let timeout = if self.config.layout.is_near(node) {
+            NODE_TIMEOUT
+        } else {
+            FAR_NODE_TIMEOUT
+        };
         let neighbour = self.neighbours.get(&node);
-        neighbour.is_some_and(|neighbour| now.since(neighbour.heard_at) < NODE_TIMEOUT)
+        neighbour.is_some_and(|neighbour| now.since(neighbour.heard_at) < timeout)
     }
 
     pub(super) fn is_connected(&self, region: RegionId) -> bool {

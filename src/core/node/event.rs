@@ -105,8 +105,8 @@ pub enum Output {
     Query(u64, PartitionId, Query),
     /// Evaluate a batch of programs on what is applied. The number comes back with the result.
     Evaluate(u64, PartitionId, Box<Batch>),
-    /// Read a part of a snapshot for this node. Part 0 begins a new snapshot.
-    ReadSnapshot(PartitionId, NodeId, u32),
+    /// Read a part of a snapshot for this node: its number, and about how many bytes. Part 0 begins a new snapshot.
+    ReadSnapshot(PartitionId, NodeId, (u32, usize)),
     /// Pass on a message of a program to the subscribers of its channel.
     Publish(Publication),
     /// Answer a client.

@@ -6,7 +6,7 @@ use sterna_consensus::ReplicaId;
 
 use crate::request::{Consistency, Operation, Request};
 use crate::state::Rules;
-use crate::{Duration, KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
+use crate::{Duration, Feature, KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 
 /// The cluster as one node sees it.
 #[derive(Clone, PartialEq, Debug)]
@@ -40,6 +40,7 @@ pub struct Keyspace {
     /// The default consistency.
     pub consistency: Consistency,
     /// For each partition, by index, its replicas in each region that holds the keyspace. The first is the preferred leader.
+    /// A strong keyspace has one list for all regions, under [`RegionId::ALL`].
     pub replicas: BTreeMap<u16, BTreeMap<RegionId, Vec<NodeId>>>,
     /// Regions that are about to lose the keyspace. They accept no writes, so that the others can receive the last ones.
     pub closing: BTreeSet<RegionId>,
@@ -58,13 +59,45 @@ pub struct RequestLimits {
     pub parts_max: usize,
     /// Requests in flight on one node.
     pub requests_max: usize,
+    /// How long a write with an idempotency key can be retried.
+    pub operation_window: Duration,
     /// The greatest allowed difference between clocks.
     pub max_offset: Duration,
     /// How fast a node copies replicas from others, in bytes per second.
     pub copy_bytes_per_second: u64,
 }
 
+impl Keyspace {
+    /// Whether each of its partitions is one Raft group for all regions.
+    pub fn is_strong(&self) -> bool {
+        let mut partitions = self.replicas.values();
+        partitions
+            .next()
+            .is_some_and(|regions| regions.contains_key(&RegionId::ALL))
+    }
+}
+
 impl Layout {
+    /// Whether a keyspace exists, and is strong.
+    pub fn is_strong(&self, keyspace: KeyspaceId) -> bool {
+        let keyspace = self.keyspaces.get(&keyspace);
+        keyspace.is_some_and(Keyspace::is_strong)
+    }
+
+    /// The Raft group of a partition that serves this node: that of its region, or [`RegionId::ALL`].
+    pub fn group(&self, partition: PartitionId) -> RegionId {
+        if self.is_strong(partition.keyspace) {
+            RegionId::ALL
+        } else {
+            self.region
+        }
+    }
+
+    /// The nodes that should have the replicas of that group. The first is the preferred leader.
+    pub fn members(&self, partition: PartitionId) -> &[NodeId] {
+        self.replicas(partition, self.group(partition))
+    }
+
     /// The replicas of a partition in each region.
     pub fn regions(&self, partition: PartitionId) -> Option<&BTreeMap<RegionId, Vec<NodeId>>> {
         let keyspace = self.keyspaces.get(&partition.keyspace)?;
@@ -92,7 +125,9 @@ impl Layout {
             Operation::Evaluate(_) | Operation::Task(_) | Operation::FeedWithKeyExpiry(_) => {
                 PartitionId::ONLY
             }
-            Operation::Write(write) => Token::of(&write.key).partition_index(self.partitions),
+            Operation::Write(write) | Operation::WriteWithTtl(write, _) => {
+                Token::of(&write.key).partition_index(self.partitions)
+            }
             Operation::Read { key, .. } | Operation::Inspect(key) => {
                 Token::of(key).partition_index(self.partitions)
             }
@@ -115,21 +150,41 @@ impl Layout {
         others.map(|(node, _)| *node)
     }
 
+    /// The other nodes that may have, or have had, a replica in a group of a keyspace: all for a strong one, else those of this region.
+    pub(super) fn peers(&self, keyspace: KeyspaceId) -> impl Iterator<Item = NodeId> {
+        let is_strong = self.is_strong(keyspace);
+        let others = self.nodes.keys().copied().filter(|node| *node != self.me);
+        others.filter(move |node| is_strong || self.is_near(*node))
+    }
+
+    /// Whether a node is in this node's region.
+    pub(super) fn is_near(&self, node: NodeId) -> bool {
+        self.nodes.get(&node) == Some(&self.region)
+    }
+
+    /// Whether this node exchanges [`Message::Hello`](super::Message::Hello) with another one.
+    pub(super) fn greets(&self, node: NodeId) -> bool {
+        let has_strong = || {
+            Feature::Strong.is_in(self.level) && self.keyspaces.values().any(Keyspace::is_strong)
+        };
+        node != self.me && (self.is_near(node) || self.nodes.contains_key(&node) && has_strong())
+    }
+
     /// Whether this node should have a replica of a partition.
     pub(super) fn is_own(&self, partition: PartitionId) -> bool {
-        self.replicas(partition, self.region).contains(&self.me)
+        self.members(partition).contains(&self.me)
     }
 
     /// Whether this region is about to lose the keyspace of a partition.
     pub(super) fn is_closing(&self, partition: PartitionId) -> bool {
         let keyspace = self.keyspaces.get(&partition.keyspace);
-        keyspace.is_some_and(|keyspace| keyspace.closing.contains(&self.region))
+        keyspace.is_some_and(|keyspace| keyspace.closing.contains(&self.group(partition)))
     }
 
     /// Whether this region has just got the keyspace of a partition.
     pub(super) fn is_joining(&self, partition: PartitionId) -> bool {
         let keyspace = self.keyspaces.get(&partition.keyspace);
-        keyspace.is_some_and(|keyspace| keyspace.joining.contains(&self.region))
+        keyspace.is_some_and(|keyspace| keyspace.joining.contains(&self.group(partition)))
     }
 
     /// The consistency level of a request.

@@ -24,8 +24,7 @@ impl Node {
             return;
         }
         let layout = &context.config.layout;
-        let is_near = |node: &NodeId| layout.nodes.get(node) == Some(&layout.region);
-        context.neighbours.retain(|node, _| is_near(node));
+        context.neighbours.retain(|node, _| layout.greets(*node));
         context.clock.follow_layout(layout);
         self.leaders.clear();
         self.add_replicas(present);

@@ -16,7 +16,8 @@ use crate::{NodeId, PartitionId, RegionId, Timestamp, Wall};
 /// A message between two nodes. It may be lost.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// Sent periodically to the nodes of the same region.
+    /// Sent periodically to the nodes of the same region. While the cluster has a strong keyspace, it also goes to all others, and
+    /// names only strong partitions there.
     Hello {
         /// The sender's disk.
         disk: DiskId,

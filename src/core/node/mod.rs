@@ -14,6 +14,7 @@ mod message;
 mod neighbours;
 mod observe;
 mod outbox;
+mod pace;
 mod pending;
 mod pubsub;
 mod query;
@@ -39,7 +40,7 @@ pub use applier::{
     snapshot_part,
 };
 pub use clock::ClockDifferences;
-pub use context::{LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX};
+pub use context::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX};
 pub use event::{DiskSpace, Input, Output, Present, Report, RequestId};
 pub use layout::{DiskId, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
 pub use message::{Answer, ConsensusMessages, Inquiry, InquiryBody, LevelReport, Message};
@@ -51,6 +52,7 @@ pub use view::{RegionView, View};
 use context::{Context, Neighbour};
 use merges::Proposal;
 use outbox::Outbox;
+use pace::Pace;
 use pending::{Pending, ReplyTo};
 use replica::{Replica, SnapshotPart};
 use requests::Requests;
@@ -255,9 +257,9 @@ impl Node {
     fn transfer_leaderships(&mut self, now: Time) {
         if !self.context.may_lead() {
             self.dirty.extend(self.replicas.keys());
-            self.replicas
-                .values_mut()
-                .for_each(Replica::transfer_leadership);
+            for replica in self.replicas.values_mut() {
+                replica.transfer_leadership(now, &self.context);
+            }
             self.send_hello(now);
         }
     }
@@ -267,7 +269,7 @@ impl Node {
         let present = self.context.with_region_time(present);
         let is_committing = |partition: &PartitionId| {
             let replica = self.replicas.get(partition);
-            replica.is_some_and(Replica::has_uncommitted_writes)
+            replica.is_some_and(|replica| replica.is_in_round(&self.context))
         };
         let waiting = self.write_rounds.begin(present.time, is_committing);
         let may_propose = waiting.is_some();
@@ -285,8 +287,9 @@ impl Node {
             } else if may_propose && replica.propose_writes(turn) {
                 self.write_rounds.on_proposed(partition);
             }
+            let pace = Pace::of(&turn.context.config.layout, partition);
             for (to, message) in replica.flush(turn) {
-                outbox.push(to, partition, message);
+                outbox.push(to, partition, message, pace.frame_bytes_full);
             }
         }
         let clock = self.services.timestamp(present);
@@ -358,6 +361,9 @@ impl Node {
         let unapplied = self.replicas.values().map(Replica::unapplied_bytes);
         self.services.unapplied = unapplied.sum();
         self.services.unacknowledged = replicators.map(Replicator::unacknowledged).sum();
+        let fetching = self.replicas.values().filter_map(Replica::awaited_sender);
+        let is_far = |node: &NodeId| !self.context.config.layout.is_near(*node);
+        self.services.far_parts = fetching.filter(is_far).count();
         self.delete_removed(present);
         self.services.allow_transfers(1 + self.replicas.len() / 64);
         let turn = &mut Turn::new(present, &self.context, &mut self.services);
@@ -396,6 +402,12 @@ impl Node {
             }
             Message::Consensus(_) if self.context.disk_space == DiskSpace::Full => {}
             Message::Consensus(ConsensusMessages { clock, messages }) => {
+                let Context {
+                    config, clock: own, ..
+                } = &mut self.context;
+                if !own.admits(present.time, from, clock, &config.layout) {
+                    return;
+                }
                 self.services.see_timestamp(present, clock);
                 for (partition, message) in messages {
                     self.update_raft(partition, present, |replica, turn| {
@@ -437,7 +449,8 @@ impl Node {
                 }
             }
             Message::FetchSnapshot { partition, part } => {
-                let read = Output::ReadSnapshot(partition, from, part);
+                let bytes = Pace::of(&self.context.config.layout, partition).part_bytes;
+                let read = Output::ReadSnapshot(partition, from, (part, bytes));
                 self.services.outputs.push(read);
             }
             Message::Snapshot {

@@ -1,4 +1,5 @@
 //! What the nodes of a region tell each other: which partitions they have, whether they can lead, and what time it is.
+//! For strong keyspaces, the nodes of all regions do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,8 @@ use crate::{NodeId, PartitionId, RegionId, Time, Wall};
 
 impl Node {
     pub(super) fn send_hello(&mut self, now: Time) {
-        for node in self.context.config.layout.neighbours() {
+        let layout = &self.context.config.layout;
+        for &node in layout.nodes.keys().filter(|node| layout.greets(**node)) {
             let hello = self.hello(now, node);
             self.services.outputs.push(Output::Send(node, hello));
         }
@@ -31,9 +33,12 @@ impl Node {
             let is_known = has_it || !config.lost.contains(partition);
             is_known.then_some((*partition, has_it))
         };
+        let layout = &config.layout;
+        let is_near = layout.is_near(to);
+        let is_shared = |partition: &PartitionId| is_near || layout.is_strong(partition.keyspace);
         let partitions = |is_listed: fn(&Replica) -> bool| {
             let listed = self.replicas.values().filter(|replica| is_listed(replica));
-            listed.map(Replica::partition).collect()
+            listed.map(Replica::partition).filter(is_shared).collect()
         };
         Message::Hello {
             disk: config.disk,
@@ -48,8 +53,7 @@ impl Node {
 
     pub(super) fn on_connected(&mut self, now: Time, peer: NodeId) {
         self.context.connected.insert(peer);
-        let layout = &self.context.config.layout;
-        if layout.nodes.get(&peer) == Some(&layout.region) {
+        if self.context.config.layout.greets(peer) {
             let hello = self.hello(now, peer);
             self.services.outputs.push(Output::Send(peer, hello));
         }
@@ -63,7 +67,12 @@ impl Node {
         wall: Wall,
     ) {
         let layout = &self.context.config.layout;
-        self.context.clock.on_node(present.time, from, wall, layout);
+        if !layout.greets(from) {
+            return;
+        }
+        if layout.is_near(from) {
+            self.context.clock.on_node(present.time, from, wall, layout);
+        }
         if let Some(known) = self.context.neighbours.get(&from)
             && known.disk == neighbour.disk
             && known.may_lead

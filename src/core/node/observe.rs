@@ -22,10 +22,15 @@ impl Node {
             |replica: &&Replica| !replica.is_leaving() && replica.partition().keyspace != METADATA;
         let own = own.filter(is_counted);
         view.partitions = own.clone().count();
-        view.lowest_level = own.map(|replica| replica.applied().state.level).min();
         view.requests = self.requests.len();
         view.settled = self.services.settled.clone();
-        let region = self.context.config.layout.region;
+        let layout = &self.context.config.layout;
+        let greeted = layout.nodes.keys().filter(|node| layout.greets(**node));
+        let silent = greeted.filter(|node| !self.context.is_alive(**node, present.time));
+        view.silent = silent.copied().collect();
+        let regional = own.filter(|replica| !layout.is_strong(replica.partition().keyspace));
+        view.lowest_level = regional.map(|replica| replica.applied().state.level).min();
+        let region = layout.region;
         let known = self.leaders.iter().filter(|((of, _), _)| *of == region);
         view.leaders = known
             .map(|((_, partition), leader)| (*partition, *leader))
@@ -51,6 +56,12 @@ impl Node {
                 view.metadata_version = Some(replica.applied().state.last_applied.index);
             }
             view.with_leader += usize::from(is_complete && is_counted(&replica));
+            let mut members = layout.members(replica.partition()).iter();
+            // Until it is founded, a strong partition needs all regions.
+            let is_strong = layout.is_strong(replica.partition().keyspace)
+                && (replica.raft().is_none() || members.any(|node| !layout.is_near(*node)));
+            view.strong_unavailable +=
+                usize::from(is_strong && !is_complete && is_counted(&replica));
             view.leading += usize::from(leader == Some(me));
             view.moving += usize::from(replica.is_moving(&self.context));
             let Some(replicator) = replica.replicator() else {
@@ -99,12 +110,8 @@ impl Node {
     /// Whether this node has work to finish before it stops: unanswered requests, or leaderships that another node can
     /// take over.
     pub fn is_needed(&self) -> bool {
-        let mut neighbours = self.context.neighbours.values();
-        let has_successors = neighbours.any(|neighbour| neighbour.may_lead);
         let mut replicas = self.replicas.values();
-        replicas.any(|replica| {
-            replica.has_unanswered_requests() || has_successors && replica.has_successor()
-        })
+        replicas.any(|it| it.has_unanswered_requests() || it.has_successor(&self.context))
     }
 
     /// The partitions that this node should have, with the root hashes of their records.

@@ -6,10 +6,6 @@ use sterna_consensus::{Body, Entry, Message, Payload};
 
 use crate::{NodeId, PartitionId};
 
-/// A batch of this size gets no further messages: the network refuses what is longer than 20 MiB, and would lose the heartbeats of
-/// all partitions with it.
-const BATCH_BYTES_FULL: usize = 4 << 20;
-
 type Messages = Vec<(PartitionId, Message)>;
 
 /// See the module.
@@ -21,11 +17,18 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn push(&mut self, to: NodeId, partition: PartitionId, message: Message) {
+    /// A batch of `bytes_full` gets no further messages.
+    pub(super) fn push(
+        &mut self,
+        to: NodeId,
+        partition: PartitionId,
+        message: Message,
+        bytes_full: usize,
+    ) {
         let (messages, bytes) = self.open.entry(to).or_default();
         *bytes += size(&message);
         messages.push((partition, message));
-        if *bytes >= BATCH_BYTES_FULL {
+        if *bytes >= bytes_full {
             *bytes = 0;
             self.full.push((to, std::mem::take(messages)));
         }
@@ -83,7 +86,7 @@ mod tests {
         });
         let partitions: Vec<PartitionId> = partitions.collect();
         for &partition in &partitions {
-            outbox.push(NodeId(2), partition, message.clone());
+            outbox.push(NodeId(2), partition, message.clone(), 4 << 20);
         }
         let batches: Vec<_> = outbox.into_batches().collect();
         assert!(batches.iter().all(|(_, messages)| messages.len() <= 5));

@@ -4,7 +4,7 @@ use crate::evaluation::{KeyRequest, Program, ProgramOutcome};
 use crate::node::event::{Output, RequestId};
 use crate::node::message::{Answer, Message};
 use crate::request::{Operation, Outcome, Request, Unavailable, Write};
-use crate::{NodeId, PartitionId, RegionId, Time, Timestamp};
+use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
 /// Who gets the answer to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +23,7 @@ pub(super) struct Pending {
     pub(super) reply_to: ReplyTo,
     pub(super) request: Request,
     pub(super) deadline: Time,
-    /// The region that has to carry it out.
+    /// The region that has to carry it out. For a strong keyspace it is always this node's, wherever the leader is.
     pub(super) region: RegionId,
     /// Whether this node may forward it. If not, it answers who leads.
     pub(super) may_forward: bool,
@@ -48,7 +48,9 @@ impl Pending {
     /// The approximate size of its write in a log entry, in bytes.
     pub(super) fn size(&self) -> usize {
         match &self.request.operation {
-            Operation::Write(write) => write.key.len() + write.op.size(),
+            Operation::Write(write) | Operation::WriteWithTtl(write, _) => {
+                write.key.len() + write.op.size()
+            }
             operation @ (Operation::Evaluate(_) | Operation::Task(_)) => {
                 match operation.key_request() {
                     Some(KeyRequest::Write(write)) => write.key.len() + write.op.size(),
@@ -87,24 +89,25 @@ impl Pending {
         self.reply(outcome, outputs);
     }
 
-    pub(super) fn write(&self) -> Option<Write> {
-        match &self.request.operation {
-            Operation::Write(write) => {
-                let mut write = Write::clone(write);
-                write.after = write.after.max(self.request.session.latest());
-                Some(write)
-            }
-            Operation::Read { .. }
-            | Operation::List { .. }
-            | Operation::ListConflicts { .. }
-            | Operation::ListKeys { .. }
-            | Operation::Feed { .. }
-            | Operation::FeedWithKeyExpiry(_)
-            | Operation::Inspect(_)
-            | Operation::AwaitReplication { .. }
-            | Operation::Evaluate(_)
-            | Operation::Task(_) => None,
+    /// Has its idempotency key remembered at least until then.
+    pub(super) fn remember_until(&mut self, until: Wall) {
+        if let Operation::Write(write) | Operation::WriteWithTtl(write, _) =
+            &mut self.request.operation
+            && let Some(key) = &mut write.idempotency
+        {
+            key.expires = key.expires.max(until);
         }
+    }
+
+    /// Its write, for a log entry with this clock.
+    pub(super) fn write(&self, clock: Timestamp) -> Option<Write> {
+        let mut write = self.request.operation.write()?.clone();
+        write.after = write.after.max(self.request.session.latest());
+        if let Operation::WriteWithTtl(_, ttl) = self.request.operation {
+            let micros = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
+            write.expires = Some(Wall(clock.micros.saturating_add(micros)));
+        }
+        Some(write)
     }
 
     /// The request may be answered once the partition's closed timestamp is at least this.
@@ -112,6 +115,7 @@ impl Pending {
         match self.request.operation {
             Operation::AwaitReplication { after, .. } => after,
             Operation::Write(_)
+            | Operation::WriteWithTtl(..)
             | Operation::Read { .. }
             | Operation::List { .. }
             | Operation::ListConflicts { .. }

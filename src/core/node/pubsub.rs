@@ -1,7 +1,8 @@
 //! Publish/subscribe: which nodes have subscribers of which channels.
 //!
 //! A message goes to all nodes of the publisher's region, so a subscriber there gets every message from then on when it has its reply.
-//! It goes to the nodes of other regions that have told that they have a subscriber. Nothing is stored or sent again.
+//! It goes to the nodes of other regions that have told that they have a subscriber; in a strong keyspace, to all.
+//! Nothing is stored or sent again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -180,7 +181,7 @@ impl Subscriptions {
         });
         let mut audience = Audience::default();
         if Feature::PubSub.is_in(layout.level) {
-            audience.nodes.extend(layout.neighbours());
+            audience.nodes.extend(layout.peers(publication.keyspace));
         }
         for (topic, nodes) in exact.into_iter().chain(matching) {
             audience.subscribers += total(nodes);

@@ -121,6 +121,7 @@ fn client(
         // The leader handles these without the store.
         Operation::AwaitReplication { .. }
         | Operation::Write(_)
+        | Operation::WriteWithTtl(..)
         | Operation::Evaluate(_)
         | Operation::Task(_) => {
             return Ok(Outcome::Unavailable(Unavailable::NoLeader));

@@ -8,7 +8,7 @@ use crate::node::pending::{Pending, ReplyTo};
 use crate::node::replica::Replica;
 use crate::node::services::Turn;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, WriteOp};
-use crate::{Duration, KeyspaceKind, NodeId, PartitionId, Time, Wall};
+use crate::{Duration, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Time, Wall};
 
 /// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
 const RELAY_AFTER: Duration = Duration::from_millis(500);
@@ -16,7 +16,7 @@ const RELAY_AFTER: Duration = Duration::from_millis(500);
 impl Node {
     /// Validates a new request and routes it.
     pub(super) fn on_request(&mut self, present: Present, pending: Pending) {
-        if let Err(refusal) = self.validate(present, &pending.request) {
+        if let Err(refusal) = self.validate(present, &pending) {
             return pending.reply(Outcome::Refused(refusal), &mut self.services.outputs);
         }
         if self.requests.len() >= self.context.config.layout.limits.requests_max {
@@ -25,7 +25,8 @@ impl Node {
         self.route(present, pending);
     }
 
-    fn validate(&self, present: Present, request: &Request) -> Result<(), Refusal> {
+    fn validate(&self, present: Present, pending: &Pending) -> Result<(), Refusal> {
+        let request = &pending.request;
         let layout = &self.context.config.layout;
         let limits = &layout.limits;
         if is_too_far_in_future(request, present.wall, limits.max_offset) {
@@ -35,7 +36,7 @@ impl Node {
             return Err(Refusal::NoKeyspace);
         }
         let partition = layout.partition_of(request);
-        if layout.replicas(partition, layout.region).is_empty() {
+        if layout.members(partition).is_empty() {
             return Err(Refusal::KeyspaceElsewhere);
         }
         let is_task = request.operation.is_task();
@@ -44,7 +45,14 @@ impl Node {
         {
             return Err(Refusal::MergePolicy);
         }
-        let Operation::Write(write) = &request.operation else {
+        // The evaluator checks what programs change.
+        if request.operation.program().is_none()
+            && pending.size() > Limits::STRONG_WRITE_BYTES_MAX
+            && layout.is_strong(request.keyspace)
+        {
+            return Err(Refusal::ValueSize);
+        }
+        let Some(write) = request.operation.write() else {
             return Ok(());
         };
         if request.keyspace == METADATA {
@@ -96,25 +104,22 @@ impl Node {
             return self.forward_to_region(present, partition, pending);
         }
         self.dirty.insert(partition);
+        // Only the leader knows what other regions have.
+        let needs_leader = pending.is_write()
+            || pending.request.fresh_as_of.is_some()
+            || pending.request.operation.is_task();
+        let consistency = self.context.config.layout.consistency(&pending.request);
+        let is_eventual = !needs_leader && consistency == Consistency::Eventual;
         if let Some(replica) = self.replicas.get_mut(&partition) {
             let turn = &mut Turn::new(present, &self.context, &mut self.services);
             let request = &pending.request;
-            // Only the leader knows what other regions have.
-            let needs_leader = !request.session.0.is_empty()
-                || request.fresh_as_of.is_some()
-                || request.operation.is_task();
-            if !pending.is_write()
-                && !needs_leader
-                && self.context.config.layout.consistency(request) == Consistency::Eventual
-                && replica.can_serve_reads(&self.context)
-                && !replica.is_replaying(&self.context)
-            {
+            if is_eventual && replica.can_answer(request, &self.context) {
                 let now = Wall(turn.timestamp().micros);
                 return replica.read_local(now, pending, turn);
             }
             // The cluster's metadata is small, and a change of the topology may bring space.
             let needs_space = request.keyspace != METADATA
-                && matches!(&request.operation, Operation::Write(write) if !write.op.frees_space());
+                && (request.operation.write()).is_some_and(|write| !write.op.frees_space());
             let is_space_low = self.context.disk_space > DiskSpace::Enough;
             if is_space_low && needs_space && replica.leader() == Some(me) {
                 return pending.fail(Unavailable::DiskFull, &mut turn.services.outputs);
@@ -136,7 +141,9 @@ impl Node {
                 None => pending.send(Answer::NotLeader(leader), &mut self.services.outputs),
             };
         }
-        if let Some(relay) = self.find_relay(present, partition, leader) {
+        let near = is_eventual.then(|| self.near_replica(present, partition));
+        let relay = || self.find_relay(present, partition, leader);
+        if let Some(relay) = near.flatten().or_else(relay) {
             return self.forward(present.time, relay, true, pending);
         }
         // A node without a replica asks any replica, and learns from it who leads.
@@ -169,6 +176,15 @@ impl Node {
         replica.filter(|_| self.context.config.layout.is_own(partition))
     }
 
+    /// If this node has no replica of a strong partition: one in its region. The leader may be far away.
+    fn near_replica(&self, present: Present, partition: PartitionId) -> Option<NodeId> {
+        let layout = &self.context.config.layout;
+        let is_near =
+            |node: &NodeId| layout.is_near(*node) && self.context.is_alive(*node, present.time);
+        let mut replicas = layout.replicas(partition, RegionId::ALL).iter().copied();
+        replicas.find(is_near).filter(|_| !layout.is_own(partition))
+    }
+
     /// If this node cannot reach a partition's leader, finds another replica that can.
     fn find_relay(
         &self,
@@ -191,8 +207,7 @@ impl Node {
             self.context.is_alive(*node, present.time)
                 && neighbour.is_some_and(|neighbour| !neighbour.leaderless.contains(&partition))
         };
-        let mut replicas = layout.replicas(partition, layout.region).iter().copied();
-        replicas.find(has_leader)
+        layout.members(partition).iter().copied().find(has_leader)
     }
 
     fn forward(&mut self, now: Time, to: NodeId, may_forward: bool, pending: Pending) {
@@ -297,7 +312,7 @@ fn is_too_far_in_future(request: &Request, wall: Wall, max_offset: Duration) -> 
     let session = request.session.latest();
     let latest = match &request.operation {
         Operation::AwaitReplication { after, .. } => session.max(*after),
-        Operation::Write(write) => session.max(write.after),
+        Operation::Write(write) | Operation::WriteWithTtl(write, _) => session.max(write.after),
         Operation::Read { .. }
         | Operation::List { .. }
         | Operation::ListConflicts { .. }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::hlc::Hlc;
 use crate::node::context::Context;
 use crate::node::event::{Output, Present, Report};
+use crate::node::layout::Layout;
 use crate::node::merges::Merges;
 use crate::node::message::Message;
 use crate::node::pending::Pending;
@@ -12,7 +13,8 @@ use crate::node::settled::SettledReport;
 use crate::node::view::View;
 use crate::{Duration, NodeId, PartitionId, Time, Timestamp};
 
-/// The most partitions whose members a node changes at the same time.
+/// The most partitions whose members a node changes at the same time, in its region. Strong ones have as many places of their own,
+/// because they may take much longer.
 const MOVES_MAX: usize = 4;
 /// A part of a snapshot is requested this long before the limit for copies allows it, because ticks are not precise.
 const AHEAD_MAX: Duration = Duration::from_millis(100);
@@ -31,6 +33,8 @@ pub(super) struct Services {
     pub(super) unacknowledged: usize,
     /// Bytes of log entries that are being applied. What was applied is subtracted at each tick.
     pub(super) unapplied: u64,
+    /// Parts of snapshots that were requested from other regions, and have not arrived. Counted anew at each tick.
+    pub(super) far_parts: usize,
     hlc: Hlc,
     /// The number of the last query or sync.
     last_number: u64,
@@ -53,6 +57,7 @@ impl Services {
             view: View::default(),
             unacknowledged: 0,
             unapplied: 0,
+            far_parts: 0,
             hlc: Hlc::new(Timestamp::ZERO, max_offset),
             last_number: 0,
             moving: BTreeSet::new(),
@@ -77,8 +82,9 @@ impl Services {
     }
 
     /// Whether a partition may change its members now. [`Services::end_move`] must follow.
-    pub(super) fn begin_move(&mut self, partition: PartitionId) -> bool {
-        let may_begin = self.moving.len() < MOVES_MAX;
+    pub(super) fn begin_move(&mut self, partition: PartitionId, layout: &Layout) -> bool {
+        let is_alike = |other: &&PartitionId| layout.group(**other) == layout.group(partition);
+        let may_begin = self.moving.iter().filter(is_alike).count() < MOVES_MAX;
         if may_begin {
             self.moving.insert(partition);
         }

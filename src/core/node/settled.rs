@@ -31,7 +31,7 @@ impl SettledReport {
 
 impl Layout {
     /// The partitions in each region that hold up the change to this layout, given the reports of nodes. If there are none, what is
-    /// leaving can be dropped.
+    /// leaving can be dropped. Those of strong keyspaces are under [`RegionId::ALL`].
     pub fn unsettled(
         &self,
         reports: &BTreeMap<NodeId, SettledReport>,
@@ -49,9 +49,11 @@ impl Layout {
             .iter()
             .filter(|(_, report)| report.epoch == self.epoch);
         for (node, report) in current {
-            let region = self.nodes.get(node);
-            if let Some(left) = region.and_then(|region| unsettled.get_mut(region)) {
-                left.retain(|partition| !report.partitions.contains(partition));
+            let region = self.nodes.get(node).into_iter();
+            for group in region.chain([&RegionId::ALL]) {
+                if let Some(left) = unsettled.get_mut(group) {
+                    left.retain(|partition| !report.partitions.contains(partition));
+                }
             }
         }
         unsettled.retain(|_, left| !left.is_empty());

@@ -1,6 +1,6 @@
 //! A node's view of its partitions and of other regions, for status pages and metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::settled::SettledReport;
 use crate::{Duration, NodeId, PartitionId, RegionId, Wall};
@@ -12,7 +12,11 @@ pub struct View {
     pub partitions: usize,
     /// Partitions that have a leader and a complete replica here.
     pub with_leader: usize,
-    /// The lowest level that a partition here has applied. `None` without partitions.
+    /// Strong partitions among the others, if they depend on other regions.
+    pub strong_unavailable: usize,
+    /// Nodes that should greet this one, and do not: of its region, and of all regions if the cluster has a strong keyspace.
+    pub silent: BTreeSet<NodeId>,
+    /// The lowest level that a partition here has applied, except strong ones. `None` without partitions.
     pub lowest_level: Option<u16>,
     /// Partitions that this node leads.
     pub leading: usize,
@@ -20,7 +24,7 @@ pub struct View {
     pub moving: usize,
     /// What this node reports about the last change of the layout.
     pub settled: SettledReport,
-    /// The leaders of this region's partitions, as far as they are known.
+    /// The leaders of this region's partitions and of strong ones, as far as they are known.
     pub leaders: BTreeMap<PartitionId, NodeId>,
     /// The last log entry that was applied to the cluster's metadata. `None` if no complete replica of it is here.
     pub metadata_version: Option<u64>,
@@ -30,6 +34,13 @@ pub struct View {
     pub regions: BTreeMap<RegionId, RegionView>,
     /// Versions of this region that lost to concurrent ones, by the winning region.
     pub lost: BTreeMap<RegionId, u64>,
+}
+
+impl View {
+    /// Whether all partitions here have a leader and a complete replica, except strong ones: a region works while it is cut off.
+    pub fn is_available(&self) -> bool {
+        self.with_leader + self.strong_unavailable >= self.partitions
+    }
 }
 
 /// The replication between this region and another.

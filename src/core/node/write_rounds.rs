@@ -1,5 +1,7 @@
 //! Writes are proposed in rounds: while one round is being committed, new writes wait for the next. The busier a node is, the more
 //! writes share log entries, messages and syncs.
+//!
+//! A strong partition takes part until its leader's own disk has the writes, so that the others do not wait for other regions.
 
 use std::collections::BTreeSet;
 

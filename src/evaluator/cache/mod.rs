@@ -417,6 +417,7 @@ mod tests {
             is_space_low: false,
             key_bytes_max: 100,
             value_bytes_max: 100,
+            effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
         };
         let partition = PartitionId {
             keyspace: KeyspaceId(1),

@@ -127,6 +127,7 @@ fn batch(access: &Access, steps: Vec<Step>) -> Batch {
         is_space_low: false,
         key_bytes_max: BYTES_MAX,
         value_bytes_max: BYTES_MAX,
+        effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
     }
 }
 

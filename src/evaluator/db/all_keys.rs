@@ -33,11 +33,18 @@ impl Db<'_> {
         self.cache.check_unlocked()?;
         let database = (databases == Databases::Current).then_some(self.database);
         let flush = self.cache.flushes.resume(database);
+        let mut page = self.stored_names(flush.next, most)?;
+        // A page of long keys would be too large a change.
+        let room = self.effects_bytes_max / 2;
+        let bytes: usize = page.names.iter().map(|name| name.key.len()).sum();
+        if most < usize::MAX && bytes > room {
+            page = self.stored_names(flush.next, room / self.key_bytes_max)?;
+        }
         let NamesPage {
             names,
             unknown,
             next,
-        } = self.stored_names(flush.next, most)?;
+        } = page;
         if let Some(next) = next {
             self.cache.flushes.pause(database, next);
         }

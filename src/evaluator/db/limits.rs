@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use sterna_core::Feature;
+use sterna_core::evaluation::EFFECTS_BYTES_MAX;
 
 use super::Db;
 use crate::error::{Error, Result};
 use crate::long_names::is_long;
 use crate::value::part_bytes;
-use crate::{EFFECTS_BYTES_MAX, EFFECTS_TOO_LARGE};
 
 impl Db<'_> {
     /// Checks whether the client may use a key.
@@ -50,7 +50,15 @@ impl Db<'_> {
     /// Refuses a change of so many elements before it is made, if it cannot fit. To undo it would take long.
     pub(crate) fn check_elements(count: usize) -> Result<()> {
         if count.saturating_mul(part_bytes(0)) > EFFECTS_BYTES_MAX {
-            return Err(EFFECTS_TOO_LARGE);
+            return Err(Error::effects_too_large(EFFECTS_BYTES_MAX));
+        }
+        Ok(())
+    }
+
+    /// Checks how many bytes a step changes.
+    pub(crate) fn check_effects(&self, bytes: usize) -> Result<()> {
+        if bytes > self.effects_bytes_max {
+            return Err(Error::effects_too_large(self.effects_bytes_max));
         }
         Ok(())
     }

@@ -17,7 +17,6 @@ use crate::list::Author;
 use crate::object::{Need, Object, Source};
 use crate::scripts::Scripts;
 use crate::value::{Kind, Text, Value, removal_bytes};
-use crate::{EFFECTS_BYTES_MAX, EFFECTS_TOO_LARGE};
 
 pub(crate) use all_keys::Databases;
 
@@ -46,6 +45,7 @@ pub(crate) struct Db<'a> {
     pub(crate) is_space_low: bool,
     pub(crate) key_bytes_max: usize,
     pub(crate) value_bytes_max: usize,
+    pub(crate) effects_bytes_max: usize,
     /// Keys that the current command may have changed, as they are stored.
     touched: Vec<Bytes>,
     /// The deletions of expired keys.
@@ -84,6 +84,7 @@ impl<'a> Db<'a> {
             is_space_low: batch.is_space_low,
             key_bytes_max: batch.key_bytes_max,
             value_bytes_max: batch.value_bytes_max,
+            effects_bytes_max: batch.effects_bytes_max,
             touched: Vec::new(),
             swept: Vec::new(),
             changes: 0,
@@ -286,7 +287,7 @@ impl<'a> Db<'a> {
         // Up to level 6, its client would not wait for the slices.
         let may_slice = self.waiting != Waiting::Never && Feature::Tasks.is_in(self.level);
         let is_bulk = may_slice && parts.len() > self.source.sizes.bulk;
-        let room = EFFECTS_BYTES_MAX.saturating_sub(self.effects_bytes());
+        let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
         let object = self.object_mut(key, Need::HEAD)?;
         object.shorten_removed(&mut parts);
         if is_bulk || parts.iter().map(removal_bytes).sum::<usize>() > room {
@@ -312,9 +313,7 @@ impl<'a> Db<'a> {
 
     /// Replaces the value of a key, whatever type it had, by one that was made with this batch. It does not expire.
     pub(crate) fn replace(&mut self, key: &Bytes, value: Value) -> Result<()> {
-        if value.written() > EFFECTS_BYTES_MAX {
-            return Err(EFFECTS_TOO_LARGE);
-        }
+        self.check_effects(value.written())?;
         self.object_mut(key, Need::HEAD)?.replace(value);
         Ok(())
     }

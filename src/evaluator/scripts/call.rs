@@ -13,7 +13,6 @@ use super::inputs::Inputs;
 use super::memory::without_limit;
 use super::meter::Meter;
 use super::sha1;
-use crate::EFFECTS_TOO_LARGE;
 use crate::commands;
 use crate::db::Db;
 use crate::error::Error;
@@ -26,8 +25,8 @@ pub(super) struct Caller<'a, 'db> {
     pub(super) db: &'a mut Db<'db>,
     pub(super) guard: &'a Guard,
     pub(super) is_read_only: bool,
-    /// The script must not change more than this, counted with what the batch has changed before.
-    pub(super) effects_bytes_max: usize,
+    /// The bytes that the batch has changed before the script.
+    pub(super) effects_before: usize,
     /// Whether a command that writes or publishes was done.
     pub(super) has_written: bool,
     /// The error of the last command that was refused.
@@ -91,9 +90,8 @@ impl Caller<'_, '_> {
             }
         };
         self.has_written |= is_write;
-        if self.db.effects_bytes() > self.effects_bytes_max {
-            return Err(self.guard.stop(EFFECTS_TOO_LARGE));
-        }
+        let effects = self.db.effects_bytes().saturating_sub(self.effects_before);
+        (self.db.check_effects(effects)).map_err(|error| self.guard.stop(error))?;
         self.guard.count(CALL_INSTRUCTIONS)?;
         without_limit(lua, reply.size(), || {
             Received(&reply, self.db.protocol).into_lua(lua)

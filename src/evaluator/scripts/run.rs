@@ -12,7 +12,6 @@ use super::call::Caller;
 use super::conversion::to_reply;
 use super::meter::Meter;
 use super::sandbox::Sandbox;
-use crate::EFFECTS_BYTES_MAX;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
 
@@ -39,7 +38,7 @@ pub(crate) fn run(db: &mut Db<'_>, script: &Script, call: &Call<'_>) -> Result<R
     let (protocol, database) = (db.protocol, db.database());
     let waiting = std::mem::replace(&mut db.waiting, Waiting::Never);
     let mut caller = Caller {
-        effects_bytes_max: db.effects_bytes() + EFFECTS_BYTES_MAX,
+        effects_before: db.effects_bytes(),
         db,
         guard,
         is_read_only: call.is_read_only || script.may_write == Some(false),

@@ -45,6 +45,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
         is_space_low: false,
         key_bytes_max: 1000,
         value_bytes_max: 1 << 26,
+        effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
     };
     let partition = PartitionId {
         keyspace: KeyspaceId(1),

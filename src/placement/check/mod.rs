@@ -2,6 +2,7 @@
 
 mod fields;
 mod limits;
+mod strong;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,27 +167,41 @@ fn keyspaces(
         return Err(source.error(0, "there is no keyspace: add a `[[keyspace]]`"));
     }
     let mut names = UniqueNames::new("keyspace");
+    let mut ids = UniqueNames::new("keyspace");
     let mut keyspaces = Vec::with_capacity(raw.len());
     for raw in raw {
         let raw = raw.get_ref();
         let name = source.name("keyspace", &raw.name)?;
-        let id = KeyspaceId::of(&name);
-        source.unique(&mut names, id.0, &raw.name)?;
+        source.unique(&mut names, KeyspaceId::of(&name).0, &raw.name)?;
+        let is_strong = strong::is_strong(source, raw)?;
+        let id = if is_strong {
+            KeyspaceId::of_strong(&name)
+        } else {
+            KeyspaceId::of(&name)
+        };
+        source.unique(&mut ids, id.0, &raw.name)?;
         let merge = merge(source, &raw.merge)?;
         if merge == MergePolicy::Redis {
             check_redis(source, raw)?;
         }
-        let own = keyspace_regions(source, raw, regions)?;
+        let mut own = keyspace_regions(source, raw, regions)?;
+        let replication = if is_strong {
+            strong::order(raw, &mut own);
+            strong::replication(source, raw, &own)?
+        } else {
+            replication(source, raw.replication.as_ref(), &own)?
+        };
         keyspaces.push(Keyspace {
             id,
             name,
             merge,
+            is_strong,
             regions: own.iter().map(|region| region.id).collect(),
             closing: Vec::new(),
             joining: Vec::new(),
-            replication: replication(source, raw.replication.as_ref(), &own)?,
+            replication,
             has_replication: raw.replication.is_some(),
-            consistency: consistency(source, raw.consistency.as_ref())?,
+            consistency: consistency(source, raw.consistency.as_ref(), is_strong)?,
             ttl: seconds(source, "ttl_s", raw.ttl_s.as_ref())?,
             conflicts_kept: seconds(source, "conflicts_kept_s", raw.conflicts_kept_s.as_ref())?,
         });
@@ -297,13 +312,27 @@ fn replication(
 fn consistency(
     source: &Source<'_>,
     at: Option<&Spanned<String>>,
+    is_strong: bool,
 ) -> Result<Consistency, TopologyError> {
     let Some(at) = at else {
-        return Ok(Consistency::Regional);
+        return Ok(if is_strong {
+            Consistency::Strong
+        } else {
+            Consistency::Regional
+        });
     };
-    let text = at.get_ref();
-    text.parse()
-        .map_err(|message: String| source.error(at.span().start, message))
+    let error = |message: &str| source.error(at.span().start, message);
+    let level = (at.get_ref().parse()).map_err(|message: String| error(&message))?;
+    match (level, is_strong) {
+        (Consistency::Strong, false) => Err(error(
+            "the consistency `strong` needs a strong keyspace: add `strong = true`, if the keyspace is new",
+        )),
+        (Consistency::AllRegions, true) => Err(error(
+            "a strong keyspace waits for a majority of its regions, not for all: use `strong` or `eventual`",
+        )),
+        (Consistency::Regional, true) => Ok(Consistency::Strong),
+        _ => Ok(level),
+    }
 }
 
 fn links(

@@ -6,18 +6,20 @@ use bytes::Bytes;
 use sterna_core::evaluation::Task;
 use sterna_core::node::{Input, RequestId};
 use sterna_core::{
-    Condition, Data, Denied, Duration, Etag, Feature, FeedAnswer, FeedPosition, FeedQuery,
-    KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome, Part, ReadWhat, Refusal,
-    RegionId, Request, Session, Shown, Time, Token, WhenBehind, Write, WriteOp,
+    Condition, Consistency, Data, Denied, Duration, Etag, Feature, FeedAnswer, FeedPosition,
+    FeedQuery, KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome, Part, ReadWhat,
+    Refusal, RegionId, Request, Session, Shown, Time, Token, WhenBehind, Write, WriteOp,
 };
 
 use crate::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
 use crate::layout::{KEYSPACE, PROGRAMS, partitions};
 use crate::programs;
 use crate::simulation::{BEGIN, MILLISECOND, SECOND, Simulation};
+use crate::strong::{self, Strong};
 
 /// A request that has not been answered yet.
 struct Pending {
+    /// See [`Simulation::group_of`].
     region: RegionId,
     began: u64,
     request: Request,
@@ -101,6 +103,9 @@ impl Simulation {
         let key = self.rng.choice(keys()).unwrap_or_default();
         self.clients.last_request += 1;
         let request_id = RequestId(self.clients.last_request);
+        if self.strong.is_some() && self.rng.u8(0..16) == 0 {
+            return self.send_to(id, request_id, (KEYSPACE, strong::take_lock()), None);
+        }
         if self.rng.u8(0..4) == 0 {
             let program = programs::draw(&mut self.rng, request_id.0);
             let operation = if request_id.0.is_multiple_of(8) {
@@ -127,7 +132,11 @@ impl Simulation {
                 false,
             ),
         };
-        let state = self.clients.states.get(&(region, key.clone())).copied();
+        let state = self
+            .clients
+            .states
+            .get(&(self.group_of(region), key.clone()))
+            .copied();
         let (condition, precondition) = match state.filter(|_| self.rng.u8(0..4) > 0) {
             _ if !has_condition => (None, None),
             Some((etag, version)) => (
@@ -171,12 +180,23 @@ impl Simulation {
         precondition: Option<Precondition>,
     ) -> SimResult {
         let region = self.region_of(id);
+        // Some values of strong keyspaces are read from any replica that has the version which was seen last.
+        let mut session = Session::default();
+        if let Operation::Read {
+            key,
+            what: ReadWhat::Value,
+        } = &operation
+            && let Some((_, (seen, _))) = self.clients.states.get(&(RegionId::ALL, key.clone()))
+            && request_id.0.is_multiple_of(2)
+        {
+            session.see(region, [(RegionId::ALL, *seen)]);
+        }
         let request = Request {
             region: None,
             keyspace,
             operation,
-            consistency: None,
-            session: Session::default(),
+            consistency: (!session.0.is_empty()).then_some(Consistency::Eventual),
+            session,
             fresh_as_of: None,
             wait: Duration::ZERO,
             when_behind: WhenBehind::Refuse,
@@ -184,14 +204,15 @@ impl Simulation {
         self.clients.requests.insert(
             (id, request_id),
             Pending {
-                region,
+                region: self.group_of(region),
                 began: self.now,
                 request: request.clone(),
                 precondition,
                 must_succeed: self.clients.must_succeed && !self.regions.is_changing(region),
             },
         );
-        let deadline = Time(self.now - BEGIN + SECOND);
+        let timeout = if self.strong.is_some() { 3 } else { 1 } * SECOND;
+        let deadline = Time(self.now - BEGIN + timeout);
         self.input(
             id,
             Input::Request {
@@ -236,6 +257,23 @@ impl Simulation {
         };
         let history = &mut self.clients.history;
         let name = match (operation, outcome) {
+            (Operation::WriteWithTtl(..), Outcome::Written(written)) => {
+                let strong = self.strong.iter_mut();
+                strong.for_each(|strong| strong.on_locked(written.timestamp, span));
+                "locks"
+            }
+            (Operation::WriteWithTtl(..), Outcome::Denied(_)) => "denied",
+            (Operation::WriteWithTtl(..), _) if !pending.must_succeed => "failed",
+            (Operation::Read { .. }, Outcome::Read(Data::Value(value), _))
+                if !pending.request.session.0.is_empty() =>
+            {
+                let live = value.live.first().map(|entry| entry.timestamp);
+                let found = live.or(value.deleted.map(|(timestamp, _)| timestamp));
+                if found.is_some_and(|found| found < pending.request.session.latest()) {
+                    return Err(format!("a session goes back to {found:?} at {span:?}"));
+                }
+                "read"
+            }
             (Operation::Write(write), Outcome::Written(written)) => {
                 if let WriteOp::Add(delta) = write.op {
                     let value = written.counter.ok_or("a counter without a value")?;
@@ -354,6 +392,12 @@ impl Simulation {
                 history.on_add(span, &programs::KEY, 0, Some(programs::fed_value(page)?))?;
                 "read"
             }
+            // The node's clock is far behind.
+            (Operation::Read { .. }, Outcome::Refused(Refusal::SessionAhead))
+                if !pending.must_succeed =>
+            {
+                "unread"
+            }
             // The node has crashed, or finds no leader.
             (
                 Operation::Read { .. }
@@ -379,22 +423,22 @@ impl Simulation {
             let index = Token::of(&key).partition_index(self.layout.partitions);
             let partition = partitions(&self.layout).find(|one| one.index == index);
             let holder = partition
-                .and_then(|partition| self.any_replicas(partition).first())
-                .and_then(|holder| self.machines.get(holder))
+                .and_then(|partition| self.holder(partition))
                 .ok_or("no replica has the key")?;
             let value = sterna_core::state::counter(KEYSPACE, &key, Part::Counter, &holder.disk);
             let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
             self.clients.history.check_counter(&key, value)?;
         }
-        let holder = self.any_replicas(PROGRAMS).first();
-        let holder = holder.and_then(|holder| self.machines.get(holder));
-        let holder = holder.ok_or("no replica evaluates programs")?;
+        let holder = self
+            .holder(PROGRAMS)
+            .ok_or("no replica evaluates programs")?;
         for key in programs::KEYS.map(Bytes::from) {
             let stored = &holder.disk;
             let value = sterna_core::state::counter(PROGRAMS.keyspace, &key, Part::Counter, stored);
             let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
             self.clients.history.check_counter(&programs::KEY, value)?;
         }
+        self.strong.iter().try_for_each(Strong::check_locks)?;
         self.clients.history.check_values()
     }
 }

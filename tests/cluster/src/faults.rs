@@ -10,9 +10,10 @@ use crate::history::SimResult;
 use crate::layout::partitions;
 use crate::machine::Disk;
 use crate::simulation::{BEGIN, MILLISECOND, SECOND, Simulation};
+use crate::strong::Strong;
 
 /// The longest duration of a fault, in microseconds.
-const LONGEST: u64 = 2 * SECOND;
+pub(crate) const LONGEST: u64 = 2 * SECOND;
 
 #[derive(Clone, Copy)]
 enum Fault {
@@ -69,7 +70,7 @@ pub(crate) struct Faults {
     /// The only node of each region whose clock may be wrong.
     bad_clocks: BTreeMap<RegionId, NodeId>,
     /// Regions whose clocks have jumped together.
-    bad_regions: BTreeSet<RegionId>,
+    pub(crate) bad_regions: BTreeSet<RegionId>,
     /// The longest duration of a sync, in microseconds.
     sync_max: u64,
     pub(crate) log_entries_max: u64,
@@ -133,6 +134,15 @@ impl Faults {
         is_cut || rng.u8(..) < lost
     }
 
+    pub(crate) fn cut_until(&mut self, nodes: &[NodeId], others: &[NodeId], until: u64) {
+        for &near in nodes {
+            for &far in others {
+                self.cuts.insert((near, far), until);
+                self.cuts.insert((far, near), until);
+            }
+        }
+    }
+
     pub(crate) fn sync_time(&self, rng: &mut Rng) -> u64 {
         rng.u64(0..=self.sync_max)
     }
@@ -140,7 +150,7 @@ impl Faults {
 
 impl Simulation {
     /// How far a clock is wrong, in microseconds.
-    fn draw_jump(&mut self) -> i64 {
+    pub(crate) fn draw_jump(&mut self) -> i64 {
         let max = if self.rng.bool() {
             SECOND
         } else {
@@ -163,12 +173,7 @@ impl Simulation {
     /// Nodes can't reach others for a while.
     pub(crate) fn cut_off(&mut self, nodes: &[NodeId], others: &[NodeId]) {
         let until = self.now + self.rng.u64(0..LONGEST);
-        for &near in nodes {
-            for &far in others {
-                self.faults.cuts.insert((near, far), until);
-                self.faults.cuts.insert((far, near), until);
-            }
-        }
+        self.faults.cut_until(nodes, others, until);
     }
 
     /// Injects a random fault at a random node.
@@ -188,7 +193,11 @@ impl Simulation {
         neighbours.retain(|node| self.region_of(*node) == region);
         others.retain(|node| self.region_of(*node) == other_region);
         let is_up = self.is_awake(id);
+        if self.inject_strong_fault(region)? {
+            return Ok(());
+        }
         let what = match fault {
+            Fault::Wipe | Fault::SetAside if !self.may_lose_disks() => return Ok(()),
             Fault::Crash if is_up => {
                 self.crash(id)?;
                 self.start_after(id, LONGEST);
@@ -271,6 +280,7 @@ impl Simulation {
             Fault::JumpRegionClocks
                 if self.layout.nodes.values().collect::<BTreeSet<_>>().len() > 2
                     && self.faults.bad_regions.iter().all(|bad| *bad == region)
+                    && !self.strong.as_ref().is_some_and(Strong::has_wrong_clocks)
                     && neighbours.iter().all(|one| self.knows_time(*one)) =>
             {
                 let jump = self.draw_jump();
@@ -280,7 +290,8 @@ impl Simulation {
                 self.faults.bad_regions.insert(region);
                 "wrong clocks of a region"
             }
-            Fault::Move if neighbours.len() > 3 => {
+            // A change of members needs all of them.
+            Fault::Move if neighbours.len() > 3 && self.regions.lost.is_none() => {
                 self.layout.epoch += 1;
                 for keyspace in self.layout.keyspaces.values_mut() {
                     for replicas in keyspace.replicas.values_mut() {
@@ -289,6 +300,12 @@ impl Simulation {
                             replicas.clone_from(&neighbours);
                             self.rng.shuffle(replicas);
                             replicas.truncate(count);
+                        }
+                        if let Some(members) = replicas.get_mut(&RegionId::ALL) {
+                            let mut next = neighbours.clone();
+                            self.rng.shuffle(&mut next);
+                            let own = members.iter_mut().filter(|node| neighbours.contains(node));
+                            own.zip(next).for_each(|(member, next)| *member = next);
                         }
                     }
                 }

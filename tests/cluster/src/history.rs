@@ -1,4 +1,5 @@
-//! The history of all client operations. Inside a region, operations on a key must be linearizable.
+//! The history of all client operations. Inside a region, operations on a key must be linearizable. For strong keyspaces,
+//! all clients count as one region.
 //!
 //! No search is needed: versions of a value have rising timestamps in a region, and counters only grow here. So both
 //! define the order of operations, which is compared with real time and with the conditions of writes.

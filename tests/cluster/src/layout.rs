@@ -75,6 +75,7 @@ pub(crate) fn draw_layout(rng: &mut Rng) -> Layout {
             parts_max: 10,
             requests_max: 100,
             max_offset: Duration::from_millis(500),
+            operation_window: Duration::from_mins(10),
             copy_bytes_per_second: 100_000,
         },
         nodes,

@@ -9,6 +9,7 @@ mod mutants;
 mod programs;
 mod regions;
 mod simulation;
+mod strong;
 #[path = "../../consensus/src/without_rules.rs"]
 mod without_rules;
 
@@ -17,11 +18,17 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+use simulation::Seed;
+
 /// Runs clusters of one to five regions. Nodes crash, freeze or lose their disks, disks hang, clocks are wrong, links
 /// are cut, messages are lost. Clients send requests all the time. In each region, what they see must be linearizable.
 /// When all faults have ended, every request must succeed, and all replicas of all regions must become equal.
+///
+/// In every sixth seed the keyspaces are strong. Then what clients see must be linearizable over all regions, also if a
+/// region never returns.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 struct Arguments {
     /// How many seeds to run.
     #[arg(long, default_value_t = 100)]
@@ -29,6 +36,9 @@ struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
+    /// Make the keyspaces of all seeds strong.
+    #[arg(long)]
+    strong: bool,
     /// Print every event. Use it with one seed.
     #[arg(long)]
     trace: bool,
@@ -46,6 +56,7 @@ fn main() -> ExitCode {
     let Arguments {
         seeds,
         from,
+        strong,
         trace,
         record,
         without_rules,
@@ -56,7 +67,7 @@ fn main() -> ExitCode {
     let (mut failed, mut all) = (0, BTreeMap::new());
     let mut recorded = record.then(BTreeMap::new);
     for seed in from..from + seeds {
-        match simulation::run_seed(seed, trace, &mut recorded) {
+        match simulation::run_seed(Seed::new(seed, strong), trace, &mut recorded) {
             Ok(outcomes) => {
                 for (what, count) in outcomes {
                     *all.entry(what).or_insert(0) += count;
@@ -90,14 +101,17 @@ mod tests {
     fn fixed_seeds_hold() {
         let mut all = BTreeMap::new();
         // A leader that was elected again repeated writes in the last two.
-        for seed in (0..40).chain([133, 139, 1163]) {
+        let usual = (0..40)
+            .chain([133, 139, 1163])
+            .map(|seed| Seed::new(seed, false));
+        for seed in usual.chain((100..130).map(|seed| Seed::new(seed, true))) {
             match simulation::run_seed(seed, false, &mut None) {
                 Ok(counts) => {
                     for (what, count) in counts {
                         *all.entry(what).or_insert(0) += count;
                     }
                 }
-                Err(why) => panic!("seed {seed}: {why}"),
+                Err(why) => panic!("{seed:?}: {why}"),
             }
         }
         // Every kind of event must have happened.
@@ -111,6 +125,8 @@ mod tests {
             "frozen processes",
             "full disks",
             "hanging disks",
+            "locks",
+            "lost regions",
             "moved partitions",
             "regions added",
             "regions cut off",

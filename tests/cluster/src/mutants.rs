@@ -120,4 +120,58 @@ pub(crate) const RULES: &[Rule] = &[
         "late.reply_unknown(outputs);",
         "late.fail(Unavailable::NoLeader, outputs);",
     ),
+    rule(
+        "strong: a group is founded when all nodes of the cluster have answered",
+        "node/replica/mod.rs",
+        "for node in layout.peers(self.partition.keyspace) {",
+        "for node in layout.neighbours() {",
+    ),
+    rule(
+        "strong: other regions are told only about strong partitions",
+        "node/neighbours.rs",
+        "is_near || layout.is_strong(partition.keyspace)",
+        "true",
+    ),
+    rule(
+        "strong: a region whose clock is ahead has no vote",
+        "node/clock.rs",
+        "ahead <= layout.limits.max_offset || layout.is_near(from)",
+        "true",
+    ),
+    rule(
+        "strong: a time to live runs by the leader's clock",
+        "node/pending.rs",
+        "Wall(clock.micros.saturating_add(micros))",
+        "Wall(write.after.micros.saturating_add(micros))",
+    ),
+    rule(
+        "strong: a replica answers a session only if it has what that has seen",
+        "node/replica/mod.rs",
+        "seen.timestamp <= self.applied.state.closed_timestamp",
+        "true",
+    ),
+    rule(
+        "strong: elections wait for the longest round trip",
+        "node/pace.rs",
+        "election_factor: 2,",
+        "election_factor: 1,",
+    ),
+    rule(
+        "strong: the next region leads while the first is away",
+        "node/replica/leadership.rs",
+        "if is_strong { usize::MAX } else { 1 }",
+        "1",
+    ),
+    rule(
+        "strong: a change is complete when the new members are committed",
+        "node/replica/members.rs",
+        "|| raft.membership_index() > raft.commit_index()",
+        "",
+    ),
+    rule(
+        "strong: a leader's report counts for all regions",
+        "node/settled.rs",
+        "region.chain([&RegionId::ALL])",
+        "region",
+    ),
 ];

@@ -6,7 +6,7 @@ use sterna_core::node::{Keyspace, Layout, SettledReport};
 use sterna_core::{LEVEL, NodeId, PartitionId, RegionId};
 
 use crate::history::SimResult;
-use crate::machine::Disk;
+use crate::machine::{Disk, Machine};
 use crate::simulation::{SECOND, Simulation};
 
 /// The regions that leave or join.
@@ -17,6 +17,8 @@ pub(crate) struct RegionChanges {
     /// What the nodes have reported. Some of it is old.
     reports: BTreeMap<NodeId, SettledReport>,
     absent: Option<AbsentRegion>,
+    /// This one never returns.
+    pub(crate) lost: Option<RegionId>,
 }
 
 /// A region that has left.
@@ -31,7 +33,7 @@ struct AbsentRegion {
 impl RegionChanges {
     pub(crate) fn is_absent(&self, region: RegionId) -> bool {
         let absent = self.absent.as_ref();
-        absent.is_some_and(|absent| absent.id == region)
+        absent.is_some_and(|absent| absent.id == region) || self.lost == Some(region)
     }
 
     /// Whether a region is leaving or joining. It may refuse requests.
@@ -45,8 +47,10 @@ impl RegionChanges {
 }
 
 impl Simulation {
-    fn keyspaces(&mut self) -> impl Iterator<Item = &mut Keyspace> {
-        self.layout.keyspaces.values_mut()
+    /// The keyspaces that are not strong.
+    pub(crate) fn keyspaces(&mut self) -> impl Iterator<Item = &mut Keyspace> {
+        let keyspaces = self.layout.keyspaces.values_mut();
+        keyspaces.filter(|keyspace| !keyspace.is_strong())
     }
 
     pub(crate) fn announce_layout(&mut self) {
@@ -60,6 +64,9 @@ impl Simulation {
     pub(crate) fn remove_region(&mut self, region: RegionId) -> bool {
         let present: BTreeSet<&RegionId> = self.layout.nodes.values().collect();
         if present.len() < 2 || self.regions.changing.is_some() || self.regions.absent.is_some() {
+            return false;
+        }
+        if !self.remove_members(region) {
             return false;
         }
         self.keyspaces().for_each(|keyspace| {
@@ -102,6 +109,7 @@ impl Simulation {
                 regions.insert(region, own);
             }
         }
+        self.restore_members();
         self.regions.changing = Some(region);
         // Its new groups begin at index 1.
         self.states.retain(|(of, _, _), _| *of != region);
@@ -178,10 +186,10 @@ impl Simulation {
         Ok(())
     }
 
-    /// The replicas of a partition in any region that has it.
-    pub(crate) fn any_replicas(&self, partition: PartitionId) -> &[NodeId] {
-        let regions: Option<&BTreeMap<_, _>> = self.layout.regions(partition);
-        let first = regions.and_then(|regions| regions.values().next());
-        first.map_or(&[], Vec::as_slice)
+    /// A machine with a replica of a partition.
+    pub(crate) fn holder(&self, partition: PartitionId) -> Option<&Machine> {
+        let replicas = self.layout.regions(partition)?.values().flatten();
+        let mut machines = replicas.filter_map(|node| self.machines.get(node));
+        machines.find(|machine| !self.regions.is_absent(machine.region))
     }
 }

@@ -8,8 +8,8 @@ use sterna_consensus::{Config, WriteId};
 use sterna_core::codec;
 use sterna_core::evaluation::{Batch, Evaluate as _};
 use sterna_core::node::{
-    self, Applied, DiskSpace, Input, Layout, Message, Node, NodeConfig, Output, Present, Query,
-    QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId, TICK,
+    self, Applied, DiskSpace, Input, LOG_BYTES_MAX, Layout, Message, Node, NodeConfig, Output,
+    Present, Query, QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId, TICK,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::audit;
@@ -22,6 +22,7 @@ use crate::history::SimResult;
 use crate::layout::{draw_layout, partitions};
 use crate::machine::{Disk, Machine, Process, Transfer};
 use crate::regions::RegionChanges;
+use crate::strong::Strong;
 
 /// The start of simulated time, in microseconds.
 pub(crate) const BEGIN: u64 = 1_000_000_000_000;
@@ -65,7 +66,9 @@ pub(crate) struct Simulation {
     pub(crate) faults: Faults,
     pub(crate) regions: RegionChanges,
     pub(crate) clients: Clients,
-    /// Digests by region, partition and log index. They must be equal on all replicas.
+    /// If the keyspaces of the clients are strong.
+    pub(crate) strong: Option<Strong>,
+    /// Digests by group, partition and log index. They must be equal on all replicas.
     pub(crate) states: BTreeMap<(RegionId, PartitionId, u64), u128>,
     is_traced: bool,
     /// With `--record`.
@@ -77,18 +80,34 @@ pub(crate) struct Simulation {
 /// Encoded messages in hexadecimal, by their first bytes, which say what kind of message it is.
 pub(crate) type Recorded = BTreeMap<Vec<u8>, String>;
 
+/// What a run depends on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seed {
+    number: u64,
+    is_strong: bool,
+}
+
+impl Seed {
+    pub(crate) fn new(number: u64, is_strong: bool) -> Self {
+        let is_strong = is_strong || first_level(number) == LEVEL;
+        Self { number, is_strong }
+    }
+}
+
 /// Runs one seed: first with faults, then without.
 pub(crate) fn run_seed(
-    seed: u64,
+    seed: Seed,
     is_traced: bool,
     recorded: &mut Option<Recorded>,
 ) -> SimResult<BTreeMap<&'static str, u64>> {
     let mut simulation = Simulation::new(seed, is_traced);
     simulation.recorded = recorded.take();
-    simulation.run(5 * SECOND)?;
+    // Elections between regions take twice as long.
+    simulation.run(if seed.is_strong { 10 } else { 5 } * SECOND)?;
     // Faults that have begun end by themselves.
     simulation.faults.stop();
     simulation.run(4 * SECOND)?;
+    simulation.wait_for_strong_groups()?;
     // From now on every request must succeed.
     simulation.clients.expect_success();
     simulation.run(SECOND)?;
@@ -109,12 +128,13 @@ fn first_level(seed: u64) -> u16 {
 }
 
 impl Simulation {
-    fn new(seed: u64, is_traced: bool) -> Self {
-        let mut rng = Rng::with_seed(seed);
-        let layout = Layout {
-            level: first_level(seed),
+    fn new(seed: Seed, is_traced: bool) -> Self {
+        let mut rng = Rng::with_seed(seed.number);
+        let mut layout = Layout {
+            level: first_level(seed.number),
             ..draw_layout(&mut rng)
         };
+        let strong = seed.is_strong.then(|| Strong::draw(&mut layout, &mut rng));
         let machines = layout.nodes.iter().map(|(&id, &region)| {
             let machine = Machine {
                 region,
@@ -149,6 +169,7 @@ impl Simulation {
             faults: Faults::draw(&mut rng),
             regions: RegionChanges::default(),
             clients: Clients::new(BEGIN),
+            strong,
             states: BTreeMap::new(),
             is_traced,
             recorded: None,
@@ -179,6 +200,11 @@ impl Simulation {
     pub(crate) fn region_of(&self, id: NodeId) -> RegionId {
         let machine = self.machines.get(&id);
         machine.map_or(RegionId(0), |machine| machine.region)
+    }
+
+    /// The Raft groups that serve the clients of a region.
+    pub(crate) fn group_of(&self, region: RegionId) -> RegionId {
+        self.strong.as_ref().map_or(region, |_| RegionId::ALL)
     }
 
     pub(crate) fn present(&self, id: NodeId) -> Present {
@@ -226,7 +252,7 @@ impl Simulation {
     }
 
     /// Runs the simulation for some time.
-    fn run(&mut self, time: u64) -> SimResult {
+    pub(crate) fn run(&mut self, time: u64) -> SimResult {
         let end = self.now + time;
         loop {
             let next = self.queue.first_key_value().map_or(end, |((at, _), _)| *at);
@@ -350,7 +376,7 @@ impl Simulation {
                     let event = Event::Evaluate(number, partition, batch);
                     self.schedule_within(500, id, event);
                 }
-                Output::ReadSnapshot(partition, to, part) => {
+                Output::ReadSnapshot(partition, to, (part, _)) => {
                     let event = Event::ReadSnapshot(partition, to, part);
                     self.schedule_within(MILLISECOND, id, event);
                 }
@@ -422,9 +448,13 @@ impl Simulation {
             Message::FetchSnapshot { .. } | Message::Snapshot { .. } => 4,
             Message::Published(_) | Message::Subscribers(_) | Message::Inquiry(_) => 5,
         };
-        let is_far = self.region_of(from) != self.region_of(to);
-        let delay = if is_far { 30 * MILLISECOND } else { 100 };
-        let arrives = self.now + delay + self.rng.u64(0..delay);
+        let regions = (self.region_of(from), self.region_of(to));
+        let (delay, jitter) = match &self.strong {
+            _ if regions.0 == regions.1 => (100, 100),
+            Some(strong) => (strong.delay(regions), MILLISECOND),
+            None => (30 * MILLISECOND, 30 * MILLISECOND),
+        };
+        let arrives = self.now + delay + self.rng.u64(0..jitter);
         let last = self.streams.entry((from, to, stream)).or_default();
         *last = arrives.max(*last);
         let arrives = *last;
@@ -518,7 +548,9 @@ impl Simulation {
             .iter()
             .filter(|done| done.state.last_applied.index > 0);
         for done in complete {
-            let key = (region, done.partition, done.state.last_applied.index);
+            let is_strong = self.layout.is_strong(done.partition.keyspace);
+            let group = if is_strong { RegionId::ALL } else { region };
+            let key = (group, done.partition, done.state.last_applied.index);
             if done.root != *self.states.entry(key).or_insert(done.root) {
                 return Err(format!(
                     "{} differs from the other replicas at {key:?}",
@@ -603,6 +635,10 @@ impl Simulation {
                 ..Settings::default()
             },
             log_entries_max: self.faults.log_entries_max,
+            log_bytes_max: match self.strong {
+                Some(_) => self.faults.log_entries_max * 100,
+                None => LOG_BYTES_MAX,
+            },
             unapplied_bytes_max: 5_000,
             lost: self.machine(id)?.lost.clone(),
             recovers_without_quorum: false,

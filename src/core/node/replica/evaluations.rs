@@ -13,6 +13,7 @@ use crate::evaluation::{
 };
 use crate::node::applier::encode;
 use crate::node::event::{DiskSpace, Output};
+use crate::node::pace::Pace;
 use crate::node::pending::Pending;
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
@@ -23,8 +24,6 @@ use crate::{Duration, PartitionId, RecordKey, Time, Wall};
 
 use super::takers::{SEND_AGAIN, Takers};
 
-/// The most programs in a batch. While one batch is written, the next can be evaluated.
-const BATCH_MAX: usize = 16;
 /// A batch of this size, in bytes, gets no further programs.
 const BATCH_BYTES_FULL: usize = 4 << 20;
 /// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
@@ -33,8 +32,6 @@ const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
 const MERGES_MAX: usize = 8;
 /// A log entry must fit into a message. The evaluator refuses programs with larger effects, so this is never reached.
 const ENTRY_BYTES_MAX: usize = 18 << 20;
-/// The most batches that are not answered yet.
-const RUNNING_MAX: usize = 64;
 /// With so many records that were merged since the last batch, a batch comes first, too.
 const CHANGED_FULL: usize = 10_000;
 
@@ -205,7 +202,12 @@ impl Evaluations {
             self.is_loading || (self.is_removing || self.is_sweeping) && self.running.is_empty();
         let has_work =
             !self.queue.is_empty() || is_sweep_due || has_slice || self.has_many_changes();
-        let is_busy = self.is_evaluating() || self.running.len() >= RUNNING_MAX;
+        let layout = &turn.context.config.layout;
+        let pace = Pace::of(layout, self.partition);
+        // Each entry of a strong partition costs many messages. So programs gather while the last one is written.
+        let is_writing =
+            layout.is_strong(self.partition.keyspace) && raft.durable_index() < raft.last().index;
+        let is_busy = self.is_evaluating() || is_writing || self.running.len() >= pace.running_max;
         let is_cache_valid = self.changed.is_some() && self.term == raft.term();
         let last = self.without_cleanups(raft.last());
         let store_has_log =
@@ -223,7 +225,7 @@ impl Evaluations {
             bytes += program.size();
             fits
         };
-        let queued = self.queue.iter().take(BATCH_MAX);
+        let queued = self.queue.iter().take(pace.batch_max);
         let count = queued.take_while(fits).count();
         let programs: Vec<Pending> = self.queue.drain(..count).collect();
         self.merges = 0;
@@ -234,9 +236,8 @@ impl Evaluations {
         }
         let changed = self.changed.take().filter(|_| is_cache_valid);
         (self.changed, self.term) = (Some(Vec::new()), raft.term());
-        let layout = &turn.context.config.layout;
         let batch = Batch {
-            region: layout.region,
+            region: layout.group(self.partition),
             programs: programs
                 .iter()
                 .filter_map(|it| it.request.operation.task())
@@ -251,6 +252,7 @@ impl Evaluations {
             is_space_low: turn.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
             value_bytes_max: layout.limits.value_bytes_max,
+            effects_bytes_max: pace.effects_bytes_max,
         };
         let number = turn.services.next_number();
         if batch.changed.is_none() {

@@ -19,6 +19,8 @@ pub(super) enum Leaving {
     Member(Time),
     /// It was removed from its group then.
     Removed(Time),
+    /// Its keyspace was dropped then, or is no longer in this region. Nobody can remove it from its group.
+    Dropped(Time),
     /// Its data is being deleted.
     Deleting,
 }
@@ -26,15 +28,16 @@ pub(super) enum Leaving {
 impl Leaving {
     /// Follows the layout. Returns whether the replica has to ask the others if it was removed from its group.
     pub(super) fn follow(&mut self, now: Time, layout: &Layout, partition: PartitionId) -> bool {
-        let is_unwanted = || layout.replicas(partition, layout.region).is_empty();
+        let is_unwanted = || layout.members(partition).is_empty();
         let (next, asks) = match *self {
             Self::Deleting => (Self::Deleting, false),
             _ if layout.is_own(partition) => (Self::No, false),
             Self::Removed(at) => (Self::Removed(at), false),
-            // The keyspace was dropped, or is no longer in this region. Nobody can remove this replica from its group.
-            _ if is_unwanted() => (Self::Removed(now), false),
+            Self::Dropped(at) if is_unwanted() => (Self::Dropped(at), false),
+            _ if is_unwanted() => (Self::Dropped(now), false),
             Self::Member(asked_at) if now.since(asked_at) < ASK_EVERY => (*self, false),
-            Self::Member(_) | Self::No => (Self::Member(now), true),
+            // If the keyspace has come back on other nodes, they need this one's data.
+            Self::Member(_) | Self::Dropped(_) | Self::No => (Self::Member(now), true),
         };
         *self = next;
         asks
@@ -48,6 +51,6 @@ impl Leaving {
 
     /// Whether the data can be deleted.
     pub(super) fn is_over(&self, now: Time) -> bool {
-        matches!(self, Self::Removed(at) if now.since(*at) >= DELETE_AFTER)
+        matches!(self, Self::Removed(at) | Self::Dropped(at) if now.since(*at) >= DELETE_AFTER)
     }
 }

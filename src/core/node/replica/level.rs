@@ -3,7 +3,7 @@
 use crate::node::context::Context;
 use crate::node::layout::METADATA;
 use crate::state::Command;
-use crate::{LEVEL, NO_LEVEL};
+use crate::{Feature, LEVEL, NO_LEVEL};
 
 use super::Replica;
 
@@ -30,7 +30,8 @@ impl Replica {
     /// The level to which the partition may rise now.
     ///
     /// After an upgrade, all nodes of the region must first have stored the level, so that no older release can start there and
-    /// meet a command that it does not know. Before the first change of the layout, there was no upgrade.
+    /// meet a command that it does not know. Before the first change of the layout, there was no upgrade. And no
+    /// release without strong keyspaces can have a replica of one.
     fn due_level(&self, context: &Context) -> Option<u16> {
         let layout = &context.config.layout;
         let level = layout.level.min(LEVEL);
@@ -38,8 +39,11 @@ impl Replica {
             let neighbour = context.neighbours.get(&node);
             neighbour.is_some_and(|neighbour| neighbour.epoch >= layout.epoch)
         };
+        let keyspace = self.partition.keyspace;
         let is_due = self.applied.state.level < level
-            && (layout.epoch == 0 || layout.neighbours().all(has_stored));
+            && (layout.epoch == 0
+                || level == Feature::Strong.level() && layout.is_strong(keyspace)
+                || layout.peers(keyspace).all(has_stored));
         is_due.then_some(level)
     }
 }

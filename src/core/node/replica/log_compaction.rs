@@ -4,11 +4,9 @@ use sterna_consensus::{LogIndex, Progress, ProgressState, Raft};
 
 use crate::node::context::Context;
 use crate::node::event::DiskSpace;
-use crate::{Duration, NodeId, Time};
+use crate::{Duration, KeyspaceId, NodeId, Time};
 
-/// The Raft log is compacted when it is larger than this, or has more entries than `NodeConfig::log_entries_max`.
-const LOG_BYTES_MAX: u64 = 16 << 20;
-/// The same when the disk is nearly full.
+/// `NodeConfig::log_bytes_max` when the disk is nearly full.
 const LOG_BYTES_MAX_LOW: u64 = 1 << 20;
 /// After this time without an entry, a Raft log is compacted to its end, unless a node of the region is away.
 const LOG_IDLE: Duration = Duration::from_secs(30);
@@ -28,7 +26,7 @@ impl LogCompaction {
     pub(super) fn end(
         &mut self,
         now: Time,
-        raft: &Raft,
+        (keyspace, raft): (KeyspaceId, &Raft),
         applied: LogIndex,
         context: &Context,
     ) -> Option<LogIndex> {
@@ -47,10 +45,12 @@ impl LogCompaction {
         let bytes_max = if is_disk_low {
             LOG_BYTES_MAX_LOW
         } else {
-            LOG_BYTES_MAX
+            context.config.log_bytes_max
         };
-        let is_long = applied - start > context.config.log_entries_max * factor
-            || raft.log_bytes() > bytes_max * factor;
+        let layout = &context.config.layout;
+        let has_many = applied - start > context.config.log_entries_max * factor;
+        let is_long =
+            has_many && !layout.is_strong(keyspace) || raft.log_bytes() > bytes_max * factor;
         let is_idle = !is_needed
             && now.since(self.applied_at) >= LOG_IDLE
             && raft.log_bytes() > LOG_BYTES_KEPT;
@@ -62,7 +62,7 @@ impl LogCompaction {
         };
         if is_long {
             Some(start + (applied - start).div_ceil(2))
-        } else if is_idle && (is_disk_low || context.config.layout.neighbours().all(is_here)) {
+        } else if is_idle && (is_disk_low || layout.peers(keyspace).all(is_here)) {
             Some(applied)
         } else {
             None

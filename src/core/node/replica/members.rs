@@ -20,32 +20,30 @@ use super::leaving::Leaving;
 
 /// A follower that lacks fewer log entries than this has caught up. Writes wait for the rest if it becomes the leader.
 const LAG_MAX: u64 = 100;
-/// A node must be up for this long before it is given leaderships.
-const STABLE_AFTER: Duration = Duration::from_secs(3);
 /// A group may have lost its quorum after this long without a leader.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 
-/// Whether a follower has answered this leader, and has almost the whole log on disk.
-fn has_caught_up(raft: &Raft, id: ReplicaId) -> bool {
-    let last = raft.last().index;
-    let mut followers = raft.followers();
-    followers.any(|(follower, progress)| {
-        follower == id
-            && progress.state == ProgressState::Replicate
-            && progress.durable + LAG_MAX > last
-    })
-}
-
 impl Replica {
+    /// Whether a follower has answered this leader, and has almost the whole log on disk.
+    pub(super) fn has_caught_up(&self, id: ReplicaId, context: &Context) -> bool {
+        let Some(raft) = &self.raft else { return false };
+        let is_far = !context.config.layout.is_near(node_of(id));
+        raft.followers().any(|(follower, progress)| {
+            let is_close = progress.durable + LAG_MAX > raft.last().index
+                || is_far && self.log_marks.is_recent(progress.durable);
+            follower == id && progress.state == ProgressState::Replicate && is_close
+        })
+    }
+
     /// Changes the members to the replicas that the layout names. New ones, also those on a replaced disk, are learners
     /// until all of them have caught up.
     pub(super) fn update_membership(&mut self, turn: &mut Turn<'_>) {
         turn.services.end_move(self.partition);
-        let Some(raft) = self.raft.as_mut().filter(|raft| raft.is_leader()) else {
+        let Some(raft) = self.raft.as_ref().filter(|raft| raft.is_leader()) else {
             return;
         };
         let layout = &turn.context.config.layout;
-        let wanted = layout.replicas(self.partition, layout.region);
+        let wanted = layout.members(self.partition);
         // The keyspace is no longer in this region: the data is deleted later, and nobody gets it.
         if wanted.is_empty() {
             return;
@@ -76,12 +74,19 @@ impl Replica {
         let Membership {
             voters, learners, ..
         } = members.clone();
-        let is_ready = |id: &ReplicaId| voters.contains(id) || has_caught_up(raft, *id);
+        let is_ready =
+            |id: &ReplicaId| voters.contains(id) || self.has_caught_up(*id, turn.context);
         let (ready, behind): (BTreeSet<_>, BTreeSet<_>) =
             target.iter().copied().partition(is_ready);
-        if !turn.services.begin_move(self.partition) {
+        // Without a majority of the new members, the group could neither complete the change nor undo it.
+        let is_up = |node| node == layout.me || turn.context.is_alive(node, turn.present.time);
+        if target.iter().filter(|id| is_up(node_of(**id))).count() * 2 <= target.len() {
             return;
         }
+        if !turn.services.begin_move(self.partition, layout) {
+            return;
+        }
+        let Some(raft) = &mut self.raft else { return };
         let joining: BTreeSet<_> = target.difference(&voters).copied().collect();
         let result = if behind.is_empty() {
             raft.change_membership(ready, BTreeSet::new())
@@ -105,7 +110,7 @@ impl Replica {
             return false;
         };
         let layout = &context.config.layout;
-        let wanted = layout.replicas(self.partition, layout.region);
+        let wanted = layout.members(self.partition);
         // See `update_membership`.
         if wanted.is_empty() {
             return false;
@@ -113,34 +118,11 @@ impl Replica {
         let wanted = wanted.iter().copied();
         let members = raft.membership();
         let voters = members.voters.iter().map(|replica| node_of(*replica));
+        // Until the new members are committed, the old ones may be needed to elect a leader.
         members.is_joint()
+            || raft.membership_index() > raft.commit_index()
             || !members.learners.is_empty()
             || wanted.collect::<BTreeSet<_>>() != voters.collect::<BTreeSet<_>>()
-    }
-
-    /// Transfers leadership to the replica that the layout names first. So leaders are spread over the nodes.
-    pub(super) fn transfer_to_preferred_leader(&mut self, turn: &mut Turn<'_>) {
-        let layout = &turn.context.config.layout;
-        let first = layout.replicas(self.partition, layout.region).first();
-        let Some(raft) = self.raft.as_mut().filter(|raft| raft.is_leader()) else {
-            return;
-        };
-        let Some((&node, neighbour)) =
-            first.and_then(|node| Some((node, turn.context.neighbours.get(node)?)))
-        else {
-            return;
-        };
-        let is_stable =
-            neighbour.may_lead && turn.present.time.since(neighbour.stable_since) > STABLE_AFTER;
-        // The next leader would first have to find out that data is missing.
-        if !is_stable || self.readiness.is_new() || !turn.services.may_transfer() {
-            return;
-        }
-        // The preferred leader may have lost its leadership because it hangs. Then it has not answered this one.
-        let id = replica_id(node, neighbour.disk);
-        if has_caught_up(raft, id) && raft.transfer_leadership(Some(id)).is_ok() {
-            turn.services.count_transfer();
-        }
     }
 
     /// If the group has lost its quorum for good, because too many nodes have another disk than before: the replicas that are left.
@@ -202,7 +184,7 @@ impl Replica {
             payload: Payload::Membership(Membership::of([me])),
         };
         let coverage = &self.applied.state.coverage;
-        let origin = coverage.new_origin(config.layout.region, turn.present.wall);
+        let origin = coverage.new_origin(config.layout.group(self.partition), turn.present.wall);
         let new_incarnation = Entry {
             term,
             payload: Payload::Command(encode(&Command::StartIncarnation { origin })),
@@ -274,7 +256,7 @@ impl Replica {
             .leaving
             .follow(turn.present.time, layout, self.partition)
         {
-            for &node in layout.replicas(self.partition, layout.region) {
+            for &node in layout.members(self.partition) {
                 let message = Message::IsMember {
                     partition: self.partition,
                     disk: turn.context.config.disk,

@@ -2,9 +2,11 @@
 
 mod disk_order;
 mod evaluations;
+mod leadership;
 mod leaving;
 mod level;
 mod log_compaction;
+mod log_marks;
 mod members;
 mod queries;
 mod readiness;
@@ -27,20 +29,23 @@ use crate::node::applier::{Applied, StoreOp, encode};
 use crate::node::context::{Context, Neighbour};
 use crate::node::event::{Output, Report};
 use crate::node::layout::{node_of, replica_id};
+use crate::node::pace::Pace;
 use crate::node::pending::Pending;
 use crate::node::query::Query;
 use crate::node::services::Turn;
 use crate::replicate::Replicator;
-use crate::request::{Consistency, Operation, Outcome, Refusal, Unavailable, Written};
+use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, Written};
 use crate::state::{Command, Rules, State};
 use crate::{KeyspaceKind, NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use disk_order::{AfterSync, DiskOrder};
 use evaluations::Evaluations;
+use leadership::Handover;
 #[cfg(test)]
 pub(super) use leaving::DELETE_AFTER;
 use leaving::Leaving;
 use log_compaction::LogCompaction;
+use log_marks::LogMarks;
 use queries::{Queries, QueryPurpose};
 use readiness::{Admission, Readiness};
 use reads::Reads;
@@ -81,6 +86,8 @@ pub(super) struct Replica {
     recovered: LogIndex,
     disk: DiskOrder,
     log_compaction: LogCompaction,
+    log_marks: LogMarks,
+    handover: Handover,
     snapshot_fetch: Option<SnapshotFetch>,
     /// Exists while this replica leads.
     replicator: Option<Replicator>,
@@ -114,6 +121,8 @@ impl Replica {
             recovered: saved.as_ref().map_or(0, last_index),
             disk: DiskOrder::new(partition),
             log_compaction: LogCompaction::default(),
+            log_marks: LogMarks::default(),
+            handover: Handover::default(),
             snapshot_fetch: None,
             replicator: None,
             region_leaders: BTreeMap::new(),
@@ -141,11 +150,19 @@ impl Replica {
 
     fn raft_config(&self, context: &Context) -> Config {
         let PartitionId { keyspace, index } = self.partition;
+        let usual = &context.config.consensus;
+        let pace = Pace::of(&context.config.layout, self.partition);
+        // The partitions of a strong keyspace share the links, on which their heartbeats wait behind their entries.
+        let (_, count) = self.partition.range(context.config.layout.partitions);
+        let share = usual.max_in_flight_bytes / u64::from(count.min(pace.sharing_max));
         Config {
+            max_in_flight_bytes: share,
+            election_ticks: usual.election_ticks * pace.election_factor,
+            max_message_bytes: usual.max_message_bytes.min(pace.entry_bytes_full as u64),
             // With one seed for all partitions, one node would win all elections.
             seed: u64::from(keyspace.0) << 16 | u64::from(index),
             now: context.ticks,
-            ..context.config.consensus.clone()
+            ..usual.clone()
         }
     }
 
@@ -155,8 +172,7 @@ impl Replica {
         match Raft::new(me, self.raft_config(turn.context), saved) {
             Ok(mut raft) => {
                 // Another leader would hand over to the preferred one soon, which delays the changes for other regions.
-                let replicas = config.layout.replicas(self.partition, config.layout.region);
-                if replicas.first() == Some(&config.layout.me) {
+                if config.layout.members(self.partition).first() == Some(&config.layout.me) {
                     raft.campaign_early();
                 }
                 self.raft = Some(raft);
@@ -172,6 +188,8 @@ impl Replica {
 
     /// Bootstraps the Raft group once every node of the region has answered that it never had the partition. If one has it,
     /// this replica joins the existing group. Returns whether it did either.
+    ///
+    /// For a strong partition, every node of the cluster must answer: the keyspace may have been in other regions before.
     pub(super) fn bootstrap(&mut self, turn: &mut Turn<'_>) -> bool {
         let has_begun = |raft: &Raft| raft.term() > 0 || raft.last().index > 0;
         let layout = &turn.context.config.layout;
@@ -193,8 +211,8 @@ impl Replica {
             return false;
         }
         let mut voters = vec![replica_id(layout.me, turn.context.config.disk)];
-        let replicas = layout.replicas(self.partition, layout.region);
-        for node in layout.neighbours() {
+        let replicas = layout.members(self.partition);
+        for node in layout.peers(self.partition.keyspace) {
             let Some(neighbour) = turn.context.neighbours.get(&node) else {
                 return false;
             };
@@ -232,7 +250,7 @@ impl Replica {
             let neighbour = context.neighbours.get(&node)?;
             Some(neighbour.initialized.get(&self.partition).copied())
         };
-        let answers: Option<Vec<_>> = layout.neighbours().map(answer).collect();
+        let answers: Option<Vec<_>> = layout.peers(self.partition.keyspace).map(answer).collect();
         let is_lost_here = context.config.lost.contains(&self.partition);
         self.is_uninitialized
             && layout.is_own(self.partition)
@@ -330,23 +348,13 @@ impl Replica {
         if let Some(raft) = &mut self.raft {
             raft.on_disconnected(peer);
         }
+        if let Some(fetch) = &mut self.snapshot_fetch {
+            fetch.on_disconnected(node_of(peer));
+        }
     }
 
     pub(super) fn has_unanswered_requests(&self) -> bool {
         self.writes.are_unanswered() || !self.reads.is_empty() || self.evaluations.are_open()
-    }
-
-    /// Whether this replica leads and another one could take over.
-    pub(super) fn has_successor(&self) -> bool {
-        let raft = self.raft.as_ref().filter(|raft| raft.is_leader());
-        raft.is_some_and(|raft| raft.followers().next().is_some())
-    }
-
-    pub(super) fn transfer_leadership(&mut self) {
-        if let Some(raft) = &mut self.raft {
-            // This fails if there is no other voter.
-            _ = raft.transfer_leadership(None);
-        }
     }
 
     pub(super) fn on_raft_message(
@@ -422,7 +430,7 @@ impl Replica {
     }
 
     /// Queues a write, or starts a linearizable read. Returns the request if this replica does not lead.
-    fn execute(&mut self, pending: Pending, turn: &mut Turn<'_>) -> Option<Pending> {
+    fn execute(&mut self, mut pending: Pending, turn: &mut Turn<'_>) -> Option<Pending> {
         let Some(raft) = self.raft.as_mut().filter(|raft| raft.is_leader()) else {
             return Some(pending);
         };
@@ -437,6 +445,12 @@ impl Replica {
             return None;
         }
         if pending.is_write() {
+            let layout = &turn.context.config.layout;
+            // The clocks of the client's region may be behind.
+            if layout.is_strong(self.partition.keyspace) {
+                let window = u64::try_from(layout.limits.operation_window.as_micros()).unwrap_or(0);
+                pending.remember_until(Wall(turn.present.wall.0.saturating_add(window)));
+            }
             self.writes.push(pending);
             return None;
         }
@@ -464,6 +478,18 @@ impl Replica {
             .send(QueryPurpose::Client(pending), query, turn);
     }
 
+    /// Whether this replica can answer an `eventual` read without its leader.
+    pub(super) fn can_answer(&self, request: &Request, context: &Context) -> bool {
+        let session = &request.session.0;
+        let has_seen_all = if context.config.layout.is_strong(self.partition.keyspace) {
+            let seen = session.get(&RegionId::ALL);
+            seen.is_none_or(|seen| seen.timestamp <= self.applied.state.closed_timestamp)
+        } else {
+            session.is_empty()
+        };
+        has_seen_all && self.can_serve_reads(context) && !self.is_replaying(context)
+    }
+
     /// Whether this replica can answer `eventual` reads. One on a new disk becomes a voter when it has the log, and can answer when
     /// it has applied it, too.
     pub(super) fn can_serve_reads(&self, context: &Context) -> bool {
@@ -481,7 +507,7 @@ impl Replica {
 
     /// Whether this replica may show older data than before its node started. Without a leader it cannot catch up, and old data is
     /// better than none.
-    pub(super) fn is_replaying(&self, context: &Context) -> bool {
+    fn is_replaying(&self, context: &Context) -> bool {
         let last = self
             .raft
             .as_ref()
@@ -550,10 +576,17 @@ impl Replica {
         self.raft.as_ref().map_or(0, bytes)
     }
 
-    /// Whether this leader has proposed writes that are not committed yet.
-    pub(super) fn has_uncommitted_writes(&self) -> bool {
-        let leading = self.raft.as_ref().filter(|raft| raft.is_leader());
-        leading.is_some_and(|raft| self.writes.are_uncommitted(raft))
+    /// Whether this leader has proposed writes that the next [round](crate::node::write_rounds) waits for.
+    pub(super) fn is_in_round(&self, context: &Context) -> bool {
+        let Some(raft) = self.raft.as_ref().filter(|raft| raft.is_leader()) else {
+            return false;
+        };
+        let done = if context.config.layout.is_strong(self.partition.keyspace) {
+            raft.durable_index()
+        } else {
+            raft.commit_index()
+        };
+        self.writes.are_proposed_after(done, raft.term())
     }
 
     /// Whether writes of clients may still be applied here, or were perhaps applied under an earlier leader.
@@ -588,8 +621,8 @@ impl Replica {
         let (Some(rules), Some(raft)) = (rules, &mut self.raft) else {
             return false;
         };
-        let clock = || turn.timestamp();
-        self.writes.propose(raft, rules, clock)
+        let pace = Pace::of(&turn.context.config.layout, self.partition);
+        self.writes.propose(raft, rules, pace, || turn.timestamp())
     }
 
     /// If this replica no longer leads: takes back the requests that had no effect, for another leader.
@@ -715,9 +748,12 @@ impl Replica {
     fn compact_log(&mut self, turn: &mut Turn<'_>) {
         let Some(raft) = &self.raft else { return };
         let applied = self.applied.state.last_applied.index;
-        let end = self
-            .log_compaction
-            .end(turn.present.time, raft, applied, turn.context);
+        let end = self.log_compaction.end(
+            turn.present.time,
+            (self.partition.keyspace, raft),
+            applied,
+            turn.context,
+        );
         if let Some(end) = end.filter(|_| !self.disk.is_compacting()) {
             self.disk
                 .sync_store(AfterSync::CompactLog(end), turn.services);
@@ -737,6 +773,9 @@ impl Replica {
             turn.services.settled.partitions.insert(self.partition);
         }
         self.raise_level(turn.context);
+        if let Some(raft) = &self.raft {
+            self.log_marks.follow(turn.present.time, raft.last().index);
+        }
         self.update_membership(turn);
         self.transfer_to_preferred_leader(turn);
         self.recover_without_quorum(turn);

@@ -9,8 +9,6 @@ use crate::{Duration, PartitionId, Time};
 const MISSING_MAX: Duration = Duration::from_secs(2);
 /// A node that has run for so many ticks has heard from the other regions, if they can be reached.
 const STARTING_TICKS: u64 = 100;
-/// A node that has run for so many ticks uses the clocks of its region, even if it has heard from no other region.
-const CLOCK_UNKNOWN_TICKS: u64 = 30;
 
 /// See the module.
 #[derive(Debug)]
@@ -87,8 +85,7 @@ impl Readiness {
         };
         // If the clocks here are wrong, the other regions would get the writes late.
         let mut regions = replicator.regions();
-        let may_learn_time = context.ticks < CLOCK_UNKNOWN_TICKS
-            && !context.clock.is_confirmed()
+        let may_learn_time = context.awaits_time()
             && regions.any(|region| replicator.may_be_reachable(now, *region));
         self.completeness = if may_learn_time && found == Completeness::Complete {
             Completeness::Unknown

@@ -46,9 +46,14 @@ impl Replica {
         else {
             return;
         };
+        // With clocks that are far ahead, it would end all locks, and collect them.
+        if layout.is_strong(self.partition.keyspace) && context.awaits_time() {
+            return;
+        }
         // The first write needs an origin, so this must be in the log before it.
         let state = &self.applied.state;
-        let origin = state.coverage.new_origin(layout.region, present.wall);
+        let group = layout.group(self.partition);
+        let origin = state.coverage.new_origin(group, present.wall);
         let command = Command::StartIncarnation { origin };
         if state.origin.is_none() && raft.propose(encode(&command)).is_err() {
             return;
@@ -57,9 +62,9 @@ impl Replica {
         let others = regions.flat_map(BTreeMap::keys).copied();
         let replicator = Replicator::new(
             present.time,
-            layout.region,
+            group,
             raft.term(),
-            others.filter(|region| *region != layout.region),
+            others.filter(|region| *region != group),
             rules,
             context.config.regions.clone(),
         );
@@ -76,6 +81,11 @@ impl Replica {
             self.readiness.begin_anew();
         }
         self.replicator = None;
+        // A keyspace that was dropped may have come back.
+        let config = self.raft_config(context);
+        if let Some(raft) = &mut self.raft {
+            raft.reconfigure(config);
+        }
     }
 
     fn update_readiness(&mut self, now: Time, context: &Context) {
@@ -328,7 +338,7 @@ impl Replica {
     fn give_up_waiting(&self, mut pending: Pending, turn: &mut Turn<'_>) {
         let own = turn.context.config.layout.region;
         let seen = pending.request.session.0.iter();
-        let others = seen.filter(|(region, _)| **region != own);
+        let others = seen.filter(|(region, _)| ![own, RegionId::ALL].contains(region));
         let latest = others.max_by_key(|(_, seen)| seen.timestamp);
         let is_reachable = |region: &RegionId| {
             let replicator = self.replicator.as_ref();

@@ -6,9 +6,6 @@ use sterna_consensus::{LogIndex, LogStart};
 use crate::node::applier::SnapshotItem;
 use crate::{Duration, NodeId, Time};
 
-/// If a part does not arrive for this long, the replica starts again.
-const PART_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// See the module.
 #[derive(Debug)]
 pub(super) struct SnapshotFetch {
@@ -28,6 +25,8 @@ enum Step {
     Ready,
     /// The part was requested then.
     Requested(Time),
+    /// The connection has closed before the part arrived.
+    Lost,
     /// The previous part is being written.
     Writing,
     /// The last part has arrived, and the whole snapshot is being synced.
@@ -72,9 +71,26 @@ impl SnapshotFetch {
         }
     }
 
+    /// The node that sends the parts.
+    pub(super) fn sender(&self) -> NodeId {
+        self.from
+    }
+
+    /// Whether a part was requested, and has not arrived.
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self.step, Step::Requested(_))
+    }
+
+    pub(super) fn on_disconnected(&mut self, node: NodeId) {
+        if node == self.from && self.is_waiting() {
+            self.step = Step::Lost;
+        }
+    }
+
     /// Whether a part is late: its sender may have restarted, or be gone.
-    pub(super) fn has_stopped(&self, now: Time) -> bool {
-        matches!(self.step, Step::Requested(at) if now.since(at) > PART_TIMEOUT)
+    pub(super) fn has_stopped(&self, now: Time, timeout: Duration) -> bool {
+        self.step == Step::Lost
+            || matches!(self.step, Step::Requested(at) if now.since(at) > timeout)
     }
 
     /// Returns the part to request next, and the node that sends it, unless something else comes first.
@@ -89,7 +105,7 @@ impl SnapshotFetch {
     /// Whether a part is the one that was requested. Then it has to be written.
     pub(super) fn accept(&mut self, arrived: &SnapshotPart) -> bool {
         let is_same_snapshot = arrived.part == 0 || self.applied == arrived.applied;
-        let is_next = matches!(self.step, Step::Requested(_))
+        let is_next = self.is_waiting()
             && (self.from, self.part) == (arrived.from, arrived.part)
             && is_same_snapshot;
         if is_next {

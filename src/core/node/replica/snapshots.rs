@@ -6,13 +6,23 @@ use crate::NodeId;
 use crate::node::applier::{SnapshotItem, StoreOp};
 use crate::node::event::{Output, Report};
 use crate::node::message::Message;
+use crate::node::pace::Pace;
 use crate::node::services::Turn;
 
 use super::Replica;
 use super::disk_order::AfterSync;
 use super::snapshot_fetch::{SnapshotFetch, SnapshotPart};
 
+/// The most parts that a node requests from other regions at the same time. More would be late on a slow link.
+const FAR_PARTS_MAX: usize = 2;
+
 impl Replica {
+    /// The node from which this replica awaits a part.
+    pub(in crate::node) fn awaited_sender(&self) -> Option<NodeId> {
+        let fetch = self.snapshot_fetch.as_ref()?;
+        fetch.is_waiting().then(|| fetch.sender())
+    }
+
     /// Deletes this replica's state, and fetches that of another.
     pub(super) fn fetch_snapshot(&mut self, from: NodeId, turn: &mut Turn<'_>) {
         let Some(raft) = &mut self.raft else { return };
@@ -37,12 +47,16 @@ impl Replica {
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
-        if fetch.has_stopped(turn.present.time) {
+        let pace = Pace::of(&turn.context.config.layout, self.partition);
+        let is_far = !turn.context.config.layout.is_near(fetch.sender());
+        if fetch.has_stopped(turn.present.time, pace.part_timeout) {
             fetch.restart(leader);
             self.clear(None, turn);
         } else if turn.services.may_copy(turn.present.time)
+            && (!is_far || turn.services.far_parts < FAR_PARTS_MAX)
             && let Some((from, part)) = fetch.request(turn.present.time)
         {
+            turn.services.far_parts += usize::from(is_far);
             let partition = self.partition;
             let request = Message::FetchSnapshot { partition, part };
             turn.send(from, request);
@@ -81,6 +95,9 @@ impl Replica {
         };
         if !fetch.accept(&part) {
             return;
+        }
+        if !turn.context.config.layout.is_near(part.from) {
+            turn.services.far_parts = turn.services.far_parts.saturating_sub(1);
         }
         let sizes = part
             .items

@@ -6,6 +6,7 @@ use sterna_consensus::{LogIndex, Position, Raft, Term};
 
 use crate::node::applier::encode;
 use crate::node::event::Output;
+use crate::node::pace::Pace;
 use crate::node::pending::Pending;
 use crate::request::{Denied, Written};
 use crate::state::{Command, Reply, Rules};
@@ -13,8 +14,6 @@ use crate::{Time, Timestamp};
 
 /// The most writes in one log entry.
 const BATCH_MAX: usize = 512;
-/// A log entry of this size gets no further writes.
-const BATCH_BYTES_FULL: usize = 1 << 20;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -52,10 +51,10 @@ impl Writes {
         self.are_queued() || self.proposed.values().flatten().any(Option::is_some)
     }
 
-    /// Whether this leader has proposed writes that are not committed yet.
-    pub(super) fn are_uncommitted(&self, raft: &Raft) -> bool {
-        let mut uncommitted = self.proposed.range((raft.commit_index() + 1, 0)..);
-        uncommitted.any(|((_, term), _)| *term == raft.term())
+    /// Whether writes of this term are in the log after an entry.
+    pub(super) fn are_proposed_after(&self, index: LogIndex, term: Term) -> bool {
+        let mut later = self.proposed.range((index + 1, 0)..);
+        later.any(|((_, own), _)| *own == term)
     }
 
     /// Proposes the queued writes. Returns whether there were any.
@@ -63,22 +62,24 @@ impl Writes {
         &mut self,
         raft: &mut Raft,
         rules: Rules,
+        pace: &Pace,
         mut clock: impl FnMut() -> Timestamp,
     ) -> bool {
         let mut has_proposed = false;
         while !self.queue.is_empty() {
             let mut bytes = 0;
             let fits = |pending: &&Pending| {
-                let fits = bytes < BATCH_BYTES_FULL;
+                let fits = bytes < pace.entry_bytes_full;
                 bytes += pending.size();
                 fits
             };
             let count = self.queue.iter().take(BATCH_MAX).take_while(fits).count();
             let batch = self.queue.iter().take(count);
+            let clock = clock();
             let command = Command::Write {
-                clock: clock(),
+                clock,
                 rules,
-                writes: batch.filter_map(Pending::write).collect(),
+                writes: batch.filter_map(|it| it.write(clock)).collect(),
             };
             // If this fails, nothing was appended, and the writes can be proposed again.
             let Ok(Position { term, index }) = raft.propose(encode(&command)) else {

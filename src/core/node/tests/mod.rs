@@ -13,6 +13,7 @@ mod regions;
 mod requests;
 mod snapshots;
 mod stops;
+mod strong;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -63,7 +64,7 @@ struct Machine {
     works_aside: bool,
 }
 
-/// Nodes with disks and a network. Everything takes no time, or never happens.
+/// Nodes with disks and a network. Everything takes no time, or never happens, unless a test delays it.
 struct Cluster {
     now: u64,
     layout: Layout,
@@ -73,6 +74,9 @@ struct Cluster {
     /// Messages that are put into `held` instead of being delivered.
     is_held: fn(&Message) -> bool,
     held: VecDeque<(NodeId, NodeId, Message)>,
+    /// The time that messages take between regions, in microseconds, and those that are under way, with their arrival.
+    delay: u64,
+    delayed: VecDeque<(u64, NodeId, NodeId, Message)>,
     last_request: u64,
     /// The time until a request's deadline, in microseconds.
     timeout: u64,
@@ -142,6 +146,7 @@ impl Cluster {
                 parts_max: 10,
                 requests_max: 100,
                 max_offset: Duration::from_millis(500),
+                operation_window: Duration::from_mins(10),
                 copy_bytes_per_second: 1 << 30,
             },
         };
@@ -153,6 +158,8 @@ impl Cluster {
             cuts: BTreeSet::new(),
             is_held: |_| false,
             held: VecDeque::new(),
+            delay: 0,
+            delayed: VecDeque::new(),
             last_request: 0,
             timeout: 60 * SECOND,
             consistency: None,
@@ -170,6 +177,11 @@ impl Cluster {
     }
 
     fn start_on(&mut self, id: NodeId, disk: DiskId, store: Memory) {
+        self.start_with_skew(id, (disk, store), 0);
+    }
+
+    /// Starts a node whose clock is wrong by so many microseconds.
+    fn start_with_skew(&mut self, id: NodeId, (disk, store): (DiskId, Memory), skew: i64) {
         let config = NodeConfig {
             layout: Layout {
                 me: id,
@@ -180,13 +192,14 @@ impl Cluster {
             consensus: Config::default(),
             regions: Settings::default(),
             log_entries_max: LOG_ENTRIES_MAX,
+            log_bytes_max: LOG_BYTES_MAX,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
             lost: self.lost.clone(),
             recovers_without_quorum: self.recovers_without_quorum,
         };
         let present = Present {
             time: Time(self.now),
-            wall: Wall(self.now),
+            wall: Wall(self.now.saturating_add_signed(skew)),
         };
         let (node, applier) = Node::open(present, config, &store).unwrap();
         let machine = Machine {
@@ -194,7 +207,7 @@ impl Cluster {
             applier,
             store,
             disk,
-            skew: 0,
+            skew,
             is_hung: false,
             unsynced: Vec::new(),
             unapplied: None,
@@ -209,6 +222,7 @@ impl Cluster {
     fn stop(&mut self, id: NodeId) -> (DiskId, Memory) {
         let machine = self.machines.remove(&id).expect("a node");
         self.sent.retain(|(from, to, _)| *from != id && *to != id);
+        self.delayed.retain(|(_, from, ..)| *from != id);
         let others: Vec<NodeId> = self.machines.keys().copied().collect();
         for other in others {
             self.input(other, Input::Disconnected(id));
@@ -239,7 +253,10 @@ impl Cluster {
 
     fn leader(&self) -> Option<NodeId> {
         let partition = self.partition();
-        let leads = |machine: &Machine| machine.node.replicas[&partition].is_leader();
+        let leads = |machine: &Machine| {
+            let replica = machine.node.replicas.get(&partition);
+            replica.is_some_and(Replica::is_leader)
+        };
         let leaders = self.machines.iter().filter(|(_, machine)| leads(machine));
         leaders
             .max_by_key(|(_, machine)| {
@@ -263,6 +280,12 @@ impl Cluster {
         let machine = self.machines.get_mut(&id).expect("a node");
         for output in outputs {
             match output {
+                Output::Send(to, message)
+                    if self.delay > 0
+                        && self.layout.nodes.get(&id) != self.layout.nodes.get(&to) =>
+                {
+                    self.delayed.push_back((now + self.delay, id, to, message));
+                }
                 Output::Send(to, message) => self.sent.push_back((id, to, message)),
                 Output::WriteLog(partition, write) => {
                     machine.unsynced.push((partition, write.id));
@@ -282,7 +305,7 @@ impl Cluster {
                 }
                 Output::Evaluate(number, _, batch) => machine.batches.push_back((number, *batch)),
                 Output::Publish(publication) => self.published.push(publication),
-                Output::ReadSnapshot(partition, to, part) => {
+                Output::ReadSnapshot(partition, to, (part, _)) => {
                     next.extend(machine.read_snapshot(partition, to, part));
                 }
                 Output::Reply(request, outcome) => {
@@ -325,6 +348,10 @@ impl Cluster {
         let until = self.now + micros;
         while self.now < until {
             self.now += 10 * MILLISECOND;
+            let count = self.delayed.partition_point(|(at, ..)| *at <= self.now);
+            let arrived = self.delayed.drain(..count);
+            self.sent
+                .extend(arrived.map(|(_, from, to, message)| (from, to, message)));
             let ids: Vec<NodeId> = self.machines.keys().copied().collect();
             for id in ids {
                 self.input(id, Input::Tick);

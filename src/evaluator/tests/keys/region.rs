@@ -145,6 +145,7 @@ impl Region {
             is_space_low: false,
             key_bytes_max: 100,
             value_bytes_max: 2 << 20,
+            effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
         };
         self.batches += 1;
         let store = Counting(store, &self.reads);

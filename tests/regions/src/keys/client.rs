@@ -33,6 +33,7 @@ pub(super) fn batch(region: RegionId, time: KeyTime) -> Batch {
         is_space_low: false,
         key_bytes_max: 100,
         value_bytes_max: 100,
+        effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
     }
 }
 

@@ -1,0 +1,66 @@
+//! The times and sizes that depend on how far apart the members of a Raft group are.
+
+use crate::evaluation::EFFECTS_BYTES_MAX;
+use crate::node::layout::Layout;
+use crate::{Duration, Limits, PartitionId};
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// The election timeout, as a multiple of the configured one.
+    pub(super) election_factor: u64,
+    /// A log entry or a Raft message of this size gets no further writes or entries.
+    pub(super) entry_bytes_full: usize,
+    /// The Raft messages for one node travel together until they have this size. A heartbeat counts only when all of them have
+    /// arrived, and the network refuses what is longer than 20 MiB.
+    pub(super) frame_bytes_full: usize,
+    /// The limit of the bytes in flight to a follower is divided among the partitions of a keyspace, but among no more than these.
+    pub(super) sharing_max: u16,
+    /// The most bytes that a program may change.
+    pub(super) effects_bytes_max: usize,
+    /// The most programs in a batch.
+    pub(super) batch_max: usize,
+    /// The most batches of programs that are not answered yet.
+    pub(super) running_max: usize,
+    /// The size of a part of a snapshot. Each takes a round trip.
+    pub(super) part_bytes: usize,
+    /// If a part of a snapshot does not arrive for this long, the replica starts again.
+    pub(super) part_timeout: Duration,
+}
+
+impl Pace {
+    /// For a group in one region. Batches are small, so that one can be evaluated while the last is written.
+    const NEAR: Self = Self {
+        election_factor: 1,
+        entry_bytes_full: 1 << 20,
+        frame_bytes_full: 4 << 20,
+        sharing_max: 1,
+        effects_bytes_max: EFFECTS_BYTES_MAX,
+        batch_max: 16,
+        running_max: 64,
+        part_bytes: 1 << 20,
+        part_timeout: Duration::from_secs(2),
+    };
+
+    /// For a strong keyspace: links of 100 Mbit/s or more, with round trips below 400 ms. The times are not measured, because the
+    /// replicas would measure different ones.
+    const FAR: Self = Self {
+        election_factor: 2,
+        entry_bytes_full: 256 << 10,
+        frame_bytes_full: 256 << 10,
+        sharing_max: 16,
+        effects_bytes_max: Limits::STRONG_WRITE_BYTES_MAX,
+        batch_max: 256,
+        running_max: 512,
+        part_bytes: 4 << 20,
+        part_timeout: Duration::from_secs(10),
+    };
+
+    pub(super) fn of(layout: &Layout, partition: PartitionId) -> &'static Self {
+        if layout.is_strong(partition.keyspace) {
+            &Self::FAR
+        } else {
+            &Self::NEAR
+        }
+    }
+}

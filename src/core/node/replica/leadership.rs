@@ -1,0 +1,110 @@
+//! Which member of a Raft group leads: the first that the layout names. So leaders are spread over the nodes.
+//!
+//! For a strong partition the whole order counts: while its first region is away, the second one leads.
+
+use sterna_consensus::{Raft, ReplicaId};
+
+use crate::node::context::Context;
+use crate::node::layout::{node_of, replica_id};
+use crate::node::services::Turn;
+use crate::{Duration, NodeId, RegionId, Time};
+
+use super::Replica;
+
+/// A node must be up for this long before it is given leaderships. And the leader of a strong partition leads for this long before it
+/// hands over, so that clients do not wait for an election and a transfer in a row.
+const STABLE_AFTER: Duration = Duration::from_secs(3);
+/// A strong partition is handed to a region only so often without success. That region may reach the leader, but no majority.
+const RETRY_AFTER: Duration = Duration::from_mins(1);
+
+/// What the replica of a strong partition remembers about its leaderships.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    /// When it last did not lead.
+    followed_at: Time,
+    /// The regions to which it has handed over, and when, unless it has seen them lead.
+    failed: Vec<(RegionId, Time)>,
+}
+
+impl Replica {
+    /// Whether this replica leads and another one could take over.
+    pub(in crate::node) fn has_successor(&self, context: &Context) -> bool {
+        let mut followers = self.raft.iter().flat_map(Raft::followers);
+        followers.any(|(id, _)| {
+            let neighbour = context.neighbours.get(&node_of(id));
+            neighbour.is_some_and(|neighbour| neighbour.may_lead)
+        })
+    }
+
+    /// Hands over because this node is not fit to lead.
+    pub(in crate::node) fn transfer_leadership(&mut self, now: Time, context: &Context) {
+        let layout = &context.config.layout;
+        let is_strong = layout.is_strong(self.partition.keyspace);
+        let mut members = layout.members(self.partition).iter().filter(|_| is_strong);
+        let successor = members.find_map(|node| self.fit_to_lead(*node, now, context));
+        if let Some(raft) = &mut self.raft {
+            // This fails if there is no other voter.
+            _ = raft.transfer_leadership(successor);
+        }
+    }
+
+    /// Hands over if a replica that the layout prefers is fit.
+    pub(super) fn transfer_to_preferred_leader(&mut self, turn: &mut Turn<'_>) {
+        let (now, context, leader) = (turn.present.time, turn.context, self.leader());
+        let layout = &context.config.layout;
+        let region_of = |node: NodeId| layout.nodes.get(&node).copied();
+        // This node's own region may have failed, too.
+        let leading = leader.filter(|node| *node != layout.me).and_then(region_of);
+        let is_recent = |(region, at): &(RegionId, Time)| {
+            Some(*region) != leading && now.since(*at) < RETRY_AFTER
+        };
+        self.handover.failed.retain(is_recent);
+        if !self.is_leader() {
+            self.handover.followed_at = now;
+            return;
+        }
+        let is_strong = layout.is_strong(self.partition.keyspace);
+        let is_fresh = is_strong && now.since(self.handover.followed_at) < STABLE_AFTER;
+        // The next leader would first have to find out that data is missing.
+        if is_fresh || self.readiness.is_new() || !turn.services.may_transfer() {
+            return;
+        }
+        let is_stable = |node: &NodeId| {
+            let neighbour = context.neighbours.get(node);
+            neighbour.is_some_and(|neighbour| now.since(neighbour.stable_since) > STABLE_AFTER)
+                && self
+                    .handover
+                    .failed
+                    .iter()
+                    .all(|(failed, _)| Some(*failed) != region_of(*node))
+        };
+        let members = layout.members(self.partition).iter().copied();
+        let preferred = members.take(if is_strong { usize::MAX } else { 1 });
+        let mut preferred = preferred
+            .take_while(|node| *node != layout.me)
+            .filter(is_stable);
+        let successor = preferred.find_map(|node| self.fit_to_lead(node, now, context));
+        if let (Some(raft), Some(successor)) = (&mut self.raft, successor)
+            && raft.transfer_leadership(Some(successor)).is_ok()
+        {
+            turn.services.count_transfer();
+            if is_strong {
+                self.handover
+                    .failed
+                    .extend(region_of(node_of(successor)).zip(Some(now)));
+                self.handover.followed_at = now;
+            }
+        }
+    }
+
+    /// The replica on another node, if it could take over now.
+    fn fit_to_lead(&self, node: NodeId, now: Time, context: &Context) -> Option<ReplicaId> {
+        let neighbour = context.neighbours.get(&node)?;
+        let id = replica_id(node, neighbour.disk);
+        let is_voter = self.raft.as_ref()?.membership().voters.contains(&id);
+        // It may have lost its leadership because it hangs. Then it has not answered this leader.
+        let is_fit =
+            neighbour.may_lead && context.is_alive(node, now) && self.has_caught_up(id, context);
+        (is_voter && is_fit).then_some(id)
+    }
+}
