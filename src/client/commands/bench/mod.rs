@@ -199,6 +199,13 @@ impl BenchArgs {
     }
 
     async fn lag_plan(&self, client: &Client, status: &Status) -> Result<LagPlan, CommandError> {
+        let name = &self.target.keyspace;
+        let mut keyspaces = status.keyspaces.iter();
+        if keyspaces.any(|it| it.name == *name && it.strong && it.merge == "redis") {
+            return Err(CommandError::usage(format!(
+                "the strong keyspace `{name}` has no lag, because its leader answers the reads of all regions: leave --lag out"
+            )));
+        }
         let round_trips = match &self.rtt {
             Some(text) => parse_rtt(text)?,
             None => (client.links().await?.unwrap_or_default().into_iter())

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sterna_core::Duration;
-use sterna_placement::{NodeDescriptor, Topology};
+use sterna_placement::{MergePolicy, NodeDescriptor, Topology};
 
 use crate::bench::{Access, LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::workload::{Distribution, Mix, Spec};
@@ -15,7 +15,7 @@ use super::super::CommandError;
 use super::super::topology::read_topology;
 
 /// The experiments of `benches/experiments`, by name.
-pub(super) const BUILT_IN: [(&str, &str); 9] = [
+pub(super) const BUILT_IN: [(&str, &str); 10] = [
     ("steady", include_str!("experiments/steady.toml")),
     ("region-cut", include_str!("experiments/region-cut.toml")),
     ("packet-loss", include_str!("experiments/packet-loss.toml")),
@@ -25,6 +25,7 @@ pub(super) const BUILT_IN: [(&str, &str); 9] = [
     ("hot-key", include_str!("experiments/hot-key.toml")),
     ("saturation", include_str!("experiments/saturation.toml")),
     ("churn", include_str!("experiments/churn.toml")),
+    ("strong", include_str!("experiments/strong.toml")),
 ];
 
 /// The topologies that an experiment can name.
@@ -36,6 +37,9 @@ const TOPOLOGIES: [(&str, &str); 3] = [
 
 /// The time that a node has for a request.
 const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The keyspace of a load that names none.
+pub(super) const DEFAULT_KEYSPACE: &str = "default";
 
 /// The workload of Redis clients.
 const CHURN: &str = "redis-churn";
@@ -86,6 +90,8 @@ struct Load {
     /// All, if none is named.
     #[serde(default)]
     regions: Vec<String>,
+    /// Only for HTTP clients.
+    keyspace: Option<String>,
     /// See [`mix`].
     workload: String,
     #[serde(default = "hundred_thousand")]
@@ -119,9 +125,9 @@ pub(super) enum Action {
     Heal(Vec<String>),
     /// Change the link between two regions. The rest is as in `POST /v1/dev/links`.
     Link(BTreeMap<String, Value>),
-    /// Kill the process of a node.
+    /// Kill the process of a node, or those of a region.
     Kill(String),
-    /// Start it again.
+    /// Start them again.
     Start(String),
 }
 
@@ -214,6 +220,41 @@ fn endpoints(topology: &Topology, protocol: Protocol) -> Result<Vec<RegionNodes>
     regions.collect()
 }
 
+/// The node with this name, or else the nodes of the region with it.
+pub(super) fn nodes_named(topology: &Topology, name: &str) -> Result<Vec<String>, CommandError> {
+    if topology.node_named(name).is_some() {
+        return Ok(vec![name.to_owned()]);
+    }
+    let mut regions = topology.regions.iter();
+    let region = regions.find(|region| region.name == name).ok_or_else(|| {
+        CommandError::usage(format!(
+            "the topology has no node and no region `{name}`: correct the event"
+        ))
+    })?;
+    Ok(region.nodes.iter().map(|node| node.name.clone()).collect())
+}
+
+impl Load {
+    /// Checks its keyspace, and returns whether it has a replication lag to measure.
+    fn check_keyspace(&self, topology: &Topology) -> Result<bool, CommandError> {
+        let Some(name) = &self.keyspace else {
+            return Ok(true);
+        };
+        if self.workload == CHURN {
+            return Err(CommandError::usage(format!(
+                "{CHURN} uses the first keyspace for Redis clients: leave `keyspace` out"
+            )));
+        }
+        let keyspace = topology.keyspace_named(name).ok_or_else(|| {
+            CommandError::usage(format!(
+                "the topology has no keyspace `{name}`: correct the load"
+            ))
+        })?;
+        // Values of Redis clients have no timestamp by which a watcher could know them.
+        Ok(!keyspace.is_strong && keyspace.merge != MergePolicy::Redis)
+    }
+}
+
 impl Experiment {
     /// Finds an experiment by its name, or reads a file. Returns its name, too.
     pub(super) fn load(name: &str) -> Result<(String, Self), CommandError> {
@@ -275,14 +316,21 @@ impl Experiment {
                 Some(name) => name.parse().map_err(CommandError::usage)?,
                 None => distribution,
             };
-            let has_lag = protocol == Protocol::Http && mix != Mix::Read && nodes.len() > 1;
+            let has_lag = load.check_keyspace(topology)?
+                && protocol == Protocol::Http
+                && mix != Mix::Read
+                && nodes.len() > 1;
             let rise = load.rate_end.zip(load.rate);
             let seconds = (self.warmup_s + self.duration_s) as f64;
             Ok(Plan {
                 access: Access::default(),
                 protocol,
                 regions: nodes.iter().filter(is_chosen).cloned().collect(),
-                keyspace: "default".to_owned(),
+                keyspace: load
+                    .keyspace
+                    .as_deref()
+                    .unwrap_or(DEFAULT_KEYSPACE)
+                    .to_owned(),
                 key_prefix: "lab-".to_owned(),
                 consistency: None,
                 timeout: TIMEOUT,
@@ -335,11 +383,28 @@ mod tests {
                         let (Action::Kill(node) | Action::Start(node)) = &event.action else {
                             panic!("{name}: {}", event.action);
                         };
-                        assert!(topology.node_named(node).is_some(), "{name}");
+                        assert!(nodes_named(&topology, node).is_ok(), "{name}");
                     }
                 }
             }
         }
+    }
+
+    #[test]
+    fn loads_name_keyspaces_and_events_name_regions() {
+        let (_, mut experiment) = Experiment::load("strong").unwrap();
+        let topology = Topology::parse("local", &experiment.topology_text().unwrap()).unwrap();
+        let plans = experiment.plans(&topology, &BTreeMap::new()).unwrap();
+        let found = plans
+            .iter()
+            .map(|plan| (&*plan.keyspace, plan.lag.is_some()));
+        assert!(found.eq([("default", true), ("strong", false)]));
+        experiment.load[1].keyspace = Some("nothing".to_owned());
+        assert!(experiment.plans(&topology, &BTreeMap::new()).is_err());
+
+        assert_eq!(nodes_named(&topology, "eu-west").unwrap().len(), 3);
+        assert_eq!(nodes_named(&topology, "eu-west-2").unwrap(), ["eu-west-2"]);
+        assert!(nodes_named(&topology, "mars").is_err());
     }
 
     #[test]

@@ -30,7 +30,7 @@ use super::table::write;
 use super::{CommandError, Exit};
 
 pub use experiment::Rate;
-use experiment::{Action, BUILT_IN, Experiment};
+use experiment::{Action, BUILT_IN, DEFAULT_KEYSPACE, Experiment, nodes_named};
 pub use page::{PLOT_SCRIPT, PLOT_STYLE};
 use processes::Processes;
 use result::{EventPoint, FORMAT, Machine, Results};
@@ -269,10 +269,13 @@ async fn run(
         trends: Vec::new(),
         machine,
     };
-    for (plan, report) in plans.iter().zip(reports) {
+    for (plan, mut report) in plans.iter().zip(reports) {
         let changes = report.lines.iter().filter(|line| line.kind != "read");
         let writes: u64 = changes.map(|line| line.ok).sum();
         results.written_bytes += writes * plan.workload.value_bytes as u64;
+        if plan.keyspace != DEFAULT_KEYSPACE {
+            add_keyspace_to_kinds(&mut report, &plan.keyspace);
+        }
         results.operations.extend(report.lines);
         results.series.extend(report.series);
         results.lags.extend(report.lags);
@@ -284,14 +287,33 @@ async fn run(
     Ok(results)
 }
 
+/// Turns `write` into `strong write`, so that the loads of two keyspaces can be told apart.
+fn add_keyspace_to_kinds(report: &mut Report, keyspace: &str) {
+    let lines = report.lines.iter_mut().map(|line| &mut line.kind);
+    let points = report.series.iter_mut().map(|point| &mut point.kind);
+    for kind in lines.chain(points) {
+        *kind = format!("{keyspace} {kind}");
+    }
+}
+
 async fn carry_out(
     action: &Action,
     processes: &mut Processes,
     client: &Client,
 ) -> Result<(), CommandError> {
     match action {
-        Action::Kill(node) => processes.kill(node),
-        Action::Start(node) => processes.start_node(node)?,
+        Action::Kill(name) => {
+            for node in nodes_named(&processes.topology, name)? {
+                processes.kill(&node);
+            }
+        }
+        Action::Start(name) => {
+            for node in nodes_named(&processes.topology, name)? {
+                if !processes.running.contains_key(&node) {
+                    processes.start_node(&node)?;
+                }
+            }
+        }
         Action::Cut(_) | Action::Heal(_) | Action::Link(_) => {
             let Some((a, b, change)) = action.link_change() else {
                 return Err(CommandError::usage(format!("{action}: name two regions")));

@@ -134,14 +134,19 @@ if (runs.some(run => run.trends.length)) {
     [runName(index) + trend.what, trend.early ?? "–", trend.late ?? "–", trend.is_level ? "yes" : "no"])));
 }
 
-section("Throughput", "Successful operations in each second.");
-plot(byName(regions, (run, region) => {
-  const seconds = new Map();
-  for (const point of run.series.filter(point => point.region === region)) {
-    seconds.set(point.second, (seconds.get(point.second) || 0) + point.ok);
-  }
-  return [...seconds].sort((a, b) => a[0] - b[0]);
-}), { unit: "/s", hasEvents: true });
+// A kind is `write`, or `strong write` for the keyspace `strong`.
+const keyspaceOf = kind => kind.includes(" ") ? kind.split(" ")[0] : "default";
+const keyspaces = unique(kinds.map(keyspaceOf));
+for (const keyspace of keyspaces) {
+  section(keyspaces.length > 1 ? `Throughput of keyspace ${keyspace}` : "Throughput", "Successful operations in each second.");
+  plot(byName(regions, (run, region) => {
+    const seconds = new Map();
+    for (const point of run.series.filter(point => point.region === region && keyspaceOf(point.kind) === keyspace)) {
+      seconds.set(point.second, (seconds.get(point.second) || 0) + point.ok);
+    }
+    return [...seconds].sort((a, b) => a[0] - b[0]);
+  }), { unit: "/s", hasEvents: true });
+}
 
 for (const kind of kinds) {
   for (const [quantile, words] of [["p50", "median"], ["p99", "99th percentile"]]) {
