@@ -19,7 +19,7 @@ ENVIRONMENT = {
 
 
 def names(kind):
-    """The frameworks that have a program of this kind, `test` or `kill`."""
+    """The frameworks that have a program of this kind: `test`, `kill` or `regions`."""
     return sorted(path.stem.removesuffix(f"_{kind}") for path in HERE.glob(f"*/*_{kind}.*"))
 
 
