@@ -77,6 +77,23 @@ tests:
               summary: Partitions of us have no leader.
               runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
 
+  - name: a strong partition without a leader is no fault of the region
+    interval: 1m
+    input_series:
+      - {series: 'sterna_partitions{instance="n1",job="sterna",region="us"}', values: 16x9}
+      - {series: 'sterna_available_partitions{instance="n1",job="sterna",region="us"}', values: 16x4 15x4}
+      - {series: 'sterna_unavailable_strong_partitions{instance="n1",job="sterna",region="us"}', values: 0x4 1x4}
+    alert_rule_test:
+      - {alertname: SternaPartitionWithoutLeader, eval_time: 6m}
+      - {alertname: SternaStrongKeyspaceUnavailable, eval_time: 5m}
+      - alertname: SternaStrongKeyspaceUnavailable
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {region: us, severity: critical}
+            exp_annotations:
+              summary: Nodes of us reach no leader of a strong keyspace.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-strong-keyspace-has-lost-its-majority
+
   - name: refused requests are no failures, unavailable ones are
     interval: 1m
     input_series:

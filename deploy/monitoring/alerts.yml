@@ -36,12 +36,24 @@ groups:
 
       - alert: SternaPartitionWithoutLeader
         # A node counts only the partitions that it stores, so one is enough. A node that is cut off from its region fires this, too.
-        expr: max by (region) (sterna_partitions - sterna_available_partitions) > 0
+        # Strong partitions have their own alert; earlier releases do not count them.
+        expr: >-
+          max by (region) (sterna_partitions - sterna_available_partitions - sterna_unavailable_strong_partitions
+          or sterna_partitions - sterna_available_partitions) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Partitions of {{ $labels.region }} have no leader."
           runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
+
+      - alert: SternaStrongKeyspaceUnavailable
+        # If only a region that is cut off fires this, the others go on.
+        expr: max by (region) (sterna_unavailable_strong_partitions) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes of {{ $labels.region }} reach no leader of a strong keyspace."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-strong-keyspace-has-lost-its-majority
 
       - alert: SternaRequestsFail
         expr: >-

@@ -264,6 +264,11 @@ impl Scrape {
                 view.with_leader,
             ),
             (
+                "sterna_unavailable_strong_partitions",
+                "Partitions of strong keyspaces on this node that have no leader.",
+                view.strong_unavailable,
+            ),
+            (
                 "sterna_raft_leaders",
                 "Partitions that this node leads.",
                 view.leading,
@@ -330,10 +335,10 @@ impl Scrape {
         for keyspace in &data.topology.keyspaces {
             let size = data.sizes.get(&keyspace.id).copied();
             let mut leaders = data.view.leaders.iter();
-            if size.is_none()
-                && leaders.any(|(it, leader)| it.keyspace == keyspace.id && *leader == data.node)
-            {
-                // It is not known yet, and 0 would look like a loss of keys.
+            let leads =
+                leaders.any(|(it, leader)| it.keyspace == keyspace.id && *leader == data.node);
+            if size.is_none() && (leads || keyspace.is_strong) {
+                // It is not known yet, or counted in another region, and 0 would look like a loss of keys.
                 continue;
             }
             let size = size.unwrap_or_default();
@@ -528,6 +533,23 @@ mod tests {
                 "# TYPE sterna_replication_lag_seconds gauge",
             ],
         );
+    }
+
+    #[test]
+    fn strong_partitions_are_counted_apart_and_have_a_size_only_at_their_leader() {
+        let view = View {
+            strong_unavailable: 1,
+            ..View::default()
+        };
+        let text = text(&view, &NodeStats::default());
+        check(
+            &text,
+            &[
+                "sterna_unavailable_strong_partitions 1",
+                "sterna_keys{keyspace=\"redis\"} 0",
+            ],
+        );
+        assert!(!text.contains("keyspace=\"strong\""), "{text}");
     }
 
     /// Series with equal labels made the whole page fail.

@@ -25,7 +25,8 @@ const PAUSE_MAX: Duration = Duration::from_mins(2);
 /// If a new estimate takes longer, the caller gets the last one.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// For each keyspace, the size of the partitions that a node leads. The sum over the nodes of a region is that of the keyspace.
+/// For each keyspace, the size of the partitions that a node leads. The sum over the nodes of a region is that of the keyspace; for
+/// a strong one, the sum over all nodes.
 pub type KeyspaceSizes = BTreeMap<KeyspaceId, Size>;
 
 /// The last estimate of a node.

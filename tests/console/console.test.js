@@ -55,6 +55,35 @@ describe("a development cluster", () => {
     await cluster.stop();
   });
 
+  scenario("regions race for a lock in a strong keyspace, which shows its leader and its costs", async () => {
+    await show(page, "Keyspaces");
+    await sees("us-east", page.locator(".facts div", { hasText: "Led from" }));
+    const moon = page.getByRole("group", { name: "Writes to strong" }).getByRole("row", { name: "moon" });
+    const cost = await until("a write has a cost", async () => /(\d+) ms/.exec(await moon.innerText())[1]);
+    assert.ok(Number(cost) >= 40, "two round trips");
+    await sees("Goes on, and loses nothing", moon);
+    await isAccessible();
+
+    await show(page, "Playground");
+    await press("Race for a lock");
+    const replies = () => page.locator(".log div div", { hasText: "NX" }).locator("pre:last-child").allInnerTexts();
+    await until("one region has the lock", async () => (await replies()).sort().join() === "(nil),(nil),OK");
+    await type("moon", "INCRBY stock 5", "(integer) 5");
+    await type("eu-west", "DECR stock", "(integer) 4");
+    for (const region of ["us-east", "eu-west", "moon"]) {
+      await type(region, "AUTH default x", "> AUTH default x");
+      await type(region, "EXISTS stock", "(integer) 0");
+    }
+    await openKey("strong", "stock");
+    await sees("4", copy("moon"));
+    await sees("All regions agree");
+    assert.doesNotMatch(await page.locator(".key").innerText(), /in \*/);
+    await press("Delete key");
+    await press("Delete");
+    await sees("This region does not have the key.", copy("moon"));
+    await show(page, "Overview");
+  });
+
   scenario("a key differs during a cut, and agrees after it", async () => {
     await sees("All is well");
     await isAccessible();

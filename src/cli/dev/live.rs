@@ -1,5 +1,6 @@
 //! The table that `sterna dev` prints again and again: one line for each region.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write};
 
 use sterna_client::commands::table;
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 use crate::cli::ServerError;
 use crate::http::NodeOrder;
 use crate::node::{Handle, RunningNode};
-use crate::placement::{Region, Topology};
+use crate::placement::{Keyspace, Region, Topology};
 
 use super::nodes::DevCluster;
 
@@ -93,7 +94,28 @@ fn draw(
         .map(|region| row(region, handles, interval));
     let mut text = Vec::new();
     table::write(&mut text, &headers, rows)?;
+    for keyspace in topology.keyspaces.iter().filter(|it| it.is_strong) {
+        let state = strong_state(keyspace, topology, handles);
+        writeln!(text, "keyspace {}: {state}", keyspace.name)?;
+    }
     Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+/// Where a strong keyspace is led. The table does not show it: nodes are ready without it, and it has no lag.
+fn strong_state(keyspace: &Keyspace, topology: &Topology, handles: &[Handle]) -> String {
+    let (mut led, mut regions) = (BTreeSet::new(), BTreeSet::new());
+    for handle in handles {
+        for (partition, leader) in &handle.view().leaders {
+            if partition.keyspace == keyspace.id && *leader == handle.node() {
+                led.insert(partition.index);
+                regions.extend(topology.region_of(*leader).map(|it| it.name.as_str()));
+            }
+        }
+    }
+    if led.len() < usize::from(keyspace.partition_count(topology.partitions)) {
+        return "waits for a leader, which needs a majority of its replicas".to_owned();
+    }
+    format!("led from {}", Vec::from_iter(regions).join(" and "))
 }
 
 /// The sum of the region's nodes; of latencies and lags the greatest.

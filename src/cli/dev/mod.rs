@@ -18,7 +18,7 @@ use crate::api::Connections;
 use crate::http::Playground;
 use crate::net::make_ca;
 use crate::node::{RunningNode, StartMode};
-use crate::placement::{Revision, Topology};
+use crate::placement::{MergePolicy, Revision, Topology};
 
 use super::ServerError;
 use super::cert::now;
@@ -212,6 +212,17 @@ fn greeting(topology: &Topology, data: &Path) -> String {
             option = "";
         }
     }
+    let mut keyspaces = topology.keyspaces.iter();
+    let strong = keyspaces.find(|it| it.is_strong && it.merge == MergePolicy::Redis);
+    let mut nodes = topology.nodes();
+    let address = nodes.find_map(|node| node.redis.as_ref()?.rsplit_once(':'));
+    if let Some((keyspace, (_, port))) = strong.zip(address) {
+        let (label, name) = ("a global lock", &keyspace.name);
+        let line = format!(
+            "\n  {label:<14} redis-cli -p {port} --user {name} --pass x --no-auth-warning SET lock me NX EX 30"
+        );
+        text += &line;
+    }
     text
 }
 
@@ -227,6 +238,13 @@ mod tests {
         assert_eq!(topology.regions.len(), 3);
         let error = read_or_default(Some(nowhere), nowhere).unwrap_err();
         assert!(error.to_string().contains("read no/such.toml"), "{error}");
+    }
+
+    #[test]
+    fn the_greeting_shows_how_to_use_the_strong_keyspace() {
+        let topology = Topology::parse(DEFAULT_TOPOLOGY.0, DEFAULT_TOPOLOGY.1).unwrap();
+        let text = greeting(&topology, Path::new("data"));
+        assert!(text.contains("--user strong --pass x"), "{text}");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::io::Write;
 use clap::Args;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use sterna_wire::json::{Regions, Replication, Status};
+use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
 
 use crate::http::{Client, Reply};
 
@@ -73,6 +73,9 @@ impl StatusArgs {
         for reason in &status.not_ready {
             writeln!(out, "not ready: {reason}")?;
         }
+        if let Some(text) = strong_warning(&status) {
+            writeln!(out, "warning: {text}")?;
+        }
         for warning in &status.warnings {
             writeln!(out, "warning: {warning}")?;
         }
@@ -105,10 +108,11 @@ impl StatusArgs {
             out,
             &["keyspace", "merge", ">replicas", "consistency", "regions"],
             status.keyspaces.iter().map(|keyspace| {
+                let strong = if keyspace.strong { "strong " } else { "" };
                 vec![
                     keyspace.name.clone(),
-                    keyspace.merge.clone(),
-                    format!("{} a region", keyspace.replication),
+                    format!("{strong}{}", keyspace.merge),
+                    replicas(keyspace, &status),
                     keyspace.consistency.clone(),
                     keyspace.regions.join(" "),
                 ]
@@ -116,6 +120,25 @@ impl StatusArgs {
         )?;
         Ok(Exit::success_if(status.ready))
     }
+}
+
+/// Only strong partitions can be unavailable on a node that is ready.
+fn strong_warning(status: &Status) -> Option<&'static str> {
+    let has_strong = status.keyspaces.iter().any(|keyspace| keyspace.strong);
+    (has_strong && status.ready && status.available < status.partitions).then_some(
+        "partitions of strong keyspaces are not available here: they need a majority of their replicas in all regions together",
+    )
+}
+
+fn replicas(keyspace: &KeyspaceEntry, status: &Status) -> String {
+    if !keyspace.strong {
+        return format!("{} a region", keyspace.replication);
+    }
+    let each = keyspace.regions.iter().map(|region| {
+        let nodes = status.nodes.iter().filter(|node| node.region == *region);
+        nodes.count().min(keyspace.replication)
+    });
+    format!("{} in all", each.sum::<usize>())
 }
 
 impl RegionsArgs {
@@ -198,6 +221,20 @@ mod tests {
         for word in ["eu-1", "us-1", "this node", "up", "default", "lww"] {
             assert!(text.contains(word), "{text}");
         }
+    }
+
+    #[tokio::test]
+    async fn status_counts_the_replicas_of_a_strong_keyspace_and_misses_its_majority() {
+        let fake = Fake::start(&[("eu", 2), ("us", 1)]).await;
+        let text = run(&fake, "status --json").await.unwrap();
+        let mut status: Status = serde_json::from_str(&text).unwrap();
+        let keyspace = &mut status.keyspaces[0];
+        (keyspace.strong, keyspace.replication) = (true, 3);
+        keyspace.regions = vec!["eu".to_owned(), "us".to_owned()];
+        assert_eq!(replicas(&status.keyspaces[0], &status), "3 in all");
+        assert_eq!(strong_warning(&status), None);
+        status.available -= 1;
+        assert!(strong_warning(&status).is_some());
     }
 
     #[tokio::test]

@@ -22,7 +22,7 @@ pub(super) enum RegionState {
     Ok,
     /// A node does not answer, or is not ready.
     Degraded,
-    /// A partition has lost the majority of its replicas.
+    /// A partition has lost the majority of its replicas. Strong ones do not count.
     Down,
     /// No node answers.
     Unreachable,
@@ -66,7 +66,11 @@ impl Cluster<'_> {
         let gone: Vec<NodeId> = ids.filter(|node| self.survey.is_gone(*node)).collect();
         let mut affected = gone
             .iter()
-            .flat_map(|node| self.placement.partitions_of(*node));
+            .flat_map(|node| self.placement.partitions_of(*node))
+            .filter(|partition| {
+                let keyspace = self.topology.keyspace(partition.keyspace);
+                !keyspace.is_some_and(|keyspace| keyspace.is_strong)
+            });
         affected.all(|partition| {
             let replicas = self.placement.replicas(*partition, region.id);
             2 * replicas.iter().filter(|node| !gone.contains(node)).count() > replicas.len()

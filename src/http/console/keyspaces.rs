@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::{KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_evaluator::client_key;
 use sterna_wire::Blob;
+use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use crate::api::{Api, Caller, Need, NodeHandle, region_name};
@@ -15,9 +16,11 @@ use crate::http::http_api::HttpApi;
 use crate::http::json::json;
 use crate::placement::{Keyspace, MergePolicy};
 
+use super::cluster::Cluster;
 use super::questions::{Question, ask};
 use super::recorder::rounded;
-use super::survey::{ANSWER_TIMEOUT, CURRENT_FOR};
+use super::strong::StrongRegion;
+use super::survey::{self, ANSWER_TIMEOUT, CURRENT_FOR};
 
 /// The busiest keys of a keyspace that are shown.
 const BUSIEST_SHOWN: usize = 10;
@@ -62,12 +65,15 @@ struct Keyspaces<'a> {
 struct KeyspaceEntry<'a> {
     name: &'a str,
     merge: String,
+    strong: bool,
     consistency: String,
     replication: usize,
     partitions: u16,
     keys: Option<u64>,
     bytes: Option<u64>,
     regions: Vec<RegionEntry<'a>>,
+    /// Empty unless it is strong.
+    strong_regions: Vec<StrongRegion>,
     busiest: Vec<BusyKey>,
 }
 
@@ -120,6 +126,21 @@ pub(super) async fn report<N: NodeHandle>(api: &Api<N>) -> Vec<KeyspaceReport> {
 }
 
 pub(in crate::http) async fn show<N: NodeHandle>(http: &HttpApi<N>, caller: &Caller) -> Response {
+    let (survey, mut strong) = tokio::join!(current(http), strong_regions(http));
+    let keyspaces = http.api.topology.keyspaces.iter();
+    let allowed =
+        keyspaces.filter(|keyspace| caller.check(Need::Known, Some(&keyspace.name)).is_ok());
+    let entries = allowed.map(|keyspace| KeyspaceEntry {
+        strong_regions: strong.remove(&keyspace.id).unwrap_or_default(),
+        ..survey.entry(http, keyspace, caller)
+    });
+    json(&Keyspaces {
+        keyspaces: entries.collect(),
+    })
+}
+
+/// The survey, which is made anew unless it is current.
+async fn current<N: NodeHandle>(http: &HttpApi<N>) -> MutexGuard<'_, KeyspaceSurvey> {
     let topology = &*http.api.topology;
     let mut survey = http.settings.keyspace_survey.lock().await;
     if survey
@@ -133,14 +154,28 @@ pub(in crate::http) async fn show<N: NodeHandle>(http: &HttpApi<N>, caller: &Cal
         survey.reports = join_all(answers).await.into_iter().flatten().collect();
         survey.ended = Some(Instant::now());
     }
-    let keyspaces = topology.keyspaces.iter();
-    let allowed =
-        keyspaces.filter(|keyspace| caller.check(Need::Known, Some(&keyspace.name)).is_ok());
-    json(&Keyspaces {
-        keyspaces: allowed
-            .map(|keyspace| survey.entry(http, keyspace, caller))
-            .collect(),
-    })
+    survey
+}
+
+async fn strong_regions<N: NodeHandle>(
+    http: &HttpApi<N>,
+) -> BTreeMap<KeyspaceId, Vec<StrongRegion>> {
+    let topology = &*http.api.topology;
+    let strong = topology.keyspaces.iter().filter(|it| it.is_strong);
+    if strong.clone().next().is_none() {
+        return BTreeMap::new();
+    }
+    let survey = survey::current(http).await;
+    let cluster = Cluster {
+        topology,
+        placement: http.placement(),
+        revision: &http.api.node.revision(),
+        me: http.api.node.node(),
+        survey: &survey,
+    };
+    strong
+        .map(|it| (it.id, cluster.strong_regions(it)))
+        .collect()
 }
 
 impl KeyspaceSurvey {
@@ -190,12 +225,14 @@ impl KeyspaceSurvey {
         KeyspaceEntry {
             name: &keyspace.name,
             merge: keyspace.merge.to_string(),
+            strong: keyspace.is_strong,
             consistency: keyspace.consistency.to_string(),
             replication: keyspace.replication.into(),
             partitions: keyspace.partition_count(http.api.topology.partitions),
             keys: regions.iter().filter_map(|region| region.keys).max(),
             bytes: regions.iter().filter_map(|region| region.bytes).max(),
             regions,
+            strong_regions: Vec::new(),
             busiest: busiest.collect(),
         }
     }
@@ -208,9 +245,10 @@ impl KeyspaceSurvey {
     ) -> RegionEntry<'a> {
         let topology = &*http.api.topology;
         let name = |node: &NodeId| Some(topology.node(*node)?.name.as_str());
-        let nodes = topology
-            .region(region)
-            .into_iter()
+        // A strong partition has one leader for all regions.
+        let regions = topology.regions.iter();
+        let nodes = regions
+            .filter(|it| keyspace.is_strong || it.id == region)
             .flat_map(|region| &region.nodes);
         let reports = nodes.filter_map(|node| Some((node.id, self.report(node.id, keyspace)?)));
         let (mut leaders, mut size) = (BTreeMap::new(), Some((0_u64, 0_u64)));

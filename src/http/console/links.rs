@@ -17,7 +17,7 @@ pub(super) struct Link<'a> {
     pub(super) b: &'a str,
     pub(super) state: LinkState,
     rtt_ms: Option<f64>,
-    /// Whether both regions have one of the keyspaces.
+    /// Whether both regions have one of the keyspaces that merge.
     pub(super) replicates: bool,
     /// The regions that can pass the changes on while the link is cut.
     pub(super) relays: Vec<&'a str>,
@@ -138,7 +138,7 @@ fn round_trips<'a>(
 }
 
 fn share_keyspace(topology: &Topology, regions: &[&Region]) -> bool {
-    let mut keyspaces = topology.keyspaces.iter();
+    let mut keyspaces = topology.keyspaces.iter().filter(|it| !it.is_strong);
     keyspaces.any(|keyspace| {
         regions
             .iter()

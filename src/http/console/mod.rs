@@ -11,4 +11,5 @@ pub(super) mod page;
 pub(super) mod questions;
 pub(super) mod recorder;
 mod report;
+mod strong;
 pub(super) mod survey;

@@ -65,7 +65,7 @@ struct NodeReport<'a> {
 #[derive(Serialize)]
 struct Change<'a> {
     epoch: u64,
-    /// Those of each region count.
+    /// Those of each region count, and strong ones once.
     partitions: usize,
     unsettled: BTreeMap<String, usize>,
     waiting_for: &'a [String],
@@ -165,7 +165,12 @@ fn change<'a>(cluster: &Cluster<'a>) -> Option<Change<'a>> {
     let keyspaces = topology.keyspaces.iter();
     let partitions: usize = keyspaces
         .map(|keyspace| {
-            keyspace.regions.len() * usize::from(keyspace.partition_count(topology.partitions))
+            let groups = if keyspace.is_strong {
+                1
+            } else {
+                keyspace.regions.len()
+            };
+            groups * usize::from(keyspace.partition_count(topology.partitions))
         })
         .sum();
     let known = cluster

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{LEVEL, NodeId, RegionId};
+use sterna_core::{KeyspaceId, LEVEL, NodeId, RegionId};
 
 use crate::api::NodeHandle;
 use crate::http::http_api::HttpApi;
@@ -24,6 +24,9 @@ pub(super) struct Report {
     /// Bytes that it has sent to each region in the last step.
     pub(super) sent: Vec<(RegionId, u64)>,
     pub(super) samples: Vec<Sample>,
+    /// The strong partitions that it leads.
+    #[serde(default)]
+    pub(super) strong_leading: Vec<(KeyspaceId, u16)>,
 }
 
 /// The part of a report that `GET /v1/cluster` shows as it is.
@@ -88,6 +91,10 @@ impl Report {
             lag_ms: seen.lag.map(millis),
             backlog: seen.backlog,
         });
+        let strong_leading = view.leaders.iter().filter(|(partition, leader)| {
+            let keyspace = api.topology.keyspace(partition.keyspace);
+            **leader == api.node.node() && keyspace.is_some_and(|it| it.is_strong)
+        });
         let recorded = http.settings.recorder.lock();
         Self {
             state,
@@ -105,6 +112,9 @@ impl Report {
             regions: regions.collect(),
             sent: recorded.sent.clone().into_iter().collect(),
             samples: recorded.samples.after(after_ms).cloned().collect(),
+            strong_leading: strong_leading
+                .map(|(it, _)| (it.keyspace, it.index))
+                .collect(),
         }
     }
 

@@ -96,7 +96,8 @@ pub(super) async fn answer<N: NodeHandle>(
         }
         Action::Prompt => {
             let region = region(http, &name)?;
-            return prompt::answer(playground, region, read(http, body).await?).await;
+            let typed = read(http, body).await?;
+            return prompt::answer(playground, &http.api.topology, region, typed).await;
         }
     }
     Ok(json(&state(http, playground)))

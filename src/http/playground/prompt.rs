@@ -12,7 +12,7 @@ use sterna_wire::resp::format_float;
 use crate::api::ErrorKind;
 use crate::http::json::json;
 use crate::http::problem::{Code, Problem};
-use crate::placement::Region;
+use crate::placement::{Region, Topology};
 
 use super::Playground;
 
@@ -36,6 +36,8 @@ pub(super) struct Typed {
     command: String,
     #[serde(default)]
     database: u8,
+    /// `None` is that of clients that do not log in.
+    keyspace: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -45,10 +47,13 @@ struct Printed<'a> {
     is_error: bool,
     /// For the next command.
     database: u8,
+    /// For the next command.
+    keyspace: Option<&'a str>,
 }
 
 pub(super) async fn answer(
     playground: &Playground,
+    topology: &Topology,
     region: &Region,
     typed: Typed,
 ) -> Result<Response, Problem> {
@@ -57,6 +62,12 @@ pub(super) async fn answer(
         let message = "`command` must be one line with a command, such as INCR likes";
         return Err(Problem::new(Code::BadBody, message));
     }
+    let known = |name: &str| Some(topology.keyspace_named(name)?.name.as_str());
+    let keyspace = typed.keyspace.as_deref().map(|name| {
+        let message = || format!("no keyspace `{name}`: GET /v1/status lists all");
+        known(name).ok_or_else(|| Problem::new(Code::BadBody, message()))
+    });
+    let keyspace = keyspace.transpose()?;
     let mut nodes = region.nodes.iter();
     let found = nodes.find_map(|node| {
         playground.node(node.id)?;
@@ -73,22 +84,24 @@ pub(super) async fn answer(
     };
     let mut words = line.split_ascii_whitespace();
     let mut word = || words.next().unwrap_or_default().trim_matches(['"', '\'']);
-    let name = word().to_ascii_lowercase();
+    let (name, argument) = (word().to_ascii_lowercase(), word());
     let reply = if NEED_CONNECTION.contains(&name.as_str()) {
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
         error(format!(
             "this prompt keeps no connection: type it in redis-cli -h {host} -p {port}"
         ))
     } else {
-        match tokio::time::timeout(WAIT_MAX, call(address, typed.database, line)).await {
+        match tokio::time::timeout(WAIT_MAX, call(address, keyspace, typed.database, line)).await {
             Ok(reply) => reply.unwrap_or_else(error),
             Err(_elapsed) => error(format!(
                 "no reply within {WAIT_MAX:?}, and this prompt waits no longer; a write may still take effect"
             )),
         }
     };
-    let selected = (name == "select" && reply == Reply::OK).then(word);
+    let selected = (name == "select" && reply == Reply::OK).then_some(argument);
     let selected = selected.and_then(|number| number.parse().ok());
+    let user = (name == "auth" && reply == Reply::OK).then_some(argument);
+    let keyspace = user.map_or(keyspace, |user| known(user).filter(|_| user != "default"));
     let text = if let Reply::Bulk(text) = &reply
         && PRINTED_RAW.contains(&name.as_str())
     {
@@ -101,13 +114,21 @@ pub(super) async fn answer(
         text,
         is_error: matches!(reply, Reply::Error(_)),
         database: selected.unwrap_or(typed.database),
+        keyspace,
     }))
 }
 
-async fn call(address: &str, database: u8, line: &str) -> io::Result<Reply> {
+async fn call(
+    address: &str,
+    keyspace: Option<&str>,
+    database: u8,
+    line: &str,
+) -> io::Result<Reply> {
     let mut connection = RedisConnection::open(address).await?;
-    if database > 0 {
-        let reply = connection.call(&format!("SELECT {database}")).await?;
+    let login = keyspace.map(|name| format!("AUTH {name} x"));
+    let select = (database > 0).then(|| format!("SELECT {database}"));
+    for command in [login, select].into_iter().flatten() {
+        let reply = connection.call(&command).await?;
         if reply != Reply::OK {
             return Ok(reply);
         }

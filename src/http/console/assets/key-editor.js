@@ -75,7 +75,7 @@ function ask(target, { title, verb, body }, lines) {
         { onsubmit },
         h("h2", { id: "dialog-title" }, `${title} `, h("span.data", null, asText(target.key))),
         body,
-        h("p.muted", null, `The change is made in ${target.region}, and reaches the other regions from there.`),
+        h("p.muted", null, target.keyspace.strong ? "The change holds in all regions at once." : `The change is made in ${target.region}, and reaches the other regions from there.`),
         failure(action.error),
         h("div.buttons", null, button("Cancel", () => dialog.close()), h("button.primary", null, verb)),
       ),

@@ -21,6 +21,10 @@ export const AGREEMENTS = {
 /** @type {Record<string, string>} */
 const PARTS = { map: "fields", hash: "fields", set: "members", zset: "members", list: "items", stream: "entries" };
 
+/** The origin of all writes in a strong keyspace. */
+const ALL_REGIONS = "*";
+const BEHIND = "A replica is behind its leader. This keyspace is strong: only an eventual read can see the older version.";
+
 /** A value with more characters scrolls in its box. */
 const LONG_TEXT = 200;
 
@@ -36,7 +40,7 @@ export function keyCard({ access, cluster }, { keyspace, database, key }, onChan
   if (!comparison) return h("div.card", null, pending(live));
   const target = { keyspace, database, key: comparison.key, region: cluster.region, onChange };
   const answers = comparison.regions.filter((copy) => copy.state === "answered");
-  const local = access.write ? answers.find((copy) => copy.region === cluster.region) : undefined;
+  const local = access.write ? (answers.find((copy) => copy.region === cluster.region) ?? (keyspace.strong ? answers[0] : undefined)) : undefined;
   const isDifferent = comparison.agreement === "different";
   const differs = lackedBySome(isDifferent ? answers : [], dataOf);
   const writeDiffers = lackedBySome(isDifferent ? answers : [], stringify);
@@ -56,7 +60,7 @@ export function keyCard({ access, cluster }, { keyspace, database, key }, onChan
       local && (local.type ? button("Delete key", () => deleteKey(target), { class: "small danger" }) : button("Write a value", () => editPart(target, { value: "" }), { class: "small" })),
     ),
     failure(live.error?.message),
-    isDifferent && !isMarked && h("p.explanation", null, unmarkedDifference(answers)),
+    isDifferent && (keyspace.strong || !isMarked) && h("p.explanation", null, keyspace.strong ? BEHIND : unmarkedDifference(answers)),
     h("div.copies", null, copies),
   );
 }
@@ -161,8 +165,8 @@ function partView(part, { differs, writeDiffers, nowMs, target }, keyExpires) {
   const name = part.field ?? part.id ?? (part.score === undefined ? undefined : part.member);
   const content = part.entry ?? [part.value ?? part.counter?.toString() ?? part.score ?? part.member ?? ""];
   const notes = [
-    part.written && h("time", { datetime: part.written, title: part.written }, `written ${part.region ? `in ${part.region} ` : ""}${relative(Date.parse(part.written), nowMs)}`),
-    part.shares?.map(({ region, sum }) => `${sum < 0 ? "" : "+"}${sum} in ${region}`).join(", "),
+    part.written && h("time", { datetime: part.written, title: part.written }, `written ${part.region && part.region !== ALL_REGIONS ? `in ${part.region} ` : ""}${relative(Date.parse(part.written), nowMs)}`),
+    part.shares?.filter(({ region }) => region !== ALL_REGIONS).map(({ region, sum }) => `${sum < 0 ? "" : "+"}${sum} in ${region}`).join(", "),
     part.expires && expiry(part.expires, nowMs),
     writeDiffers(part) && !differs(part) && `same ${part.is_cut ? "beginning" : "data"}, different writes`,
     content.some((bytes) => typeof bytes !== "string") && "binary",

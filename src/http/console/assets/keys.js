@@ -48,7 +48,7 @@ export function keys(context) {
     h(
       "div.browser",
       null,
-      results(search, place, cluster.region),
+      results(search, place, keyspace.strong ? undefined : cluster.region),
       place.key ? keyCard(context, { keyspace, database, key: place.key }, searchAgain) : h("div.card", null, h("p.empty", null, hint)),
     ),
   ];
@@ -100,7 +100,7 @@ function searchForm(all, keyspace, place) {
 /**
  * @param {Search} search
  * @param {Place} place
- * @param {string} region
+ * @param {string} [region] none for a strong keyspace
  */
 function results(search, place, region) {
   const { found, action, cursor } = search;
@@ -112,10 +112,10 @@ function results(search, place, region) {
   const nothing = cursor ? "No key so far." : place.prefix ? "No key begins with this prefix." : "This keyspace has no keys here yet.";
   const advice = [
     place.prefix && "The prefix is taken literally, without patterns or escapes. ",
-    `Only the keys in ${region}, the region of this node, are listed. “Open key” also finds a key of another region, by its whole name.`,
+    region && `Only the keys in ${region}, the region of this node, are listed. “Open key” also finds a key of another region, by its whole name.`,
   ];
   return card(
-    `In ${region}`,
+    `In ${region ?? "all regions"}`,
     h("p.muted", { role: "status" }, action.isRunning ? "Searching…" : `${plural(found.length, "key")}${cursor ? " so far" : ""}`),
     found.length > 0 ? h("ul.key-list", null, items) : !action.isRunning && !action.error && h("div.padded", null, h("p", null, nothing), h("p.muted", null, advice)),
     failure(action.error),

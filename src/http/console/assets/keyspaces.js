@@ -2,30 +2,38 @@
 
 import { asText, percentEncoded } from "./bytes.js";
 import { h } from "./dom.js";
-import { bytes, count, rate } from "./format.js";
+import { bytes, count, duration, rate } from "./format.js";
 import { keysAddress } from "./keys.js";
 import { watchKeyspaces } from "./live.js";
 import { progress } from "./progress.js";
 import { badge, card, heading, pending, regionLink, table } from "./widgets.js";
 
-/** @import { Context, Keyspace, Partition } from "./types.js" */
+/** @import { Cluster, Context, Keyspace, Partition } from "./types.js" */
 
 const POLICIES = { lww: "Last writer wins", siblings: "Keeps siblings", redis: "Redis types" };
+const LOSSES = {
+  goes_on: "Goes on, and loses nothing",
+  stops: "Stops until the region returns",
+  lost: "Stops, and is lost unless the region returns",
+};
 /** More partitions are only counted. */
 const DRAWN_PARTITIONS_MAX = 64;
 
 /** @param {Context} context */
 export function keyspaces({ cluster }) {
   const live = watchKeyspaces();
-  return [heading("Keyspaces"), ...progress(cluster), ...(live.data?.keyspaces.map(keyspaceCard) ?? [pending(live)])];
+  return [heading("Keyspaces"), ...progress(cluster), ...(live.data?.keyspaces.map((keyspace) => keyspaceCard(keyspace, cluster)) ?? [pending(live)])];
 }
 
-/** @param {Keyspace} keyspace */
-function keyspaceCard(keyspace) {
+/**
+ * @param {Keyspace} keyspace
+ * @param {Cluster} cluster
+ */
+function keyspaceCard(keyspace, cluster) {
   const facts = [
-    ["Merge", POLICIES[keyspace.merge]],
+    keyspace.strong ? ["Strong", keyspace.merge === "redis" ? POLICIES.redis : "Nothing merges"] : ["Merge", POLICIES[keyspace.merge]],
     ["Consistency", keyspace.consistency],
-    ["Replicas in a region", keyspace.replication],
+    keyspace.strong ? ["Led from", leadingRegions(keyspace, cluster).join(", ") || badge("critical", "No leader")] : ["Replicas in a region", keyspace.replication],
     ["Partitions", keyspace.partitions],
     ["Keys, about", count(keyspace.keys)],
     ["Size, about", bytes(keyspace.bytes)],
@@ -37,7 +45,31 @@ function keyspaceCard(keyspace) {
     h("a", { href: keysAddress({ keyspace: keyspace.name }), "aria-label": `Browse keys of ${keyspace.name}` }, "Browse keys"),
     h("dl.facts", null, facts.map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value)))),
     h("div.keyspace", null, h("div", null, table(`Regions of ${keyspace.name}`, ["Region", ">Keys", ">Size", "Partitions"], rows), legend), busiest(keyspace)),
+    keyspace.strong && h("div.costs", null, costs(keyspace, cluster)),
   );
+}
+
+/**
+ * @param {Keyspace} keyspace a strong one
+ * @param {Cluster} cluster
+ */
+function leadingRegions(keyspace, cluster) {
+  const leaders = new Set(keyspace.regions[0]?.partitions.map(({ leader }) => leader));
+  return cluster.regions.filter(({ nodes }) => nodes.some(({ name }) => leaders.has(name))).map(({ name }) => name);
+}
+
+/**
+ * @param {Keyspace} keyspace a strong one
+ * @param {Cluster} cluster
+ */
+function costs(keyspace, cluster) {
+  const answers = (/** @type {string} */ name) => cluster.regions.some((region) => region.name === name && ["ok", "degraded", "down"].includes(region.state));
+  const rows = keyspace.strong_regions.map(({ name, write_ms, if_lost }) => [
+    regionLink(name),
+    write_ms === null && answers(name) ? badge("critical", "Stops: no leader with a majority") : duration(write_ms),
+    LOSSES[if_lost],
+  ]);
+  return table(`Writes to ${keyspace.name}`, ["Client in", "A write takes about", "If this region alone is lost"], rows);
 }
 
 /**

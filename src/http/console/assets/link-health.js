@@ -34,12 +34,12 @@ export function linkHealth(link) {
   if (link.state === "unknown") return { tone: "unknown", state: "Unknown", label: "Unknown", traffic, isBroken: true };
   if (link.state === "stopped") return { tone: "unknown", state: "Stopped", label: "Stopped", traffic, isBroken: true };
   if (link.state === "up") {
-    if (!link.replicates) return { tone: "unknown", state: "No shared keyspace", label: "Idle", traffic, isBroken: false };
+    if (!link.replicates) return { tone: "unknown", state: "No shared keyspace that merges", label: "Up", traffic, isBroken: false };
     const tone = lagTone(lag);
     return { tone, state: isAlarming(tone) ? "Behind" : "Up", label: duration(lag), traffic, isBroken: false };
   }
   const state = link.state === "cut" ? "Cut" : "One way";
   // Right after a cut, the lag is still that of the healthy link.
   const label = lag === null || (lag < LAG_WARNING_MS && link.relays.length === 0) ? state : `${state} · ${duration(lag)}`;
-  return { tone: link.relays.length > 0 ? "warning" : "critical", state, label, traffic, isBroken: true };
+  return { tone: link.relays.length > 0 || !link.replicates ? "warning" : "critical", state, label, traffic, isBroken: true };
 }

@@ -3,9 +3,9 @@
 import { request } from "./api.js";
 import { changeLinks, controlButton, controlFailure } from "./controls.js";
 import { h } from "./dom.js";
-import { watchPlayground } from "./live.js";
+import { watchKeyspaceNames, watchPlayground } from "./live.js";
 import { mapCard } from "./map-card.js";
-import { prompt } from "./prompt.js";
+import { enter, prompt, type } from "./prompt.js";
 import { tour } from "./tour.js";
 import { REGION_STATES, badge, card, heading, pending } from "./widgets.js";
 
@@ -18,9 +18,12 @@ export function playground({ cluster, access }) {
   if (!state) return [heading("Playground"), pending(live)];
   const changed = state.links.filter((link) => link.cut || link.rtt_ms !== link.normal_rtt_ms);
   const healAll = () => Promise.all(changed.map((link) => changeLinks(link.a, link.b, { cut: false, rtt_ms: link.normal_rtt_ms })));
+  const strong = watchKeyspaceNames().data?.keyspaces.find(({ merge, strong }) => strong && merge === "redis");
+  const racers = [...new Set(state.nodes.filter((node) => node.running && node.redis).map((node) => node.region))];
   const switches = h(
     "div.buttons",
     null,
+    strong && controlButton("all", "Race for a lock", racers.length > 1 && (() => race(racers, strong.name))),
     controlButton("all", state.load ? "Stop load" : "Start load", () => request("/v1/dev/load", { running: !state.load })),
     state.links.length > 0 && controlButton("all", "Heal all links", changed.length > 0 && healAll),
   );
@@ -30,6 +33,18 @@ export function playground({ cluster, access }) {
     h("div.beside-map.with-tour", null, tour(cluster, state), mapCard(cluster, access)),
     h("div.region-cards", null, cluster.regions.map((region) => regionCard(region, state))),
   ];
+}
+
+/**
+ * All prompts ask for the same new lock at once. One gets `OK`.
+ * @param {string[]} regions
+ * @param {string} keyspace a strong one
+ */
+async function race(regions, keyspace) {
+  const key = `lock-${Date.now().toString(36).slice(-4)}`;
+  document.querySelector(".region-cards")?.scrollIntoView({ block: "nearest" });
+  await Promise.all(regions.map((region) => enter(region, keyspace)));
+  await Promise.all(regions.map((region) => type(region, `SET ${key} ${region} NX EX 60`)));
 }
 
 /**

@@ -6,7 +6,7 @@ import { card, prose } from "./widgets.js";
 
 /** @param {import("./types.js").Cluster} cluster */
 export function progress({ change, upgrade }) {
-  const moving = Object.entries(change?.unsettled ?? {}).map(([region, partitions]) => `${plural(partitions, "partition")} in ${region}`);
+  const moving = Object.entries(change?.unsettled ?? {}).map(([region, partitions]) => `${plural(partitions, "partition")} ${region === "*" ? "of strong keyspaces" : `in ${region}`}`);
   return [
     change &&
       bar(`Changing to topology ${change.epoch}`, change.progress, [

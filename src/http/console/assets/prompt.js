@@ -5,7 +5,7 @@ import { h, submitted } from "./dom.js";
 import { redraw } from "./live.js";
 
 /** @typedef {{number: number, command: string, reply?: string, isError?: boolean}} Exchange */
-/** @typedef {{exchanges: Exchange[], database: number, recalled: number, queue: Promise<unknown>}} Session */
+/** @typedef {{exchanges: Exchange[], database: number, keyspace: string | null, recalled: number, queue: Promise<unknown>}} Session */
 
 const EXCHANGES_MAX = 50;
 
@@ -14,7 +14,7 @@ const sessions = new Map();
 
 /** @param {string} region */
 function sessionOf(region) {
-  const session = sessions.get(region) ?? { exchanges: [], database: 0, recalled: 0, queue: Promise.resolve() };
+  const session = sessions.get(region) ?? { exchanges: [], database: 0, keyspace: null, recalled: 0, queue: Promise.resolve() };
   sessions.set(region, session);
   return session;
 }
@@ -43,19 +43,25 @@ export async function type(region, command) {
  */
 async function send(region, session, exchange) {
   try {
-    const answer = await request(`/v1/dev/redis/${region}`, { command: exchange.command, database: session.database });
-    const { text, is_error, database } = /** @type {{text: string, is_error: boolean, database: number}} */ (answer);
+    const answer = await request(`/v1/dev/redis/${region}`, { command: exchange.command, database: session.database, keyspace: session.keyspace });
+    const { text, is_error, database, keyspace } = /** @type {{text: string, is_error: boolean, database: number, keyspace: string | null}} */ (answer);
     Object.assign(exchange, { reply: text, isError: is_error });
-    session.database = database;
+    Object.assign(session, { database, keyspace });
   } catch (error) {
     if (!(error instanceof RequestError)) throw error;
     Object.assign(exchange, { reply: `(error) ${error.message}`, isError: true });
   }
 }
 
-/** @param {string} region */
-export function databaseOf(region) {
-  return sessionOf(region).database;
+/**
+ * Types what takes a prompt to database 0 of a keyspace.
+ * @param {string} region
+ * @param {string | null} keyspace null is that of clients that do not log in
+ */
+export async function enter(region, keyspace) {
+  const session = sessionOf(region);
+  if (session.keyspace !== keyspace) await type(region, `AUTH ${keyspace ?? "default"} x`);
+  if (session.database !== 0) await type(region, "SELECT 0");
 }
 
 /** @param {string} region */
@@ -72,11 +78,11 @@ export function prompt(region) {
   return h(
     "div.terminal",
     null,
-    h("div.log", { role: "log", tabindex: 0, "aria-label": `Replies of ${region}` }, h("div", null, lines.length > 0 ? lines : h("pre.hint", null, "Type a Redis command."))),
+    h("div.log", { role: "log", tabindex: 0, "aria-label": `Replies of ${region}` }, h("div", null, lines.length > 0 ? lines : h("pre.hint", null, "Type a Redis command.\nAUTH keyspace x chooses a keyspace."))),
     h(
       "form",
       { onsubmit },
-      h("span", { "aria-hidden": true }, `${region}${session.database ? `[${session.database}]` : ""}>`),
+      h("span", { "aria-hidden": true }, `${region}${session.keyspace ? ` ${session.keyspace}` : ""}${session.database ? `[${session.database}]` : ""}>`),
       h("input", { ...input, "aria-label": `Redis command in ${region}`, onkeydown: (/** @type {KeyboardEvent} */ event) => recall(session, event) }),
     ),
   );

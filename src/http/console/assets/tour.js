@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 import { AGREEMENTS } from "./key.js";
 import { keysAddress } from "./keys.js";
 import { watchKey, watchKeyspaceNames } from "./live.js";
-import { databaseOf, type } from "./prompt.js";
+import { enter, type } from "./prompt.js";
 import { badge, card, icon, pending, prose } from "./widgets.js";
 
 /** @import { Cluster, Comparison, Playground } from "./types.js" */
@@ -31,8 +31,8 @@ export function tour(cluster, playground) {
   const regions = (keyspace?.regions ?? []).map(({ name }) => name).filter(hasPrompt);
   const here = regions.includes(cluster.region) ? cluster.region : regions[0];
   const there = regions.find((name) => name !== here);
-  if (!keyspace || !there) {
-    return card("Tour", null, h("p.empty", null, prose("The tour needs two regions that serve Redis clients. `sterna dev` without `--topology` has three.")));
+  if (!keyspace || keyspace.strong || !there) {
+    return card("Tour", null, h("p.empty", null, prose("The tour needs two regions that serve Redis clients, in a keyspace that merges. `sterna dev` without `--topology` has three.")));
   }
 
   const steps = stepsBetween(here, there);
@@ -123,7 +123,7 @@ function newKey() {
  * @param {number} amount
  */
 async function add(region, amount) {
-  if (databaseOf(region) !== 0) await type(region, "SELECT 0");
+  await enter(region, null);
   const { isError, reply = "" } = await type(region, `INCRBY ${key} ${amount}`);
   if (isError) throw new RequestError(0, reply);
 }

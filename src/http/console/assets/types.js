@@ -76,6 +76,8 @@
  * @typedef {object} Keyspace
  * @property {string} name
  * @property {"lww" | "siblings" | "redis"} merge
+ * @property {boolean} strong
+ * @property {{name: string, write_ms: Figure, if_lost: "goes_on" | "stops" | "lost"}[]} strong_regions
  * @property {string} consistency
  * @property {number} replication
  * @property {number} partitions

@@ -1,5 +1,7 @@
 //! Says in words what is wrong with the cluster, and what to do. A cause is named once, without all that follows from it.
 
+mod strong;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
@@ -52,12 +54,20 @@ pub(super) fn findings(cluster: &Cluster<'_>, links: &[Link<'_>]) -> Vec<Finding
         let region = answering.iter().find(|region| region.name == name);
         region.is_some_and(|region| cluster.state_of(region) != RegionState::Down)
     };
+    let has_strong = cluster.topology.keyspaces.iter().any(|it| it.is_strong);
     for link in links
         .iter()
-        .filter(|link| link.replicates && works(link.a) && works(link.b))
+        .filter(|link| (link.replicates || has_strong) && works(link.a) && works(link.b))
     {
         found.extend(of_link(link));
     }
+    for finding in &mut found {
+        if has_strong && ["cut_off", "region_unreachable", "link_cut"].contains(&finding.kind) {
+            finding.advice +=
+                " Strong keyspaces work only where a majority of their replicas can be reached.";
+        }
+    }
+    found.extend(strong::of_strong_keyspaces(cluster));
     found.extend(of_warnings(cluster));
     found.extend(of_versions(cluster));
     found.extend(of_change(cluster));
@@ -233,7 +243,12 @@ fn of_refusing_nodes(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> {
 fn of_link(link: &Link<'_>) -> Vec<Finding> {
     let Link { a, b, .. } = *link;
     if link.state == LinkState::Cut {
-        let (severity, effect) = if link.relays.is_empty() {
+        let (severity, effect) = if !link.replicates {
+            (
+                Severity::Warning,
+                "Requests to strong keyspaces may take longer.".to_owned(),
+            )
+        } else if link.relays.is_empty() {
             (
                 Severity::Critical,
                 "Both regions go on, and their data merges when the link is back.".to_owned(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::{LEVEL, NodeId, RegionId};
+use sterna_core::{KeyspaceId, LEVEL, NodeId, PartitionId, RegionId};
 
 use crate::node::{Answered, NoAnswer};
 use crate::placement::{Placement, Revision};
@@ -28,6 +28,18 @@ const NODES: [&str; 9] = [
 
 /// The findings, each as `severity kind: summary`, after a change to the answers of a healthy cluster.
 fn found(level: u16, change: impl FnOnce(&mut Answers)) -> Vec<String> {
+    with_cluster(level, change, |cluster| {
+        let all = findings(cluster, &links(cluster.topology, cluster.survey)).into_iter();
+        all.map(|one| format!("{:?} {}: {}", one.severity, one.kind, one.summary))
+            .collect()
+    })
+}
+
+fn with_cluster<T>(
+    level: u16,
+    change: impl FnOnce(&mut Answers),
+    look: impl FnOnce(&Cluster<'_>) -> T,
+) -> T {
     let text = include_str!("../../../../regions/local.toml");
     let revision = Revision::first("local.toml", text)
         .unwrap()
@@ -62,9 +74,7 @@ fn found(level: u16, change: impl FnOnce(&mut Answers)) -> Vec<String> {
         me: NodeId::of("us-east-1"),
         survey: &survey,
     };
-    let all = findings(&cluster, &links(&topology, &survey)).into_iter();
-    all.map(|one| format!("{:?} {}: {}", one.severity, one.kind, one.summary))
-        .collect()
+    look(&cluster)
 }
 
 /// The reports of the nodes whose names begin like this.
@@ -108,16 +118,76 @@ fn an_outage_is_named_once() {
             "Critical region_unreachable: Region eu-west is down or cut off.",
         ),
         (
-            &NODES[3..],
-            "Critical cut_off: Region us-east reaches no other region.",
-        ),
-        (
             &NODES[1..],
             "Critical cut_off: Node us-east-1 reaches no other node.",
         ),
     ] {
         assert_eq!(found(LEVEL, |answers| kill(answers, down)), [expected]);
     }
+}
+
+fn lead_strong(answers: &mut Answers, node: &str) {
+    let led = (KeyspaceId::of_strong("strong"), PartitionId::ONLY);
+    reports(answers, node).for_each(|report| report.strong_leading.push(led));
+}
+
+#[test]
+fn a_strong_keyspace_is_named_without_a_majority_or_with_a_leader_elsewhere() {
+    assert_eq!(found(LEVEL, |it| lead_strong(it, "us-east-2")), [""; 0]);
+    assert_eq!(
+        found(LEVEL, |it| lead_strong(it, "eu-west-2")),
+        [
+            "Info strong_leader_elsewhere: The strong keyspace `strong` is led from eu-west, not from us-east."
+        ]
+    );
+    assert_eq!(
+        found(LEVEL, |it| kill(it, &NODES[3..])),
+        [
+            "Critical cut_off: Region us-east reaches no other region.",
+            "Critical strong_no_majority: The strong keyspace `strong` has no majority here: no answer from eu-west-1, eu-west-2, eu-west-3 and 3 more."
+        ]
+    );
+    let has_none = |down| {
+        found(LEVEL, |it| kill(it, down))
+            .concat()
+            .contains("strong_no_majority")
+    };
+    assert!(!has_none(&NODES[5..]) && has_none(&NODES[4..]));
+}
+
+#[test]
+fn a_strong_write_costs_the_way_to_the_leader_and_to_a_majority() {
+    // `us_eu` is the round trip between those two regions, unless their link is cut.
+    let costs = |us_eu: Option<u64>, down: &[&'static str]| {
+        let change = |answers: &mut Answers| {
+            for from in NODES {
+                let peers = NODES.iter().filter_map(|to| {
+                    let ms = match (from.min(to).get(..2)?, from.max(to).get(..2)?) {
+                        ("eu", "us") => us_eu?,
+                        ("ap", "us") => 150,
+                        ("ap", "eu") => 200,
+                        _ => 1,
+                    };
+                    Some((NodeId::of(to), ms * 1000))
+                });
+                reports(answers, from).next().unwrap().peers = peers.collect();
+            }
+            lead_strong(answers, "us-east-1");
+            kill(answers, down);
+        };
+        with_cluster(LEVEL, change, |cluster| {
+            let regions =
+                cluster.strong_regions(cluster.topology.keyspace_named("strong").unwrap());
+            regions.iter().map(|it| it.write_ms).collect::<Vec<_>>()
+        })
+    };
+    assert_eq!(costs(Some(70), &[]), [70.0, 140.0, 220.0].map(Some));
+    assert_eq!(costs(None, &[]), [150.0, 500.0, 300.0].map(Some));
+    assert_eq!(
+        costs(Some(70), &NODES[3..6]),
+        [Some(150.0), None, Some(300.0)]
+    );
+    assert_eq!(costs(Some(70), &NODES[4..]), [None; 3]);
 }
 
 #[test]
