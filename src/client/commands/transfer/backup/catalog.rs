@@ -59,6 +59,8 @@ pub(super) struct Manifest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Keyspace {
     pub(super) merge: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) strong: bool,
     /// The position in the previous backup. `None` if this one has all data of the keyspace.
     pub(super) after: Option<String>,
     /// The position at the end of this backup.

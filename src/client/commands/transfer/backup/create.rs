@@ -216,10 +216,16 @@ impl CreateArgs {
             bar: ProgressBar::new_spinner(),
         };
         let mut copies = Vec::new();
-        for KeyspaceEntry { name, merge, .. } in &status.keyspaces {
+        for KeyspaceEntry {
+            name,
+            merge,
+            strong,
+            ..
+        } in &status.keyspaces
+        {
             let before = previous.and_then(|manifest| manifest.keyspaces.get(name));
             // It may have been dropped and created again.
-            let before = before.filter(|before| before.merge == *merge);
+            let before = before.filter(|before| before.merge == *merge && before.strong == *strong);
             let after = before.map(|before| before.position.clone());
             let position = after.as_deref().unwrap_or(START);
             let feed = Feed::new((client, status), name, position, self.patience)?;
@@ -228,6 +234,7 @@ impl CreateArgs {
                 feed: feed.with_expiry_of_keys(status),
                 entry: Keyspace {
                     merge: merge.clone(),
+                    strong: *strong,
                     after,
                     ..Keyspace::default()
                 },
@@ -366,7 +373,7 @@ impl Draft {
     fn discard(&mut self, copy: &mut KeyspaceCopy) -> io::Result<()> {
         copy.file = None;
         let entry = mem::take(&mut copy.entry);
-        copy.entry.merge = entry.merge;
+        (copy.entry.merge, copy.entry.strong) = (entry.merge, entry.strong);
         for name in entry.files {
             self.sums.remove(&name);
             fs::remove_file(self.folder.join(name))?;

@@ -276,6 +276,9 @@ impl RestoreArgs {
                 .find(|keyspace| keyspace.name == name)
             else {
                 missing += &format!("\n[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\n");
+                if chain.last().is_some_and(|(_, part)| part.strong) {
+                    missing += &format!("strong = true\nregions = {:?}\n", status.region_names());
+                }
                 continue;
             };
             if found.merge != merge {
@@ -334,6 +337,14 @@ impl RestoreArgs {
         } else {
             (survey.key_bytes.max(survey.name_bytes), survey.value_bytes)
         };
+        let most = sterna_core::Limits::STRONG_WRITE_BYTES_MAX;
+        if job.target.keyspace.strong && value_bytes > most {
+            return Err(CommandError::usage(format!(
+                "nothing was changed: the backup has a value of {value_bytes} bytes, and the strong keyspace `{}` takes at most \
+                 {most}: restore to an ordinary keyspace, or make a backup without such values",
+                job.target.keyspace.name
+            )));
+        }
         for (name, found, most) in [
             ("key_bytes_max", key_bytes, limits.key_bytes_max),
             ("value_bytes_max", value_bytes, limits.value_bytes_max),
