@@ -29,6 +29,18 @@ mod process;
 mod redis_keys;
 #[path = "crash/redis_load.rs"]
 mod redis_load;
+#[path = "crash/strong_cluster.rs"]
+mod strong_cluster;
+#[path = "crash/strong_data.rs"]
+mod strong_data;
+#[path = "crash/strong_faults.rs"]
+mod strong_faults;
+#[path = "crash/strong_history.rs"]
+mod strong_history;
+#[path = "crash/strong_load.rs"]
+mod strong_load;
+#[path = "crash/strong_requests.rs"]
+mod strong_requests;
 #[path = "harness/topology.rs"]
 mod topology;
 #[path = "crash/upgrade.rs"]
