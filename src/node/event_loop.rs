@@ -435,9 +435,9 @@ fn log_report(shared: &NodeState, report: &Report) {
         Report::WithoutQuorum(count) => {
             let warning = (*count > 0).then(|| {
                 format!(
-                    "{count} partitions have no leader, because their region has lost a majority of their disks. If the old disks cannot \
-                     return, restart this node with --recover-without-quorum: see `A region has lost a majority of its disks` in \
-                     docs/troubleshooting.md"
+                    "{count} partitions have no leader, because they have lost a majority of their disks. If the old disks cannot \
+                     return, restart this node with --recover-without-quorum: see `A region has lost a majority of its disks` or `A \
+                     strong keyspace has lost its majority` in docs/troubleshooting.md"
                 )
             });
             shared.set_warning("quorum", warning);

@@ -293,8 +293,12 @@ impl Handle {
                 if next.epoch == current.epoch {
                     return Ok(current);
                 }
+                // Also if the lost nodes still seem to be connected: the change could not be completed.
+                if is_forced {
+                    next.check_majorities(|node| working.contains(&node))?;
+                }
                 if is_forced && !has_working(&next)? {
-                    next.without_lost(|node| working.contains(&node))?
+                    next.without_lost().map_err(ChangeError::from)?
                 } else {
                     next
                 }

@@ -326,12 +326,8 @@ impl Revision {
     /// is complete only when all replicas are where they belong.
     ///
     /// # Errors
-    /// See [`Self::check_majorities`].
-    pub fn without_lost(
-        mut self,
-        is_working: impl Fn(NodeId) -> bool,
-    ) -> Result<Self, ChangeError> {
-        self.check_majorities(is_working)?;
+    /// A text is damaged, or of another release.
+    pub fn without_lost(mut self) -> Result<Self, TopologyError> {
         let lost: Vec<String> = self.leaving()?.map(|node| node.name).collect();
         self.removed.extend(lost);
         self.unfinished = vec![self.text.clone()];

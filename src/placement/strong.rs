@@ -209,11 +209,11 @@ mod tests {
     #[test]
     fn a_forced_change_must_keep_a_majority_or_drop_the_keyspace() {
         let first = Revision::first("file", &text(&[3, 3, 3], THREE)).unwrap();
-        let force = |text: &str| change(&first, text).unwrap().without_lost(|_| true);
+        let force = |text: &str| change(&first, text).unwrap().check_majorities(|_| true);
         assert!(force(&text(&[3, 3], "regions = ['r0', 'r1']")).is_ok());
         let two = change(&first, &text(&[3, 3], "regions = ['r0', 'r1']")).unwrap();
         let is_working = |node| ["n00", "n01", "n02", "n10"].map(NodeId::of).contains(&node);
-        assert!(two.without_lost(is_working).is_err());
+        assert!(two.check_majorities(is_working).is_err());
         let alone = text(&[3], "regions = ['r0']");
         assert!(
             force(&alone)

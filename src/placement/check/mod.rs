@@ -219,8 +219,14 @@ fn check_redis(source: &Source<'_>, raw: &RawKeyspace) -> Result<(), TopologyErr
     ];
     for (name, span) in options {
         if let Some(span) = span {
-            let message =
-                format!("`{name}` has no effect in a keyspace for Redis clients: leave it out");
+            let hint = if name == "consistency" {
+                ". For locks that hold in all regions, write `strong = true`"
+            } else {
+                ""
+            };
+            let message = format!(
+                "`{name}` has no effect in a keyspace for Redis clients: leave it out{hint}"
+            );
             return Err(source.error(span.start, message));
         }
     }
@@ -256,6 +262,10 @@ fn merge(source: &Source<'_>, at: &Spanned<String>) -> Result<MergePolicy, Topol
         "lww" => Ok(MergePolicy::Lww),
         "siblings" => Ok(MergePolicy::Siblings),
         "redis" => Ok(MergePolicy::Redis),
+        "strong" => Err(source.error(
+            at.span().start,
+            "`strong` is no merge policy, but an option: write `merge = \"redis\"` or \"lww\", and `strong = true`",
+        )),
         other => Err(source.error(
             at.span().start,
             format!(

@@ -26,7 +26,11 @@ pub(super) fn is_strong(source: &Source<'_>, raw: &RawKeyspace) -> Result<bool, 
             kept.span(),
             "a strong keyspace has no conflicts: leave `conflicts_kept_s` out",
         )
-    } else if raw.regions.is_none() {
+    } else if raw
+        .regions
+        .as_ref()
+        .is_none_or(|all| all.get_ref().is_empty())
+    {
         (
             strong.span(),
             "a strong keyspace must name its regions, the one that should lead first: add `regions = [\"…\", \"…\", \"…\"]`",

@@ -197,6 +197,7 @@ impl Simulation {
             return Ok(());
         }
         let what = match fault {
+            Fault::Move | Fault::RemoveRegion if !self.are_founded() => return Ok(()),
             Fault::Wipe | Fault::SetAside if !self.may_lose_disks() => return Ok(()),
             Fault::Crash if is_up => {
                 self.crash(id)?;

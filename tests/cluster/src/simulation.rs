@@ -772,7 +772,11 @@ impl Simulation {
         let go_on = &mut |_| ControlFlow::Continue(());
         for (id, machine) in &self.machines {
             for partition in partitions(&self.layout) {
-                let holds = |process: &Process| process.node.applied(partition).is_some();
+                // A replica that was removed may be left with half a snapshot.
+                let holds = |process: &Process| {
+                    let applied = process.node.applied(partition);
+                    applied.is_some_and(|applied| applied.state.last_applied.index > 0)
+                };
                 if machine.process.as_ref().is_some_and(holds) {
                     audit(partition, self.layout.partitions, &machine.disk, go_on)
                         .map_err(|error| format!("{}: {error}", id.0))?;

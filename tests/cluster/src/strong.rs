@@ -142,8 +142,17 @@ impl Simulation {
         may_lose
     }
 
-    /// Whether the strong keyspaces can do without any one region. They need all nodes until they are founded.
+    /// Whether the strong keyspaces can do without any one region.
     fn has_spare_region(&self) -> bool {
+        self.strong
+            .as_ref()
+            .is_some_and(|strong| strong.regions > 2)
+            && self.regions.are_complete()
+            && self.are_founded()
+    }
+
+    /// Whether all members of strong partitions have begun. Until then, they need each other, and must not be changed.
+    pub(crate) fn are_founded(&self) -> bool {
         let has_log = |node: &NodeId, partition: PartitionId| {
             let process = self.machines.get(node).and_then(|it| it.process.as_ref());
             let applied = process.and_then(|process| process.node.applied(partition));
@@ -153,11 +162,7 @@ impl Simulation {
             let mut members = self.layout.members(partition).iter();
             members.all(|node| has_log(node, partition))
         };
-        self.strong
-            .as_ref()
-            .is_some_and(|strong| strong.regions > 2)
-            && self.regions.are_complete()
-            && partitions(&self.layout).all(is_founded)
+        self.strong.is_none() || partitions(&self.layout).all(is_founded)
     }
 
     /// Sometimes injects a fault that only strong keyspaces have to survive. Returns whether it did.
