@@ -63,6 +63,16 @@ pub enum Feature {
     Locations,
     /// Strong keyspaces, and writes whose time to live is a duration.
     Strong,
+    /// Groups of consumers of streams.
+    ConsumerGroups,
+    /// HyperLogLogs that merge by the maximum.
+    HyperLogLog,
+    /// Increments by fractions that all count.
+    Fractions,
+    /// Keyspace notifications.
+    Notifications,
+    /// `CLIENT TRACKING`.
+    Tracking,
 }
 
 impl Feature {
@@ -84,7 +94,12 @@ impl Feature {
             | Self::Tasks
             | Self::Inquiries
             | Self::Locations
-            | Self::Strong => 7,
+            | Self::Strong
+            | Self::ConsumerGroups
+            | Self::HyperLogLog
+            | Self::Fractions
+            | Self::Notifications
+            | Self::Tracking => 7,
         }
     }
 
