@@ -38,6 +38,8 @@ def install(name, kind):
             sys.exit(f"there is no `{name}`: install the gem, or Debian's ruby-{name}")
         INSTALLED.mkdir(parents=True, exist_ok=True)
         return ["ruby", path]
+    if path.suffix == ".java":
+        return ["java", "--class-path", install_java(path.with_name("pom.xml")), path]
     binary = INSTALLED / "go.test"
     run("Go", ["go", "test", "-c", "-o", binary, "."], cwd=path.parent)
     return [binary, "-test.run", f"^Test{name.title().replace('_', '')}$"]
@@ -62,6 +64,17 @@ def install_node(package):
     shutil.copy(package, folder)
     run("Node", ["npm", "install", "--silent", "--no-audit", "--no-fund"], cwd=folder)
     shutil.copy(package, done)
+
+
+def install_java(pom: Path) -> str:
+    """Returns the class path."""
+    listed = INSTALLED / "java" / "class-path"
+    if not listed.exists() or listed.stat().st_mtime < pom.stat().st_mtime:
+        listed.unlink(missing_ok=True)
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+        folders = [f"-Dmaven.repo.local={listed.with_name('repository')}", f"-Dmdep.outputFile={listed}"]
+        run("Java", ["mvn", "--quiet", "--batch-mode", "--file", pom, *folders, goal])
+    return listed.read_text()
 
 
 def run(what, command, **options):
