@@ -168,7 +168,7 @@ fn a_voter_leads_until_its_removal_is_committed() {
 #[test]
 fn impossible_memberships_are_refused() {
     let mut cluster = Cluster::new(&[A, B, C], &[]);
-    let many: BTreeSet<ReplicaId> = (0..17).map(ReplicaId).collect();
+    let many: BTreeSet<ReplicaId> = (0..33).map(ReplicaId).collect();
     for (voters, learners) in [
         (voters(&[]), voters(&[A])),
         (many, voters(&[])),
