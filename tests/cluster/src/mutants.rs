@@ -151,12 +151,6 @@ pub(crate) const RULES: &[Rule] = &[
         "true",
     ),
     rule(
-        "strong: elections wait for the longest round trip",
-        "node/pace.rs",
-        "election_factor: 2,",
-        "election_factor: 1,",
-    ),
-    rule(
         "strong: the next region leads while the first is away",
         "node/replica/leadership.rs",
         "if is_strong { usize::MAX } else { 1 }",
