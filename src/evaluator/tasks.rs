@@ -49,12 +49,14 @@ pub(crate) fn evaluate(
     began: Time,
 ) -> Result<Vec<Evaluated>, Stop> {
     let mut results = Vec::with_capacity(batch.programs.len());
+    let stop = |error| Stop {
+        program: 0,
+        step: None,
+        error,
+    };
+    db.begin_notifications(batch.applied).map_err(stop)?;
     if let Some(sweepable) = &batch.sweep {
-        db.sweep(sweepable).map_err(|error| Stop {
-            program: 0,
-            step: None,
-            error,
-        })?;
+        db.sweep(sweepable).map_err(stop)?;
     }
     // The first program gets its reply, and so does one that was stopped, however long that took.
     let last_stopped = stopped.last_key_value().map_or(0, |(index, _)| *index);
@@ -187,7 +189,13 @@ impl Run<'_> {
     }
 
     fn request(&self, db: &mut Db<'_>, request: &KeyRequest) -> Result<Evaluated, Stop> {
-        let answer = match requests::answer(db, request) {
+        let run = |db: &mut Db<'_>| requests::answer(db, request);
+        let answer = if let (KeyRequest::Write(write), true) = (request, db.notifies()) {
+            commands::events::observe_write(db, write, run)
+        } else {
+            run(db)
+        };
+        let answer = match answer {
             Ok(answer) => answer,
             Err(Error::Deferred) => return Ok(Evaluated::Deferred),
             Err(Error::Refused(text)) => {

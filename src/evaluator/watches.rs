@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use hashlink::LinkedHashMap;
 
+use crate::db::Notifier;
+
 /// Nobody says when a client no longer watches a key. Beyond so many bytes, those that were watched first count as changed.
 const BYTES_MAX: usize = 16 << 20;
 /// What a key costs in memory beside its name, in bytes.
@@ -24,6 +26,8 @@ pub(crate) struct Watches {
     /// What the current batch has replaced, in order.
     replaced: Vec<(Bytes, Option<Watch>)>,
     last_version: u64,
+    /// Keyspace notifications watch all keys.
+    pub(crate) notifier: Notifier,
 }
 
 impl Watches {
@@ -66,6 +70,7 @@ impl Watches {
     }
 
     pub(crate) fn on_changed(&mut self, key: &Bytes) {
+        self.notifier.on_changed(key);
         if !self.keys.is_empty()
             && let Some(before) = self.set(key, None)
         {

@@ -6,8 +6,14 @@ mod bits;
 mod blocking;
 mod combine;
 mod connection;
+mod dump;
+pub(crate) mod events;
 mod expiry;
+mod geo;
+mod groups;
 mod hashes;
+mod help;
+mod hyperloglog;
 mod inspect;
 mod key_positions;
 mod keys;
@@ -170,7 +176,7 @@ pub enum Blocks {
 const UNKNOWN_BYTES_MAX: usize = 128;
 
 /// The longest name of a command, in bytes.
-const NAME_BYTES_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 24;
 
 /// All commands by name.
 static COMMANDS: LazyLock<HashMap<&'static [u8], &'static Command>> = LazyLock::new(|| {
@@ -180,8 +186,13 @@ static COMMANDS: LazyLock<HashMap<&'static [u8], &'static Command>> = LazyLock::
         blocking::COMMANDS,
         combine::COMMANDS,
         connection::COMMANDS,
+        dump::COMMANDS,
+        events::COMMANDS,
         expiry::COMMANDS,
+        geo::COMMANDS,
+        groups::COMMANDS,
         hashes::COMMANDS,
+        hyperloglog::COMMANDS,
         inspect::COMMANDS,
         keys::COMMANDS,
         lcs::COMMANDS,
@@ -269,7 +280,19 @@ fn admit(db: &Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
 /// Evaluates a command, which begins with its name.
 pub(crate) fn call(db: &mut Db<'_>, command: &[Bytes]) -> Result<Reply> {
     let found = known(command)?;
+    if let Some(help) = help::reply(found, command) {
+        return Ok(help);
+    }
     admit(db, found, command)?;
+    // The commands of a script have their own events.
+    if db.notifies() && found.effect != Effect::None {
+        return events::observe(db, found, command, |db| run(db, found, command));
+    }
+    run(db, found, command)
+}
+
+fn run(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<Reply> {
+    db.called_as = command.first().cloned().unwrap_or_default();
     let mut arguments = command.get(1..).unwrap_or_default();
     let mut copies: Vec<Bytes> = Vec::new();
     if found.effect == Effect::Write {

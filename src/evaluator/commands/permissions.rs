@@ -13,7 +13,9 @@ pub(crate) fn check(access: &Access, found: &Command, command: &[Bytes]) -> Resu
     // It takes away the scripts of all tokens.
     let flushes_scripts =
         name == "script" && matches!(ScriptUse::of(command), Some(ScriptUse::Flush));
-    if access.is_read_only && (found.has_effect() || flushes_scripts) {
+    let changes_setting = name == "sterna.notify" && command.len() > 1;
+    let affects_all = flushes_scripts || changes_setting;
+    if access.is_read_only && (found.has_effect() || affects_all) {
         return Err(Error::refused(format!(
             "NOPERM this token may not run '{name}': it needs the permission `write`"
         )));
@@ -31,7 +33,7 @@ pub(crate) fn check(access: &Access, found: &Command, command: &[Bytes]) -> Resu
     let Some(prefix) = &access.prefix else {
         return Ok(());
     };
-    if found.keys == Keys::Keyspace || flushes_scripts {
+    if found.keys == Keys::Keyspace || affects_all {
         return Err(Error::refused(
             "NOPERM this token may only use keys with a prefix, and no commands on all keys or on all scripts",
         ));

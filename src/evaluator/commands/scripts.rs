@@ -20,22 +20,6 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("script", -2, Effect::None, Keys::None, script).not_in_scripts(),
 ];
 
-const HELP: &[&str] = &[
-    "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "EXISTS <sha1> [<sha1> ...]",
-    "    Tells which scripts are known.",
-    "FLUSH [ASYNC|SYNC]",
-    "    Forgets all scripts.",
-    "KILL",
-    "    There is never anything to kill: scripts that run too long are stopped.",
-    "LOAD <script>",
-    "    Remembers a script, without running it.",
-    "SHOW <sha1>",
-    "    Returns the text of a script.",
-    "HELP",
-    "    Prints this help.",
-];
-
 /// Access is checked for each command that the script calls.
 const fn eval_command(
     name: &'static str,
@@ -130,10 +114,6 @@ fn script(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             let text = db.scripts.texts.text(arguments.next()?);
             text.map(Reply::Bulk).ok_or(Error::new(NO_SCRIPT))
         }
-        b"kill" => Err(Error::new("NOTBUSY No scripts in execution right now.")),
-        _ => {
-            let lines = HELP.iter().map(|line| Reply::Status((*line).into()));
-            Ok(Reply::Array(lines.collect()))
-        }
+        _kill => Err(Error::new("NOTBUSY No scripts in execution right now.")),
     }
 }

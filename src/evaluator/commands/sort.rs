@@ -75,8 +75,11 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The key to which this `SORT` command writes.
+/// The key to which this command writes: `SORT`, or a `GEORADIUS`, which names its keys in the same way.
 pub(super) fn target(command: &[Bytes]) -> Option<&Bytes> {
+    if !command.first()?.eq_ignore_ascii_case(b"sort") {
+        return super::geo::target(command);
+    }
     Options::read(Arguments::new(command.get(2..)?))
         .ok()?
         .target

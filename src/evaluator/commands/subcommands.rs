@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Command;
 
 /// Each command with its subcommands, and the number of arguments with both names. If it is negative: at least so many.
-const SUBCOMMANDS: &[(&str, &[(&str, i32)])] = &[
+pub(super) const SUBCOMMANDS: &[(&str, &[(&str, i32)])] = &[
     ("memory", &[("help", 2), ("usage", -3)]),
     (
         "object",
@@ -30,7 +30,21 @@ const SUBCOMMANDS: &[(&str, &[(&str, i32)])] = &[
             ("show", 3),
         ],
     ),
-    ("xinfo", &[("help", 2), ("stream", -3)]),
+    (
+        "xgroup",
+        &[
+            ("create", -5),
+            ("createconsumer", 5),
+            ("delconsumer", 5),
+            ("destroy", 4),
+            ("help", 2),
+            ("setid", -5),
+        ],
+    ),
+    (
+        "xinfo",
+        &[("consumers", 4), ("groups", 3), ("help", 2), ("stream", -3)],
+    ),
 ];
 
 /// The name of a command, with that of its subcommand, and the number of its arguments. `None` if there is no such subcommand.

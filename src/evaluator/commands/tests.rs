@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 40;
 
 /// Creates the keys of the samples.
 const SETUP: &str = "mset k:a 1 k:b 2|hset k:h f 1|sadd k:s m|sadd k:t m n|zadd k:z 1 m|zadd k:y 1 m 2 n|rpush k:l 1 2|rpush k:m 3|\
-    xadd k:x 1-1 f v|xadd k:w 1-1 f v|script load return(1)";
+    xadd k:x 1-1 f v|xadd k:w 1-1 f v|xgroup create k:x g 0|xgroup create k:w g 0|geoadd k:g 1 1 m 2 2 n|script load return(1)";
 
 /// A valid call of each command. Keys begin with `k:`. `V` stands for a value, member or field whose length has a limit.
 const SAMPLES: &str = "append k:a V|bitcount k:a|bitfield k:a set u8 0 1|bitfield_ro k:a get u8 0|bitop or k:n k:a k:b|bitpos k:a 1|\
@@ -43,7 +43,11 @@ const SAMPLES: &str = "append k:a V|bitcount k:a|bitfield k:a set u8 0 1|bitfiel
     zlexcount k:z - +|zmpop 2 k:z k:y min|zmscore k:z m|zpopmax k:z|zpopmin k:z|zrandmember k:z|zrange k:z 0 1|zrangebylex k:z - +|\
     zrangebyscore k:z 0 1|zrangestore k:n k:z 0 1|zrank k:z m|zrem k:z m|zremrangebylex k:z - +|zremrangebyrank k:z 0 1|\
     zremrangebyscore k:z 0 1|zrevrange k:z 0 1|zrevrangebylex k:z + -|zrevrangebyscore k:z 1 0|zrevrank k:z m|zscan k:z 0|\
-    zscore k:z m|zunion 2 k:y k:z|zunionstore k:n 2 k:y k:z";
+    zscore k:z m|zunion 2 k:y k:z|zunionstore k:n 2 k:y k:z|dump k:a|restore k:n 0 DUMPED|sterna.notify|\
+    geoadd k:g 3 3 o 4 4 V|geodist k:g m n|geohash k:g m|geopos k:g m|georadius k:g 1 1 9 km store k:n|georadius_ro k:g 1 1 9 km|\
+    georadiusbymember k:g m 9 km storedist k:n|georadiusbymember_ro k:g m 9 km|geosearch k:g frommember m byradius 9 km|\
+    geosearchstore k:n k:g frommember m bybox 9 9 km|pfadd k:p a|pfcount k:p k:q|pfmerge k:p k:q|xack k:x g 1-1|\
+    xautoclaim k:x g c 0 0|xclaim k:x g c 0 1-1|xgroup create k:x h 0|xpending k:x g|xreadgroup group g c streams k:x k:w > >";
 
 /// Calls whose options or arguments change what they need.
 const OPTIONS: &str = "set k:a v get|set k:a v NX GET|set k:a get|zadd k:z incr 0 m|zadd k:z XX INCR 0 m|zadd k:z inf incr|\
@@ -52,15 +56,17 @@ const OPTIONS: &str = "set k:a v get|set k:a v NX GET|set k:a get|zadd k:z incr 
 /// The commands whose samples a token may use that can only write. Their replies have no stored value but that of a counter.
 const WRITES: &str = "append decr decrby del eval expire expireat flushall flushdb hdel hmset hset hsetnx incr incrby linsert lpush \
     lpushx lrem lset ltrim move mset msetnx persist pexpire pexpireat place psetex publish rename renamenx rpush rpushx sadd set setex \
-    setnx smove srem unlink xadd xdel xsetid xtrim zadd zrem zremrangebylex zremrangebyrank zremrangebyscore";
+    setnx smove srem unlink xadd xdel xsetid xtrim zadd zrem zremrangebylex zremrangebyrank zremrangebyscore \
+    geoadd pfadd restore xack xgroup";
 /// Those whose samples any token may use.
-const PLAIN: &str = "echo evalsha evalsha_ro ping script select time unwatch";
+const PLAIN: &str = "echo evalsha evalsha_ro ping script select sterna.notify time unwatch";
 
 type Command = Vec<Bytes>;
 
 fn commands(text: &str) -> Vec<Command> {
     let word = |word: &str| match word {
         "SHA" => crate::ScriptTexts::default().add(b"return(1)"),
+        "DUMPED" => Bytes::from_static(b"\x00\xc0\x0a\x09\x00\xbem\x06\x89Z(\x00\n"),
         word => Bytes::from(word.to_owned()),
     };
     let command = |text: &str| text.split(' ').map(word).collect();
@@ -279,6 +285,28 @@ fn each_token_allows_the_same_alone_in_a_transaction_and_in_a_script() {
             }
         }
     }
+}
+
+#[test]
+fn only_a_token_that_may_write_all_keys_changes_the_notifications() {
+    let reader = Access {
+        is_read_only: true,
+        ..Access::default()
+    };
+    for access in [reader, with_prefix()] {
+        check_refused(&access, pipeline("sterna.notify KEA").remove(0), "NOPERM");
+    }
+}
+
+#[test]
+fn notifications_need_level_7() {
+    let mut batch = batch(
+        &Access::default(),
+        pipeline("sterna.notify |sterna.notify KEA"),
+    );
+    batch.level = 6;
+    let (replies, _) = evaluate(batch);
+    assert!(replies.starts_with("+OK|-ERR") && replies.contains("sterna upgrade finish"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use sterna_core::Token;
 use sterna_core::state::{KeyName, NamesPage, NamesQuery, key_names};
 
 use super::Db;
-use crate::databases::client_key;
+use crate::databases::{NOTIFY_SETTING, client_key};
 use crate::error::Result;
 use crate::object::Need;
 use crate::value::Value;
@@ -52,7 +52,8 @@ impl Db<'_> {
         let found = found.chain(unknown).chain(flush.written);
         let all: BTreeSet<Bytes> = found.chain(self.cache.unapplied().cloned()).collect();
         for stored in all {
-            if databases == Databases::All || self.unstored(&stored).is_some() {
+            let is_meant = databases == Databases::All || self.unstored(&stored).is_some();
+            if is_meant && stored != NOTIFY_SETTING {
                 self.cache.delete(&stored);
                 self.touch(stored);
             }
@@ -104,6 +105,7 @@ impl Db<'_> {
                 });
             }
         }
+        names.retain(|name| name.key != NOTIFY_SETTING);
         names.sort_by_key(|name| name.token);
         Ok((names, next))
     }

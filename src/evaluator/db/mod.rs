@@ -1,7 +1,10 @@
 //! What commands read and change: the databases of a partition, while a batch is evaluated.
 
 mod all_keys;
+mod dump;
+mod groups;
 mod limits;
+mod notifications;
 mod sweep;
 
 use bytes::Bytes;
@@ -19,6 +22,8 @@ use crate::scripts::Scripts;
 use crate::value::{Kind, Text, Value, removal_bytes};
 
 pub(crate) use all_keys::Databases;
+pub(crate) use notifications::{Class, Classes, Notifier};
+use notifications::{Notifications, Written};
 
 /// Whether a command that finds nothing to take may wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +38,8 @@ pub(crate) enum Waiting {
 /// See the module.
 pub(crate) struct Db<'a> {
     partition: PartitionId,
+    /// The number of the batch.
+    number: u64,
     source: Source<'a>,
     cache: &'a mut Cache,
     pub(crate) scripts: &'a mut Scripts,
@@ -54,6 +61,7 @@ pub(crate) struct Db<'a> {
     changes: usize,
     published: Vec<(Bytes, Bytes)>,
     published_bytes: usize,
+    notifications: Notifications,
     database: u8,
     /// What the current program may do.
     pub(crate) access: Access,
@@ -62,6 +70,8 @@ pub(crate) struct Db<'a> {
     pub(crate) waiting: Waiting,
     /// Whether the current command may make keys larger.
     pub(crate) needs_room: bool,
+    /// Its name as the client has written it.
+    pub(crate) called_as: Bytes,
 }
 
 impl<'a> Db<'a> {
@@ -73,6 +83,7 @@ impl<'a> Db<'a> {
     ) -> Self {
         Self {
             partition,
+            number,
             source,
             cache,
             scripts,
@@ -90,11 +101,13 @@ impl<'a> Db<'a> {
             changes: 0,
             published_bytes: 0,
             published: Vec::new(),
+            notifications: Notifications::default(),
             database: 0,
             access: Access::default(),
             protocol: 2,
             waiting: Waiting::Never,
             needs_room: false,
+            called_as: Bytes::new(),
         }
     }
 
@@ -123,6 +136,11 @@ impl<'a> Db<'a> {
     /// The number of the current database.
     pub(crate) fn database(&self) -> u8 {
         self.database
+    }
+
+    /// The level of the partition.
+    pub(crate) fn level(&self) -> u16 {
+        self.level
     }
 
     /// The size of what this batch changes, in bytes.
@@ -397,20 +415,32 @@ impl<'a> Db<'a> {
     /// Undoes what the batch has changed. Returns false if it cannot begin again before the store has the changes of earlier batches.
     pub(crate) fn undo(mut self) -> bool {
         self.settle();
+        self.forget_changed();
         self.cache.undo_batch()
     }
 
     /// Ends the batch.
-    pub(crate) fn finish(self, results: Vec<Evaluated>) -> Evaluation {
-        let mut writes = self.swept;
+    pub(crate) fn finish(mut self, results: Vec<Evaluated>) -> Evaluation {
+        let mut writes = std::mem::take(&mut self.swept);
         let swept = writes.iter().map(|write| write.key.clone()).collect();
-        let mut ready = Vec::new();
+        let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
         let rules = (self.level, self.source.sizes);
         self.cache.end_batch(swept, rules, |key, object, update| {
             let takeable = object.and_then(Object::takeable);
             ready.extend(takeable.map(|count| (key.clone(), count)));
+            if notifies
+                && update.is_some()
+                && let Some(object) = object
+            {
+                written.push(Written {
+                    key: key.clone(),
+                    exists: object.value().is_some(),
+                    expires: object.expires(),
+                });
+            }
             writes.extend(update.map(|update| update.into_write(key.clone(), self.level)));
         });
+        self.end_notifications(written);
         Evaluation {
             results,
             writes,

@@ -36,6 +36,7 @@ impl Db<'_> {
             }
             let key = &deadline.key;
             if !unapplied.contains(key) && sweepable.is_stable(keyspace, key, store)? {
+                self.catch_up_on_swept(&deadline)?;
                 self.sweep_key(key, &mut records)?;
             }
             after = Some(deadline);
@@ -71,7 +72,7 @@ impl Db<'_> {
     }
 
     /// The type that a stored key shows. Only a large key needs the cache for that. Counts the records that it reads.
-    fn visible_type(
+    pub(super) fn visible_type(
         &mut self,
         key: &Bytes,
         view: &KeyView,

@@ -51,6 +51,11 @@ impl Caller<'_, '_> {
     /// `redis.call`.
     pub(super) fn call(&mut self, lua: &Lua, arguments: &MultiValue) -> mlua::Result<Value> {
         let command = read_command(lua, arguments)?;
+        if (command.first()).is_some_and(|name| name.eq_ignore_ascii_case(b"pubsub")) {
+            return Err(refuse(
+                "ERR scripts run apart from the subscriptions, and cannot call PUBSUB: send it outside of the script",
+            ));
+        }
         let found = command.first().and_then(|name| commands::find(name));
         let found = found.and_then(|found| Some((found, commands::form(found, &command)?)));
         let Some((found, (_, arity))) = found else {

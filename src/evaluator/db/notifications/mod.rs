@@ -1,0 +1,189 @@
+//! Keyspace notifications: their setting, and how events are published.
+//!
+//! The setting is a string in a database that no client can select, so it is stored and merged like any key. The events of commands
+//! are in `commands::events`, and all others in [`background`].
+
+mod background;
+mod classes;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use sterna_core::state::{KeyType, PartValue};
+use sterna_core::{Feature, Part};
+
+use super::Db;
+use crate::databases::NOTIFY_SETTING;
+use crate::error::{Error, Result};
+use crate::object::Need;
+use crate::value::{Kind as _, Text};
+
+pub(super) use background::Written;
+use background::{Cursor, Expiries};
+pub(crate) use classes::{Class, Classes};
+
+/// A batch drops further events when they take so many bytes. They are not in the log, so its limits do not hold for them.
+const EVENTS_BYTES_MAX: usize = 32 << 20;
+/// What a message costs in memory beside the key, in bytes.
+const MESSAGE_BYTES: usize = 112;
+
+/// What a partition remembers from one batch to the next.
+#[derive(Debug, Default)]
+pub(crate) struct Notifier {
+    /// `None` if they must be read from the store.
+    classes: Option<Classes>,
+    is_active: bool,
+    /// The keys that the current command has changed. Between two batches: those that other regions have.
+    changed: Vec<Bytes>,
+    /// Keys that other regions have changed, and that have had no event yet.
+    merged: Vec<Bytes>,
+    expiries: Expiries,
+}
+
+impl Notifier {
+    /// A command or another region has changed a stored key.
+    pub(crate) fn on_changed(&mut self, key: &Bytes) {
+        if *key == NOTIFY_SETTING {
+            self.classes = None;
+        } else if self.is_active {
+            self.changed.push(key.clone());
+        }
+    }
+}
+
+/// The notifications of a batch. The [`Notifier`] learns of them only in the end, because a batch may begin again.
+#[derive(Debug, Default)]
+pub(super) struct Notifications {
+    classes: Classes,
+    bytes: usize,
+    /// How far `expired` has come, if not up to the present.
+    behind_at: Option<Cursor>,
+    /// Whether keys are gone by expiry, by their tokens.
+    is_gone: BTreeMap<u64, bool>,
+    /// Keys that other regions have changed, and that are being loaded.
+    unloaded: Vec<Bytes>,
+}
+
+impl Db<'_> {
+    /// Reads the setting, and publishes what has happened since the last batch. The store has the batches up to `applied`.
+    pub(crate) fn begin_notifications(&mut self, applied: u64) -> Result<()> {
+        let classes = match self.notifier().classes {
+            Some(classes) => classes,
+            None => self.stored_classes()?,
+        };
+        self.use_classes(classes);
+        let notifier = self.notifier();
+        notifier.classes = Some(classes);
+        notifier.merged.append(&mut notifier.changed);
+        if self.notifies() {
+            self.notify_merged()?;
+            self.notify_expired(applied)?;
+        }
+        Ok(())
+    }
+
+    fn stored_classes(&self) -> Result<Classes> {
+        let view = self.source.view(&NOTIFY_SETTING)?;
+        Ok(match view.part(Part::Value, self.source.store)?.value {
+            Some(PartValue::Bytes(text)) => Classes::parse(&text).unwrap_or_default(),
+            Some(_) | None => Classes::default(),
+        })
+    }
+
+    fn use_classes(&mut self, classes: Classes) {
+        self.notifications.classes = classes;
+        self.notifier().is_active = classes.are_active();
+    }
+
+    fn notifier(&mut self) -> &mut Notifier {
+        &mut self.cache.watches.notifier
+    }
+
+    /// The setting.
+    pub(crate) fn classes(&self) -> Classes {
+        self.notifications.classes
+    }
+
+    /// Stores the setting.
+    pub(crate) fn set_classes(&mut self, classes: Classes) -> Result<()> {
+        if classes == self.classes() {
+            return Ok(());
+        }
+        if !Feature::Notifications.is_in(self.level) {
+            return Err(Error::refused(
+                "ERR keyspace notifications need cluster version 7: type `sterna upgrade finish`",
+            ));
+        }
+        let key = NOTIFY_SETTING;
+        let object = self.cache.object(&key, Need::HEAD, &self.source)?;
+        if let Some(text) = Text::of_mut(object.value_or(KeyType::String)) {
+            text.set(classes.stored().into());
+        }
+        self.touch(key);
+        self.use_classes(classes);
+        Ok(())
+    }
+
+    /// Whether any events are published.
+    pub(crate) fn notifies(&self) -> bool {
+        self.classes().are_active()
+    }
+
+    /// Whether those of this class are, if any are.
+    pub(crate) fn notifies_of(&self, class: Class) -> bool {
+        self.classes().has(class)
+    }
+
+    /// Begins a command for [`Db::has_changed`].
+    pub(crate) fn forget_changed(&mut self) {
+        self.notifier().changed.clear();
+    }
+
+    /// Whether the last command has changed a key. Only known while [`Db::notifies`].
+    pub(crate) fn has_changed(&mut self, key: &Bytes) -> bool {
+        let stored = self.stored(key);
+        self.notifier().changed.contains(&stored)
+    }
+
+    /// Publishes an event of a key in a database, if the setting has its class.
+    pub(crate) fn notify(&mut self, class: Class, event: &'static str, at: (u8, &Bytes)) {
+        let (database, key) = at;
+        if !self.notifies_of(class) || self.notifications.bytes >= EVENTS_BYTES_MAX {
+            return;
+        }
+        let event = Bytes::from_static(event.as_bytes());
+        for (channels, kind, name, message) in [
+            (Class::KeyChannels, "keyspace", key, &event),
+            (Class::EventChannels, "keyevent", &event, key),
+        ] {
+            if self.notifies_of(channels) {
+                let mut channel = format!("__{kind}@{database}__:").into_bytes();
+                channel.extend_from_slice(name);
+                let message = Bytes::copy_from_slice(message);
+                self.published.push((channel.into(), message));
+                self.notifications.bytes += key.len() + MESSAGE_BYTES;
+                self.changes += 1;
+            }
+        }
+    }
+
+    /// Ends a batch that has written these keys.
+    pub(super) fn end_notifications(&mut self, written: Vec<Written>) {
+        let (done, now) = (
+            std::mem::take(&mut self.notifications),
+            self.source.time.now,
+        );
+        let number = self.number;
+        let notifier = self.notifier();
+        notifier.classes = Some(done.classes);
+        notifier.changed.clear();
+        notifier.merged = done.unloaded;
+        let expiries = &mut notifier.expiries;
+        if done.classes.are_active() {
+            expiries.on_notified(now, done.behind_at, done.is_gone);
+            expiries.on_written(number, written);
+        } else {
+            *expiries = Expiries::after(now);
+        }
+    }
+}
