@@ -1,7 +1,7 @@
 //! Evaluates the programs of Redis clients.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, Program, ProgramOutcome, Reply, Task};
+use sterna_core::evaluation::{Access, CacheHints, Program, ProgramOutcome, Reply, Task};
 use sterna_core::{Feature, Operation, Outcome, Wall};
 use sterna_wire::resp;
 
@@ -43,8 +43,23 @@ impl<N: NodeHandle> Api<N> {
         since: Option<Wall>,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Reply>, Error> {
+        self.evaluate_with_hints(program, (since, CacheHints::default()), request)
+            .await
+    }
+
+    /// The same, with what the program means for clients that cache keys.
+    pub(crate) async fn evaluate_with_hints(
+        &self,
+        program: Program,
+        (since, hints): (Option<Wall>, CacheHints),
+        request: &RequestContext<'_>,
+    ) -> Result<Vec<Reply>, Error> {
         let operation = if Feature::Tasks.is_in(self.node.revision().level) {
-            Operation::Task(Box::new(Task::Commands { program, since }))
+            Operation::Task(Box::new(Task::Commands {
+                program,
+                since,
+                hints,
+            }))
         } else {
             Operation::Evaluate(Box::new(program))
         };

@@ -23,7 +23,7 @@ use super::node_handle::NodeHandle;
 use crate::net::NetStats;
 use crate::node::{
     Answered, ChangeProgress, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats,
-    NotReady, PartitionDigest, Subscriber, TopologyChangeError,
+    NotReady, PartitionDigest, Subscriber, TopologyChangeError, Trackers,
 };
 use crate::placement::{
     ChangeEntry, ChangeError, Keyspace, Listen, MergePolicy, NodeDescriptor, Region, Revision,
@@ -38,6 +38,7 @@ pub(crate) const PARTITIONS: u16 = 8;
 pub(crate) struct Fake {
     topology: Arc<Topology>,
     node: Mutex<MemoryNode>,
+    trackers: Arc<Trackers>,
     /// The wall clock in microseconds. Only tests change it.
     pub(crate) wall: AtomicU64,
     /// Outcomes of the next calls, which are then not executed.
@@ -152,6 +153,7 @@ impl MemoryNode {
                     // There are no other nodes.
                     Output::Reply(..)
                     | Output::Publish(_)
+                    | Output::Invalidate(..)
                     | Output::Send(..)
                     | Output::ReadSnapshot(..)
                     | Output::Report(_) => {}
@@ -171,6 +173,7 @@ impl Fake {
         let topology = topology(limits);
         Arc::new(Self {
             node: Mutex::new(MemoryNode::new(&topology)),
+            trackers: Trackers::new(NodeId::of("us-1")),
             topology: Arc::new(topology),
             wall: AtomicU64::new(1_000_000),
             scripted: Mutex::default(),
@@ -232,6 +235,10 @@ impl NodeHandle for Arc<Fake> {
 
     fn topics(&self, _: KeyspaceId, _: TopicKind, _: Option<&[u8]>) -> Vec<Bytes> {
         Vec::new()
+    }
+
+    fn trackers(&self) -> &Arc<Trackers> {
+        &self.trackers
     }
 
     fn now(&self) -> Wall {
@@ -311,6 +318,14 @@ impl NodeHandle for Arc<Fake> {
     }
 
     async fn next_question(&self) -> Option<IncomingQuestion> {
+        None
+    }
+
+    async fn ask_redis(&self, _: NodeId, _: Bytes, _: Duration) -> Result<Bytes, NoAnswer> {
+        Err(NoAnswer::Unreachable)
+    }
+
+    async fn next_redis_question(&self) -> Option<IncomingQuestion> {
         None
     }
 

@@ -24,6 +24,7 @@ mod operations;
 mod outcome;
 mod rates;
 mod request;
+mod session_token;
 mod sizes;
 mod wait;
 
@@ -42,5 +43,6 @@ pub(crate) use node_handle::NodeHandle;
 pub(crate) use operations::Api;
 pub(crate) use outcome::region_name;
 pub(crate) use request::{DURATION_MAX, OptionNames, RequestContext, RequestOptions, TIMEOUT_MAX};
+pub(crate) use session_token::SessionTokens;
 pub(crate) use sizes::{check_sizes, too_many_parts};
 pub(crate) use sterna_evaluator::parse_integer as integer;

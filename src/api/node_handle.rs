@@ -10,7 +10,7 @@ use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, Request, Wall};
 
 use crate::node::{
     Answered, ChangeProgress, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer,
-    NodeStats, NotReady, PartitionDigest, Subscriber, TopologyChangeError,
+    NodeStats, NotReady, PartitionDigest, Subscriber, TopologyChangeError, Trackers,
 };
 use crate::placement::{Revision, Topology};
 use crate::storage::ScrubStats;
@@ -28,6 +28,8 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
     fn subscriber_count(&self, topic: &Topic) -> usize;
 
     fn topics(&self, keyspace: KeyspaceId, kind: TopicKind, pattern: Option<&[u8]>) -> Vec<Bytes>;
+
+    fn trackers(&self) -> &Arc<Trackers>;
 
     /// The wall time of the region.
     fn now(&self) -> Wall;
@@ -58,6 +60,15 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Answered<Bytes>, NoAnswer>> + Send;
 
     fn next_question(&self) -> impl Future<Output = Option<IncomingQuestion>> + Send;
+
+    fn ask_redis(
+        &self,
+        target: NodeId,
+        question: Bytes,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Bytes, NoAnswer>> + Send;
+
+    fn next_redis_question(&self) -> impl Future<Output = Option<IncomingQuestion>> + Send;
 
     fn answer(&self, question: &IncomingQuestion, answer: Result<Bytes, String>);
 
@@ -96,6 +107,10 @@ impl NodeHandle for Handle {
 
     fn topics(&self, keyspace: KeyspaceId, kind: TopicKind, pattern: Option<&[u8]>) -> Vec<Bytes> {
         Self::topics(self, keyspace, kind, pattern)
+    }
+
+    fn trackers(&self) -> &Arc<Trackers> {
+        Self::trackers(self)
     }
 
     fn now(&self) -> Wall {
@@ -149,6 +164,19 @@ impl NodeHandle for Handle {
 
     fn next_question(&self) -> impl Future<Output = Option<IncomingQuestion>> + Send {
         Self::next_question(self)
+    }
+
+    fn ask_redis(
+        &self,
+        target: NodeId,
+        question: Bytes,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Bytes, NoAnswer>> + Send {
+        Self::ask_redis(self, target, question, timeout)
+    }
+
+    fn next_redis_question(&self) -> impl Future<Output = Option<IncomingQuestion>> + Send {
+        Self::next_redis_question(self)
     }
 
     fn answer(&self, question: &IncomingQuestion, answer: Result<Bytes, String>) {

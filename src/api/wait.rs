@@ -9,6 +9,7 @@ use sterna_core::{
 use tokio::time::Instant;
 
 use crate::metrics::{Op, OutcomeLabel};
+use crate::placement::Keyspace;
 
 use super::error::Error;
 use super::node_handle::NodeHandle;
@@ -28,32 +29,59 @@ impl<N: NodeHandle> Api<N> {
         target: Option<RegionId>,
         timeout: Option<Duration>,
     ) -> Result<(), Error> {
-        let (start, timeout) = (Instant::now(), timeout.unwrap_or(TIMEOUT_ALL_REGIONS));
-        let own = self.own_region;
+        let timeout = timeout.unwrap_or(TIMEOUT_ALL_REGIONS);
         let keyspaces = self.topology.keyspaces.iter();
+        let here = keyspaces.filter(|it| it.regions.contains(&self.own_region));
+        let requests = here.flat_map(|it| self.wait_requests(it, session, target, timeout));
+        self.wait_for_all(requests.collect(), timeout).await
+    }
+
+    /// Returns once `target` has all that this region has of a keyspace.
+    pub(crate) async fn wait_for_region(
+        &self,
+        keyspace: &Keyspace,
+        target: RegionId,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let requests = self.wait_requests(keyspace, &Session::default(), Some(target), timeout);
+        self.wait_for_all(requests, timeout).await
+    }
+
+    /// A request for each partition of a keyspace.
+    fn wait_requests(
+        &self,
+        keyspace: &Keyspace,
+        session: &Session,
+        target: Option<RegionId>,
+        timeout: Duration,
+    ) -> Vec<Request> {
         // Every region sees what a strong keyspace has acknowledged.
-        let here = keyspaces.filter(|it| !it.is_strong && it.regions.contains(&own));
-        let requests = here.flat_map(|keyspace| {
-            let others = keyspace.regions.iter().copied();
-            let regions: Vec<RegionId> = others
-                .filter(|region| *region != own && target.is_none_or(|target| target == *region))
-                .collect();
-            (0..keyspace.partition_count(self.topology.partitions)).map(move |index| Request {
-                region: None,
-                keyspace: keyspace.id,
-                operation: Operation::AwaitReplication {
-                    index,
-                    after: Timestamp::ZERO,
-                    regions: regions.clone(),
-                },
-                consistency: Some(Consistency::Regional),
-                session: session.clone(),
-                fresh_as_of: None,
-                wait: timeout,
-                when_behind: WhenBehind::Refuse,
-            })
+        if keyspace.is_strong {
+            return Vec::new();
+        }
+        let mut regions = keyspace.regions.clone();
+        regions.retain(|it| *it != self.own_region && target.is_none_or(|target| target == *it));
+        let indexes = 0..keyspace.partition_count(self.topology.partitions);
+        let requests = indexes.map(|index| Request {
+            region: None,
+            keyspace: keyspace.id,
+            operation: Operation::AwaitReplication {
+                index,
+                after: Timestamp::ZERO,
+                regions: regions.clone(),
+            },
+            consistency: Some(Consistency::Regional),
+            session: session.clone(),
+            fresh_as_of: None,
+            wait: timeout,
+            when_behind: WhenBehind::Refuse,
         });
-        let mut outcomes = stream::iter(requests.collect::<Vec<_>>())
+        requests.collect()
+    }
+
+    async fn wait_for_all(&self, requests: Vec<Request>, timeout: Duration) -> Result<(), Error> {
+        let start = Instant::now();
+        let mut outcomes = stream::iter(requests)
             .map(|request| {
                 let time_left = timeout.saturating_sub(start.elapsed());
                 self.node.call(request, time_left)

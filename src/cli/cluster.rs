@@ -148,6 +148,9 @@ pub(super) async fn start(
         };
         let serving = redis::serve(redis, api.clone(), options, stop.clone());
         running.servers().spawn(serving);
+    } else {
+        let answering = redis::serve_nodes(running.handle(), stop.clone());
+        running.servers().spawn(answering);
     }
     let serving = http::serve(http_listener, api, options, stop);
     running.servers().spawn(serving);

@@ -12,7 +12,10 @@ use sterna_core::{Etag, RegionId, Session, Timestamp};
 use sterna_wire::header as names;
 use tokio::sync::Mutex;
 
-use crate::api::{Api, Caller, Need, NodeHandle, OptionNames, RequestContext, RequestOptions};
+use crate::api::{
+    Api, Caller, ErrorKind, Need, NodeHandle, OptionNames, RequestContext, RequestOptions,
+    SessionTokens,
+};
 use crate::placement::{ALL_REGIONS, Placement};
 
 use super::console::keyspaces::KeyspaceSurvey;
@@ -24,7 +27,6 @@ use super::options::{OptionHeader, OptionHeaders};
 use super::path::decode_name;
 use super::playground::Playground;
 use super::problem::{EtagHex, Problem};
-use super::session_token::SessionTokens;
 use super::web_pages::{self, AllowedHosts};
 
 static TIMESTAMP: HeaderName = HeaderName::from_static(names::TIMESTAMP);
@@ -128,12 +130,13 @@ impl<N: NodeHandle> HttpApi<N> {
     pub(super) fn session(&self, options: &OptionHeaders) -> Result<Session, Problem> {
         let mut session = Session::default();
         for value in options.all(OptionHeader::Session) {
-            for token in value.as_bytes().split(|byte| *byte == b',') {
-                let joined = self.session_tokens.decode(token.trim_ascii())?;
-                for (region, seen) in joined.0 {
-                    session.see(seen.at, [(region, seen.timestamp)]);
-                }
-            }
+            let joined = self.session_tokens.join(value.as_bytes(), &mut session);
+            joined.ok_or_else(|| {
+                Problem::new(
+                    ErrorKind::BadSession,
+                    "the session is damaged or from another cluster: start a new one, without Sterna-Session",
+                )
+            })?;
         }
         Ok(session)
     }
@@ -147,7 +150,10 @@ impl<N: NodeHandle> HttpApi<N> {
 
     /// Sets `Sterna-Session`, unless the session is empty.
     pub(super) fn put_session(&self, headers: &mut HeaderMap, session: &Session) {
-        if let Some(token) = self.session_tokens.encode(session) {
+        if !session.0.is_empty()
+            && let Some(token) = self.session_tokens.encode(session)
+            && let Ok(token) = HeaderValue::from_maybe_shared(token)
+        {
             headers.insert(SESSION.clone(), token);
         }
     }

@@ -32,7 +32,6 @@ mod problem;
 mod request_body;
 mod routes;
 mod service;
-mod session_token;
 mod set;
 mod siblings;
 mod status;

@@ -18,7 +18,7 @@ pub enum Lane {
     Control,
     /// Messages of consensus.
     Consensus,
-    /// Forwarded requests and their responses.
+    /// Forwarded requests and their responses, and what must not come after these: the keys that have changed.
     Requests,
     /// Changes for other regions.
     Changes,
@@ -62,9 +62,10 @@ impl Lane {
             | Message::Removed(_)
             | Message::Level(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
-            Message::Request { .. } | Message::Response { .. } | Message::Goodbye { .. } => {
-                Self::Requests
-            }
+            Message::Request { .. }
+            | Message::Response { .. }
+            | Message::Goodbye { .. }
+            | Message::Tracking(_) => Self::Requests,
             Message::Region { message, .. } => match **message {
                 RegionMessage::Status(_) | RegionMessage::Page(_) | RegionMessage::Trimmed(_) => {
                     Self::Changes

@@ -2,7 +2,7 @@
 //!
 //! Events are handled in batches, so that concurrent requests share log entries, messages and syncs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,7 +10,7 @@ use sterna_core::node::{
     ClockDifferences, DiskSpace, Input, Layout, METADATA, Message, Node, Output, Present, Report,
     RequestId, TICK,
 };
-use sterna_core::{Duration, NodeId, Outcome, PartitionId, Time, Unavailable};
+use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, Time, Unavailable};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -64,6 +64,8 @@ pub(super) struct LoopState {
     last_view: Time,
     space: DiskSpace,
     is_slow: bool,
+    /// The keyspaces whose keys clients cache, as the node knows them.
+    tracked: BTreeSet<KeyspaceId>,
 }
 
 enum Event {
@@ -156,6 +158,7 @@ impl EventLoop {
             self.state.last_tick = now.time;
             self.node.step(now, Input::Tick);
             self.check_disk();
+            self.check_trackers(now);
         }
         self.execute_outputs(now);
         let offset = self.node.region_offset();
@@ -258,7 +261,10 @@ impl EventLoop {
                     self.shared.store.read_snapshot_part(partition, to, part);
                 }
                 Output::Publish(publication) => {
-                    self.shared.publish(publication);
+                    self.shared.publish_evaluated(publication);
+                }
+                Output::Invalidate(keyspace, invalidation) => {
+                    self.shared.trackers.invalidate(keyspace, invalidation);
                 }
                 Output::Reply(id, outcome) => self.reply(id, outcome),
                 Output::Report(report) => log_report(&self.shared, &report),
@@ -290,6 +296,15 @@ impl EventLoop {
         }
         // The client may have disconnected.
         _ = pending.reply.send(outcome);
+    }
+
+    /// Tells the node of which keyspaces its clients cache keys, if that has changed.
+    fn check_trackers(&mut self, now: Present) {
+        let tracked = self.shared.trackers.keyspaces(now.time);
+        if tracked != self.state.tracked {
+            self.state.tracked.clone_from(&tracked);
+            self.node.step(now, Input::Tracked(tracked));
+        }
     }
 
     /// Reports changes of the disk's speed and free space to the node.

@@ -24,6 +24,7 @@ use super::latency::{LatencyRecorder, LatencySummary};
 use super::pubsub::PubSub;
 use super::ready::{DiskShortage, NotReady};
 use super::sizes::SizeEstimates;
+use super::trackers::Trackers;
 
 /// How long a call waits after its deadline for the event loop to answer.
 const GRACE: Duration = Duration::from_secs(1);
@@ -59,6 +60,7 @@ pub(super) struct NodeState {
     pub(super) region_offset: AtomicI64,
     pub(super) network: Network,
     pub(super) pubsub: PubSub,
+    pub(super) trackers: Arc<Trackers>,
     pub(super) inquiries: Inquiries,
     pub(super) sizes: SizeEstimates,
     pub(super) store: Arc<Store>,
@@ -212,6 +214,11 @@ impl Handle {
     /// The state of the cluster as this node sees it. Refreshed several times a second.
     pub fn view(&self) -> Arc<View> {
         self.shared.view.load_full()
+    }
+
+    /// The clients of this node that cache keys.
+    pub fn trackers(&self) -> &Arc<Trackers> {
+        &self.shared.trackers
     }
 
     /// Statistics of the store and the network.

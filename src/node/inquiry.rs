@@ -18,6 +18,8 @@ use super::handle::{Handle, NodeState};
 
 /// Questions that may wait for their answers here. Further ones are dropped.
 const QUESTIONS_MAX: usize = 256;
+/// The same for the endpoint for Redis clients. Each connection of another node may ask one.
+const REDIS_QUESTIONS_MAX: usize = 4_096;
 /// The longest answer, so that answers do not hold up the published messages in their lane.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Relays are tried if there is no answer this long after two round trips.
@@ -65,6 +67,8 @@ pub(super) struct Inquiries {
     open: Mutex<BTreeMap<u64, mpsc::Sender<(NodeId, InquiryBody)>>>,
     incoming: mpsc::Sender<IncomingQuestion>,
     unanswered: sync::Mutex<mpsc::Receiver<IncomingQuestion>>,
+    redis_incoming: mpsc::Sender<IncomingQuestion>,
+    redis_unanswered: sync::Mutex<mpsc::Receiver<IncomingQuestion>>,
 }
 
 /// Forgets a question when it is dropped.
@@ -79,12 +83,15 @@ impl Drop for OpenQuestion<'_> {
 impl Inquiries {
     pub(super) fn new() -> Self {
         let (incoming, unanswered) = mpsc::channel(QUESTIONS_MAX);
+        let (redis_incoming, redis_unanswered) = mpsc::channel(REDIS_QUESTIONS_MAX);
         Self {
             // A relay may still deliver an answer to the process that ran before.
             last_id: AtomicU64::new(fastrand::u64(..)),
             open: Mutex::default(),
             incoming,
             unanswered: sync::Mutex::new(unanswered),
+            redis_incoming,
+            redis_unanswered: sync::Mutex::new(redis_unanswered),
         }
     }
 
@@ -157,6 +164,42 @@ impl Handle {
         Err(NoAnswer::Unreachable)
     }
 
+    /// Asks the endpoint for Redis clients at another node. No relay is used, so the question arrives at most once.
+    ///
+    /// # Errors
+    /// There is no answer.
+    pub async fn ask_redis(
+        &self,
+        target: NodeId,
+        question: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, NoAnswer> {
+        let shared = &*self.shared;
+        let id = shared.inquiries.last_id.fetch_add(1, Ordering::Relaxed);
+        let (sender, mut replies) = mpsc::channel(1);
+        shared.inquiries.lock_open().insert(id, sender);
+        let _open = OpenQuestion(&shared.inquiries, id);
+        let inquiry = Inquiry {
+            id,
+            asker: shared.node,
+            target,
+            body: InquiryBody::RedisQuestion(question),
+        };
+        if shared.send_inquiry(target, inquiry)
+            && let Ok(Some((_, InquiryBody::Answer(answer)))) =
+                timeout_at(Instant::now() + timeout, replies.recv()).await
+        {
+            return answer.map_err(NoAnswer::Failed);
+        }
+        Err(NoAnswer::Unreachable)
+    }
+
+    /// Waits for a question of [`Self::ask_redis`].
+    pub async fn next_redis_question(&self) -> Option<IncomingQuestion> {
+        let questions = &self.shared.inquiries.redis_unanswered;
+        questions.lock().await.recv().await
+    }
+
     /// Waits for a question of another node.
     pub async fn next_question(&self) -> Option<IncomingQuestion> {
         self.shared.inquiries.unanswered.lock().await.recv().await
@@ -195,6 +238,14 @@ impl NodeState {
                 };
                 // If too many wait, the asker's timeout ends this one.
                 _ = self.inquiries.incoming.try_send(question);
+            }
+            InquiryBody::RedisQuestion(body) => {
+                _ = self.inquiries.redis_incoming.try_send(IncomingQuestion {
+                    body,
+                    id,
+                    asker,
+                    from,
+                });
             }
             InquiryBody::Question(_) => {
                 if from == asker && !self.send_inquiry(target, inquiry) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use sterna_core::node::{Message, Publication, Subscriptions, Topic, TopicKind};
+use sterna_core::node::{Audience, Message, Publication, Subscriptions, Topic, TopicKind};
 use sterna_core::{Duration, KeyspaceId, NodeId, glob};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -72,11 +72,25 @@ impl Handle {
 
 impl NodeState {
     /// See [`Handle::publish`].
-    pub(super) fn publish(&self, publication: Publication) -> usize {
+    fn publish(&self, publication: Publication) -> usize {
         let state = self.pubsub.read();
         let audience = state
             .subscriptions
             .audience(&publication, &self.layout.load());
+        self.send_to(audience, publication, &state)
+    }
+
+    /// The same for what commands have published. The leader of each region makes its own notifications.
+    pub(super) fn publish_evaluated(&self, publication: Publication) {
+        let (state, layout) = (self.pubsub.read(), self.layout.load());
+        let mut audience = state.subscriptions.audience(&publication, &layout);
+        if publication.notified_key().is_some() {
+            audience.keep_group(publication.keyspace, &layout);
+        }
+        self.send_to(audience, publication, &state);
+    }
+
+    fn send_to(&self, audience: Audience, publication: Publication, state: &State) -> usize {
         state.deliver(&publication, audience.topics);
         let message = Message::Published(publication);
         for node in audience.nodes {

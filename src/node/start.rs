@@ -30,6 +30,7 @@ use super::latency::LatencyRecorder;
 use super::pubsub::{self, PubSub};
 use super::sizes::{self, SizeEstimates};
 use super::tasks::Tasks;
+use super::trackers::Trackers;
 use super::watch;
 
 /// Events from the store that may wait for the event loop. When the queue is full, the store waits.
@@ -229,6 +230,7 @@ impl RunningNode {
             region_offset: AtomicI64::new(node.region_offset()),
             network,
             pubsub: PubSub::new(options.node),
+            trackers: Trackers::new(options.node),
             inquiries: Inquiries::new(),
             sizes: SizeEstimates::default(),
             store: Arc::new(store),

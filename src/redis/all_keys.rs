@@ -51,17 +51,23 @@ impl OnAllKeys {
         api: &Api<N>,
     ) -> Option<Self> {
         let may = |command: &[Bytes]| is_allowed(&session.caller.command_access(), command);
-        let can_count =
-            || Feature::Tasks.is_in(api.node.revision().level) && may(&["dbsize".into()]);
         match (name, command.get(1..)?) {
             (b"keys", [pattern]) if may(command) => Some(Self::Keys(pattern.clone())),
-            (b"dbsize", []) if can_count() => Some(Self::Count),
-            (b"info", sections) if info::is_wanted("keyspace", sections) && can_count() => {
+            (b"dbsize", []) if can_count(session, api) => Some(Self::Count),
+            (b"info", sections)
+                if info::is_wanted("regions", sections)
+                    || info::is_wanted("keyspace", sections) && can_count(session, api) =>
+            {
                 Some(Self::Info(sections.to_vec()))
             }
             _ => None,
         }
     }
+}
+
+fn can_count<N: NodeHandle>(session: &Session, api: &Api<N>) -> bool {
+    Feature::Tasks.is_in(api.node.revision().level)
+        && is_allowed(&session.caller.command_access(), &["dbsize".into()])
 }
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
@@ -80,29 +86,37 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 let counts = self.count(is_enough, api).await?;
                 Ok(Reply::Integer(own(&counts).try_into().unwrap_or(i64::MAX)))
             }
-            OnAllKeys::Info(sections) => {
-                let counts = if sections
-                    .iter()
-                    .any(|it| it.eq_ignore_ascii_case(b"keyspace"))
-                {
-                    let all = |counts: &Counts| counts.values().map(|it| it.keys).sum::<u64>();
-                    self.count(|counts| all(counts) >= INFO_COUNTED_MAX, api)
-                        .await?
-                } else {
-                    let sample = timeout(INFO_TIMEOUT, self.count(|_| true, api)).await;
-                    sample.ok().and_then(Result::ok).unwrap_or_default()
-                };
-                // The section is the last one.
-                let mut text = format!("txt:{}", self.server.info(sections, api));
-                for (database, KeyCount { keys, expiring }) in counts {
-                    _ = write!(
-                        text,
-                        "db{database}:keys={keys},expires={expiring},avg_ttl=0\r\n"
-                    );
-                }
-                Ok(Reply::Verbatim(text.into()))
-            }
+            OnAllKeys::Info(sections) => self.info(sections, api).await,
         }
+    }
+
+    /// `INFO`, with the sections that need other nodes.
+    pub(super) async fn info(&mut self, sections: &[Bytes], api: &Api<N>) -> Result<Reply, Error> {
+        let is_named = |section: &Bytes| section.eq_ignore_ascii_case(b"keyspace");
+        let counts = if !info::is_wanted("keyspace", sections) || !can_count(&self.session, api) {
+            Counts::new()
+        } else if sections.iter().any(is_named) {
+            let all = |counts: &Counts| counts.values().map(|it| it.keys).sum::<u64>();
+            self.count(|counts| all(counts) >= INFO_COUNTED_MAX, api)
+                .await?
+        } else {
+            let sample = timeout(INFO_TIMEOUT, self.count(|_| true, api)).await;
+            sample.ok().and_then(Result::ok).unwrap_or_default()
+        };
+        let regions = if info::is_wanted("regions", sections) {
+            self.server.regions_info(api).await
+        } else {
+            String::new()
+        };
+        // The keyspace is the last section.
+        let mut text = format!("txt:{}", self.server.info(sections, &regions, api));
+        for (database, KeyCount { keys, expiring }) in counts {
+            _ = write!(
+                text,
+                "db{database}:keys={keys},expires={expiring},avg_ttl=0\r\n"
+            );
+        }
+        Ok(Reply::Verbatim(text.into()))
     }
 
     async fn keys(

@@ -7,6 +7,7 @@ use sterna_core::evaluation::{Reply, Step};
 use sterna_wire::resp::encode;
 
 use super::all_keys::OnAllKeys;
+use super::remote::Remote;
 
 /// The most commands in a batch.
 const COMMANDS_MAX: usize = 1000;
@@ -39,6 +40,8 @@ pub(super) enum Special {
     Flush,
     /// It is the only step, and the endpoint does it in parts.
     OnAllKeys(OnAllKeys),
+    /// It is the only step, and the endpoint does it with other nodes.
+    Remote(Remote),
 }
 
 /// See the module.
@@ -50,6 +53,10 @@ pub(super) struct Batch {
     replies: Vec<(usize, Bytes)>,
     bytes: usize,
     pub(super) special: Special,
+    /// If its last step is a transaction: its `INFO` and `SLOWLOG` commands, with their places. The endpoint does them afterwards.
+    pub(super) postponed: Vec<(usize, Vec<Bytes>)>,
+    /// The keys that its steps read, and that the client caches.
+    pub(super) cached: Vec<Bytes>,
     pub(super) next: Next,
     /// One of its commands has published a message from this node.
     pub(super) has_published: bool,
@@ -76,6 +83,7 @@ impl Batch {
         self.steps.len() + self.replies.len() >= COMMANDS_MAX
             || self.bytes >= BYTES_FULL
             || self.special != Special::Nothing
+            || !self.postponed.is_empty()
             || self.next != Next::Batch
     }
 

@@ -1,11 +1,13 @@
 //! Sends the programs of a connection to the leader: again and again while they wait, or while nobody serves them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use sterna_core::evaluation::Program;
+use bytes::Bytes;
+use sterna_core::evaluation::{CacheHints, ClientId, Program};
 use sterna_core::{Session as Seen, Wall, WhenBehind};
-use sterna_evaluator::{Reply, find};
+use sterna_evaluator::{Reply, find, is_allowed};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -15,7 +17,9 @@ use crate::api::{
 };
 
 use super::blocking;
+use super::clients::{Blocking, ClientRecord, Unblock};
 use super::connection::Connection;
+use super::reply::error;
 
 /// How long a program waits for a leader. Jedis, whose timeout is the shortest, waits for two seconds. It must get an error before, or it
 /// closes the connection.
@@ -27,7 +31,7 @@ const OVERLOADED_MAX: Duration = Duration::from_secs(10);
 /// How long a program waits to be served if its client must not repeat it.
 pub(super) const UNSERVED_MAX: Duration = Duration::from_secs(30);
 /// The time between two attempts, in which the rest of a pipeline can arrive.
-const PAUSE: Duration = Duration::from_millis(20);
+pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
 const OPTION_NAMES: OptionNames = OptionNames {
     session: "a session",
@@ -71,7 +75,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    /// Sends a program until it has found something to take, its timeout has passed, its token has ended, or its client has left.
+    /// Sends a program until it has found something to take, its timeout has passed, its token has ended, another client has unblocked
+    /// it, or its client has left.
     pub(super) async fn block(
         &mut self,
         mut program: Program,
@@ -90,26 +95,31 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             blocking::replace(&mut program, &last_ids, &replies);
         }
         let mut is_there = !self.input.has_left;
-        while is_there {
+        let hints = self.cache_hints(&program, api);
+        let blocked = Blocked::new(&self.server.blocked, &self.session.record);
+        while is_there && blocked.ended().is_none() {
             self.session.identify(api);
             let caller = self.session.caller.clone();
             let left = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
             let wait = left.unwrap_or(WAIT_MAX).min(WAIT_MAX);
             program.may_wait = !wait.is_zero() && !close.is_cancelled();
             if !program.may_wait {
-                return send(&program, (Duration::ZERO, since), &caller, api).await;
+                return send(&program, (Duration::ZERO, since, hints), &caller, api).await;
             }
-            let _blocked = Blocked::new(&self.server.blocked);
-            let call = send(&program, (wait, since), &caller, api);
+            let call = send(&program, (wait, since, hints), &caller, api);
             tokio::pin!(call);
-            let waited = tokio::select! {
-                biased;
-                () = self.read_ahead(api) => {
-                    is_there = false;
-                    // It may have taken something.
-                    call.await
+            let waited = loop {
+                let invalidated = self.session.invalidated_meanwhile();
+                tokio::select! {
+                    biased;
+                    () = self.read_ahead(api) => {
+                        is_there = false;
+                        // It may have taken something.
+                        break call.await;
+                    }
+                    waited = &mut call => break waited,
+                    () = invalidated => self.invalidate_meanwhile(api).await,
                 }
-                waited = &mut call => waited,
             };
             match waited {
                 Ok(none) if none.is_empty() => {}
@@ -118,7 +128,31 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 Err(why) => return Err(why),
             }
         }
-        Ok(vec![Reply::NullArray])
+        Ok(vec![match blocked.ended() {
+            Some(Unblock::Error) => error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+            Some(Unblock::Timeout) | None => Reply::NullArray,
+        }])
+    }
+
+    /// What a program of this connection means for clients that cache keys.
+    fn cache_hints(&self, program: &Program, api: &Api<N>) -> CacheHints {
+        let tracking = self.session.tracking.as_ref();
+        let is_silent =
+            tracking.is_some_and(|it| it.options.skips_own_writes && may_write(program));
+        let is_flush = |command: &Vec<_>| {
+            let is_named = |name: &Bytes| {
+                name.eq_ignore_ascii_case(b"flushall") || name.eq_ignore_ascii_case(b"flushdb")
+            };
+            command.first().is_some_and(is_named) && is_allowed(&program.access, command)
+        };
+        let mut commands = program.steps.iter().flat_map(|step| &step.commands);
+        CacheHints {
+            unless: is_silent.then(|| ClientId {
+                node: api.node.node(),
+                number: self.session.record.id,
+            }),
+            is_flush: commands.any(is_flush),
+        }
     }
 
     /// Sends a program until it is served, its client has left, or it is better to tell its client that it was not.
@@ -129,9 +163,9 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Vec<Reply>, Error> {
-        let began = Instant::now();
+        let (began, hints) = (Instant::now(), self.cache_hints(program, api));
         loop {
-            let why = match send(program, (wait, None), &self.session.caller, api).await {
+            let why = match send(program, (wait, None, hints), &self.session.caller, api).await {
                 Err(why) if is_passing(&why) => why,
                 done => {
                     self.unserved_since = None;
@@ -170,13 +204,13 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
 /// Sends a program once. It may wait for so long, and its client has since then.
 async fn send<N: NodeHandle>(
     program: &Program,
-    (wait, since): (Duration, Option<Wall>),
+    (wait, since, hints): (Duration, Option<Wall>, CacheHints),
     caller: &Caller,
     api: &Api<N>,
 ) -> Result<Vec<Reply>, Error> {
     let request = request(api, caller, wait)?;
-    let done = api.evaluate(program.clone(), since, &request).await;
-    done.map_err(|why| {
+    let done = api.evaluate_with_hints(program.clone(), (since, hints), &request);
+    done.await.map_err(|why| {
         if why.kind == ErrorKind::UnknownOutcome && !may_write(program) {
             Error::new(ErrorKind::NotYet, "nobody answered in time: read again")
         } else {
@@ -210,18 +244,28 @@ pub(super) fn request<'a, N: NodeHandle>(
     api.request(caller, Need::Known, keyspace, options)
 }
 
-/// Counts a client that waits, until it is dropped.
-struct Blocked<'a>(&'a AtomicUsize);
+/// Counts and shows a client that waits, until it is dropped.
+struct Blocked<'a>(&'a AtomicUsize, Arc<ClientRecord>);
 
 impl<'a> Blocked<'a> {
-    fn new(count: &'a AtomicUsize) -> Self {
+    fn new(count: &'a AtomicUsize, record: &Arc<ClientRecord>) -> Self {
+        record.shown().blocking = Blocking::Yes;
         count.fetch_add(1, Ordering::Relaxed);
-        Self(count)
+        Self(count, Arc::clone(record))
+    }
+
+    /// How another client has ended the wait, if one has.
+    fn ended(&self) -> Option<Unblock> {
+        match self.1.shown().blocking {
+            Blocking::Ended(how) => Some(how),
+            Blocking::No | Blocking::Yes => None,
+        }
     }
 }
 
 impl Drop for Blocked<'_> {
     fn drop(&mut self) {
+        self.1.shown().blocking = Blocking::No;
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }

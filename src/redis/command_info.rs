@@ -1,9 +1,13 @@
 //! `COMMAND`: what clients ask about the commands.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use sterna_core::glob;
 use sterna_evaluator::{Blocks, CommandInfo, Reply, check, commands, find, keys};
 
-use super::own::{OWN, unknown_subcommand, wrong_count};
+use super::command_docs::{self, Doc};
+use super::own::{self, OWN, unknown_subcommand, wrong_count};
 use super::reply::error;
 
 /// All commands: those for data, and those of the endpoint.
@@ -28,7 +32,7 @@ pub(super) fn command(arguments: &[Bytes]) -> Reply {
     };
     match (subcommand.to_ascii_lowercase().as_slice(), rest) {
         (b"count", []) => Reply::count(all().len()),
-        (b"list", _) => Reply::bulks(all().iter().map(|found| found.name.into())),
+        (b"list", _) => list(rest),
         (b"info", []) => Reply::Array(all().iter().map(info).collect()),
         (b"info", names) => {
             let all = all();
@@ -41,28 +45,67 @@ pub(super) fn command(arguments: &[Bytes]) -> Reply {
                 .map(|name| known(name).map_or(Reply::NullArray, info));
             Reply::Array(found.collect())
         }
-        (b"docs", names) => {
-            let is_wanted = |found: &&CommandInfo| {
-                let mut names = names.iter();
-                names.len() == 0
-                    || names.any(|name| name.eq_ignore_ascii_case(found.name.as_bytes()))
-            };
-            let all = all();
-            let docs = all.iter().filter(is_wanted).map(|found| {
-                let group = if found.is_plain {
-                    "connection"
-                } else {
-                    "generic"
-                };
-                let group = (Reply::Bulk("group".into()), Reply::Bulk(group.into()));
-                (Reply::Bulk(found.name.into()), Reply::Map(vec![group]))
-            });
-            Reply::Map(docs.collect())
-        }
+        (b"docs", []) => docs(all().iter().map(|found| found.name.as_bytes())),
+        (b"docs", names) => docs(names.iter().map(|name| &name[..])),
         (b"getkeys", [name, ..]) => get_keys(name, rest),
         (b"getkeys", []) => error(wrong_count("command|getkeys")),
         _ => unknown_subcommand("COMMAND", subcommand),
     }
+}
+
+/// `COMMAND LIST`: the names of commands and subcommands.
+fn list(options: &[Bytes]) -> Reply {
+    let filter = match options {
+        [] => None,
+        [word, kind, value] if word.eq_ignore_ascii_case(b"filterby") => {
+            Some((kind.to_ascii_lowercase(), value.to_ascii_lowercase()))
+        }
+        _ => return error("ERR syntax error"),
+    };
+    let mut names = Vec::new();
+    for command in all() {
+        let doc = command_docs::find(command.name.as_bytes());
+        let subcommands = doc.into_iter().flat_map(Doc::subcommands);
+        for name in [command.name]
+            .into_iter()
+            .chain(subcommands.map(|it| it.name))
+        {
+            let is_wanted = match filter.as_ref().map(|(kind, value)| (&kind[..], value)) {
+                None => true,
+                Some((b"module", _)) => false,
+                Some((b"pattern", pattern)) => glob::matches(pattern, name.as_bytes()),
+                Some((b"aclcat", wanted)) => is_in_category(&command, doc, wanted),
+                Some(_) => return error("ERR syntax error"),
+            };
+            names.extend(is_wanted.then(|| name.into()));
+        }
+    }
+    Reply::bulks(names)
+}
+
+/// Categories are those of `COMMAND INFO`, and the groups under the names that Redis has for them.
+fn is_in_category(command: &CommandInfo, doc: Option<&Doc>, wanted: &[u8]) -> bool {
+    let group = doc.map(|doc| match doc.group {
+        "generic" => "keyspace",
+        "sorted-set" => "sortedset",
+        "transactions" => "transaction",
+        group => group,
+    });
+    let [_, categories] = command.flags();
+    let categories = categories.iter().map(|it| it.trim_start_matches('@'));
+    categories.chain(group).any(|it| it.as_bytes() == wanted)
+}
+
+/// `COMMAND DOCS`. Each command is described once, however often it is named.
+fn docs<'a>(names: impl Iterator<Item = &'a [u8]>) -> Reply {
+    let mut seen = BTreeSet::new();
+    let found = names.filter_map(command_docs::find);
+    Reply::Map(
+        found
+            .filter(|it| seen.insert(it.name))
+            .map(Doc::reply)
+            .collect(),
+    )
 }
 
 fn info(command: &CommandInfo) -> Reply {
@@ -92,14 +135,21 @@ fn info(command: &CommandInfo) -> Reply {
 
 /// The keys among the arguments of a command.
 fn get_keys(name: &[u8], command: &[Bytes]) -> Reply {
-    if find(name).is_none() {
+    let Some(name) = own::known_name(name) else {
         return error("ERR Invalid command specified");
+    };
+    // Scripts may name no key.
+    let is_script = name.starts_with("eval");
+    let takes_keys = find(name.as_bytes())
+        .is_some_and(|found| found.keys.0 > 0 || found.flags()[0].contains(&"movablekeys"));
+    if !takes_keys {
+        return error("ERR The command has no key arguments");
     }
     if check(command).is_err() {
         return error("ERR Invalid number of arguments specified for command");
     }
-    if keys(command).next().is_none() {
-        return error("ERR The command has no key arguments");
+    if keys(command).next().is_none() && !is_script {
+        return error("ERR Invalid arguments specified for command");
     }
     Reply::bulks(keys(command).cloned())
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use sterna_core::evaluation::Step;
 use sterna_evaluator::{Reply, find};
 use tokio::io::{AsyncRead, AsyncWrite, WriteHalf};
 use tokio::time::{Instant, sleep};
@@ -18,17 +19,17 @@ use super::batch::{Batch, Next, Special};
 use super::calls::{is_passing, may_write};
 use super::clients::Registration;
 use super::input::Input;
+use super::remote::Remote;
 use super::reply::{encoded, error, error_text};
 use super::request::{COMMAND_BYTES_MAX, Parser, ProtocolError};
 use super::session::{Session, Silence};
-use super::subscribe::messages;
 use super::{RedisServer, audit, own, stats};
 
 /// Shorter replies are not counted.
 const REPLY_BYTES_FREE: usize = 4 << 10;
 /// The longest pause within a command, and the time to log in.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// So often a subscriber that gets no messages is identified again.
+/// So often a client that waits for messages in vain is identified again.
 pub(super) const IDENTIFY_EVERY: Duration = Duration::from_secs(2);
 
 /// See the module.
@@ -91,14 +92,14 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 api.metrics.redis.input_bytes.inc_by(received as u64);
             }
             self.session.identify(&api);
-            if self.session.is_stranger() && self.session.subscriber.is_some() {
+            if self.session.is_stranger() && self.session.is_listening() {
                 // Its token was revoked, and it does not expect a reply.
                 return Ok(());
             }
+            self.invalidate(&api).await?;
             // Commands that were read ahead do not overtake earlier messages.
             if let Some(waiting) = self.session.subscriber.as_ref().and_then(Subscriber::take) {
-                self.write(&messages(waiting, self.session.protocol), &api)
-                    .await?;
+                self.write(&self.session.messages(waiting), &api).await?;
                 continue;
             }
             let mut batch = self.unfinished.take().unwrap_or_else(|| self.collect(&api));
@@ -173,7 +174,9 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             last = command.first().cloned().unwrap_or_default();
             let silence = self.session.silence;
             let audited = api.audit.as_ref().map(|_log| audit::name(&command));
+            let first_step = batch.steps.len();
             self.session.take(command, &mut batch, self.server, api);
+            self.session.track(&last, first_step, &mut batch);
             stats::on_command(&api.metrics.redis, &last, batch.last_reply());
             if let (Some(name), Some(reply)) = (audited, batch.last_reply())
                 && !reply.starts_with(b"+QUEUED")
@@ -220,17 +223,18 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 None => pending().await,
             }
         };
-        let may_end = subscriber.is_some() && self.session.caller.name().is_some();
+        let may_end = self.session.is_listening() && self.session.caller.name().is_some();
         let count = tokio::select! {
             biased;
             received = received => {
                 let received = received.map_err(|_too_slow| Gone)?;
                 self.session.identify(api);
                 if !self.session.is_stranger() {
-                    self.write(&messages(received, self.session.protocol), api).await?;
+                    self.write(&self.session.messages(received), api).await?;
                 }
                 return Ok(true);
             }
+            () = self.session.invalidated() => return Ok(true),
             count = self.input.read(&api.budget) => count?,
             () = close.cancelled() => return Ok(false),
             () = async { sleep(SILENCE_MAX).await }, if is_limited => return Err(Gone),
@@ -281,12 +285,23 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
         let program = self.session.program(std::mem::take(&mut batch.steps));
         let steps = Arc::clone(&program.steps);
-        let only_reads = matches!(batch.special, Special::OnAllKeys(_));
+        let only_reads = matches!(batch.special, Special::OnAllKeys(_) | Special::Remote(_));
         let is_first_write = !self.has_written && !only_reads && may_write(&program);
+        let is_blocking = matches!(batch.special, Special::Block(_));
+        if let Some(tracking) = &self.session.tracking
+            && !is_blocking
+            && !matches!(batch.special, Special::Remote(_))
+        {
+            tracking.tracker.on_read(&batch.cached);
+        }
         let began = Instant::now();
         let done = match &batch.special {
             Special::OnAllKeys(command) => {
                 let reply = Box::pin(self.on_all_keys(command, api, close)).await;
+                reply.map(|reply| vec![reply])
+            }
+            Special::Remote(kind) => {
+                let reply = Box::pin(self.remote((*kind, &steps), api, close)).await;
                 reply.map(|reply| vec![reply])
             }
             Special::Block(timeout) => self.block(program, *timeout, api, close).await,
@@ -304,10 +319,11 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             };
             vec![error(text); steps.len()]
         });
-        let keyspace = api.program_keyspace(&self.session.caller).ok();
-        let keyspace = keyspace.map(|keyspace| keyspace.id);
-        stats::on_replies(&api.metrics, keyspace, &steps, &replies, began.elapsed());
-        self.session.audit_steps(&steps, &replies, api);
+        if let Some(tracking) = self.session.tracking.as_ref().filter(|_| is_blocking) {
+            // Invalidations have overtaken its reply, so that must not be cached.
+            tracking.tracker.invalidate(&batch.cached);
+        }
+        self.observe((&steps, &replies), &batch.special, began.elapsed(), api);
         batch.steps = steps.get(replies.len()..).unwrap_or_default().to_vec();
         match (
             &batch.special,
@@ -317,6 +333,49 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             (Special::Select(database), Some(Reply::Array(_))) => self.session.database = *database,
             _ => {}
         }
+        if let Some(Reply::Array(results)) = replies.last_mut().filter(|_| batch.steps.is_empty()) {
+            for (index, command) in &batch.postponed {
+                if let Some(result) = results.get_mut(*index) {
+                    *result = Box::pin(self.postponed(command, api)).await;
+                }
+            }
+        }
         batch.join(&replies, self.session.protocol)
+    }
+
+    /// Does one of [`Batch::postponed`].
+    async fn postponed(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
+        let arguments = command.get(1..).unwrap_or_default();
+        if command.first().and_then(|name| own::known_name(name)) == Some("slowlog") {
+            return self.server.slow_log.command(arguments, &self.session, api);
+        }
+        let info = self.info(arguments, api).await;
+        info.unwrap_or_else(|why| error(format!("ERR {}", why.message)))
+    }
+
+    /// Counts and logs the first steps of a batch, which have got these replies in this time.
+    fn observe(
+        &self,
+        (steps, replies): (&[Step], &[Reply]),
+        special: &Special,
+        time: Duration,
+        api: &Api<N>,
+    ) {
+        let keyspace = api.program_keyspace(&self.session.caller).ok();
+        let keyspace = keyspace.map(|keyspace| keyspace.id);
+        stats::on_replies(&api.metrics, keyspace, steps, replies, time);
+        self.session.audit_steps(steps, replies, api);
+        // A command that is meant to wait is not slow.
+        let waits = matches!(
+            special,
+            Special::Block(_) | Special::Remote(Remote::Wait | Remote::Session)
+        );
+        let time = if waits { Duration::ZERO } else { time };
+        let done = steps.get(..replies.len()).unwrap_or(steps);
+        // What was refused may have a password among its arguments.
+        if !matches!((special, replies), (Special::Remote(_), [Reply::Error(_)])) {
+            let slow_log = &self.server.slow_log;
+            slow_log.on_steps((done, time), &self.session, api);
+        }
     }
 }

@@ -11,7 +11,7 @@ use crate::metrics::{float, processor_time, resident_bytes};
 use super::own::REDIS_VERSION;
 use super::{RedisServer, address};
 
-const SECTIONS: [&str; 10] = [
+const SECTIONS: [&str; 11] = [
     "server",
     "clients",
     "memory",
@@ -21,6 +21,7 @@ const SECTIONS: [&str; 10] = [
     "cpu",
     "commandstats",
     "cluster",
+    "regions",
     "keyspace",
 ];
 
@@ -31,15 +32,18 @@ pub(super) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
             .iter()
             .any(|it| it.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let is_default = section != "commandstats" && (arguments.is_empty() || has(&"default"));
+    let is_usual = !matches!(section, "commandstats" | "regions");
+    let is_default = is_usual && (arguments.is_empty() || has(&"default"));
     is_default || [section, "all", "everything"].iter().any(has)
 }
 
 impl<N: NodeHandle> RedisServer<N> {
-    /// The text of these sections, or of all.
-    pub(super) fn info(&self, wanted: &[Bytes], api: &Api<N>) -> String {
+    /// The text of these sections, or of the usual ones. `regions` has the lines that only other nodes know.
+    pub(super) fn info(&self, wanted: &[Bytes], regions: &str, api: &Api<N>) -> String {
         let sections = SECTIONS.iter().filter(|section| is_wanted(section, wanted));
-        let texts = sections.map(|section| self.section(section, api));
+        let texts = sections.map(|section| {
+            self.section(section, api) + if *section == "regions" { regions } else { "" }
+        });
         texts.collect::<Vec<_>>().join("\r\n")
     }
 
@@ -78,6 +82,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("cluster_connections", &0);
                 add("maxclients", &10_000);
                 add("blocked_clients", &self.blocked.load(Ordering::Relaxed));
+                add("tracking_clients", &api.node.trackers().counts().clients);
             }
             "memory" => {
                 let used = resident_bytes().unwrap_or(0);
@@ -92,6 +97,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("maxmemory_policy", &"noeviction");
                 add("mem_fragmentation_ratio", &"1.00");
                 add("mem_allocator", &"mimalloc");
+                add("lazyfree_pending_objects", &0);
             }
             "persistence" => {
                 let is_loading = !api.node.not_ready().is_empty();
@@ -121,6 +127,10 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("evicted_keys", &0);
                 add("keyspace_hits", &redis.hits.get());
                 add("keyspace_misses", &redis.misses.get());
+                let tracked = api.node.trackers().counts();
+                add("tracking_total_keys", &tracked.keys);
+                add("tracking_total_items", &tracked.items);
+                add("tracking_total_prefixes", &tracked.prefixes);
                 add(
                     "total_error_replies",
                     &redis.total(|command| &command.failed),

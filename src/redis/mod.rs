@@ -12,25 +12,33 @@ mod blocking;
 mod calls;
 mod client_command;
 mod clients;
+mod command_docs;
 mod command_info;
 mod connection;
 #[cfg(test)]
 mod fuzz;
 mod info;
 mod input;
+mod invalidations;
 mod login;
 mod memory;
 mod output;
 mod own;
+mod questions;
+mod region_clients;
+mod regions;
+mod remote;
 mod reply;
 mod request;
 mod scripts;
 mod session;
 mod settings;
+mod slowlog;
 mod stats;
 mod subscribe;
 #[cfg(test)]
 mod tests;
+mod tracking;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -51,6 +59,7 @@ use clients::Clients;
 use connection::Connection;
 use scripts::Scripts;
 use settings::Settings;
+use slowlog::SlowLog;
 
 /// Settings of the endpoint.
 #[derive(Debug, Default)]
@@ -77,24 +86,37 @@ pub(crate) async fn serve<N: NodeHandle>(
         stop_max: options.stop_max,
     };
     api.metrics.redis.set_commands(stats::command_names());
+    let (node, clients) = (api.node.clone(), Arc::new(Clients::new(api.node.node())));
     let server = RedisServer {
         current: ArcSwap::from_pointee(api),
-        clients: Clients::default(),
+        clients: Arc::clone(&clients),
         scripts: Scripts::default(),
         settings: Settings::default(),
+        slow_log: SlowLog::default(),
         started: Instant::now(),
         blocked: AtomicUsize::new(0),
     };
-    Listener::new(server, listen, stop).run(listener).await;
+    server.apply_settings(&node);
+    let for_nodes = stop.run_until_cancelled(questions::answer_all(&clients, &node));
+    let for_clients = Listener::new(server, listen, stop.clone()).run(listener);
+    tokio::join!(for_clients, for_nodes);
+}
+
+/// For a node without an address for Redis clients: answers the endpoints of its region until `stop`.
+pub(crate) async fn serve_nodes<N: NodeHandle>(node: N, stop: CancellationToken) {
+    let clients = Clients::new(node.node());
+    stop.run_until_cancelled(questions::answer_all(&clients, &node))
+        .await;
 }
 
 /// What all connections share.
 #[derive(Debug)]
 struct RedisServer<N> {
     current: ArcSwap<Api<N>>,
-    clients: Clients,
+    clients: Arc<Clients>,
     scripts: Scripts,
     settings: Settings,
+    slow_log: SlowLog,
     started: Instant,
     /// Clients that wait until there is something to take.
     blocked: AtomicUsize,
@@ -115,8 +137,7 @@ impl<N: NodeHandle> RedisServer<N> {
 
 /// The address of this endpoint.
 fn address<N: NodeHandle>(api: &Api<N>) -> &str {
-    let node = api.topology.node(api.node.node());
-    node.and_then(|node| node.redis.as_deref()).unwrap_or("")
+    clients::listen_address(&api.topology, api.node.node())
 }
 
 impl<N: NodeHandle> Protocol for RedisServer<N> {

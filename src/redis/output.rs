@@ -42,7 +42,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         } else {
             PIPELINE_BYTES_MAX
         };
-        let may_end = self.session.subscriber.is_some() && self.session.caller.name().is_some();
+        let may_end = self.session.is_listening() && self.session.caller.name().is_some();
         loop {
             let (session, input) = (&self.session, &mut self.input);
             let reading = async {

@@ -5,11 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_evaluator::{Reply, parse_integer};
 
-use crate::api::{Api, Error, ErrorKind, Need, NodeHandle};
+use crate::api::{Api, Error, ErrorKind, NodeHandle};
+use crate::placement::{Keyspace, Topology};
 
-use super::RedisServer;
-use super::reply::{encoded, error, error_text, text};
+use super::reply::{encoded, error, text};
 use super::session::Session;
+use super::{RedisServer, command_docs};
 
 /// The version of Redis whose commands there are. Clients decide by it what they use.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
@@ -20,7 +21,7 @@ pub(super) enum Place {
     Any,
     /// Not after commands that need data: it changes how they are done, or is seen at once.
     BeforeSteps,
-    /// It changes who gets replies.
+    /// It changes who gets replies, or it waits.
     First,
 }
 
@@ -52,6 +53,13 @@ const fn before(name: &'static str, arity: i32) -> Own {
     }
 }
 
+const fn first(name: &'static str, arity: i32) -> Own {
+    Own {
+        place: Place::First,
+        ..any(name, arity)
+    }
+}
+
 const fn open(name: &'static str, arity: i32) -> Own {
     Own {
         is_open: true,
@@ -66,13 +74,10 @@ pub(super) const OWN: &[Own] = &[
     open("auth", -2),
     any("bgrewriteaof", 1),
     any("bgsave", -1),
-    Own {
-        place: Place::First,
-        ..any("client", -2)
-    },
+    first("client", -2),
     any("cluster", -2),
     any("command", -1),
-    any("config", -2),
+    before("config", -2),
     any("debug", -2),
     any("discard", 1),
     any("echo", 2),
@@ -104,9 +109,11 @@ pub(super) const OWN: &[Own] = &[
     any("select", 2),
     any("shutdown", -1),
     any("slaveof", 3),
-    any("slowlog", -2),
+    before("slowlog", -2),
     before("spublish", 3),
     before("ssubscribe", -2),
+    first("sterna.session", -1),
+    first("sterna.wait", -2),
     before("subscribe", -2),
     before("sunsubscribe", -1),
     any("swapdb", 3),
@@ -190,7 +197,6 @@ fn advice(name: &[u8]) -> Option<&'static str> {
             "the topology file says which nodes have copies"
         }
         b"migrate" => "all regions of the keyspace have all keys",
-        b"module" => "there are no modules",
         b"monitor" => "see the metrics of the node, with `curl http://NODE/metrics`",
         b"swapdb" => "write to the other database, and then SELECT it",
         _ => return None,
@@ -213,29 +219,27 @@ impl Session {
             let text = format!("ERR {name} is not available: {advice}");
             return encoded(&error(text), self.protocol);
         }
+        if let Some(help) = help(name, arguments) {
+            return encoded(&help, self.protocol);
+        }
+        let earlier_user = matches!(name, b"auth" | b"hello").then(|| self.user().to_owned());
         let reply = match name {
             b"acl" => self.acl(arguments),
             b"auth" => self.auth(arguments, api),
-            b"client" => return self.client_command(arguments, server, api),
+            b"client" => return self.client_command(arguments, api),
             b"command" => super::command_info::command(arguments),
             b"asking" | b"cluster" | b"readonly" | b"readwrite" => {
                 error("ERR This instance has cluster support disabled")
             }
-            b"config" => {
-                let is_change = first.is_some_and(|what| what.eq_ignore_ascii_case(b"set"));
-                let need = if is_change { Need::Write } else { Need::Known };
-                match self.caller.check(need, None) {
-                    Ok(()) => server.settings.config(arguments),
-                    Err(why) => error(error_text(&why)),
-                }
-            }
+            b"config" => server.config(arguments, &self.caller, api),
             b"echo" => first.map_or(Reply::Null, |echo| Reply::Bulk(echo.clone())),
             b"function" => function(arguments),
             b"hello" => self.hello(arguments, api),
-            b"info" => return text(&server.info(arguments, api), self.protocol),
+            b"info" => return text(&server.info(arguments, "", api), self.protocol),
             b"lastsave" => Reply::Integer(seconds(api)),
             b"latency" => latency(arguments),
             b"memory" => memory(arguments),
+            b"module" => module(arguments),
             b"ping" if self.protocol < 3 && self.is_subscribed() => {
                 let echo = first.cloned().unwrap_or_default();
                 Reply::Array(vec![Reply::Bulk("pong".into()), Reply::Bulk(echo)])
@@ -258,7 +262,7 @@ impl Session {
                 Reply::Array(Vec::new()),
             ]),
             b"select" => first.map_or(Reply::Null, |database| self.select(database)),
-            b"slowlog" => slowlog(arguments),
+            b"slowlog" => server.slow_log.command(arguments, self, api),
             b"subscribe" | b"psubscribe" | b"ssubscribe" => {
                 return self.subscribe(name, arguments, api);
             }
@@ -273,7 +277,10 @@ impl Session {
             _ => error("ERR unknown command"),
         };
         let reply = encoded(&reply, self.protocol);
-        if matches!(name, b"auth" | b"hello") {
+        if let Some(earlier_user) = earlier_user {
+            if earlier_user != self.user() {
+                self.restart_tracking(api);
+            }
             return [reply, self.end_foreign_subscriptions(api)].concat().into();
         }
         reply
@@ -305,14 +312,40 @@ impl Session {
             None => error("ERR value is not an integer or out of range"),
             Some([_, timeout]) if *timeout < 0 => error("ERR timeout is negative"),
             Some(_) => match api.program_keyspace(&self.caller) {
-                Ok(keyspace) => Reply::Integer(i64::from(keyspace.replication / 2)),
+                Ok(keyspace) => Reply::count(replicas(keyspace, &api.topology) / 2),
                 Err(_) => Reply::ZERO,
             },
         }
     }
 }
 
-fn seconds<N: NodeHandle>(api: &Api<N>) -> i64 {
+/// The number of replicas that decide on a write together.
+fn replicas(keyspace: &Keyspace, topology: &Topology) -> usize {
+    let each = usize::from(keyspace.replication);
+    if !keyspace.is_strong {
+        return each;
+    }
+    let regions = keyspace
+        .regions
+        .iter()
+        .filter_map(|id| topology.region(*id));
+    regions.map(|region| region.nodes.len().min(each)).sum()
+}
+
+/// The reply to the subcommand `HELP`, if this is one.
+fn help(name: &[u8], arguments: &[Bytes]) -> Option<Reply> {
+    let (first, rest) = arguments.split_first()?;
+    let doc = first
+        .eq_ignore_ascii_case(b"help")
+        .then(|| command_docs::find(name))??;
+    let help = doc.help()?;
+    Some(match rest {
+        [] => help,
+        _ => error(wrong_count(&format!("{}|help", doc.name))),
+    })
+}
+
+pub(super) fn seconds<N: NodeHandle>(api: &Api<N>) -> i64 {
     let now = Duration::from_micros(api.node.now().0).as_secs();
     i64::try_from(now).unwrap_or(i64::MAX)
 }
@@ -363,19 +396,10 @@ fn latency(arguments: &[Bytes]) -> Reply {
     }
 }
 
-fn slowlog(arguments: &[Bytes]) -> Reply {
-    let is = |name: &str| {
-        let first = arguments.first();
-        first.is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    if is("get") {
-        Reply::Array(Vec::new())
-    } else if is("len") {
-        Reply::ZERO
-    } else if is("reset") {
-        Reply::OK
-    } else {
-        unknown_subcommand("SLOWLOG", arguments.first().unwrap_or(&Bytes::new()))
+fn module(arguments: &[Bytes]) -> Reply {
+    match arguments {
+        [what] if what.eq_ignore_ascii_case(b"list") => Reply::Array(Vec::new()),
+        _ => error("ERR MODULE is not available: there are no modules"),
     }
 }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sterna_core::Feature;
 use sterna_core::evaluation::{Program, Step};
+use sterna_core::{Feature, Session as Seen};
 use sterna_evaluator::{Reply, check};
 use tokio::time::Instant;
 
@@ -18,11 +18,15 @@ use super::blocking::{Patience, patience};
 use super::clients::ClientRecord;
 use super::login::Login;
 use super::own::{self, Place};
+use super::remote::Remote;
 use super::reply::{encoded, error};
 use super::request::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
+use super::tracking::Tracking;
 
 /// The most keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
+/// A transaction may have `INFO` and `SLOWLOG` so often.
+const POSTPONED_MAX: usize = 16;
 
 /// See the module.
 #[derive(Debug)]
@@ -40,6 +44,10 @@ pub(super) struct Session {
     pub(super) silence: Silence,
     /// If the client has subscribed to channels.
     pub(super) subscriber: Option<Subscriber>,
+    /// If the client caches keys.
+    pub(super) tracking: Option<Tracking>,
+    /// What its session tokens have said so far.
+    pub(super) seen: Seen,
 }
 
 /// `CLIENT REPLY`.
@@ -54,6 +62,8 @@ pub(super) enum Silence {
 #[derive(Debug, Default)]
 struct Transaction {
     commands: Vec<Vec<Bytes>>,
+    /// See [`Batch::postponed`].
+    postponed: Vec<(usize, Vec<Bytes>)>,
     bytes: usize,
     arguments: usize,
     /// A command was refused, so none will be done.
@@ -73,6 +83,8 @@ impl Session {
             watched: Vec::new(),
             silence: Silence::None,
             subscriber: None,
+            tracking: None,
+            seen: Seen::default(),
         }
     }
 
@@ -88,6 +100,11 @@ impl Session {
 
     pub(super) fn is_in_transaction(&self) -> bool {
         self.transaction.is_some()
+    }
+
+    /// Whether the client relies on getting what it has not asked for. Then its connection must end with its token.
+    pub(super) fn is_listening(&self) -> bool {
+        self.subscriber.is_some() || self.tracking.is_some()
     }
 
     pub(super) fn user(&self) -> &str {
@@ -109,7 +126,10 @@ impl Session {
     pub(super) fn fits(&self, command: &[Bytes], batch: &Batch) -> bool {
         let mut buffer = [0; 24];
         let name = lowercase(command, &mut buffer);
+        let is_caching = |word: &Bytes| word.eq_ignore_ascii_case(b"caching");
         let place = match own::find(name) {
+            // Libraries send it before each read.
+            _ if name == b"client" && command.get(1).is_some_and(is_caching) => Place::Any,
             _ if matches!(name, b"keys" | b"dbsize" | b"info") => Place::BeforeSteps,
             Some(own) => own.place,
             // What comes before it must not wait for its reply.
@@ -159,12 +179,17 @@ impl Session {
             } else if self.is_stranger() && !own.is_open {
                 self.refuse(own::no_auth(), batch);
             } else if self.transaction.is_some() && !own::ENDS_TRANSACTION.contains(&own.name) {
-                if sterna_evaluator::find(name).is_some() {
+                if matches!(name, b"info" | b"slowlog") {
+                    self.postpone(command, batch);
+                } else if sterna_evaluator::find(name).is_some() {
                     self.queue(command, batch);
                 } else {
                     let text = format!("ERR '{}' is not available in a transaction", own.name);
                     self.refuse(text.into(), batch);
                 }
+            } else if let Some(remote) = Remote::of(name, &command, api) {
+                batch.special = Special::Remote(remote);
+                batch.push(self.step(command));
             } else {
                 match name {
                     b"multi" => self.begin(batch),
@@ -176,7 +201,13 @@ impl Session {
                         batch.next = Next::Close;
                     }
                     _ => {
+                        let began = Instant::now();
                         let reply = self.run_own(name, &command, server, api);
+                        // What was refused may have a password among its arguments.
+                        if !reply.starts_with(b"-") {
+                            let timed = (&command[..], began.elapsed());
+                            server.slow_log.on_command(timed, self, api);
+                        }
                         batch.has_published |= name.ends_with(b"publish");
                         if batch.is_silent && name.ends_with(b"subscribe") {
                             batch.pushes.extend_from_slice(&reply);
@@ -263,6 +294,22 @@ impl Session {
         self.reply(&Reply::Status("QUEUED".into()), batch);
     }
 
+    /// The leader gets `PING` instead, and the endpoint replaces its reply.
+    fn postpone(&mut self, command: Vec<Bytes>, batch: &mut Batch) {
+        let Some(open) = &mut self.transaction else {
+            return;
+        };
+        if open.postponed.len() == POSTPONED_MAX {
+            let text = format!(
+                "ERR a transaction may have INFO and SLOWLOG at most {POSTPONED_MAX} times"
+            );
+            return self.refuse(text.into(), batch);
+        }
+        open.bytes += size(command.iter());
+        open.postponed.push((open.commands.len(), command));
+        self.queue(vec!["PING".into()], batch);
+    }
+
     fn execute(&mut self, batch: &mut Batch) {
         let watched = std::mem::take(&mut self.watched);
         match self.transaction.take() {
@@ -278,6 +325,7 @@ impl Session {
                 if let Some(database) = open.commands.iter().rev().find_map(|one| selected(one)) {
                     batch.special = Special::Select(database);
                 }
+                batch.postponed = open.postponed;
                 batch.push(Step {
                     database: self.database,
                     watched: Some(watched),
@@ -353,6 +401,7 @@ impl Session {
         shown.queued = self.transaction.as_ref().map(|open| open.commands.len());
         shown.watched = self.watched.len();
         shown.subscriptions = self.subscriptions();
+        shown.redirect = self.redirect();
         shown.command = command;
         shown.used = Instant::now();
         if shown.user != self.user() {

@@ -1,17 +1,25 @@
-//! `CONFIG`: parameters that programs read and set. They have no effect here, so each node only remembers them.
+//! `CONFIG`: parameters that programs read and set. Each node remembers them, and most have no effect.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use sterna_core::glob;
-use sterna_evaluator::Reply;
+use sterna_evaluator::{Reply, parse_integer};
 
+use crate::api::{Api, Caller, Need, NodeHandle};
+
+use super::RedisServer;
 use super::own::{unknown_subcommand, wrong_count};
-use super::reply::error;
+use super::reply::{error, error_text};
+
+/// The parameter that the leader keeps for a whole keyspace.
+pub(super) const NOTIFICATIONS: &str = "notify-keyspace-events";
+/// It concerns the clients of all tokens, so only an administrator may set it.
+const TRACKED_KEYS_MAX: &str = "tracking-table-max-keys";
 
 /// The parameters with their first values.
-const PARAMETERS: [(&str, &str); 39] = [
+const PARAMETERS: [(&str, &str); 40] = [
     ("activerehashing", "yes"),
     ("appendfsync", "always"),
     ("appendonly", "yes"),
@@ -42,7 +50,7 @@ const PARAMETERS: [(&str, &str); 39] = [
     ("maxmemory-samples", "5"),
     ("min-replicas-max-lag", "10"),
     ("min-replicas-to-write", "0"),
-    ("notify-keyspace-events", ""),
+    (NOTIFICATIONS, ""),
     ("proto-max-bulk-len", "16777216"),
     ("save", ""),
     ("set-max-intset-entries", "512"),
@@ -52,6 +60,7 @@ const PARAMETERS: [(&str, &str); 39] = [
     ("stream-node-max-entries", "100"),
     ("tcp-keepalive", "60"),
     ("timeout", "0"),
+    (TRACKED_KEYS_MAX, "1000000"),
     ("zset-max-listpack-entries", "128"),
     ("zset-max-listpack-value", "64"),
 ];
@@ -71,29 +80,55 @@ const VALUE_BYTES_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Settings(Mutex<BTreeMap<&'static str, Bytes>>);
 
-impl Settings {
-    pub(super) fn config(&self, arguments: &[Bytes]) -> Reply {
+impl<N: NodeHandle> RedisServer<N> {
+    /// `CONFIG`, as far as it concerns this node.
+    pub(super) fn config(&self, arguments: &[Bytes], caller: &Caller, api: &Api<N>) -> Reply {
         let Some((subcommand, rest)) = arguments.split_first() else {
             return error(wrong_count("config"));
         };
         match (subcommand.to_ascii_lowercase().as_slice(), rest) {
-            (b"get", patterns) if !patterns.is_empty() => self.get(patterns),
-            (b"set", pairs) if !pairs.is_empty() && pairs.len() % 2 == 0 => self.set(pairs),
+            (b"get", patterns) if !patterns.is_empty() => self.settings.get(patterns),
+            (b"set", _) => match changes(arguments, caller) {
+                Ok(changes) => {
+                    self.settings.lock().extend(changes);
+                    self.apply_settings(&api.node);
+                    Reply::OK
+                }
+                Err(reply) => reply,
+            },
             (b"resetstat", []) => Reply::OK,
             (b"rewrite", []) => error("ERR The server is running without a config file"),
             (b"get", _) => error(wrong_count("config|get")),
-            (b"set", _) => error(wrong_count("config|set")),
             _ => unknown_subcommand("CONFIG", subcommand),
         }
     }
 
+    /// Passes on the parameters that have an effect.
+    pub(super) fn apply_settings(&self, node: &N) {
+        let number = |name| self.settings.number(name);
+        let count = |name| usize::try_from(number(name)).unwrap_or(0);
+        self.slow_log
+            .configure(number("slowlog-log-slower-than"), count("slowlog-max-len"));
+        let keys_max = Some(count(TRACKED_KEYS_MAX)).filter(|count| *count > 0);
+        node.trackers().set_keys_max(keys_max.unwrap_or(usize::MAX));
+    }
+}
+
+impl Settings {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, Bytes>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The value of a parameter, or its first one if that is no number.
+    fn number(&self, name: &str) -> i64 {
+        let set = self.lock().get(name).and_then(|value| parse_integer(value));
+        let first = || PARAMETERS.iter().find(|it| it.0 == name)?.1.parse().ok();
+        set.or_else(first).unwrap_or(0)
+    }
+
     fn get(&self, patterns: &[Bytes]) -> Reply {
-        let set = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_wanted = |name: &str| {
-            let mut patterns = patterns.iter();
-            patterns.any(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
-        };
-        let found = parameters().filter(|(name, _)| is_wanted(name));
+        let set = self.lock();
+        let found = parameters().filter(|(name, _)| matches_any(patterns, name));
         let pairs = found.map(|(name, (parameter, first))| {
             let value = set.get(parameter).cloned();
             let value = value.unwrap_or(Bytes::from_static(first.as_bytes()));
@@ -102,30 +137,63 @@ impl Settings {
         });
         Reply::Map(pairs.collect())
     }
+}
 
-    fn set(&self, pairs: &[Bytes]) -> Reply {
-        let mut changes = Vec::new();
-        for pair in pairs.chunks_exact(2) {
-            let [name, value] = pair else { continue };
-            let lower = name.to_ascii_lowercase();
-            let known = parameters().find(|(known, _)| known.as_bytes() == lower);
-            let Some((_, (known, _))) = known else {
-                let name = String::from_utf8_lossy(name);
-                return error(format!(
-                    "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
-                ));
-            };
-            if let Some(why) = refusal(known, value) {
-                return error(format!(
-                    "ERR CONFIG SET failed (possibly related to argument '{known}') - {why}"
-                ));
-            }
-            changes.push((known, Bytes::copy_from_slice(value)));
-        }
-        let mut set = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        set.extend(changes);
-        Reply::OK
+/// Whether the arguments of `CONFIG` read or set a parameter.
+pub(super) fn concerns(name: &str, arguments: &[Bytes]) -> bool {
+    match arguments {
+        [verb, patterns @ ..] if verb.eq_ignore_ascii_case(b"get") => matches_any(patterns, name),
+        _ => new_value(name, arguments).is_some(),
     }
+}
+
+/// The value that the arguments of `CONFIG` give to a parameter.
+pub(super) fn new_value<'a>(name: &str, arguments: &'a [Bytes]) -> Option<&'a Bytes> {
+    let (verb, pairs) = arguments.split_first()?;
+    let mut pairs = pairs.as_chunks().0.iter();
+    let [_, value] = pairs.rfind(|[other, _]| other.eq_ignore_ascii_case(name.as_bytes()))?;
+    verb.eq_ignore_ascii_case(b"set").then_some(value)
+}
+
+/// Checks the arguments of `CONFIG` that begin with `SET`, and returns the parameters with their new values.
+pub(super) fn changes(
+    arguments: &[Bytes],
+    caller: &Caller,
+) -> Result<Vec<(&'static str, Bytes)>, Reply> {
+    let needs = |need| {
+        let checked = caller.check(need, None);
+        checked.map_err(|why| error(error_text(&why)))
+    };
+    needs(Need::Write)?;
+    let (pairs @ [_, ..], []) = arguments.get(1..).unwrap_or_default().as_chunks() else {
+        return Err(error(wrong_count("config|set")));
+    };
+    let mut changes = Vec::new();
+    for [name, value] in pairs {
+        let lower = name.to_ascii_lowercase();
+        let known = parameters().find(|(known, _)| known.as_bytes() == lower);
+        let Some((_, (known, _))) = known else {
+            let name = String::from_utf8_lossy(name);
+            return Err(error(format!(
+                "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
+            )));
+        };
+        if known == TRACKED_KEYS_MAX {
+            needs(Need::Admin)?;
+        }
+        if let Some(why) = refusal(known, value) {
+            return Err(error(format!(
+                "ERR CONFIG SET failed (possibly related to argument '{known}') - {why}"
+            )));
+        }
+        changes.push((known, Bytes::copy_from_slice(value)));
+    }
+    Ok(changes)
+}
+
+fn matches_any(patterns: &[Bytes], name: &str) -> bool {
+    let mut patterns = patterns.iter();
+    patterns.any(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
 }
 
 /// All names, each with its entry of [`PARAMETERS`].

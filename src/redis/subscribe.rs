@@ -12,6 +12,11 @@ use super::own::{unknown_subcommand, wrong_count};
 use super::reply::{encoded, error, error_text};
 use super::session::Session;
 
+/// The channel on which a subscriber gets invalidations before version 3 of the protocol.
+pub(super) const INVALIDATIONS: &str = "__redis__:invalidate";
+/// The channels of notifications begin with this.
+const NOTIFICATIONS: &[u8] = b"__key";
+
 /// What a command is about: a kind of topic, and the words for its subscriptions and their end.
 fn kind(name: &[u8]) -> (TopicKind, &'static str) {
     match name {
@@ -25,7 +30,7 @@ fn kind(name: &[u8]) -> (TopicKind, &'static str) {
 }
 
 /// Appends something that is not the reply to a command: a push, or before version 3 an array.
-fn push(items: Vec<Reply>, protocol: u8, out: &mut BytesMut) {
+pub(super) fn push(items: Vec<Reply>, protocol: u8, out: &mut BytesMut) {
     let start = out.len();
     sterna_wire::resp::encode(&Reply::Array(items), protocol, out);
     if protocol >= 3
@@ -33,28 +38,6 @@ fn push(items: Vec<Reply>, protocol: u8, out: &mut BytesMut) {
     {
         *kind = b'>';
     }
-}
-
-/// The bytes of messages.
-pub(super) fn messages(deliveries: Vec<Delivery>, protocol: u8) -> Bytes {
-    let mut out = BytesMut::new();
-    for Delivery {
-        pattern,
-        publication,
-    } in deliveries
-    {
-        let word = match &pattern {
-            Some(_) => "pmessage",
-            None if publication.is_sharded => "smessage",
-            None => "message",
-        };
-        let mut items = vec![Reply::Bulk(word.into())];
-        items.extend(pattern.map(Reply::Bulk));
-        items.push(Reply::Bulk(publication.channel.clone()));
-        items.push(Reply::Bulk(publication.message.clone()));
-        push(items, protocol, &mut out);
-    }
-    out.freeze()
 }
 
 /// The number that a client gets with each change of its subscriptions. Those of `SSUBSCRIBE` count for themselves.
@@ -69,6 +52,32 @@ fn count(subscriber: Option<&Subscriber>, kind: TopicKind) -> Reply {
 }
 
 impl Session {
+    /// The bytes of the messages that the client may see.
+    pub(super) fn messages(&self, deliveries: Vec<Delivery>) -> Bytes {
+        let mut out = BytesMut::new();
+        for Delivery {
+            pattern,
+            publication,
+        } in deliveries
+        {
+            let about = publication.notified_key().unwrap_or(&publication.channel);
+            if self.caller.check_key(about).is_err() {
+                continue;
+            }
+            let word = match &pattern {
+                Some(_) => "pmessage",
+                None if publication.is_sharded => "smessage",
+                None => "message",
+            };
+            let mut items = vec![Reply::Bulk(word.into())];
+            items.extend(pattern.map(Reply::Bulk));
+            items.push(Reply::Bulk(publication.channel.clone()));
+            items.push(Reply::Bulk(publication.message.clone()));
+            push(items, self.protocol, &mut out);
+        }
+        out.freeze()
+    }
+
     /// Whether the client gets messages. Before version 3, it can then do nothing else.
     pub(super) fn is_subscribed(&self) -> bool {
         self.subscriptions() != [0; 3]
@@ -236,8 +245,12 @@ impl Session {
     ) -> Result<KeyspaceId, Reply> {
         let checked = api.program_keyspace(&self.caller).and_then(|keyspace| {
             self.caller.check(need, Some(&keyspace.name))?;
+            // On these channels, each message is checked by the key that it is about.
+            let is_about_keys =
+                |topic: &Bytes| topic.starts_with(NOTIFICATIONS) || topic == INVALIDATIONS;
             topics
                 .into_iter()
+                .filter(|topic| need != Need::Read || !is_about_keys(topic))
                 .try_for_each(|topic| self.check_topic(kind, topic))?;
             Ok(keyspace.id)
         });

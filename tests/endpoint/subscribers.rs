@@ -1,5 +1,10 @@
 //! Subscribers whose tokens end, and those that read slowly.
 
+#[path = "region.rs"]
+mod region;
+#[path = "tracking.rs"]
+mod tracking;
+
 use std::io::{BufReader, Read as _};
 use std::net::TcpStream;
 use std::time::Duration;

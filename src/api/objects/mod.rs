@@ -69,6 +69,14 @@ impl<N: NodeHandle> Api<N> {
         }
     }
 
+    /// Waits until this region has what the session of a request has seen. Returns the session with all that the region has.
+    pub(crate) async fn catch_up(&self, mut request: RequestContext<'_>) -> Result<Session, Error> {
+        request.consistency = Some(Consistency::Regional);
+        // It reads next to nothing.
+        let asked = KeyRequest::Count(Token(u64::MAX));
+        Ok(self.read_only(Op::Wait, asked, &request).await?.1)
+    }
+
     async fn read_only(
         &self,
         op: Op,

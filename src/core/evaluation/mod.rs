@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{KeyTime, Sweepable};
-use crate::{Duration, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
+use crate::{Duration, NodeId, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
 
 pub use key_request::{KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite};
 pub use reply::Reply;
@@ -54,6 +54,8 @@ pub enum Task {
         program: Program,
         /// If it may wait: since when its client does. Those that have waited longest are served first.
         since: Option<Wall>,
+        /// What they mean for clients that cache keys.
+        hints: CacheHints,
     },
     /// All steps of a program together, as nodes ask up to level 6. They get [`ProgramOutcome::Resp`].
     Level6(Program),
@@ -67,8 +69,27 @@ impl Task {
         Self::Commands {
             program,
             since: None,
+            hints: CacheHints::default(),
         }
     }
+}
+
+/// How the leader reports the effects of a program to clients that cache keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct CacheHints {
+    /// This client does not want to hear of them. The program is evaluated by itself, so that they are not mixed with others.
+    pub unless: Option<ClientId>,
+    /// The program deletes all keys, so everything is invalidated.
+    pub is_flush: bool,
+}
+
+/// A connection of a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClientId {
+    /// Its node.
+    pub node: NodeId,
+    /// Its number there.
+    pub number: u64,
 }
 
 /// Commands that a client has sent together.

@@ -1,5 +1,7 @@
 //! What happens to a node, and what it wants done.
 
+use std::collections::BTreeSet;
+
 use sterna_consensus::{Persist, WriteId};
 
 use crate::evaluation::{Batch, BatchOutcome};
@@ -9,8 +11,9 @@ use crate::node::layout::Layout;
 use crate::node::message::Message;
 use crate::node::pubsub::Publication;
 use crate::node::query::{Query, QueryAnswer};
+use crate::node::tracking::Invalidation;
 use crate::request::{Outcome, Request};
-use crate::{NodeId, PartitionId, Time, Wall};
+use crate::{KeyspaceId, NodeId, PartitionId, Time, Wall};
 
 /// Identifies a request of a client of this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -76,6 +79,8 @@ pub enum Input {
     Layout(Box<Layout>),
     /// The disk has become slow, or is fast again.
     DiskSlow(bool),
+    /// From now on, clients of this node cache keys of these keyspaces.
+    Tracked(BTreeSet<KeyspaceId>),
     /// The node is about to stop. It transfers its leaderships.
     Stopping,
 }
@@ -109,6 +114,8 @@ pub enum Output {
     ReadSnapshot(PartitionId, NodeId, (u32, usize)),
     /// Pass on a message of a program to the subscribers of its channel.
     Publish(Publication),
+    /// Tell the clients that cache keys of this keyspace, before any later reply.
+    Invalidate(KeyspaceId, Invalidation),
     /// Answer a client.
     Reply(RequestId, Outcome),
     /// Log it for the operator.

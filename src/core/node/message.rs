@@ -9,6 +9,7 @@ use sterna_consensus::LogStart;
 use crate::node::applier::SnapshotItem;
 use crate::node::layout::DiskId;
 use crate::node::pubsub::{Publication, Topic};
+use crate::node::tracking::TrackingMessage;
 use crate::replicate::RegionMessage;
 use crate::request::{Outcome, Request};
 use crate::{NodeId, PartitionId, RegionId, Timestamp, Wall};
@@ -107,6 +108,8 @@ pub enum Message {
     Level(Option<LevelReport>),
     /// A question to a node, or its answer. Only between nodes that know level 7.
     Inquiry(Box<Inquiry>),
+    /// About the keys that clients cache. Since level 7.
+    Tracking(Box<TrackingMessage>),
 }
 
 /// A question that one node asks another for its console, or the answer. A third node may relay both.
@@ -131,6 +134,8 @@ pub enum InquiryBody {
     Answer(Result<Bytes, String>),
     /// The relay cannot reach the target.
     NoRoute,
+    /// A question to the endpoint for Redis clients. It is never relayed.
+    RedisQuestion(Bytes),
 }
 
 /// The level with which a node runs.

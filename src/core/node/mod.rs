@@ -25,6 +25,7 @@ mod services;
 mod settled;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod view;
 mod write_rounds;
 
@@ -47,6 +48,7 @@ pub use message::{Answer, ConsensusMessages, Inquiry, InquiryBody, LevelReport, 
 pub use pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
+pub use tracking::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use view::{RegionView, View};
 
 use context::{Context, Neighbour};
@@ -57,6 +59,7 @@ use pending::{Pending, ReplyTo};
 use replica::{Replica, SnapshotPart};
 use requests::Requests;
 use services::{Services, Turn};
+use tracking::Tracking;
 use write_rounds::WriteRounds;
 
 /// The interval of [`Input::Tick`], and the tick of Raft.
@@ -148,6 +151,10 @@ impl Node {
             Input::Connected(peer) => self.on_connected(present.time, peer),
             Input::Disconnected(peer) => {
                 self.context.connected.remove(&peer);
+                let Services {
+                    tracking, outputs, ..
+                } = &mut self.services;
+                tracking.on_disconnected(peer, outputs);
                 self.on_disconnected(present, peer);
             }
             Input::Message(from, message) => self.on_message(present, from, message),
@@ -208,6 +215,11 @@ impl Node {
             Input::DiskSlow(is_slow) => {
                 self.context.is_disk_slow = is_slow;
                 self.transfer_leaderships(present.time);
+            }
+            Input::Tracked(keyspaces) => {
+                Turn::new(present, &self.context, &mut self.services)
+                    .with_tracking(|tracking, node| tracking.set_own(keyspaces, node));
+                self.dirty.extend(self.replicas.keys());
             }
             Input::Stopping => {
                 self.context.is_stopping = true;
@@ -370,6 +382,7 @@ impl Node {
         for replica in self.replicas.values_mut() {
             replica.maintain(turn);
         }
+        turn.with_tracking(Tracking::on_tick);
         self.give_up_silent_nodes(present);
         self.retry(present);
     }
@@ -470,6 +483,15 @@ impl Node {
                 self.with_replica(partition, present, |replica, turn| {
                     replica.on_snapshot(part, turn);
                 });
+            }
+            Message::Tracking(message) => {
+                if let TrackingMessage::Subscribe(keyspace) = *message {
+                    // A new subscriber gets a heartbeat at once.
+                    let own = self.replicas.keys();
+                    self.dirty.extend(own.filter(|it| it.keyspace == keyspace));
+                }
+                Turn::new(present, &self.context, &mut self.services)
+                    .with_tracking(|tracking, node| tracking.on_message(from, *message, node));
             }
             // These are for [`Subscriptions`].
             Message::Published(_)

@@ -1,6 +1,6 @@
 //! A client's request that has not been answered yet.
 
-use crate::evaluation::{KeyRequest, Program, ProgramOutcome};
+use crate::evaluation::{CacheHints, KeyRequest, Program, ProgramOutcome, Task};
 use crate::node::event::{Output, RequestId};
 use crate::node::message::{Answer, Message};
 use crate::request::{Operation, Outcome, Request, Unavailable, Write};
@@ -66,6 +66,16 @@ impl Pending {
             | Operation::Inspect(_)
             | Operation::AwaitReplication { .. } => 0,
         }
+    }
+
+    /// What its program means for clients that cache keys.
+    pub(super) fn cache_hints(&self) -> CacheHints {
+        if let Operation::Task(task) = &self.request.operation
+            && let Task::Commands { hints, .. } = **task
+        {
+            return hints;
+        }
+        CacheHints::default()
     }
 
     /// Whether it may have an effect.

@@ -16,6 +16,9 @@ use crate::{Feature, KeyspaceId, NodeId};
 /// Nodes tell each other about so many bytes of names in one message.
 const UPDATE_BYTES_FULL: usize = 32 << 10;
 
+/// The channels of notifications begin with these: those that name a key, and those that name an event.
+const NOTIFICATIONS: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
+
 /// What a client subscribes to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Topic {
@@ -72,6 +75,19 @@ pub struct Audience {
 }
 
 impl Publication {
+    /// If it has the form of a notification: the key that it is about.
+    pub fn notified_key(&self) -> Option<&[u8]> {
+        let [by_key, by_event] = NOTIFICATIONS.map(|start| self.channel.strip_prefix(start));
+        if self.is_sharded {
+            return None;
+        }
+        if by_event.is_some() {
+            return Some(&self.message);
+        }
+        // The number of the database ends with a colon.
+        by_key?.splitn(2, |byte| *byte == b':').nth(1)
+    }
+
     /// The topic of its channel.
     fn topic(&self) -> Topic {
         Topic {
@@ -82,6 +98,15 @@ impl Publication {
                 TopicKind::Channel
             },
             name: self.channel.clone(),
+        }
+    }
+}
+
+impl Audience {
+    /// Leaves out the nodes that another leader serves. For notifications, which each region makes for itself.
+    pub fn keep_group(&mut self, keyspace: KeyspaceId, layout: &Layout) {
+        if !layout.is_strong(keyspace) {
+            self.nodes.retain(|node| layout.is_near(*node));
         }
     }
 }

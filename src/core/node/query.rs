@@ -1,13 +1,15 @@
 //! Queries to the store, answered from a snapshot of it.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
 use crate::compare::{DigestData, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredPage, ExpiredQuery};
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
-use crate::state::{self, ChangePage, FeedExpiry, KeyTime, PageQuery, State};
+use crate::state::{self, ChangePage, Deadline, FeedExpiry, KeyTime, PageQuery, State, Sweepable};
 use crate::store::{Read, StoreError};
-use crate::{KeyspaceId, Part, PartitionId, Wall};
+use crate::{KeyspaceId, Part, PartitionId, VersionVector, Wall};
 
 /// The most bytes of members in one answer, which has to fit into a message.
 const MEMBERS_BYTES_MAX: usize = 4 << 20;
@@ -27,6 +29,15 @@ pub enum Query {
     Compare(DigestRequest),
     /// Expired values that take space.
     Expired(ExpiredQuery),
+    /// Redis keys that expire, in order.
+    Deadlines {
+        /// When they do.
+        between: RangeInclusive<Wall>,
+        /// Begin after this one.
+        after: Option<Deadline>,
+        /// The most keys to return.
+        most: usize,
+    },
 }
 
 impl Query {
@@ -57,6 +68,8 @@ pub enum QueryAnswer {
     Compare(DigestResponse),
     /// Expired values.
     Expired(ExpiredPage),
+    /// Redis keys that expire.
+    Deadlines(Vec<Deadline>),
     /// The store cannot be read.
     Failed(StoreError),
 }
@@ -81,6 +94,18 @@ pub fn answer(
         }
         Query::Expired(query) => {
             state::expired_values(partition, query, store).map(QueryAnswer::Expired)
+        }
+        Query::Deadlines {
+            between,
+            after,
+            most,
+        } => {
+            let wanted = Sweepable {
+                deadlines: between,
+                stable: VersionVector::default(),
+            };
+            let found = wanted.due(partition, after.as_ref(), most, store);
+            found.map(QueryAnswer::Deadlines)
         }
     };
     found.unwrap_or_else(QueryAnswer::Failed)

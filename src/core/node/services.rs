@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use sterna_consensus::Term;
+
 use crate::hlc::Hlc;
 use crate::node::context::Context;
 use crate::node::event::{Output, Present, Report};
@@ -10,6 +12,7 @@ use crate::node::merges::Merges;
 use crate::node::message::Message;
 use crate::node::pending::Pending;
 use crate::node::settled::SettledReport;
+use crate::node::tracking::{Changed, Surroundings, Tracking};
 use crate::node::view::View;
 use crate::{Duration, NodeId, PartitionId, Time, Timestamp};
 
@@ -27,6 +30,7 @@ pub(super) struct Services {
     pub(super) to_route: Vec<Pending>,
     pub(super) merges: Merges,
     pub(super) settled: SettledReport,
+    pub(super) tracking: Tracking,
     /// Counts what merges have changed.
     pub(super) view: View,
     /// Bytes of changes that were sent to other regions. What they have acknowledged is subtracted at each tick.
@@ -54,6 +58,7 @@ impl Services {
             to_route: Vec::new(),
             merges: Merges::default(),
             settled: SettledReport::new(epoch),
+            tracking: Tracking::default(),
             view: View::default(),
             unacknowledged: 0,
             unapplied: 0,
@@ -146,6 +151,20 @@ impl<'a> Turn<'a> {
 
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
         self.services.outputs.push(Output::Send(to, message));
+    }
+
+    /// Reports a change in a partition that this node leads to the nodes whose clients cache keys.
+    pub(super) fn invalidate(&mut self, leadership: (PartitionId, Term), changed: &Changed) {
+        self.with_tracking(|tracking, node| tracking.report(leadership, changed, node));
+    }
+
+    pub(super) fn with_tracking(&mut self, act: impl FnOnce(&mut Tracking, &mut Surroundings<'_>)) {
+        let mut node = Surroundings {
+            now: self.present.time,
+            layout: &self.context.config.layout,
+            outputs: &mut self.services.outputs,
+        };
+        act(&mut self.services.tracking, &mut node);
     }
 
     pub(super) fn report(&mut self, report: Report) {

@@ -9,7 +9,7 @@ use sterna_core::{
     VersionVector, Wall, WhenBehind,
 };
 
-use super::super::session_token::SessionTokens;
+use crate::api::SessionTokens;
 
 use super::client::Server;
 
@@ -95,7 +95,7 @@ async fn a_client_learns_how_to_go_on_without_a_region() {
     let token = SessionTokens::new("test").encode(&session).unwrap();
     server.fake.script(Outcome::NotYet);
     let mut client = server.client().await;
-    let headers = [("sterna-session", token.to_str().unwrap())];
+    let headers = [("sterna-session", str::from_utf8(&token).unwrap())];
     let answer = client.request("GET", PATH, &headers, b"").await;
     assert_eq!(answer.refusal(), "503 not_yet");
     for part in ["us has not yet", "go on without Sterna-Session"] {

@@ -2,23 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use super::client::Server;
+use crate::redis::stats::command_names;
 
 const MANUAL: &str = include_str!("../../../docs/redis.md");
 
 /// Its tables have cells that consist of names of commands.
-#[tokio::test]
-async fn the_manual_names_all_commands() {
-    let server = Server::start().await;
-    let reply = server.client().await.call("COMMAND LIST").await;
-    let words = reply.split('|').skip(1);
-    let known: BTreeSet<String> = words
-        .filter(|word| !word.starts_with('$') && !word.is_empty())
-        .map(str::to_ascii_uppercase)
-        .collect();
+#[test]
+fn the_manual_names_all_commands() {
+    let known: BTreeSet<String> = command_names().map(str::to_ascii_uppercase).collect();
     let (_, section) = MANUAL.split_once("\n## Commands\n").unwrap();
     let (section, _) = section.split_once("\n## ").unwrap();
-    let is_name = |character: char| matches!(character, 'A'..='Z' | '_' | ' ');
+    let is_name = |character: char| matches!(character, 'A'..='Z' | '_' | '.' | ' ');
     let cells = section.lines().flat_map(|line| line.split('|'));
     let named: BTreeSet<String> = cells
         .filter(|cell| cell.chars().all(is_name))

@@ -380,7 +380,10 @@ impl Simulation {
             ) => {
                 let sums = page.items.iter().filter_map(|(_, shown)| match shown {
                     Shown::Counter(sum) => Some(*sum),
-                    Shown::Nothing | Shown::Values(_) | Shown::Object { .. } => None,
+                    Shown::Nothing
+                    | Shown::Values(_)
+                    | Shown::Object { .. }
+                    | Shown::Extended { .. } => None,
                 });
                 history.on_add(span, &query.prefix, 0, Some(sums.sum()))?;
                 "read"

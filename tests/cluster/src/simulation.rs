@@ -345,6 +345,9 @@ impl Simulation {
 
     /// Passes an input to a node.
     pub(crate) fn input(&mut self, id: NodeId, input: Input) -> SimResult {
+        if let (Input::Disconnected(peer), Some(strong)) = (&input, &mut self.strong) {
+            strong.broken.remove(&(id, *peer));
+        }
         let present = self.present(id);
         // Sometimes several inputs are processed before the outputs. A tick always flushes.
         let has_more = !matches!(input, Input::Tick) && self.rng.u8(0..8) == 0;
@@ -383,7 +386,7 @@ impl Simulation {
                 Output::Reply(send_request, outcome) => {
                     self.on_reply(id, send_request, &outcome)?;
                 }
-                Output::Publish(_) => {}
+                Output::Publish(_) | Output::Invalidate(..) => {}
                 Output::Report(report) => self.on_report(id, &report)?,
             }
         }
@@ -434,7 +437,11 @@ impl Simulation {
             let machine: Option<&Machine> = self.machines.get(id);
             machine.is_some_and(|machine| machine.process.is_some())
         };
-        if !is_up(&to) || self.faults.loses(self.now, (from, to), &mut self.rng) {
+        let is_broken = |strong: &Strong| strong.broken.contains(&(from, to));
+        if !is_up(&to)
+            || self.strong.as_ref().is_some_and(is_broken)
+            || self.faults.loses(self.now, (from, to), &mut self.rng)
+        {
             return;
         }
         let stream = match message {
@@ -443,7 +450,10 @@ impl Simulation {
             | Message::Removed(_)
             | Message::Level(_) => 0,
             Message::Consensus(_) => 1,
-            Message::Request { .. } | Message::Response { .. } | Message::Goodbye { .. } => 2,
+            Message::Request { .. }
+            | Message::Response { .. }
+            | Message::Goodbye { .. }
+            | Message::Tracking(_) => 2,
             Message::Region { .. } => 3,
             Message::FetchSnapshot { .. } | Message::Snapshot { .. } => 4,
             Message::Published(_) | Message::Subscribers(_) | Message::Inquiry(_) => 5,
@@ -724,6 +734,10 @@ impl Simulation {
         self.queue.retain(|_, (to, _)| *to != id);
         for peer in self.nodes().into_iter().filter(|peer| *peer != id) {
             self.schedule_within(MILLISECOND, peer, Event::Input(Input::Disconnected(id)));
+            if let Some(strong) = &mut self.strong {
+                strong.broken.insert((peer, id));
+                strong.broken.remove(&(id, peer));
+            }
         }
         self.on_lost_client(id)
     }

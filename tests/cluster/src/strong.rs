@@ -12,7 +12,7 @@ use sterna_core::{
 use crate::faults::LONGEST;
 use crate::history::{SimResult, Span};
 use crate::layout::{KEYSPACE, partitions};
-use crate::machine::Disk;
+use crate::machine::{Disk, Machine, Process};
 use crate::simulation::{MILLISECOND, SECOND, Simulation};
 
 /// An ordinary keyspace without clients. Like that of the topology, it tells the regions each other's time.
@@ -34,6 +34,9 @@ pub(crate) struct Strong {
     has_loss: bool,
     /// A region has started with wrong clocks.
     has_wrong_clocks: bool,
+    /// Nodes that have yet to learn that the process of another has ended. What they send cannot reach its next one, which may have
+    /// another disk.
+    pub(crate) broken: BTreeSet<(NodeId, NodeId)>,
     locks: BTreeMap<Timestamp, Span>,
 }
 
@@ -95,6 +98,7 @@ impl Strong {
             before: Vec::new(),
             has_loss: false,
             has_wrong_clocks: false,
+            broken: BTreeSet::new(),
             locks: BTreeMap::new(),
         }
     }
@@ -142,13 +146,22 @@ impl Simulation {
         may_lose
     }
 
-    /// Whether the strong keyspaces can do without any one region.
+    /// Whether the strong keyspaces can do without any one region. A change of members waits for all new ones.
     fn has_spare_region(&self) -> bool {
+        let is_moving = |(id, machine): (&NodeId, &Machine)| {
+            let view = |process: &Process| process.node.view(self.present(*id));
+            machine.layout.epoch < self.layout.epoch
+                || machine
+                    .process
+                    .as_ref()
+                    .is_some_and(|it| view(it).moving > 0)
+        };
         self.strong
             .as_ref()
             .is_some_and(|strong| strong.regions > 2)
             && self.regions.are_complete()
             && self.are_founded()
+            && !self.machines.iter().any(is_moving)
     }
 
     /// Whether all members of strong partitions have begun. Until then, they need each other, and must not be changed.
@@ -260,6 +273,9 @@ impl Simulation {
         }
         // A transfer that has failed is repeated after a minute. The clients would only make that longer to simulate.
         self.clients.stop();
+        if self.strong.as_ref().is_some_and(Strong::has_wrong_clocks) {
+            self.run(2 * LONGEST)?;
+        }
         for _ in 0..400 {
             if self.regions.are_complete() && self.nodes().into_iter().all(|it| self.is_calm(it)) {
                 self.clients.next_at = self.now;

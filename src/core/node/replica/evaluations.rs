@@ -17,9 +17,10 @@ use crate::node::pace::Pace;
 use crate::node::pending::Pending;
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
+use crate::node::tracking::Changed;
 use crate::replicate::{Local, Replicator};
-use crate::request::{Outcome, Unavailable};
-use crate::state::{Command, KeyTime, Reply, Rules, State};
+use crate::request::{Outcome, Unavailable, Write, WriteOp};
+use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
 use crate::{Duration, PartitionId, RecordKey, Time, Wall};
 
 use super::takers::{SEND_AGAIN, Takers};
@@ -69,6 +70,19 @@ impl Running {
         }
         has_dismissed
     }
+
+    /// What clients that cache keys must hear of it. Keys that it has swept were reported when they expired.
+    fn changed(&self) -> Changed {
+        let mut hints = self.programs.iter().flatten().map(Pending::cache_hints);
+        if hints.clone().any(|hints| hints.is_flush) {
+            return Changed::All;
+        }
+        let is_swept =
+            |write: &Write| matches!(&write.op, WriteOp::Update(it) if it.ttl == Ttl::Swept);
+        let writes = self.evaluation.iter().flat_map(|it| &it.writes);
+        let keys = writes.filter(|it| !is_swept(it)).map(|write| &write.key);
+        Changed::of(keys, hints.next().and_then(|hints| hints.unless))
+    }
 }
 
 /// A program whose reply holds when the evaluator has removed what it has left to be removed.
@@ -108,6 +122,8 @@ pub(super) struct Evaluations {
     /// The entry before the last cleanups in a row, and the last of these. No batch waits for them.
     cleanups: Option<(Position, Position)>,
     swept_at: Time,
+    /// Keys with later deadlines are not swept yet.
+    sweep_limit: Option<Wall>,
     /// See [`Evaluation`].
     is_sweeping: bool,
     /// Merges since the last batch began.
@@ -132,6 +148,7 @@ impl Evaluations {
             applied: 0,
             cleanups: None,
             swept_at: Time(0),
+            sweep_limit: None,
             is_sweeping: false,
             merges: 0,
         }
@@ -168,6 +185,16 @@ impl Evaluations {
     pub(super) fn is_overdue(&self, now: Wall) -> bool {
         let is_old = |running: &Running| now.0.saturating_sub(running.now.0) >= COMMAND_MICROS_MAX;
         self.running.front().is_some_and(is_old)
+    }
+
+    /// The time that the oldest batch sees whose effects are not applied.
+    pub(super) fn oldest_time(&self) -> Option<Wall> {
+        self.running.front().map(|running| running.now)
+    }
+
+    /// Keeps the keys with later deadlines from being swept.
+    pub(super) fn limit_sweep(&mut self, limit: Option<Wall>) {
+        self.sweep_limit = limit;
     }
 
     /// A merge is in the log.
@@ -226,7 +253,11 @@ impl Evaluations {
             fits
         };
         let queued = self.queue.iter().take(pace.batch_max);
-        let count = queued.take_while(fits).count();
+        let mut count = queued.take_while(fits).count();
+        let is_alone = |program: &Pending| program.cache_hints().unless.is_some();
+        if let Some(alone) = self.queue.iter().take(count).position(is_alone) {
+            count = alone.max(1);
+        }
         let programs: Vec<Pending> = self.queue.drain(..count).collect();
         self.merges = 0;
         let max_offset = turn.context.config.layout.limits.max_offset;
@@ -236,6 +267,7 @@ impl Evaluations {
         }
         let changed = self.changed.take().filter(|_| is_cache_valid);
         (self.changed, self.term) = (Some(Vec::new()), raft.term());
+        let sweep_until = self.sweep_limit.map_or(time.now, |it| it.min(time.now));
         let batch = Batch {
             region: layout.group(self.partition),
             programs: programs
@@ -247,7 +279,7 @@ impl Evaluations {
             changed,
             applied: self.applied,
             sweep: replicator
-                .sweepable(time.now, local)
+                .sweepable(sweep_until, local)
                 .filter(|_| is_sweep_due || self.is_sweeping),
             is_space_low: turn.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
@@ -404,6 +436,9 @@ impl Evaluations {
     }
 
     fn answer(&mut self, running: Running, state: &State, turn: &mut Turn<'_>) {
+        if turn.services.tracking.is_wanted(self.partition.keyspace) {
+            turn.invalidate((self.partition, self.term), &running.changed());
+        }
         let Some(evaluation) = running.evaluation else {
             return;
         };

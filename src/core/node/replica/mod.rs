@@ -2,6 +2,8 @@
 
 mod disk_order;
 mod evaluations;
+mod expiries;
+mod invalidations;
 mod leadership;
 mod leaving;
 mod level;
@@ -40,6 +42,7 @@ use crate::{KeyspaceKind, NodeId, PartitionId, RegionId, Time, Timestamp, Versio
 
 use disk_order::{AfterSync, DiskOrder};
 use evaluations::Evaluations;
+use expiries::Expiries;
 use leadership::Handover;
 #[cfg(test)]
 pub(super) use leaving::DELETE_AFTER;
@@ -97,6 +100,8 @@ pub(super) struct Replica {
     writes: Writes,
     reads: Reads,
     evaluations: Evaluations,
+    /// Exists while this replica leads in that term, and clients cache keys.
+    expiries: Option<(Term, Expiries)>,
     region_waits: RegionWaits,
     queries: Queries,
     /// The last timestamp that [`Replica::raise_closed_timestamp`] has proposed in this term.
@@ -130,6 +135,7 @@ impl Replica {
             writes: Writes::default(),
             reads: Reads::default(),
             evaluations: Evaluations::new(partition),
+            expiries: None,
             region_waits: RegionWaits::new(partition),
             queries: Queries::new(partition),
             raised_to: Timestamp::ZERO,
@@ -642,6 +648,7 @@ impl Replica {
         if self.partition.kind() != KeyspaceKind::Redis {
             return;
         }
+        self.serve_trackers(turn);
         if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
             self.evaluations
                 .answer_confirmed(raft, &self.applied.state, turn);
@@ -720,6 +727,7 @@ impl Replica {
                     pending.reply(outcome, &mut turn.services.outputs);
                 }
             }
+            self.invalidate_merged(&reply, turn);
             self.evaluations
                 .on_applied(position, &reply, &applied.state, turn);
             self.on_merged(&reply, turn);

@@ -6,7 +6,7 @@ use crate::node::event::Output;
 use crate::node::pending::Pending;
 use crate::node::query::Query;
 use crate::node::services::Turn;
-use crate::{PageQuery, PartitionId, RegionId};
+use crate::{PageQuery, PartitionId, RegionId, Wall};
 
 /// What the answer to a query is for.
 #[derive(Debug)]
@@ -16,6 +16,8 @@ pub(super) enum QueryPurpose {
     AnswerRegion(RegionId),
     Compare,
     Expired,
+    /// The keys that have expired up to this time, for clients that cache them.
+    Deadlines(Wall),
 }
 
 /// See the module.

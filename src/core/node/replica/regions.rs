@@ -295,6 +295,10 @@ impl Replica {
             (QueryPurpose::Expired, QueryAnswer::Expired(page), Some(replicator)) => {
                 replicator.on_expired(turn.present.time, page, state, &mut effects);
             }
+            (QueryPurpose::Deadlines(end), QueryAnswer::Deadlines(page), _) => {
+                self.on_deadlines(end, Some(&page), turn);
+            }
+            (QueryPurpose::Deadlines(end), _, _) => self.on_deadlines(end, None, turn),
             // The replica no longer leads, or its data is damaged.
             (
                 QueryPurpose::SendPage(..)

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::evaluation::{
-    Access, COMMAND_MICROS_MAX, Evaluated, Program, ProgramOutcome, Step, Task,
+    Access, COMMAND_MICROS_MAX, CacheHints, Evaluated, Program, ProgramOutcome, Step, Task,
 };
 
 const PROGRAMS: PartitionId = PartitionId {
@@ -616,7 +616,11 @@ fn send_taker_since(cluster: &mut Cluster, since: u64) -> RequestId {
     let since = Some(Wall(since));
     cluster.request(
         A,
-        Operation::Task(Box::new(Task::Commands { program, since })),
+        Operation::Task(Box::new(Task::Commands {
+            program,
+            since,
+            hints: CacheHints::default(),
+        })),
     )
 }
 
@@ -682,4 +686,47 @@ fn committed_commands_are_answered_by_a_former_leader_that_applies_them_slowly()
     cluster.advance(5 * SECOND);
     cluster.resume_writer(A);
     assert_eq!(cluster.outcome(request), Some(DONE));
+}
+
+#[test]
+fn a_node_that_may_have_missed_a_change_invalidates_everything() {
+    let is_tracking = |message: &Message| matches!(message, Message::Tracking(_));
+    let after = |cluster: &mut Cluster, micros| {
+        cluster.advance(micros);
+        let invalidations = cluster.invalidations.drain(..);
+        invalidations.map(|(_, what)| what).collect::<Vec<_>>()
+    };
+    let write = |cluster: &mut Cluster| {
+        cluster.send_program(A);
+        cluster.evaluate(A, adds(1));
+    };
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.is_held = is_tracking;
+    write(&mut cluster);
+    assert_eq!(after(&mut cluster, SECOND), []);
+    assert!(cluster.held.is_empty(), "nobody tracks");
+
+    cluster.is_held = |_| false;
+    cluster.input(B, Input::Tracked([PROGRAMS.keyspace].into()));
+    assert_eq!(after(&mut cluster, SECOND), [Invalidation::Resumed]);
+    write(&mut cluster);
+    let changed = Invalidation::Changed(Changed::Keys(vec![KEY], None));
+    assert_eq!(after(&mut cluster, 10 * SECOND), [changed]);
+
+    cluster.is_held = is_tracking;
+    write(&mut cluster);
+    assert_eq!(after(&mut cluster, 100 * MILLISECOND), []);
+    cluster.held.clear();
+    cluster.is_held = |_| false;
+    assert_eq!(after(&mut cluster, SECOND), [Invalidation::Resumed]);
+
+    cluster.is_held = is_tracking;
+    assert_eq!(after(&mut cluster, 7 * SECOND), [Invalidation::Suspended]);
+    cluster.held.clear();
+    cluster.is_held = |_| false;
+    assert_eq!(after(&mut cluster, SECOND), [Invalidation::Resumed]);
+
+    cluster.stop(A);
+    let expected = [Invalidation::Suspended, Invalidation::Resumed];
+    assert_eq!(after(&mut cluster, 5 * SECOND), expected);
 }

@@ -85,6 +85,7 @@ struct Cluster {
     outcomes: BTreeMap<RequestId, Outcome>,
     reports: Vec<(NodeId, Report)>,
     published: Vec<Publication>,
+    invalidations: Vec<(NodeId, Invalidation)>,
     recovers_without_quorum: bool,
     /// What nodes have lost that start now.
     lost: BTreeSet<PartitionId>,
@@ -166,6 +167,7 @@ impl Cluster {
             outcomes: BTreeMap::new(),
             reports: Vec::new(),
             published: Vec::new(),
+            invalidations: Vec::new(),
             recovers_without_quorum: false,
             lost: BTreeSet::new(),
         }
@@ -305,6 +307,7 @@ impl Cluster {
                 }
                 Output::Evaluate(number, _, batch) => machine.batches.push_back((number, *batch)),
                 Output::Publish(publication) => self.published.push(publication),
+                Output::Invalidate(_, what) => self.invalidations.push((id, what)),
                 Output::ReadSnapshot(partition, to, (part, _)) => {
                     next.extend(machine.read_snapshot(partition, to, part));
                 }

@@ -1,18 +1,13 @@
-//! The `Sterna-Session` token: what a client has seen. The client sends it with its next request.
+//! The session token: what a client has seen. The client sends it with its next request, by any protocol.
 //!
 //! The token is base64url without padding of a 4-byte checksum and the session in postcard. The checksum also covers
 //! the cluster's name, so a token of another cluster is refused. It does not prevent forgery.
 
-use axum::http::HeaderValue;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use sterna_core::{Session, codec};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
-
-use crate::api::ErrorKind;
-
-use super::problem::Problem;
 
 /// The version of the format.
 const VERSION: u8 = 2;
@@ -22,34 +17,32 @@ const CHARS_MAX: usize = 8 << 10;
 
 /// Encodes and decodes the tokens of one cluster.
 #[derive(Debug)]
-pub(super) struct SessionTokens {
+pub(crate) struct SessionTokens {
     seed: u64,
 }
 
 impl SessionTokens {
-    pub(super) fn new(cluster: &str) -> Self {
+    pub(crate) fn new(cluster: &str) -> Self {
         Self {
             seed: xxh3_64(cluster.as_bytes()),
         }
     }
 
-    /// The token; `None` for an empty session.
-    pub(super) fn encode(&self, session: &Session) -> Option<HeaderValue> {
-        if session.0.is_empty() {
-            return None;
-        }
+    /// The token, in ASCII.
+    pub(crate) fn encode(&self, session: &Session) -> Option<Bytes> {
         let form = codec::encode(VERSION, session).ok()?;
         let raw = [self.checksum(&form).as_slice(), &form].concat();
-        HeaderValue::from_maybe_shared(Bytes::from(URL_SAFE_NO_PAD.encode(raw))).ok()
+        Some(URL_SAFE_NO_PAD.encode(raw).into())
     }
 
-    pub(super) fn decode(&self, token: &[u8]) -> Result<Session, Problem> {
-        self.parse(token).ok_or_else(|| {
-            Problem::new(
-                ErrorKind::BadSession,
-                "the session is damaged or from another cluster: start a new one, without Sterna-Session",
-            )
-        })
+    /// Adds tokens, between which stand commas, to a session. `None` if one is damaged, or from another cluster.
+    pub(crate) fn join(&self, tokens: &[u8], session: &mut Session) -> Option<()> {
+        for token in tokens.split(|byte| *byte == b',') {
+            for (region, seen) in self.parse(token.trim_ascii())?.0 {
+                session.see(seen.at, [(region, seen.timestamp)]);
+            }
+        }
+        Some(())
     }
 
     fn parse(&self, text: &[u8]) -> Option<Session> {
@@ -96,9 +89,9 @@ mod tests {
             let tokens = SessionTokens::new("test");
             let session = session(&seen);
             let token = tokens.encode(&session).unwrap();
-            prop_assert_eq!(tokens.decode(token.as_bytes()).unwrap(), session);
-            prop_assert!(SessionTokens::new("other").decode(token.as_bytes()).is_err());
-            let mut bytes = token.as_bytes().to_vec();
+            prop_assert_eq!(tokens.parse(&token).unwrap(), session);
+            prop_assert!(SessionTokens::new("other").parse(&token).is_none());
+            let mut bytes = token.to_vec();
             let at = at % bytes.len();
             let is_same = bytes[at] == to;
             bytes[at] = to;

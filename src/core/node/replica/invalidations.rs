@@ -1,0 +1,68 @@
+//! What the leader of a partition tells the nodes whose clients cache keys, besides the effects of commands. See
+//! [`crate::node::tracking`].
+
+use crate::Wall;
+use crate::node::services::Turn;
+use crate::node::tracking::Changed;
+use crate::state::{Deadline, KeyTime, Reply};
+
+use super::Replica;
+use super::expiries::Expiries;
+use super::queries::QueryPurpose;
+
+impl Replica {
+    /// Sends heartbeats, and looks for expired keys. It must precede each evaluation.
+    pub(super) fn serve_trackers(&mut self, turn: &mut Turn<'_>) {
+        let Some(term) = self.tracked_term(turn) else {
+            self.expiries = None;
+            return self.evaluations.limit_sweep(None);
+        };
+        let max_offset = turn.context.config.layout.limits.max_offset;
+        let now = KeyTime::new(turn.timestamp(), &self.applied.state, max_offset).now;
+        // The deadlines that a batch sets are not in the store yet.
+        let now = self.evaluations.oldest_time().map_or(now, |it| it.min(now));
+        self.expiries.take_if(|(since, _)| *since != term);
+        let (_, expiries) = self
+            .expiries
+            .get_or_insert_with(|| (term, Expiries::new(now)));
+        if let Some(query) = expiries.next_query(now, self.applied.first_deadline) {
+            self.queries.send(QueryPurpose::Deadlines(now), query, turn);
+        }
+        self.evaluations
+            .limit_sweep(Some(expiries.reported_until()));
+        turn.invalidate((self.partition, term), &Changed::Keys(Vec::new(), None));
+    }
+
+    /// Reports the keys that another region has changed.
+    pub(super) fn invalidate_merged(&self, reply: &Reply, turn: &mut Turn<'_>) {
+        if let Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } = reply
+            && let Some(term) = self.tracked_term(turn)
+        {
+            let changed = Changed::of(changed.iter().map(|record| &record.key), None);
+            turn.invalidate((self.partition, term), &changed);
+        }
+    }
+
+    /// Reports the keys that have expired by `end`. `None` if the store has failed.
+    pub(super) fn on_deadlines(
+        &mut self,
+        end: Wall,
+        page: Option<&[Deadline]>,
+        turn: &mut Turn<'_>,
+    ) {
+        if let Some((_, expiries)) = &mut self.expiries {
+            expiries.on_answer(end, page);
+        }
+        if let Some((term, page)) = self.tracked_term(turn).zip(page) {
+            let changed = Changed::of(page.iter().map(|deadline| &deadline.key), None);
+            turn.invalidate((self.partition, term), &changed);
+        }
+    }
+
+    /// The term, if this replica leads and any node wants to know what changes.
+    fn tracked_term(&self, turn: &Turn<'_>) -> Option<sterna_consensus::Term> {
+        let is_wanted = turn.services.tracking.is_wanted(self.partition.keyspace);
+        let raft = self.raft.as_ref();
+        Some(raft.filter(|raft| is_wanted && raft.is_leader())?.term())
+    }
+}

@@ -1,0 +1,270 @@
+//! Tells the nodes whose clients cache keys which keys have changed. Since level 7.
+//!
+//! Such a node subscribes to a keyspace at all nodes that could lead it, again and again. The leader of each partition sends it numbered
+//! messages: the keys that commands or other regions have changed, those that have expired, and empty ones as heartbeats. Nothing is sent
+//! again. After a gap, a new leader or a silence, the subscriber invalidates everything.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sterna_consensus::Term;
+
+use crate::evaluation::ClientId;
+use crate::node::event::Output;
+use crate::node::layout::Layout;
+use crate::node::message::Message;
+use crate::{Duration, Feature, KeyspaceId, NodeId, PartitionId, Time};
+
+/// How often a node subscribes.
+const RENEW_EVERY: Duration = Duration::from_millis(500);
+/// A subscription ends so long after it was renewed.
+const SUBSCRIBED_FOR: Duration = Duration::from_secs(5);
+/// A leader sends a message at least so often.
+const HEARTBEAT_EVERY: Duration = Duration::from_millis(200);
+/// After so long without a message, a subscriber no longer trusts what its clients have cached.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The most bytes of keys in a message. A larger change invalidates everything.
+const KEYS_BYTES_MAX: usize = 1 << 20;
+
+/// A message about changed keys. It shares its lane with responses, so it arrives before the response to its write.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TrackingMessage {
+    /// The sender's clients cache keys of this keyspace.
+    Subscribe(KeyspaceId),
+    /// From the leader of a partition to a subscriber.
+    Changed(PartitionId, MessageNumber, Changed),
+}
+
+/// The place of a message among those of one leader for one subscriber.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MessageNumber {
+    term: Term,
+    /// When the subscription began, in microseconds of the leader. One that had ended has missed changes.
+    subscription: u64,
+    count: u64,
+}
+
+/// What has changed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Changed {
+    /// These stored keys. The client is named if it alone has changed them, and does not want to hear of that.
+    Keys(Vec<Bytes>, Option<ClientId>),
+    /// Perhaps all keys.
+    All,
+}
+
+/// What a node must tell its clients that cache keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Invalidation {
+    /// Something has changed.
+    Changed(Changed),
+    /// Changes may have been missed, and more will be. Nothing may be cached.
+    Suspended,
+    /// Changes may have been missed, but no later ones will be.
+    Resumed,
+}
+
+/// A node that has subscribed here.
+#[derive(Debug)]
+struct Subscriber {
+    began_at: Time,
+    renewed_at: Time,
+    /// The number of messages about each partition, and the time of the last.
+    sent: BTreeMap<PartitionId, (u64, Time)>,
+}
+
+/// The last message about a partition.
+#[derive(Debug)]
+struct Received {
+    leader: NodeId,
+    number: MessageNumber,
+    at: Time,
+}
+
+/// What [`Tracking`] needs of its node.
+pub(super) struct Surroundings<'a> {
+    pub(super) now: Time,
+    pub(super) layout: &'a Layout,
+    pub(super) outputs: &'a mut Vec<Output>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Tracking {
+    /// The keyspaces whose keys this node's clients cache.
+    own: BTreeSet<KeyspaceId>,
+    renewed_at: Time,
+    received: BTreeMap<PartitionId, Received>,
+    subscribers: BTreeMap<KeyspaceId, BTreeMap<NodeId, Subscriber>>,
+}
+
+impl Changed {
+    /// A change of these keys, which may repeat.
+    pub(super) fn of<'a>(keys: impl Iterator<Item = &'a Bytes>, by: Option<ClientId>) -> Self {
+        let mut seen = BTreeSet::new();
+        let keys: Vec<&Bytes> = keys.filter(|key| seen.insert(*key)).collect();
+        if keys.iter().map(|key| key.len() + 1).sum::<usize>() > KEYS_BYTES_MAX {
+            return Self::All;
+        }
+        Self::Keys(keys.into_iter().cloned().collect(), by)
+    }
+
+    fn is_empty(&self) -> bool {
+        matches!(self, Self::Keys(keys, _) if keys.is_empty())
+    }
+}
+
+impl Tracking {
+    /// Whether any node has subscribed to a keyspace.
+    pub(super) fn is_wanted(&self, keyspace: KeyspaceId) -> bool {
+        self.subscribers.contains_key(&keyspace)
+    }
+
+    /// From now on, this node's clients cache keys of these keyspaces.
+    pub(super) fn set_own(&mut self, own: BTreeSet<KeyspaceId>, node: &mut Surroundings<'_>) {
+        self.received
+            .retain(|partition, _| own.contains(&partition.keyspace));
+        self.own = own;
+        self.renew(node);
+    }
+
+    pub(super) fn on_tick(&mut self, node: &mut Surroundings<'_>) {
+        let now = node.now;
+        if now.since(self.renewed_at) >= RENEW_EVERY {
+            self.renew(node);
+        }
+        self.subscribers.retain(|_, subscribers| {
+            subscribers.retain(|_, subscriber| now.since(subscriber.renewed_at) < SUBSCRIBED_FOR);
+            !subscribers.is_empty()
+        });
+        self.suspend(|last| now.since(last.at) >= SILENCE_MAX, node.outputs);
+    }
+
+    pub(super) fn on_disconnected(&mut self, peer: NodeId, outputs: &mut Vec<Output>) {
+        self.suspend(|last| last.leader == peer, outputs);
+    }
+
+    pub(super) fn on_message(
+        &mut self,
+        from: NodeId,
+        message: TrackingMessage,
+        node: &mut Surroundings<'_>,
+    ) {
+        match message {
+            TrackingMessage::Subscribe(keyspace) => {
+                let subscribers = self.subscribers.entry(keyspace).or_default();
+                let subscriber = subscribers.entry(from).or_insert_with(|| Subscriber {
+                    began_at: node.now,
+                    renewed_at: node.now,
+                    sent: BTreeMap::new(),
+                });
+                subscriber.renewed_at = node.now;
+            }
+            TrackingMessage::Changed(partition, number, changed) => {
+                let received = Received {
+                    leader: from,
+                    number,
+                    at: node.now,
+                };
+                self.on_changed(partition, received, changed, node);
+            }
+        }
+    }
+
+    /// Tells the subscribers what has changed in a partition that this node leads. If nothing has, only those whose heartbeat is due.
+    pub(super) fn report(
+        &mut self,
+        (partition, term): (PartitionId, Term),
+        changed: &Changed,
+        node: &mut Surroundings<'_>,
+    ) {
+        let mut messages = Vec::new();
+        let subscribers = self.subscribers.get_mut(&partition.keyspace);
+        for (to, subscriber) in subscribers.into_iter().flatten() {
+            let (count, at) = subscriber.sent.entry(partition).or_default();
+            if changed.is_empty() && *count > 0 && node.now.since(*at) < HEARTBEAT_EVERY {
+                continue;
+            }
+            (*count, *at) = (*count + 1, node.now);
+            let number = MessageNumber {
+                term,
+                subscription: subscriber.began_at.0,
+                count: *count,
+            };
+            let message = TrackingMessage::Changed(partition, number, changed.clone());
+            messages.push((*to, message));
+        }
+        for (to, message) in messages {
+            self.send(to, message, node);
+        }
+    }
+
+    fn renew(&mut self, node: &mut Surroundings<'_>) {
+        self.renewed_at = node.now;
+        let layout = node.layout;
+        if !Feature::Tracking.is_in(layout.level) {
+            return;
+        }
+        for keyspace in self.own.clone() {
+            for to in layout.peers(keyspace).chain([layout.me]) {
+                self.send(to, TrackingMessage::Subscribe(keyspace), node);
+            }
+        }
+    }
+
+    fn send(&mut self, to: NodeId, message: TrackingMessage, node: &mut Surroundings<'_>) {
+        if to == node.layout.me {
+            self.on_message(to, message, node);
+        } else {
+            let message = Message::Tracking(Box::new(message));
+            node.outputs.push(Output::Send(to, message));
+        }
+    }
+
+    fn on_changed(
+        &mut self,
+        partition: PartitionId,
+        received: Received,
+        changed: Changed,
+        node: &mut Surroundings<'_>,
+    ) {
+        let keyspace = partition.keyspace;
+        if !self.own.contains(&keyspace) {
+            return;
+        }
+        let found = (received.leader, received.number);
+        let last = self.received.insert(partition, received);
+        let expected = last.map(|Received { leader, number, .. }| {
+            let count = number.count.wrapping_add(1);
+            (leader, MessageNumber { count, ..number })
+        });
+        let invalidation = if expected == Some(found) {
+            if changed.is_empty() {
+                return;
+            }
+            Invalidation::Changed(changed)
+        } else if self.hears_all(keyspace, node.layout) {
+            Invalidation::Resumed
+        } else {
+            Invalidation::Suspended
+        };
+        node.outputs
+            .push(Output::Invalidate(keyspace, invalidation));
+    }
+
+    /// Whether the leaders of all partitions of a keyspace send their changes.
+    fn hears_all(&self, keyspace: KeyspaceId, layout: &Layout) -> bool {
+        let placed = layout.keyspaces.get(&keyspace).into_iter();
+        let mut indexes = placed.flat_map(|placed| placed.replicas.keys());
+        indexes.all(|&index| self.received.contains_key(&PartitionId { keyspace, index }))
+    }
+
+    /// Stops relying on some leaders.
+    fn suspend(&mut self, is_lost: impl Fn(&Received) -> bool, outputs: &mut Vec<Output>) {
+        for (partition, _) in self.received.extract_if(.., |_, last| is_lost(last)) {
+            let keyspace = partition.keyspace;
+            outputs.push(Output::Invalidate(keyspace, Invalidation::Suspended));
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! The invalidations that wait for a client.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sterna_core::KeyspaceId;
+use tokio::sync::Notify;
+
+/// If more bytes wait, one [`Stale::All`] replaces them.
+const WAITING_BYTES_MAX: usize = 4 << 20;
+/// What a waiting key takes besides its name, in bytes.
+const KEY_BYTES: usize = 64;
+
+/// What a client must drop from its cache.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Stale {
+    /// These keys, in any database.
+    Keys(KeyspaceId, Vec<Bytes>),
+    /// Everything.
+    All,
+}
+
+/// See the module. One task takes from it.
+#[derive(Debug, Default)]
+pub struct Inbox {
+    waiting: Mutex<Waiting>,
+    filled: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    items: Vec<Stale>,
+    bytes: usize,
+}
+
+impl Stale {
+    /// The memory that it takes, in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Keys(_, keys) => keys.iter().map(|key| key.len() + KEY_BYTES).sum(),
+            Self::All => KEY_BYTES,
+        }
+    }
+}
+
+impl Inbox {
+    /// Adds an invalidation.
+    pub fn push(&self, stale: Stale) {
+        let mut waiting = self.lock();
+        waiting.bytes += stale.size();
+        if waiting.bytes > WAITING_BYTES_MAX {
+            (waiting.items, waiting.bytes) = (vec![Stale::All], KEY_BYTES);
+        } else {
+            waiting.items.push(stale);
+        }
+        drop(waiting);
+        self.filled.notify_one();
+    }
+
+    /// Takes all that wait.
+    pub fn take(&self) -> Vec<Stale> {
+        std::mem::take(&mut *self.lock()).items
+    }
+
+    /// Waits until there is something to take.
+    pub async fn filled(&self) {
+        while self.lock().items.is_empty() {
+            self.filled.notified().await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_keys_become_an_invalidation_of_all() {
+        let inbox = Inbox::default();
+        let stale = Stale::Keys(KeyspaceId(1), vec![vec![0; 1 << 20].into()]);
+        for _ in 0..5 {
+            inbox.push(stale.clone());
+        }
+        assert_eq!(inbox.take(), [Stale::All, stale]);
+    }
+}

@@ -1,0 +1,175 @@
+//! Tells a client, or the connection to which it redirects, which cached keys are stale.
+//!
+//! The connection that tracks does this itself, between its batches. So an invalidation never overtakes the reply that it concerns.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use sterna_evaluator::Reply;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::sleep;
+
+use crate::api::{Api, Need, NodeHandle};
+use crate::node::{Inbox, Stale};
+
+use super::connection::{Connection, Gone};
+use super::questions::{Question, ask, node_of};
+use super::session::Session;
+use super::subscribe::{INVALIDATIONS, push};
+
+/// While a command waits, invalidations wait so long. It may have caused them, and then its reply comes first.
+const REPLY_FIRST_FOR: Duration = Duration::from_millis(20);
+/// Another node gets about so many bytes of invalidations at once.
+const FORWARDED_BYTES_FULL: usize = 64 << 10;
+
+impl Session {
+    /// Waits until there are invalidations to pass on.
+    pub(super) fn invalidated(&self) -> impl Future<Output = ()> + use<> {
+        let own = self.tracking.as_ref();
+        let own = own.map(|tracking| Arc::clone(tracking.tracker.inbox()));
+        let redirected = self
+            .takes_pushes()
+            .then(|| Arc::clone(&self.record.redirected));
+        async move {
+            tokio::select! {
+                biased;
+                () = filled(own) => {}
+                () = filled(redirected) => {}
+            }
+        }
+    }
+
+    /// The same while a command waits.
+    pub(super) fn invalidated_meanwhile(&self) -> impl Future<Output = ()> + use<> {
+        let invalidated = self.invalidated();
+        async move {
+            invalidated.await;
+            sleep(REPLY_FIRST_FOR).await;
+        }
+    }
+
+    fn takes_pushes(&self) -> bool {
+        self.protocol >= 3 || self.subscriber.is_some()
+    }
+
+    /// Leaves out the keys that the client may not read.
+    fn keep_readable<N: NodeHandle>(&self, all: &mut Vec<Stale>, api: &Api<N>) {
+        all.retain_mut(|stale| {
+            let Stale::Keys(keyspace, keys) = stale else {
+                return true;
+            };
+            keys.retain(|key| self.caller.check_key(key).is_ok());
+            let keyspace = api.topology.keyspace(*keyspace);
+            !keys.is_empty()
+                && keyspace.is_some_and(|it| self.caller.check(Need::Read, Some(&it.name)).is_ok())
+        });
+    }
+
+    fn encode_stale(&self, all: Vec<Stale>, out: &mut BytesMut) {
+        for stale in all {
+            let keys = match stale {
+                Stale::Keys(_, keys) => Reply::bulks(keys),
+                Stale::All => Reply::Null,
+            };
+            let words: &[&'static str] = if self.protocol >= 3 {
+                &["invalidate"]
+            } else {
+                &["message", INVALIDATIONS]
+            };
+            let words = words.iter().map(|word| Reply::Bulk((*word).into()));
+            push(words.chain([keys]).collect(), self.protocol, out);
+        }
+    }
+}
+
+impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
+    /// Passes on the invalidations that wait.
+    pub(super) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Gone> {
+        let mut out = BytesMut::new();
+        if let Some(tracking) = &self.session.tracking {
+            let (mut own, redirect) = (tracking.tracker.inbox().take(), tracking.options.redirect);
+            self.session.keep_readable(&mut own, api);
+            match redirect {
+                Some(target) if !own.is_empty() => {
+                    if !Box::pin(self.redirect(target, own, api)).await? {
+                        self.on_redirect_broken(target, &mut out);
+                    }
+                }
+                None if self.session.protocol >= 3 => self.session.encode_stale(own, &mut out),
+                Some(_) | None => {}
+            }
+        }
+        let mut redirected = self.session.record.redirected.take();
+        if self.session.takes_pushes() {
+            self.session.keep_readable(&mut redirected, api);
+            self.session.encode_stale(redirected, &mut out);
+        }
+        if out.is_empty() {
+            return Ok(());
+        }
+        Box::pin(self.write(&out, api)).await
+    }
+
+    /// The same while a command waits. If that fails, the connection ends.
+    pub(super) async fn invalidate_meanwhile(&mut self, api: &Api<N>) {
+        self.session.identify(api);
+        if self.invalidate(api).await.is_err() {
+            self.session.record.kill.cancel();
+        }
+    }
+
+    /// Waits for something, and passes on invalidations meanwhile. No reply that the client may cache must be under way.
+    pub(super) async fn wait_for<T>(&mut self, event: impl Future<Output = T>, api: &Api<N>) -> T {
+        tokio::pin!(event);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut event => return done,
+                () = self.session.invalidated_meanwhile() => self.invalidate_meanwhile(api).await,
+            }
+        }
+    }
+
+    /// Gives invalidations to another connection. Returns whether that exists. If nobody knows, this one must end, so that its client
+    /// drops its cache.
+    async fn redirect(&mut self, target: u64, all: Vec<Stale>, api: &Api<N>) -> Result<bool, Gone> {
+        let clients = &self.server.clients;
+        let Some(node) = node_of(target, api).filter(|node| *node != api.node.node()) else {
+            return Ok(clients.invalidate(target, all));
+        };
+        let mut all = all.into_iter().peekable();
+        while all.peek().is_some() {
+            let (mut part, mut bytes) = (Vec::new(), 0);
+            while let Some(stale) = all.next_if(|_| bytes < FORWARDED_BYTES_FULL) {
+                bytes += stale.size();
+                part.push(stale);
+            }
+            let question = Question::Invalidate(target, part);
+            let exists: bool = ask(node, &question, clients, api).await.ok_or(Gone)?;
+            if !exists {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn on_redirect_broken(&mut self, target: u64, out: &mut BytesMut) {
+        if let Some(tracking) = &mut self.session.tracking {
+            tracking.is_redirect_broken = true;
+        }
+        if self.session.protocol >= 3 {
+            let word = Reply::Bulk("tracking-redir-broken".into());
+            let items = vec![word, Reply::Integer(target.cast_signed())];
+            push(items, self.session.protocol, out);
+        }
+    }
+}
+
+async fn filled(inbox: Option<Arc<Inbox>>) {
+    match inbox {
+        Some(inbox) => inbox.filled().await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,99 @@
+//! What the endpoints of a region ask each other, so that together they look like one server.
+//!
+//! The asking node has checked the rights of its client. A question arrives at most once.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sterna_core::NodeId;
+
+use crate::api::{Api, NodeHandle};
+use crate::node::Stale;
+
+use super::clients::{Clients, Selection, Unblock, first_id, listen_address};
+use super::regions::RegionReport;
+
+/// How long a node of the same region may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A question, with the type of its answer.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Question {
+    /// Lists these connections, after this id: [`Page`](super::clients::Page).
+    List(Selection, u64),
+    /// Ends these connections: their number.
+    Kill(Selection),
+    /// Ends the blocking commands of these connections: their number.
+    Unblock(Selection, Unblock),
+    /// Gives invalidations to a connection: whether it exists.
+    Invalidate(u64, Vec<Stale>),
+    /// What the leaders on the node know about other regions: a list of [`RegionReport`].
+    Regions,
+}
+
+/// The nodes of this region, this one last.
+pub(super) fn region_nodes<N: NodeHandle>(api: &Api<N>) -> Vec<NodeId> {
+    let me = api.node.node();
+    let region = api.topology.region_of(me).into_iter();
+    let nodes = region.flat_map(|region| &region.nodes).map(|node| node.id);
+    nodes.filter(|node| *node != me).chain([me]).collect()
+}
+
+/// The node of this region that gives out this id of a connection.
+pub(super) fn node_of<N: NodeHandle>(client: u64, api: &Api<N>) -> Option<NodeId> {
+    let mut nodes = region_nodes(api).into_iter().rev();
+    nodes.find(|node| first_id(*node) >> 32 == client >> 32)
+}
+
+/// Asks a node, which may be this one. `None` if it does not answer.
+pub(super) async fn ask<N: NodeHandle, T: DeserializeOwned>(
+    node: NodeId,
+    question: &Question,
+    clients: &Clients,
+    api: &Api<N>,
+) -> Option<T> {
+    let question = encode(question).ok()?;
+    let answer = if node == api.node.node() {
+        answer(&question, clients, &api.node).ok()?
+    } else {
+        let asked = api.node.ask_redis(node, question, ANSWER_TIMEOUT);
+        asked.await.ok()?
+    };
+    serde_json::from_slice(&answer).ok()
+}
+
+/// Answers the questions of other nodes for as long as it is polled.
+pub(super) async fn answer_all<N: NodeHandle>(clients: &Clients, node: &N) {
+    while let Some(question) = node.next_redis_question().await {
+        node.answer(&question, answer(&question.body, clients, node));
+    }
+}
+
+fn answer<N: NodeHandle>(question: &[u8], clients: &Clients, node: &N) -> Result<Bytes, String> {
+    let question = serde_json::from_slice(question)
+        .map_err(|error| format!("its release does not know the question: {error}"))?;
+    let topology = node.topology();
+    let listen = listen_address(&topology, node.node());
+    match question {
+        Question::List(selection, after) => encode(&clients.page(&selection, after, listen)),
+        Question::Kill(selection) => {
+            let selected = clients.select(&selection, listen);
+            selected.iter().for_each(|client| client.kill.cancel());
+            encode(&selected.len())
+        }
+        Question::Unblock(selection, how) => {
+            let selected = clients.select(&selection, listen);
+            encode(&selected.iter().filter(|it| it.unblock(how)).count())
+        }
+        Question::Invalidate(client, stale) => encode(&clients.invalidate(client, stale)),
+        Question::Regions => encode(&RegionReport::all(&node.view())),
+    }
+}
+
+fn encode<T: Serialize>(value: &T) -> Result<Bytes, String> {
+    let json = serde_json::to_vec(value);
+    json.map(Bytes::from).map_err(|error| error.to_string())
+}

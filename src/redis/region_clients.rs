@@ -1,0 +1,178 @@
+//! `CLIENT LIST`, `KILL` and `UNBLOCK`: they concern the connections at all nodes of the region.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use sterna_core::NodeId;
+use sterna_evaluator::{Reply, parse_integer};
+
+use crate::api::{Api, Need, NodeHandle};
+
+use super::RedisServer;
+use super::clients::{ClientKind, Page, Selection, Unblock};
+use super::questions::{Question, ask, node_of, region_nodes};
+use super::reply::error;
+use super::session::Session;
+
+impl Session {
+    /// `CLIENT LIST`. It leaves out the nodes that do not answer.
+    pub(super) async fn list_clients<N: NodeHandle>(
+        &self,
+        options: &[Bytes],
+        server: &RedisServer<N>,
+        api: &Api<N>,
+    ) -> Result<Reply, Reply> {
+        let mut selection = self.visible();
+        match options {
+            [] => {}
+            [word, kind] if word.eq_ignore_ascii_case(b"type") => {
+                selection.kind = Some(client_kind(kind)?);
+            }
+            [word, ids @ ..] if word.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
+                let ids = ids.iter().map(|id| u64::try_from(parse_integer(id)?).ok());
+                let ids = ids.collect::<Option<_>>();
+                selection.ids = Some(ids.ok_or_else(|| error("ERR Invalid client ID"))?);
+            }
+            _ => return Err(error("ERR syntax error")),
+        }
+        let nodes = region_nodes(api).into_iter().rev();
+        let lists = join_all(nodes.map(|node| list(node, &selection, server, api))).await;
+        Ok(Reply::Verbatim(format!("txt:{}", lists.concat()).into()))
+    }
+
+    /// `CLIENT KILL`.
+    pub(super) async fn kill_clients<N: NodeHandle>(
+        &self,
+        options: &[Bytes],
+        server: &RedisServer<N>,
+        api: &Api<N>,
+    ) -> Result<Reply, Reply> {
+        let question = Question::Kill(self.to_kill(options)?);
+        let mut count = 0;
+        // This node comes last, because the client may end its own connection.
+        for node in region_nodes(api) {
+            let killed: Option<usize> = ask(node, &question, &server.clients, api).await;
+            count += killed.unwrap_or(0);
+        }
+        match (options, count) {
+            ([_address], 0) => Err(error("ERR No such client")),
+            ([_address], _) => Ok(Reply::OK),
+            _ => Ok(Reply::count(count)),
+        }
+    }
+
+    /// `CLIENT UNBLOCK`.
+    pub(super) async fn unblock_client<N: NodeHandle>(
+        &self,
+        (id, reason): (&Bytes, Option<&Bytes>),
+        server: &RedisServer<N>,
+        api: &Api<N>,
+    ) -> Result<Reply, Reply> {
+        let how = match reason.map(|word| word.to_ascii_lowercase()).as_deref() {
+            None | Some(b"timeout") => Unblock::Timeout,
+            Some(b"error") => Unblock::Error,
+            Some(_) => {
+                return Err(error(
+                    "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR",
+                ));
+            }
+        };
+        let id = parse_integer(id).map(i64::cast_unsigned);
+        let id = id.ok_or_else(|| error("ERR value is not an integer or out of range"))?;
+        let Some(node) = node_of(id, api) else {
+            return Ok(Reply::ZERO);
+        };
+        let question = Question::Unblock(self.visible_one(id), how);
+        let count = ask(node, &question, &server.clients, api).await;
+        Ok(Reply::count(count.unwrap_or(0)))
+    }
+
+    /// Whether a connection exists, and this client may see it.
+    pub(super) async fn sees_client<N: NodeHandle>(
+        &self,
+        id: u64,
+        server: &RedisServer<N>,
+        api: &Api<N>,
+    ) -> bool {
+        let Some(node) = node_of(id, api) else {
+            return false;
+        };
+        let lines = list(node, &self.visible_one(id), server, api).await;
+        !lines.is_empty()
+    }
+
+    /// The connections that the client may see and end: all for an administrator, otherwise those of its token.
+    fn visible(&self) -> Selection {
+        let is_admin = self.caller.check(Need::Admin, None).is_ok();
+        Selection {
+            owner: (!is_admin).then(|| self.user().to_owned()),
+            ..Selection::default()
+        }
+    }
+
+    fn visible_one(&self, id: u64) -> Selection {
+        Selection {
+            ids: Some([id].into()),
+            ..self.visible()
+        }
+    }
+
+    /// The connections for which all options of `CLIENT KILL` hold.
+    fn to_kill(&self, options: &[Bytes]) -> Result<Selection, Reply> {
+        let text = |value: &Bytes| Some(String::from_utf8_lossy(value).into_owned());
+        let mut selection = self.visible();
+        if let [address] = options {
+            selection.address = text(address);
+            return Ok(selection);
+        }
+        selection.except = Some(self.record.id);
+        for option in options.chunks(2) {
+            let [name, value] = option else {
+                return Err(error("ERR syntax error"));
+            };
+            match name.to_ascii_lowercase().as_slice() {
+                b"id" => match parse_integer(value).and_then(|id| u64::try_from(id).ok()) {
+                    Some(id) if id > 0 => selection.ids = Some([id].into()),
+                    _ => return Err(error("ERR client-id should be greater than 0")),
+                },
+                b"addr" => selection.address = text(value),
+                b"laddr" => selection.listen_address = text(value),
+                b"user" => selection.user = text(value),
+                b"type" => selection.kind = Some(client_kind(value)?),
+                b"skipme" if value.eq_ignore_ascii_case(b"no") => selection.except = None,
+                b"skipme" if value.eq_ignore_ascii_case(b"yes") => {}
+                _ => return Err(error("ERR syntax error")),
+            }
+        }
+        Ok(selection)
+    }
+}
+
+/// The lines of some connections at one node.
+async fn list<N: NodeHandle>(
+    node: NodeId,
+    selection: &Selection,
+    server: &RedisServer<N>,
+    api: &Api<N>,
+) -> String {
+    let (mut lines, mut after) = (String::new(), Some(0));
+    while let Some(last) = after {
+        let question = Question::List(selection.clone(), last);
+        let page: Option<Page> = ask(node, &question, &server.clients, api).await;
+        let page = page.unwrap_or_default();
+        lines.push_str(&page.lines);
+        after = page.next;
+    }
+    lines
+}
+
+fn client_kind(name: &Bytes) -> Result<ClientKind, Reply> {
+    match name.to_ascii_lowercase().as_slice() {
+        b"normal" => Ok(ClientKind::Normal),
+        b"pubsub" => Ok(ClientKind::Subscriber),
+        b"master" | b"replica" | b"slave" => Ok(ClientKind::Server),
+        _ => {
+            let name = String::from_utf8_lossy(name);
+            Err(error(format!("ERR Unknown client type '{name}'")))
+        }
+    }
+}

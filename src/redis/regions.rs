@@ -1,0 +1,238 @@
+//! What Redis clients can ask about regions: `STERNA.WAIT`, `STERNA.SESSION` and `INFO regions`.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use sterna_core::node::View;
+use sterna_core::{Feature, RegionId, Session as Seen};
+use sterna_evaluator::{Reply, parse_integer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::api::{
+    Api, Caller, Error, ErrorKind, NodeHandle, SessionTokens, TIMEOUT_MAX, region_name,
+};
+use crate::placement::Keyspace;
+
+use super::RedisServer;
+use super::calls::{PAUSE, is_passing, request};
+use super::connection::Connection;
+use super::own::wrong_count;
+use super::questions::{Question, ask, region_nodes};
+use super::reply::{error, error_text};
+
+/// How long `STERNA.SESSION` waits if its client does not say.
+const SESSION_WAIT: Duration = Duration::from_secs(5);
+
+/// What the leaders on one node know about another region.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RegionReport {
+    region: RegionId,
+    is_reachable: bool,
+    lag_ms: Option<u64>,
+    backlog: u64,
+}
+
+impl RegionReport {
+    pub(super) fn all(view: &View) -> Vec<Self> {
+        let millis = |lag: Duration| u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
+        let reports = view.regions.iter().map(|(region, seen)| Self {
+            region: *region,
+            is_reachable: seen.is_reachable,
+            lag_ms: seen.lag.map(millis),
+            backlog: seen.backlog,
+        });
+        reports.collect()
+    }
+}
+
+impl<N: NodeHandle> RedisServer<N> {
+    /// The lines of `INFO regions`.
+    pub(super) async fn regions_info(&self, api: &Api<N>) -> String {
+        let nodes = region_nodes(api).into_iter();
+        let asked = nodes.map(|node| ask(node, &Question::Regions, &self.clients, api));
+        let answers: Vec<Option<Vec<RegionReport>>> = join_all(asked).await;
+        let node = api.topology.node(api.node.node());
+        let regions = api.topology.regions.iter();
+        let others = regions.filter(|region| region.id != api.own_region);
+        let mut text = format!(
+            "region:{}\r\nnode:{}\r\nother_regions:{}\r\n",
+            region_name(&api.topology, api.own_region),
+            node.map_or("", |node| &node.name),
+            others.clone().count(),
+        );
+        for (number, region) in others.enumerate() {
+            let reports = answers.iter().flatten().flatten();
+            let reports = reports.filter(|report| report.region == region.id);
+            let lag = reports.clone().filter_map(|report| report.lag_ms).max();
+            let state = if reports.clone().any(|report| report.is_reachable) {
+                "reachable"
+            } else if lag.is_some() {
+                "unreachable"
+            } else {
+                "unknown"
+            };
+            // Writing to a string does not fail.
+            _ = write!(
+                text,
+                "region{number}:name={},state={state},lag_ms={},backlog={}\r\n",
+                region.name,
+                lag.map_or(-1, i128::from),
+                reports.map(|report| report.backlog).sum::<u64>(),
+            );
+        }
+        text
+    }
+}
+
+impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
+    /// `STERNA.WAIT`.
+    pub(super) async fn wait_for_regions(
+        &mut self,
+        arguments: &[Bytes],
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Reply, Reply> {
+        let [timeout, names @ ..] = arguments else {
+            return Err(error(wrong_count("sterna.wait")));
+        };
+        let deadline = Instant::now() + parse_timeout(timeout)?;
+        let keyspace = api.program_keyspace(&self.session.caller);
+        let keyspace = keyspace.map_err(|why| error(error_text(&why)))?;
+        let regions = named_regions(names, keyspace, api)?;
+        let waits = regions.into_iter().map(|region| async move {
+            let attempt = |left| api.wait_for_region(keyspace, region, left);
+            repeat_until(deadline, attempt, close).await
+        });
+        let mut count = 0;
+        for waited in self.wait_for(join_all(waits), api).await {
+            match waited {
+                Ok(()) => count += 1,
+                Err(why) if is_passing(&why) => {}
+                Err(why) => return Err(error(error_text(&why))),
+            }
+        }
+        Ok(Reply::count(count))
+    }
+
+    /// `STERNA.SESSION`.
+    pub(super) async fn session_command(
+        &mut self,
+        arguments: &[Bytes],
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Reply, Reply> {
+        if !Feature::Tasks.is_in(api.node.revision().level) {
+            return Err(error(
+                "ERR STERNA.SESSION is available after `sterna upgrade finish`",
+            ));
+        }
+        let (token, timeout) = match arguments {
+            [] => (None, SESSION_WAIT),
+            [token] => (Some(token), SESSION_WAIT),
+            [token, timeout] => (Some(token), parse_timeout(timeout)?),
+            _ => return Err(error(wrong_count("sterna.session"))),
+        };
+        let tokens = SessionTokens::new(&api.topology.cluster);
+        let mut needed = Seen::default();
+        if token.is_some_and(|token| tokens.join(token, &mut needed).is_none()) {
+            return Err(error(
+                "ERR the session token is damaged or from another cluster: go on without it",
+            ));
+        }
+        let caller = self.session.caller.clone();
+        let attempt = |left| catch_up(&needed, left, &caller, api);
+        let waiting = repeat_until(Instant::now() + timeout, attempt, close);
+        let seen = self.wait_for(waiting, api).await.map_err(|why| {
+            // Libraries would repeat a whole pipeline after the usual words.
+            error(match token {
+                Some(_) if is_passing(&why) => format!("NOTYET {}", why.message),
+                None if is_passing(&why) => format!("ERR {}", why.message),
+                Some(_) | None => error_text(&why),
+            })
+        })?;
+        for (region, seen) in seen.0 {
+            self.session.seen.see(seen.at, [(region, seen.timestamp)]);
+        }
+        if token.is_some() {
+            // After the reply, the client must not find older values in its cache.
+            self.invalidate_meanwhile(api).await;
+            return Ok(Reply::OK);
+        }
+        Ok(Reply::bulk_or_null(tokens.encode(&self.session.seen)))
+    }
+}
+
+/// Waits until this region has what a session has seen. Returns the session with all that the region has.
+async fn catch_up<N: NodeHandle>(
+    session: &Seen,
+    wait: Duration,
+    caller: &Caller,
+    api: &Api<N>,
+) -> Result<Seen, Error> {
+    let mut request = request(api, caller, wait)?;
+    request.session = session.clone();
+    api.catch_up(request).await
+}
+
+/// Makes attempts, each with the time that is left, until one succeeds or fails for good.
+async fn repeat_until<T, F: Future<Output = Result<T, Error>>>(
+    deadline: Instant,
+    attempt: impl Fn(Duration) -> F,
+    close: &CancellationToken,
+) -> Result<T, Error> {
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let Some(result) = close.run_until_cancelled(attempt(left)).await else {
+            let text = "the node is stopping: use another one";
+            return Err(Error::new(ErrorKind::Unavailable, text));
+        };
+        if !result.as_ref().is_err_and(is_passing) || Instant::now() + PAUSE >= deadline {
+            return result;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Reads a timeout in milliseconds. 0 is the longest.
+fn parse_timeout(text: &[u8]) -> Result<Duration, Reply> {
+    let millis = parse_integer(text).and_then(|millis| u64::try_from(millis).ok());
+    match millis.map(Duration::from_millis) {
+        Some(Duration::ZERO) => Ok(TIMEOUT_MAX),
+        Some(timeout) if timeout <= TIMEOUT_MAX => Ok(timeout),
+        Some(_) | None => Err(error(format!(
+            "ERR the timeout must be a number of milliseconds, from 0 to {}",
+            TIMEOUT_MAX.as_millis()
+        ))),
+    }
+}
+
+/// The regions with these names. Without names, all others that have the keyspace.
+fn named_regions<N: NodeHandle>(
+    names: &[Bytes],
+    keyspace: &Keyspace,
+    api: &Api<N>,
+) -> Result<BTreeSet<RegionId>, Reply> {
+    let all = keyspace.regions.iter().copied();
+    if names.is_empty() {
+        return Ok(all.filter(|region| *region != api.own_region).collect());
+    }
+    let name_of = |region| region_name(&api.topology, region);
+    let regions = names.iter().map(|name| {
+        let found = all.clone().find(|it| name_of(*it).as_bytes() == name);
+        found.ok_or_else(|| {
+            let known: Vec<&str> = all.clone().map(name_of).collect();
+            error(format!(
+                "ERR the keyspace is in no region `{}`: use one of {}",
+                String::from_utf8_lossy(name),
+                known.join(", ")
+            ))
+        })
+    });
+    regions.collect()
+}

@@ -1,0 +1,124 @@
+//! The endpoint's own commands that need other nodes. Each is the only step of its batch.
+
+use bytes::Bytes;
+use sterna_core::Feature;
+use sterna_core::evaluation::{Reply, Step};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+
+use crate::api::{Api, Error, NodeHandle};
+
+use super::connection::Connection;
+use super::login::wrong_client_count;
+use super::settings::{self, NOTIFICATIONS};
+
+/// A kind of such commands.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Remote {
+    /// `STERNA.WAIT`.
+    Wait,
+    /// `STERNA.SESSION`.
+    Session,
+    /// `CLIENT`, about other connections or about tracking.
+    Client,
+    /// `CONFIG`, about the notifications of the keyspace.
+    Config,
+}
+
+impl Remote {
+    /// `None` if this is another command. `name` is in small letters.
+    pub(super) fn of<N: NodeHandle>(name: &[u8], command: &[Bytes], api: &Api<N>) -> Option<Self> {
+        match name {
+            b"sterna.wait" => Some(Self::Wait),
+            b"sterna.session" => Some(Self::Session),
+            b"client" => {
+                let subcommand = command.get(1)?.to_ascii_lowercase();
+                matches!(&*subcommand, b"kill" | b"list" | b"tracking" | b"unblock")
+                    .then_some(Self::Client)
+            }
+            b"config" => (Feature::Notifications.is_in(api.node.revision().level)
+                && settings::concerns(NOTIFICATIONS, command.get(1..)?))
+            .then_some(Self::Config),
+            _ => None,
+        }
+    }
+}
+
+impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
+    pub(super) async fn remote(
+        &mut self,
+        (kind, steps): (Remote, &[Step]),
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Reply, Error> {
+        let command = steps.first().and_then(|step| step.commands.first());
+        let arguments = command.and_then(|all| all.get(1..)).unwrap_or_default();
+        let reply = match kind {
+            Remote::Wait => self.wait_for_regions(arguments, api, close).await,
+            Remote::Session => self.session_command(arguments, api, close).await,
+            Remote::Client => self.remote_client(arguments, api).await,
+            Remote::Config => return self.remote_config(arguments, api, close).await,
+        };
+        Ok(reply.unwrap_or_else(|error| error))
+    }
+
+    async fn remote_client(&mut self, arguments: &[Bytes], api: &Api<N>) -> Result<Reply, Reply> {
+        let (session, server) = (&mut self.session, self.server);
+        let name = arguments.first().map(|name| name.to_ascii_lowercase());
+        let name = name.unwrap_or_default();
+        match (&*name, arguments.get(1..).unwrap_or_default()) {
+            (b"list", options) => session.list_clients(options, server, api).await,
+            (b"kill", options @ [_, ..]) => session.kill_clients(options, server, api).await,
+            (b"unblock", [id, reason @ ..]) if reason.len() <= 1 => {
+                let arguments = (id, reason.first());
+                session.unblock_client(arguments, server, api).await
+            }
+            (b"tracking", [switch, options @ ..]) => {
+                session.set_tracking((switch, options), server, api).await?;
+                session.show("client");
+                Ok(Reply::OK)
+            }
+            _ => Err(wrong_client_count(&name)),
+        }
+    }
+
+    /// The leader keeps the setting of notifications, and this node all others.
+    async fn remote_config(
+        &mut self,
+        arguments: &[Bytes],
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Reply, Error> {
+        let flags = settings::new_value(NOTIFICATIONS, arguments);
+        if flags.is_some()
+            && let Err(reply) = settings::changes(arguments, &self.session.caller)
+        {
+            return Ok(reply);
+        }
+        let command = ["STERNA.NOTIFY".into()].into_iter().chain(flags.cloned());
+        let program = self.session.program(vec![Step {
+            database: 0,
+            watched: None,
+            commands: vec![command.collect()],
+        }]);
+        let stored = loop {
+            if let Some(reply) = self.call(program.clone(), api, close).await?.pop() {
+                break reply;
+            }
+        };
+        if flags.is_some() && matches!(stored, Reply::Error(_)) {
+            return Ok(stored);
+        }
+        let mut reply = self.server.config(arguments, &self.session.caller, api);
+        if let Reply::Map(pairs) = &mut reply {
+            let name = Reply::Bulk(NOTIFICATIONS.into());
+            if matches!(stored, Reply::Error(_)) {
+                // The token may not read it.
+                pairs.retain(|(other, _)| *other != name);
+            } else if let Some((_, value)) = pairs.iter_mut().find(|(other, _)| *other == name) {
+                *value = stored;
+            }
+        }
+        Ok(reply)
+    }
+}

@@ -1,0 +1,202 @@
+//! `SLOWLOG`: the last commands for which clients of this node have waited long.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use sterna_core::KeyspaceId;
+use sterna_core::evaluation::Step;
+use sterna_evaluator::{Reply, parse_integer};
+
+use crate::api::{Api, Need, NodeHandle};
+
+use super::own::{known_name, seconds, unknown_subcommand, wrong_count};
+use super::reply::error;
+use super::session::Session;
+
+/// The most entries, whatever `slowlog-max-len` says.
+const ENTRIES_MAX: usize = 1_024;
+/// The most arguments in an entry, as in Redis.
+const ARGUMENTS_MAX: usize = 32;
+/// The most bytes of an argument, as in Redis.
+const ARGUMENT_BYTES_MAX: usize = 128;
+/// The arguments of these commands may be passwords.
+const SECRET: [&str; 4] = ["acl", "auth", "hello", "migrate"];
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct SlowLog {
+    /// Commands that take so long are logged. None are if it is negative.
+    threshold_micros: AtomicI64,
+    entries_max: AtomicUsize,
+    log: Mutex<Log>,
+}
+
+#[derive(Debug, Default)]
+struct Log {
+    next_id: i64,
+    /// The latest comes first.
+    entries: VecDeque<Entry>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    author: Author,
+    reply: Reply,
+}
+
+/// Who has sent a command, and which keys it could use.
+#[derive(Debug)]
+struct Author {
+    user: String,
+    keyspace: Option<KeyspaceId>,
+    prefix: Bytes,
+}
+
+impl Author {
+    fn of<N: NodeHandle>(session: &Session, api: &Api<N>) -> Self {
+        let keyspace = api.program_keyspace(&session.caller).ok();
+        Self {
+            user: session.user().to_owned(),
+            keyspace: keyspace.map(|keyspace| keyspace.id),
+            prefix: session.caller.command_access().prefix.unwrap_or_default(),
+        }
+    }
+}
+
+impl SlowLog {
+    pub(super) fn configure(&self, threshold_micros: i64, entries_max: usize) {
+        let entries_max = entries_max.min(ENTRIES_MAX);
+        self.threshold_micros
+            .store(threshold_micros, Ordering::Relaxed);
+        self.entries_max.store(entries_max, Ordering::Relaxed);
+        self.lock().entries.truncate(entries_max);
+    }
+
+    /// Logs the commands of steps if they were slow. They have taken this time together.
+    pub(super) fn on_steps<N: NodeHandle>(
+        &self,
+        (steps, time): (&[Step], Duration),
+        session: &Session,
+        api: &Api<N>,
+    ) {
+        if !self.is_slow(time) {
+            return;
+        }
+        let commands = steps.iter().flat_map(|step| &step.commands);
+        let count = commands.clone().count();
+        let each = time / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+        for command in commands.skip(count.saturating_sub(ENTRIES_MAX)) {
+            self.on_command((command, each), session, api);
+        }
+    }
+
+    /// Logs a command if it was slow.
+    pub(super) fn on_command<N: NodeHandle>(
+        &self,
+        (command, time): (&[Bytes], Duration),
+        session: &Session,
+        api: &Api<N>,
+    ) {
+        if !self.is_slow(time) {
+            return;
+        }
+        // What is no command may be a password.
+        let Some(name) = command.first().and_then(|name| known_name(name)) else {
+            return;
+        };
+        let author = Author::of(session, api);
+        let mut log = self.lock();
+        let reply = Reply::Array(vec![
+            Reply::Integer(log.next_id),
+            Reply::Integer(seconds(api)),
+            Reply::Integer(micros(time)),
+            Reply::bulks(shortened(command, SECRET.contains(&name))),
+            Reply::Bulk(session.record.address.to_string().into()),
+            Reply::Bulk(session.record.shown().name.clone()),
+        ]);
+        log.next_id += 1;
+        log.entries.push_front(Entry { author, reply });
+        log.entries
+            .truncate(self.entries_max.load(Ordering::Relaxed));
+    }
+
+    /// `SLOWLOG`. A client sees the commands of its token, an administrator those of all; but only about keys that it may read.
+    pub(super) fn command<N: NodeHandle>(
+        &self,
+        arguments: &[Bytes],
+        session: &Session,
+        api: &Api<N>,
+    ) -> Reply {
+        let Some((subcommand, rest)) = arguments.split_first() else {
+            return error(wrong_count("slowlog"));
+        };
+        let (reader, caller) = (Author::of(session, api), &session.caller);
+        let may = |need| caller.check(need, None).is_ok();
+        let (may_read, is_admin) = (may(Need::Read), may(Need::Admin));
+        let is_visible = |Entry { author, .. }: &Entry| {
+            may_read
+                && (is_admin || author.user == reader.user)
+                && author.keyspace == reader.keyspace
+                && author.prefix.starts_with(&reader.prefix)
+        };
+        let entries = &mut self.lock().entries;
+        match (subcommand.to_ascii_lowercase().as_slice(), rest) {
+            (b"get", [] | [_]) => {
+                let count = rest.first().map_or(Some(10), |text| parse_integer(text));
+                let Some(count @ -1..) = count else {
+                    return error("ERR count should be greater than or equal to -1");
+                };
+                let visible = entries.iter().filter(|entry| is_visible(entry));
+                let wanted = visible.take(usize::try_from(count).unwrap_or(usize::MAX));
+                Reply::Array(wanted.map(|entry| entry.reply.clone()).collect())
+            }
+            (b"len", []) => Reply::count(entries.iter().filter(|it| is_visible(it)).count()),
+            (b"reset", []) => {
+                entries.retain(|entry| !is_visible(entry));
+                Reply::OK
+            }
+            (b"len", _) => error(wrong_count("slowlog|len")),
+            (b"reset", _) => error(wrong_count("slowlog|reset")),
+            _ => unknown_subcommand("SLOWLOG", subcommand),
+        }
+    }
+
+    fn is_slow(&self, time: Duration) -> bool {
+        (0..=micros(time)).contains(&self.threshold_micros.load(Ordering::Relaxed))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Log> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn micros(time: Duration) -> i64 {
+    i64::try_from(time.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// Copies of the first bytes of the first arguments.
+fn shortened(command: &[Bytes], is_secret: bool) -> Vec<Bytes> {
+    let kept = if command.len() > ARGUMENTS_MAX {
+        ARGUMENTS_MAX - 1
+    } else {
+        command.len()
+    };
+    let arguments = command.iter().take(kept).enumerate();
+    let arguments =
+        arguments.map(
+            |(index, argument)| match argument.split_at_checked(ARGUMENT_BYTES_MAX) {
+                _ if is_secret && index > 0 => "(redacted)".into(),
+                Some((start, rest @ [_, ..])) => {
+                    let more = format!("... ({} more bytes)", rest.len());
+                    [start, more.as_bytes()].concat().into()
+                }
+                Some(_) | None => Bytes::copy_from_slice(argument),
+            },
+        );
+    let more = command.len() - kept;
+    let more = (more > 0).then(|| format!("... ({more} more arguments)").into());
+    arguments.chain(more).collect()
+}
