@@ -63,6 +63,10 @@ struct PartPreview {
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    part: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Blob>,
     #[serde(skip_serializing_if = "Option::is_none")]
     counter: Option<i128>,
@@ -70,6 +74,8 @@ struct PartPreview {
     score: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     entry: Option<Vec<Blob>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<Vec<Blob>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<String>,
     /// The length of the whole value.
@@ -245,6 +251,10 @@ impl PartPreview {
                 self.entry = Some(texts.iter().take(ENTRY_TEXTS_MAX).map(&mut short).collect());
                 self.is_cut = texts.len() > ENTRY_TEXTS_MAX;
             }
+            Content::Group(name, texts) => {
+                (self.group, self.part) = (Some(short(&name.group)), Some(short(&name.part)));
+                self.state = Some(texts.iter().map(&mut short).collect());
+            }
         }
         self.bytes = value.as_ref().map(Bytes::len);
         self.value = value.as_ref().map(short);
@@ -271,13 +281,9 @@ pub(crate) fn type_name(keyspace: &Keyspace, part: &Part) -> &'static str {
 /// What clients read of a part.
 fn content(found: &InspectedPart, keyspace: &Keyspace) -> Option<Content> {
     let written = found.version.as_ref().and_then(|it| it.value.clone());
-    let added = found.shares.values().copied().reduce(|a, b| a + b);
+    let added = found.added.as_ref().map(|added| added.whole);
     if keyspace.merge == MergePolicy::Redis {
-        let shown = Shown::Object {
-            written,
-            added,
-            expires: None,
-        };
+        let shown = Shown::object(written, found.added.clone(), None);
         let record = RecordKey::new(Bytes::new(), found.part.clone());
         return sterna_evaluator::line_of(&record, shown)?
             .content()

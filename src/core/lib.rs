@@ -3,6 +3,7 @@
 //! [`StateMachine`] is the replicated state of one partition in one region. `sterna_consensus` keeps its replicas equal.
 //! [`merge`] merges the copies of different regions.
 
+mod addition;
 mod causality;
 pub mod codec;
 pub mod compare;
@@ -25,6 +26,7 @@ mod store;
 mod tests;
 mod time;
 
+pub use addition::{Added, Addition, Extra};
 pub use causality::{Coverage, Dot, Origin, VersionVector};
 pub use digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode, Tree};
 pub use ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Coverage, Dot, Timestamp, VersionVector, Wall};
+use crate::{Coverage, Dot, Extra, Timestamp, VersionVector, Wall};
 
 /// A written value, or a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -166,6 +166,9 @@ pub struct Sum {
     /// In `redis` keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset. Since level 7.
     #[serde(skip)]
     pub mark: Timestamp,
+    /// In `redis` keyspaces: fractions and a sketch. Since level 7.
+    #[serde(skip)]
+    pub extra: Extra,
 }
 
 /// A reset of a counter. It subtracts from each [`Sum`] the total that it has seen. Concurrent additions stay.
@@ -197,6 +200,7 @@ impl Sum {
             total: self.total,
             by,
         });
+        (self.extra.reset_fraction, self.extra.sketch) = (self.extra.fraction, None);
     }
 
     fn last_dot(&self) -> Dot {
@@ -207,9 +211,14 @@ impl Sum {
     }
 
     fn merge(self, other: Self) -> Self {
-        let reset = self.reset.max(other.reset);
-        let later = if self.last >= other.last { self } else { other };
-        Self { reset, ..later }
+        let reset_of = |sum: &Self| (sum.reset, sum.extra.reset_fraction);
+        let reset = reset_of(&self).max(reset_of(&other));
+        let mut later = if self.last >= other.last { self } else { other };
+        (later.reset, later.extra.reset_fraction) = reset;
+        if later.is_reset() {
+            later.extra.sketch = None;
+        }
+        later
     }
 }
 
@@ -357,7 +366,10 @@ impl Record {
                 siblings.versions.iter().map(of_version).sum::<usize>()
                     + siblings.removed.len() * 16
             }
-            Self::Counter(sums) => sums.len() * 64,
+            Self::Counter(sums) => {
+                let sketches = sums.iter().filter_map(|sum| sum.extra.sketch.as_ref());
+                sums.len() * 64 + sketches.map(Bytes::len).sum::<usize>()
+            }
             Self::Clear(clear) => (clear.upto.len() + clear.ahead.len()) * 16,
             Self::Conflict(conflict) => of_version(&conflict.loser) + 32,
             Self::Expired(_) => 48,
@@ -482,12 +494,12 @@ impl Record {
     }
 }
 
-/// The stored and sent form of a [`Record`]. Sums without marks have the form of earlier levels.
+/// The stored and sent form of a [`Record`]. Sums without marks and extras have the form of earlier levels.
 mod form {
     use serde::{Deserialize, Serialize, Serializer};
 
     use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version};
-    use crate::Timestamp;
+    use crate::{Extra, Timestamp};
 
     #[derive(Deserialize)]
     pub(super) enum Read {
@@ -498,6 +510,7 @@ mod form {
         Conflict(Conflict),
         Expired(Expired),
         MarkedCounter(Vec<(Sum, Timestamp)>),
+        ExtendedCounter(Vec<(Sum, Timestamp, Extra)>),
     }
 
     #[derive(Serialize)]
@@ -509,6 +522,7 @@ mod form {
         Conflict(&'a Conflict),
         Expired(&'a Expired),
         MarkedCounter(Vec<(&'a Sum, Timestamp)>),
+        ExtendedCounter(Vec<(&'a Sum, Timestamp, &'a Extra)>),
     }
 
     impl From<Read> for Record {
@@ -520,6 +534,10 @@ mod form {
                 Read::Clear(clear) => Self::Clear(clear),
                 Read::Conflict(conflict) => Self::Conflict(conflict),
                 Read::Expired(expired) => Self::Expired(expired),
+                Read::ExtendedCounter(sums) => {
+                    let whole = |(sum, mark, extra)| Sum { mark, extra, ..sum };
+                    Self::Counter(sums.into_iter().map(whole).collect())
+                }
                 Read::MarkedCounter(sums) => {
                     let sums = sums.into_iter().map(|(sum, mark)| Sum { mark, ..sum });
                     Self::Counter(sums.collect())
@@ -533,6 +551,10 @@ mod form {
             let written = match self {
                 Self::Latest(version) => Written::Latest(version),
                 Self::Siblings(siblings) => Written::Siblings(siblings),
+                Self::Counter(sums) if sums.iter().any(|sum| !sum.extra.is_empty()) => {
+                    let sums = sums.iter().map(|sum| (sum, sum.mark, &sum.extra));
+                    Written::ExtendedCounter(sums.collect())
+                }
                 Self::Counter(sums) if sums.iter().all(|sum| sum.mark == Timestamp::ZERO) => {
                     Written::Counter(sums)
                 }

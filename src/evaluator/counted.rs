@@ -1,10 +1,12 @@
 //! A text that can also be counted, as a string or a field of a hash.
 //!
-//! `INCR` does not change the text, but adds to a counter beside it, because the additions of all regions must count.
+//! `INCR` does not change the text, but adds to a counter beside it, because the additions of all regions must count. The
+//! integers in that counter show beside a text that is an integer, and its [fractions](crate::fraction) beside any number.
 
 use bytes::Bytes;
-use sterna_core::{KeyChange, Part};
+use sterna_core::{Added, KeyChange, Part};
 
+use crate::fraction::{Fraction, TEXT_ONE, text_of, text_units};
 use crate::number::parse_integer;
 
 /// If the additions to a text reach this, the result is written as a text, so that the sum of all regions fits into 64 bits.
@@ -15,6 +17,7 @@ const COUNTER_MAX: u64 = 1 << 59;
 pub(crate) struct Counted {
     text: Option<Bytes>,
     added: Option<i64>,
+    fraction: Fraction,
     /// What has changed since the last batch: the text, the counter before the additions, and the additions.
     is_set: bool,
     is_reset: bool,
@@ -28,10 +31,11 @@ impl Counted {
     }
 
     /// Takes over the stored counter.
-    pub(crate) fn load_added(&mut self, added: Option<i128>) {
+    pub(crate) fn load_added(&mut self, added: Option<&Added>) {
         let clamp =
             |sum: i128| i64::try_from(sum).unwrap_or(if sum < 0 { i64::MIN } else { i64::MAX });
-        self.added = added.map(clamp);
+        self.added = added.map(|added| clamp(added.whole));
+        self.fraction = Fraction::stored(added.map_or(0, |added| added.fraction));
     }
 
     /// Whether nothing is stored.
@@ -41,6 +45,10 @@ impl Counted {
 
     /// What clients see.
     pub(crate) fn text(&self) -> Bytes {
+        if self.fraction.sum() != 0 {
+            let sum = self.units().map(text_of);
+            return sum.or_else(|| self.text.clone()).unwrap_or_default();
+        }
         match (&self.text, self.added) {
             (Some(text), None) => text.clone(),
             (text, _) => match (self.integer(), text) {
@@ -53,6 +61,9 @@ impl Counted {
 
     /// Its value as an integer, if it is one.
     pub(crate) fn integer(&self) -> Option<i64> {
+        if self.fraction.sum() != 0 {
+            return parse_integer(&self.text());
+        }
         Some(self.written()?.saturating_add(self.added.unwrap_or(0)))
     }
 
@@ -63,17 +74,54 @@ impl Counted {
             .map_or(Some(0), |text| parse_integer(text))
     }
 
+    /// Its value in the units of fractions, if it is a number.
+    fn units(&self) -> Option<i128> {
+        let written = self.text.as_deref().map_or(Some(0), text_units)?;
+        let whole = self.written().and(self.added).unwrap_or(0);
+        let sum = written + i128::from(whole) * TEXT_ONE;
+        Some(sum.wrapping_add(self.fraction.sum()))
+    }
+
+    /// The text without what was added.
+    pub(crate) fn base(&self) -> Option<&Bytes> {
+        self.text.as_ref()
+    }
+
+    /// Resets the counter, to which something else than a number is then added.
+    pub(crate) fn restart_counter(&mut self) {
+        self.is_reset |= self.added.is_some();
+        (self.added, self.delta, self.fraction) = (Some(0), None, Fraction::default());
+    }
+
+    /// Adds what is missing to this number. If no addition leads to exactly this text, writes it.
+    pub(crate) fn add_up_to(&mut self, sum: Bytes) {
+        if let Some((after, before)) = text_units(&sum).zip(self.units()) {
+            self.fraction.add(after.wrapping_sub(before));
+            self.added.get_or_insert(0);
+            if self.text() == sum {
+                return;
+            }
+        }
+        self.set(sum);
+    }
+
     pub(crate) fn set(&mut self, text: Bytes) {
         self.text = Some(text);
         self.is_set = true;
         self.is_reset |= self.added.is_some();
         self.added = None;
         self.delta = None;
+        self.fraction = Fraction::default();
     }
 
     /// Adds to an integer. Returns `None`, and changes nothing, if it is none or would overflow.
     pub(crate) fn add(&mut self, delta: i64) -> Option<i64> {
         let sum = self.integer()?.checked_add(delta)?;
+        if self.written().is_none() {
+            // Only fractions have made it an integer.
+            self.add_up_to(Bytes::from(sum.to_string()));
+            return Some(sum);
+        }
         let added = self.added.unwrap_or(0).checked_add(delta);
         let is_small = |number: i64| number.unsigned_abs() < COUNTER_MAX;
         // Additions of several regions together may have passed the greatest integer, which then shows.
@@ -112,6 +160,7 @@ impl Counted {
                 .put
                 .push((text, self.text.clone().unwrap_or_default()));
         }
+        self.fraction.take_change(&counter, change);
         if let Some(delta) = self.delta.take() {
             change.add.push((counter, delta));
         }

@@ -32,6 +32,12 @@ impl EntryId {
         self.0.checked_add(1).map(Self)
     }
 
+    /// The first id from this one on whose number leaves `rank` when it is divided by `count`.
+    pub(crate) fn aligned(self, rank: u64, count: u64) -> Self {
+        let missing = (rank + count - self.number() % count) % count;
+        Self(self.0.saturating_add(missing.into()))
+    }
+
     pub(crate) fn previous(self) -> Option<Self> {
         self.0.checked_sub(1).map(Self)
     }

@@ -85,6 +85,15 @@ impl Hash {
         self.change(name, |field| field.add(delta))
     }
 
+    /// See [`Counted::add_up_to`].
+    pub(crate) fn add_up_to(&mut self, name: &Bytes, sum: Bytes) {
+        if is_long(name) {
+            self.set(name, sum);
+        } else {
+            self.change(name, |field| field.add_up_to(sum));
+        }
+    }
+
     fn change<T>(&mut self, name: &Bytes, change: impl FnOnce(&mut Counted) -> T) -> T {
         let field = self.fields.entry(name);
         let (before, written) = (cost(name, field), field.written_bytes());
@@ -144,7 +153,7 @@ impl Kind for Hash {
         match (part, value) {
             (Part::Field(_), Some(PartValue::Bytes(text))) => field.load_text(Some(text)),
             (Part::Field(_), _) => field.load_text(None),
-            (_, Some(PartValue::Number(sum))) => field.load_added(Some(sum)),
+            (_, Some(PartValue::Added(sum))) => field.load_added(Some(&sum)),
             _ => field.load_added(None),
         }
         self.bytes = (self.bytes + cost(name, field)).saturating_sub(before);

@@ -1,10 +1,11 @@
 //! The keys of a `redis` keyspace as lines of the change feed, and the commands with which these lines come back.
 
 use bytes::Bytes;
-use sterna_core::{Part, RecordKey, Shown, Wall};
-use sterna_wire::line::{Change, Content, Deletion, EntryId, Line, LineError};
+use sterna_core::{Added, Part, RecordKey, Shown, Wall};
+use sterna_wire::line::{Change, Content, Deletion, EntryId, GroupPart, Line, LineError};
 
 use crate::databases::{DATABASES, client_key};
+use crate::groups::split_position;
 use crate::long_names;
 use crate::parts::{PartView, entry_id_text, entry_origin, position_text};
 
@@ -22,6 +23,13 @@ pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
         (*name, *value) = long_names::split(value.clone())?;
     }
     let part = deletion_of(&stored)?;
+    let put = |written, added, expires| {
+        Some(Change::Put {
+            content: content_of(part.clone(), PartView::new(&stored, written, added)?)?,
+            expires,
+            version: None,
+        })
+    };
     let change = match shown {
         Shown::Object { expires, .. } if part == Deletion::Expiry => {
             expires.map_or(Change::Delete(part), Change::Expire)
@@ -30,11 +38,12 @@ pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
             written,
             added,
             expires,
-        } => Change::Put {
-            content: content_of(part, PartView::new(&stored, written, added)?)?,
+        } => put(written, added.map(Added::whole), expires)?,
+        Shown::Extended {
+            written,
+            added,
             expires,
-            version: None,
-        },
+        } => put(written, Some(added), expires)?,
         Shown::Nothing | Shown::Values(_) | Shown::Counter(_) => Change::Delete(part),
     };
     let (database, key) = client_key(&key.key);
@@ -57,7 +66,10 @@ fn deletion_of(part: &Part) -> Option<Deletion> {
                 let origin = entry_origin(position).map(|region| region.0);
                 Deletion::Entry(EntryId { id, origin })
             }
-            None => Deletion::Item(position_text(position)),
+            None => match split_position(position) {
+                Some((group, part)) => Deletion::Group(GroupPart { group, part }),
+                None => Deletion::Item(position_text(position)),
+            },
         },
         Part::Counter | Part::FieldCounter(_) | Part::AddedScore(_) | Part::Conflict(_) => {
             return None;
@@ -73,6 +85,7 @@ fn content_of(part: Deletion, view: PartView) -> Option<Content> {
         (Deletion::Member(member), PartView::Member) => Content::Member(member),
         (Deletion::Member(member), PartView::Score(score)) => Content::Score(member, score),
         (Deletion::Entry(id), PartView::Entry(fields)) => Content::Entry(id, fields),
+        (Deletion::Group(part), PartView::Entry(fields)) => Content::Group(part, fields),
         _ => return None,
     })
 }
@@ -121,6 +134,7 @@ fn put(key: &Bytes, content: &Content) -> Result<Vec<Bytes>, LineError> {
         Content::Score(member, score) => command("ZADD", key, &[&text(score), member]),
         Content::Item(at, value) => command("PLACE", key, &[&"ITEM".into(), &text(at), value]),
         Content::Entry(id, fields) => place_entry(key, id, fields),
+        Content::Group(part, fields) => place_in_group(key, part, fields),
     })
 }
 
@@ -139,6 +153,7 @@ fn delete(key: &Bytes, deletion: &Deletion) -> Vec<Vec<Bytes>> {
         Deletion::Value | Deletion::Counter => command("GETDEL", key, &[]),
         Deletion::Item(at) => command("PLACE", key, &[&"ITEM".into(), &text(at)]),
         Deletion::Entry(id) => place_entry(key, id, &[]),
+        Deletion::Group(part) => place_in_group(key, part, &[]),
         Deletion::Expiry => command("PERSIST", key, &[]),
         Deletion::Key | Deletion::Set | Deletion::Map => command("DEL", key, &[]),
     }]
@@ -152,6 +167,12 @@ fn place_entry(key: &Bytes, EntryId { id, origin }: &EntryId, fields: &[Bytes]) 
             .flat_map(|origin| ["ORIGIN".into(), text(origin)]),
     );
     command.extend(["ENTRY".into(), text(id)]);
+    command.extend_from_slice(fields);
+    command
+}
+
+fn place_in_group(key: &Bytes, name: &GroupPart, fields: &[Bytes]) -> Vec<Bytes> {
+    let mut command = command("PLACE", key, &[&"GROUP".into(), &name.group, &name.part]);
     command.extend_from_slice(fields);
     command
 }

@@ -1,15 +1,14 @@
 //! What clients see of single parts of a key, for the change feed.
 
 use bytes::{Bytes, BytesMut};
-use sterna_core::state::{PartValue, STREAM_POSITION_BYTES};
-use sterna_core::{Part, RegionId};
+use sterna_core::state::{PartValue, STREAM_POSITION_BYTES, group_record};
+use sterna_core::{Added, Part, RegionId};
 use sterna_wire::resp::format_float;
 
-use crate::counted::Counted;
 use crate::entry_id::EntryId;
 use crate::sorted_set::SortedSet;
 use crate::stream::{self, History};
-use crate::value::Kind as _;
+use crate::value::{Kind as _, Text};
 
 /// A part of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,28 +19,25 @@ pub(crate) enum PartView {
     Member,
     /// The score of a member, as a text.
     Score(String),
-    /// The names and values of an entry of a stream.
+    /// The names and values of an entry of a stream, or of a record of its groups.
     Entry(Vec<Bytes>),
 }
 
 impl PartView {
     /// `written` is what the part has, and `added` the sum of its counter. `None` if clients do not see it.
-    pub(crate) fn new(part: &Part, written: Option<Bytes>, added: Option<i128>) -> Option<Self> {
+    pub(crate) fn new(part: &Part, written: Option<Bytes>, added: Option<Added>) -> Option<Self> {
         match part {
             Part::Value | Part::Field(_) => {
-                let mut text = Counted::default();
-                text.load_text(written);
-                text.load_added(added);
-                Some(Self::Text(text.text()))
+                let mut text = Text::default();
+                text.load(&Part::Value, written.map(PartValue::Bytes));
+                text.load(&Part::Counter, added.map(PartValue::Added));
+                Some(Self::Text(text.get()))
             }
             Part::Member(_) => Some(Self::Member),
             Part::Score(name) => {
                 let mut set = SortedSet::default();
                 set.load(part, written.map(PartValue::Bytes));
-                set.load(
-                    &Part::AddedScore(name.clone()),
-                    added.map(PartValue::Number),
-                );
+                set.load(&Part::AddedScore(name.clone()), added.map(PartValue::Added));
                 set.score(name).map(format_float).map(Self::Score)
             }
             Part::Item(position) if entry_id(position).is_some() => {
@@ -51,6 +47,9 @@ impl PartView {
                     stream::fields(&written?).collect()
                 };
                 Some(Self::Entry(fields))
+            }
+            Part::Item(position) if group_record(position).is_some() => {
+                Some(Self::Entry(stream::fields(&written?).collect()))
             }
             Part::Item(_) => written.map(Self::Text),
             Part::Clear(_)

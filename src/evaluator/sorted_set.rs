@@ -8,6 +8,7 @@ use bytes::Bytes;
 use sterna_core::state::{KeyType, PartValue};
 use sterna_core::{KeyChange, Part};
 
+use crate::fraction::{Fraction, score_of, score_units};
 use crate::hash_ordered::HashOrdered;
 use crate::list::{Author, End};
 use crate::long_names::is_long;
@@ -25,10 +26,11 @@ fn cost(member: &Bytes) -> usize {
 }
 
 /// A score: what was written, and what regions have added to it since.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Score {
     written: Option<f64>,
     added: Option<i64>,
+    fraction: Fraction,
     /// What has changed since the last batch.
     is_set: bool,
     is_reset: bool,
@@ -40,8 +42,22 @@ impl Score {
         clippy::cast_precision_loss,
         reason = "additions are exact, see `EXACT_MAX`"
     )]
-    fn value(&self) -> f64 {
+    fn without_fraction(&self) -> f64 {
         self.written.unwrap_or(0.0) + self.added.unwrap_or(0) as f64
+    }
+
+    fn value(&self) -> f64 {
+        let (whole, fraction) = (self.without_fraction(), self.fraction.sum());
+        if fraction == 0 {
+            return whole;
+        }
+        let inexact = || whole + score_of(fraction);
+        self.units().map_or_else(inexact, score_of)
+    }
+
+    /// Its value in the units of fractions.
+    fn units(&self) -> Option<i128> {
+        score_units(self.without_fraction())?.checked_add(self.fraction.sum())
     }
 
     fn set(&mut self, score: f64) {
@@ -51,21 +67,41 @@ impl Score {
         self.is_reset |= self.added.is_some();
         self.added = None;
         self.delta = None;
+        self.fraction = Fraction::default();
     }
 
-    /// Adds to it. Integers are added to a counter, so that the additions of all regions count.
-    fn add(&mut self, delta: f64) {
+    /// Adds to its counter, so that the additions of all regions count. If that does not lead to exactly the sum, writes it.
+    fn add(&mut self, delta: f64, fractions: Fractions) {
         let sum = self.value() + delta;
         let is_exact = |number: f64| number.fract() == 0.0 && number.abs() < EXACT_MAX / 2.0;
-        if is_exact(delta) && is_exact(sum) && is_exact(self.written.unwrap_or(0.0)) {
+        let is_whole = is_exact(self.written.unwrap_or(0.0)) && self.fraction.sum() == 0;
+        if is_exact(delta) && is_exact(sum) && is_whole {
             #[expect(clippy::cast_possible_truncation, reason = "it is a small integer")]
             let delta = delta as i64;
             self.added = Some(self.added.unwrap_or(0) + delta);
             self.delta = Some(self.delta.unwrap_or(0) + delta);
-        } else {
-            self.set(sum);
+            return;
         }
+        if fractions == Fractions::Count
+            && let Some((after, before)) = score_units(sum).zip(self.units())
+        {
+            self.fraction.add(after.wrapping_sub(before));
+            self.added.get_or_insert(0);
+            if self.value().to_bits() == sum.to_bits() {
+                return;
+            }
+        }
+        self.set(sum);
     }
+}
+
+/// What an addition does if it or the score is no integer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Fractions {
+    /// It counts beside those of other regions. Since level 7.
+    Count,
+    /// It writes the sum.
+    Overwrite,
 }
 
 /// A place in the order of a sorted set: by score, then by name.
@@ -186,23 +222,25 @@ impl SortedSet {
     }
 
     /// Adds to the score of a member, or creates it. The sum must be a number.
-    pub(crate) fn add(&mut self, member: &Bytes, delta: f64) -> bool {
+    pub(crate) fn add(&mut self, member: &Bytes, delta: f64, fractions: Fractions) -> bool {
         if is_long(member) {
             return self.set(member, self.score(member).unwrap_or(0.0) + delta);
         }
-        self.change(member, |entry| entry.add(delta))
+        self.change(member, |entry| entry.add(delta, fractions))
     }
 
     fn change(&mut self, member: &Bytes, change: impl FnOnce(&mut Score)) -> bool {
-        let before = self.scores.get(member).copied();
-        let mut score = before.unwrap_or_default();
+        let score = self.scores.get(member).cloned();
+        let before = score.as_ref().map(Score::value);
+        let mut score = score.unwrap_or_default();
         change(&mut score);
+        let after = score.value();
         self.replace(member, before, Some(score));
         if self.changed.insert(member.clone()) {
             self.written += part_bytes(member.len() + size_of::<f64>());
         }
-        let place = |score: Score| Place(score.value(), Bytes::new());
-        if before.map(place) != Some(place(score)) {
+        let place = |score: f64| Place(score, Bytes::new());
+        if before.map(place) != Some(place(after)) {
             self.edits += 1;
         }
         before.is_none()
@@ -210,7 +248,7 @@ impl SortedSet {
 
     /// Removes a member. Returns whether it was there.
     pub(crate) fn remove(&mut self, member: &Bytes) -> bool {
-        let Some(before) = self.scores.get(member).copied() else {
+        let Some(before) = self.score(member) else {
             return false;
         };
         self.replace(member, Some(before), None);
@@ -222,11 +260,11 @@ impl SortedSet {
         true
     }
 
-    fn replace(&mut self, member: &Bytes, before: Option<Score>, after: Option<Score>) {
+    fn replace(&mut self, member: &Bytes, before: Option<f64>, after: Option<Score>) {
         // The copy of the name that the set has already, so that it keeps only one.
         let mut member = member.clone();
         if let Some(before) = before {
-            let rank = self.rank_of(&Place(before.value(), member.clone()));
+            let rank = self.rank_of(&Place(before, member.clone()));
             member = self.order.remove(rank).map_or(member, |place| place.1);
             self.bytes = self.bytes.saturating_sub(cost(&member));
         }
@@ -267,16 +305,20 @@ impl Kind for SortedSet {
         let (Part::Score(name) | Part::AddedScore(name)) = part else {
             return;
         };
-        let before = self.scores.get(name).copied();
-        let mut score = before.unwrap_or_default();
+        let score = self.scores.get(name).cloned();
+        let before = score.as_ref().map(Score::value);
+        let mut score = score.unwrap_or_default();
         match (part, value) {
             (Part::Score(_), Some(PartValue::Bytes(stored))) => {
                 let bits = stored.first_chunk::<8>();
                 score.written = bits.map(|bits| f64::from_be_bytes(*bits));
             }
             (Part::Score(_), _) => score.written = None,
-            (_, Some(PartValue::Number(sum))) => score.added = i64::try_from(sum).ok(),
-            _ => score.added = None,
+            (_, Some(PartValue::Added(sum))) => {
+                score.added = i64::try_from(sum.whole).ok();
+                score.fraction = Fraction::stored(sum.fraction);
+            }
+            _ => (score.added, score.fraction) = (None, Fraction::default()),
         }
         let is_there = score.written.is_some() || score.added.is_some();
         self.replace(name, before, is_there.then_some(score));
@@ -316,8 +358,10 @@ impl Kind for SortedSet {
                 let part = Part::Score(name.clone());
                 change.put.push((part, Bytes::copy_from_slice(&written)));
             }
+            let counter = Part::AddedScore(name);
+            score.fraction.take_change(&counter, change);
             if let Some(delta) = score.delta.take() {
-                change.add.push((Part::AddedScore(name), delta));
+                change.add.push((counter, delta));
             }
         }
     }

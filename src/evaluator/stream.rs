@@ -5,18 +5,19 @@
 //! was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use sterna_core::state::{KeyType, PartValue, STREAM_POSITION_BYTES};
+use sterna_core::state::{KeyType, PartValue, STREAM_POSITION_BYTES, group_record};
 use sterna_core::{KeyChange, Part, RegionId};
 
 use crate::entry_id::EntryId;
+use crate::groups::Groups;
 use crate::list::Author;
 use crate::value::{Kind, Value, part_bytes};
 
 /// What an entry costs in memory beside its value, in bytes.
-const ENTRY_BYTES: usize = 112;
+const ENTRY_BYTES: usize = 144;
 /// With this byte, stored values begin.
 const FORMAT: u8 = 1;
 /// The fields of an entry follow after the format and the entry's number.
@@ -28,7 +29,7 @@ const BLOCK_ENTRIES: u64 = 100;
 pub(crate) const UNKNOWN_ORIGIN: RegionId = RegionId(0);
 
 /// Where an entry is.
-type Place = (EntryId, RegionId);
+pub(crate) type Place = (EntryId, RegionId);
 
 /// What is known about all entries that a stream has ever had.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -46,9 +47,13 @@ pub(crate) struct History {
 pub(crate) struct Stream {
     /// With their stored values.
     entries: BTreeMap<Place, Bytes>,
+    /// The ids of each region's entries.
+    origins: BTreeMap<RegionId, BTreeSet<EntryId>>,
     changed: BTreeSet<Place>,
+    /// As in Redis, changes of these are none for `WATCH`.
+    pub(crate) groups: Groups,
     /// The stored history. Entries that were added later continue it.
-    history: History,
+    history: Option<History>,
     is_history_changed: bool,
     bytes: usize,
     written: usize,
@@ -75,12 +80,12 @@ pub(crate) struct Trim {
 }
 
 /// Where the entries with an id may be.
-fn places(id: EntryId) -> RangeInclusive<Place> {
+pub(crate) fn places(id: EntryId) -> RangeInclusive<Place> {
     (id, RegionId(0))..=(id, RegionId(u32::MAX))
 }
 
 /// The name of the record of an entry.
-fn position((id, region): Place) -> Bytes {
+pub(crate) fn position((id, region): Place) -> Bytes {
     let mut position = BytesMut::with_capacity(STREAM_POSITION_BYTES);
     position.put_u128(id.0);
     position.put_u32(region.0);
@@ -111,6 +116,19 @@ pub(crate) fn fields(entry: &Bytes) -> impl Iterator<Item = Bytes> {
         let length = usize::try_from(rest.try_get_u32().ok()?).ok()?;
         (length <= rest.len()).then(|| rest.split_to(length))
     })
+}
+
+/// The stored value of an entry with this number.
+pub(crate) fn encode_entry(number: u64, fields: &[Bytes]) -> Bytes {
+    let bytes: usize = fields.iter().map(|text| text.len() + 4).sum();
+    let mut entry = BytesMut::with_capacity(FIELDS_START + bytes);
+    entry.put_u8(FORMAT);
+    entry.put_u64(number);
+    for text in fields {
+        entry.put_u32(u32::try_from(text.len()).unwrap_or(u32::MAX));
+        entry.put_slice(text);
+    }
+    entry.freeze()
 }
 
 impl History {
@@ -166,20 +184,59 @@ impl Stream {
     }
 
     pub(crate) fn history(&self) -> History {
+        let stored = self.history.unwrap_or_default();
         match self.entries.last_key_value() {
-            Some(((id, _), entry)) if *id > self.history.last => History {
+            Some(((id, _), entry)) if *id > stored.last => History {
                 last: *id,
                 added: number(entry),
-                ..self.history
+                ..stored
             },
-            Some(_) | None => self.history,
+            Some(_) | None => stored,
         }
     }
 
     /// As in Redis, this is no change for `WATCH`.
     pub(crate) fn set_history(&mut self, history: History) {
-        self.history = history;
+        self.history = Some(history);
         self.is_history_changed = true;
+    }
+
+    pub(crate) fn forget_history(&mut self) {
+        self.history = None;
+        self.is_history_changed = true;
+    }
+
+    /// Lets it exist if it has nothing else.
+    pub(crate) fn keep(&mut self) {
+        if self.is_empty() {
+            self.set_history(History::default());
+        }
+    }
+
+    /// Counts its creation as a change for `WATCH`, if it does not exist yet.
+    pub(crate) fn create(&mut self) {
+        self.edits += u64::from(self.is_empty());
+    }
+
+    pub(crate) fn get(&self, place: Place) -> Option<&Bytes> {
+        self.entries.get(&place)
+    }
+
+    /// Where the entries with an id are.
+    pub(crate) fn places_of(&self, id: EntryId) -> impl Iterator<Item = Place> {
+        self.entries.range(places(id)).map(|(place, _)| *place)
+    }
+
+    /// The regions that have made its entries, each with its last id.
+    pub(crate) fn origins(&self) -> impl Iterator<Item = (RegionId, EntryId)> {
+        let origins = self.origins.iter();
+        origins.filter_map(|(region, ids)| Some((*region, *ids.last()?)))
+    }
+
+    /// The ids that a region has given after this one.
+    pub(crate) fn ids_after(&self, origin: RegionId, id: EntryId) -> impl Iterator<Item = EntryId> {
+        let ids = self.origins.get(&origin).into_iter();
+        ids.flat_map(move |ids| ids.range((Bound::Excluded(id), Bound::Unbounded)).copied())
     }
 
     /// The entries from one id to another, for [`fields`].
@@ -220,19 +277,27 @@ impl Stream {
         let next = || self.history().added.saturating_add(1);
         let number = before.map_or_else(next, |(_, entry)| number(entry));
         self.forget(id, Some(region));
-        let bytes: usize = fields.iter().map(|text| text.len() + 4).sum();
-        let mut entry = BytesMut::with_capacity(FIELDS_START + bytes);
-        entry.put_u8(FORMAT);
-        entry.put_u64(number);
-        for text in fields {
-            entry.put_u32(u32::try_from(text.len()).unwrap_or(u32::MAX));
-            entry.put_slice(text);
-        }
-        self.bytes += entry.len() + ENTRY_BYTES;
+        let entry = encode_entry(number, fields);
         self.written += part_bytes(STREAM_POSITION_BYTES + entry.len());
         self.edits += 1;
         self.changed.insert((id, region));
-        self.entries.insert((id, region), entry.freeze());
+        self.insert((id, region), entry);
+    }
+
+    fn insert(&mut self, (id, region): Place, entry: Bytes) {
+        self.bytes += entry.len() + ENTRY_BYTES;
+        self.origins.entry(region).or_default().insert(id);
+        self.entries.insert((id, region), entry);
+    }
+
+    /// Takes an entry out of memory. Returns whether it was there.
+    fn take(&mut self, (id, region): Place) -> bool {
+        let Some(entry) = self.entries.remove(&(id, region)) else {
+            return false;
+        };
+        self.bytes = self.bytes.saturating_sub(entry.len() + ENTRY_BYTES);
+        self.origins.entry(region).or_default().remove(&id);
+        true
     }
 
     /// The region of an entry with this id, if there is one.
@@ -243,22 +308,19 @@ impl Stream {
 
     fn remove(&mut self, place: Place) {
         let history = self.history();
-        if place.0 == history.last && self.history != history {
+        if place.0 == history.last && self.history != Some(history) {
             self.set_history(history);
         }
-        if let Some(entry) = self.entries.remove(&place) {
-            self.bytes = self.bytes.saturating_sub(entry.len() + ENTRY_BYTES);
-            self.edits += 1;
-        }
+        self.edits += u64::from(self.take(place));
     }
 
     /// Removes the entry with an id that a region has made, or those of all. Unlike [`Stream::delete`], remembers nothing of them.
     pub(crate) fn forget(&mut self, id: EntryId, region: Option<RegionId>) {
-        let is_meant = |place: &Place, _: &mut Bytes| {
-            region.is_none_or(|region| [region, UNKNOWN_ORIGIN].contains(&place.1))
-        };
-        for (place, entry) in self.entries.extract_if(places(id), is_meant) {
-            self.bytes = self.bytes.saturating_sub(entry.len() + ENTRY_BYTES);
+        let is_meant =
+            |place: &Place| region.is_none_or(|region| [region, UNKNOWN_ORIGIN].contains(&place.1));
+        let places: Vec<Place> = self.places_of(id).filter(is_meant).collect();
+        for place in places {
+            self.take(place);
             self.written += part_bytes(STREAM_POSITION_BYTES);
             self.edits += 1;
             self.changed.insert(place);
@@ -267,11 +329,7 @@ impl Stream {
 
     /// Deletes the entries with an id. Returns how many there were: usually one, but another region may have added one, too.
     pub(crate) fn delete(&mut self, id: EntryId) -> usize {
-        let places: Vec<Place> = self
-            .entries
-            .range(places(id))
-            .map(|(place, _)| *place)
-            .collect();
+        let places: Vec<Place> = self.places_of(id).collect();
         for place in &places {
             self.remove(*place);
             self.written += part_bytes(STREAM_POSITION_BYTES);
@@ -344,22 +402,22 @@ impl Kind for Stream {
             Some(PartValue::Bytes(value)) if value.first() == Some(&FORMAT) => Some(value),
             Some(_) | None => None,
         };
+        if group_record(position).is_some() {
+            return self.groups.load(position, value.as_ref());
+        }
         if place == History::PLACE {
-            self.history = value.and_then(History::decode).unwrap_or_default();
+            self.history = value.and_then(History::decode);
             return;
         }
-        if let Some(entry) = self.entries.remove(&place) {
-            self.bytes = self.bytes.saturating_sub(entry.len() + ENTRY_BYTES);
-        }
+        self.take(place);
         if let Some(entry) = value {
-            self.bytes += entry.len() + ENTRY_BYTES;
-            self.entries.insert(place, entry);
+            self.insert(place, entry);
         }
     }
 
-    /// A stream without entries exists, unless it has never had any.
+    /// A stream without entries exists, unless it has never had any, nor a group.
     fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.history == History::default()
+        self.entries.is_empty() && self.history.is_none() && self.groups.is_empty()
     }
 
     fn edits(&self) -> u64 {
@@ -367,15 +425,16 @@ impl Kind for Stream {
     }
 
     fn size(&self) -> usize {
-        self.bytes + 128
+        self.bytes + self.groups.size() + 128
     }
 
     fn written(&self) -> usize {
-        self.written
+        self.written + self.groups.written()
     }
 
     fn take_change(&mut self, change: &mut KeyChange) {
         self.written = 0;
+        self.groups.take_change(change);
         for place in std::mem::take(&mut self.changed) {
             let part = Part::Item(position(place));
             match self.entries.get(&place) {
@@ -385,11 +444,9 @@ impl Kind for Stream {
         }
         if std::mem::take(&mut self.is_history_changed) {
             let part = Part::Item(position(History::PLACE));
-            // Otherwise a key that does not exist would have a part.
-            if self.history == History::default() {
-                change.remove.push(part);
-            } else {
-                change.put.push((part, self.history.encode()));
+            match self.history {
+                Some(history) => change.put.push((part, history.encode())),
+                None => change.remove.push(part),
             }
         }
     }
@@ -400,7 +457,8 @@ impl Kind for Stream {
         Self {
             written: self.entries.values().map(bytes).sum(),
             changed: self.entries.keys().copied().collect(),
-            is_history_changed: self.history != History::default(),
+            is_history_changed: self.history.is_some(),
+            groups: self.groups.copy(),
             edits: 1,
             ..self.clone()
         }
@@ -414,7 +472,7 @@ mod tests {
     #[test]
     fn a_stream_that_never_had_entries_leaves_nothing() {
         let mut stream = Stream::default();
-        stream.set_history(History::default());
+        stream.forget_history();
         let mut change = KeyChange::default();
         stream.take_change(&mut change);
         assert!(stream.is_empty() && change.put.is_empty());

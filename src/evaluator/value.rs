@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part};
+use sterna_core::{Addition, KeyChange, Part};
 
 use crate::counted::Counted;
 use crate::hash::Hash;
 use crate::list::{Author, List};
 use crate::long_names;
 use crate::set::Set;
+use crate::sketch::Sketch;
 use crate::sorted_set::SortedSet;
 use crate::stream::Stream;
 
@@ -182,26 +183,60 @@ impl Value {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Text {
     value: Counted,
+    /// What regions have added to it as a `HyperLogLog`.
+    sketches: Vec<Bytes>,
+    /// Whether the only one of these is new since the last batch.
+    has_new_sketch: bool,
     edits: u64,
 }
 
 impl Text {
     pub(crate) fn get(&self) -> Bytes {
-        self.value.text()
+        self.union().unwrap_or_else(|| self.value.text())
+    }
+
+    /// The union of the sketches and the written text. `None` if there are none, or a text of another kind hides them.
+    fn union(&self) -> Option<Bytes> {
+        match (self.sketches.as_slice(), self.value.base()) {
+            ([], _) => None,
+            ([only], None) => Some(only.clone()),
+            (sketches, base) => {
+                let mut union = Sketch::default();
+                for text in base.into_iter().chain(sketches) {
+                    union.merge(&Sketch::decode(text).ok()?);
+                }
+                Some(union.encode())
+            }
+        }
+    }
+
+    /// Replaces the sketches that this region has seen by one that includes them.
+    pub(crate) fn set_sketch(&mut self, sketch: Bytes) {
+        self.edits += 1;
+        self.value.restart_counter();
+        (self.sketches, self.has_new_sketch) = (vec![sketch], true);
+    }
+
+    /// See [`Counted::add_up_to`].
+    pub(crate) fn add_up_to(&mut self, sum: Bytes) {
+        self.edits += 1;
+        self.value.add_up_to(sum);
     }
 
     pub(crate) fn set(&mut self, text: Bytes) {
         self.edits += 1;
+        (self.sketches, self.has_new_sketch) = (Vec::new(), false);
         self.value.set(text);
     }
 
     /// Its value as an integer. `None` if it is none. 0 for a string that has not been written yet.
     pub(crate) fn integer(&self) -> Option<i64> {
-        self.value.integer()
+        self.value.integer().filter(|_| self.union().is_none())
     }
 
     /// Adds to an integer. Returns `None`, and changes nothing, if it is none or would overflow.
     pub(crate) fn add(&mut self, delta: i64) -> Option<i64> {
+        self.integer()?;
         let sum = self.value.add(delta)?;
         self.edits += 1;
         Some(sum)
@@ -233,8 +268,14 @@ impl Kind for Text {
         match (part, value) {
             (Part::Value, Some(PartValue::Bytes(text))) => self.value.load_text(Some(text)),
             (Part::Value, _) => self.value.load_text(None),
-            (Part::Counter, Some(PartValue::Number(sum))) => self.value.load_added(Some(sum)),
-            (Part::Counter, _) => self.value.load_added(None),
+            (Part::Counter, Some(PartValue::Added(sum))) => {
+                self.value.load_added(Some(&sum));
+                self.sketches = sum.sketches;
+            }
+            (Part::Counter, _) => {
+                self.value.load_added(None);
+                self.sketches.clear();
+            }
             _ => {}
         }
     }
@@ -248,15 +289,22 @@ impl Kind for Text {
     }
 
     fn size(&self) -> usize {
-        self.value.size()
+        self.value.size() + self.sketches.iter().map(Bytes::len).sum::<usize>()
     }
 
     fn written(&self) -> usize {
-        self.value.written_bytes()
+        let sketch = self.sketches.first().filter(|_| self.has_new_sketch);
+        self.value.written_bytes() + sketch.map_or(0, Bytes::len)
     }
 
     fn take_change(&mut self, change: &mut KeyChange) {
         self.value.take_change(Part::Value, Part::Counter, change);
+        if std::mem::take(&mut self.has_new_sketch)
+            && let Some(sketch) = self.sketches.first()
+        {
+            let addition = Addition::Sketch(sketch.clone()).encode();
+            change.put.push((Part::Counter, addition));
+        }
     }
 
     fn copy(&self, _: Author) -> Self {

@@ -24,13 +24,7 @@ pub(super) fn patience(command: &[Bytes]) -> Patience {
     let (timeout, unit) = match found.map_or(Blocks::Never, |found| found.blocks) {
         Blocks::ForLastArgument => (command.last(), 1.0),
         Blocks::ForFirstArgument => (command.get(1), 1.0),
-        Blocks::ForOption => {
-            let is_block = |argument: &Bytes| argument.eq_ignore_ascii_case(b"block");
-            let is_streams = |argument: &&Bytes| !argument.eq_ignore_ascii_case(b"streams");
-            let mut options = command.iter().take_while(is_streams);
-            let found = options.any(is_block);
-            (options.next().filter(|_| found), 0.001)
-        }
+        Blocks::ForOption => (block_option(command), 0.001),
         Blocks::UntilFinished => return Patience::Flush,
         Blocks::Never => return Patience::None,
     };
@@ -39,6 +33,19 @@ pub(super) fn patience(command: &[Bytes]) -> Patience {
         None => Patience::None,
         Some(Duration::ZERO) => Patience::Endless,
         Some(timeout) => Patience::Limited(timeout),
+    }
+}
+
+/// The value of `BLOCK` in `XREAD` or `XREADGROUP`. A group or consumer may have the name of an option.
+fn block_option(command: &[Bytes]) -> Option<&Bytes> {
+    let mut arguments = command.iter();
+    loop {
+        match arguments.next()?.to_ascii_lowercase().as_slice() {
+            b"block" => return arguments.next(),
+            b"group" => _ = arguments.nth(1),
+            b"streams" => return None,
+            _ => {}
+        }
     }
 }
 
@@ -114,6 +121,14 @@ mod tests {
     use sterna_core::evaluation::Access;
 
     use super::*;
+
+    #[test]
+    fn the_names_of_a_group_and_its_consumer_are_no_options() {
+        let command = "XREADGROUP GROUP streams block BLOCK 2000 STREAMS k >";
+        let command: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
+        let expected = Patience::Limited(Duration::from_secs(2));
+        assert_eq!(patience(&command), expected);
+    }
 
     #[test]
     fn last_ids_are_replaced_before_a_program_waits() {

@@ -20,7 +20,7 @@ pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<L
             version: None,
         },
         Shown::Values(values) => put(topology, &key.part, &values)?,
-        Shown::Object { .. } => return None,
+        Shown::Object { .. } | Shown::Extended { .. } => return None,
     };
     Some(Line {
         key: key.key.clone(),

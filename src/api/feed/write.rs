@@ -243,7 +243,7 @@ fn put(content: &Content) -> Result<Vec<WriteOp>, Error> {
             add: vec![member],
             remove: Vec::new(),
         },
-        Content::Score(..) | Content::Item(..) | Content::Entry(..) => {
+        Content::Score(..) | Content::Item(..) | Content::Entry(..) | Content::Group(..) => {
             return Err(LineError::OnlyRedis.into());
         }
     }])
@@ -268,7 +268,11 @@ fn delete(deletion: Deletion) -> Result<WriteOp, LineError> {
         },
         Deletion::Set => WriteOp::Clear(Collection::Set),
         Deletion::Map => WriteOp::Clear(Collection::Map),
-        Deletion::Item(_) | Deletion::Entry(_) | Deletion::Expiry | Deletion::Key => {
+        Deletion::Item(_)
+        | Deletion::Entry(_)
+        | Deletion::Group(_)
+        | Deletion::Expiry
+        | Deletion::Key => {
             return Err(LineError::OnlyRedis);
         }
     })

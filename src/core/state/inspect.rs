@@ -11,12 +11,12 @@ use crate::part::stored_key;
 use crate::record::{Clear, Record, Sum, Version};
 use crate::store::{ColumnFamily, Span, StoreError};
 use crate::{
-    Collection, DIGEST_LEAVES, KeyspaceKind, Part, PartitionId, Read, RecordKey, RegionId,
+    Added, Collection, DIGEST_LEAVES, KeyspaceKind, Part, PartitionId, Read, RecordKey, RegionId,
     Timestamp, Token, Wall, codec,
 };
 
 use super::feed::register_and_counter;
-use super::key_view::{KeyTime, KeyType, KeyView, wall};
+use super::key_view::{KeyTime, KeyType, KeyView, group_record, wall};
 use super::read::clear_of;
 use super::{entries, load_digest, read_record};
 
@@ -26,6 +26,8 @@ const RECORDS_MAX: usize = 5_000;
 const RECORD_BYTES: usize = 4 << 10;
 /// The most parts in an answer.
 const PARTS_MAX: usize = 100;
+/// The most records of a stream's groups among them. They come before its entries.
+const GROUP_PARTS_MAX: usize = 30;
 /// The most conflicts in an answer.
 const CONFLICTS_MAX: usize = 10;
 /// Values are cut to this length. It has room for the beginning of a long name, which is stored in the value.
@@ -36,7 +38,7 @@ const VALUE_BYTES_MAX: usize = 16 << 10;
 pub struct Inspection {
     /// The first parts that clients see. Each sibling is one, the latest first.
     pub parts: Vec<InspectedPart>,
-    /// The number of all parts. Without a `hash`, there may be more.
+    /// The number of all parts, except those of groups of consumers. Without a `hash`, there may be more.
     pub size: u64,
     /// The first kept versions that lost to concurrent ones.
     pub conflicts: Vec<InspectedVersion>,
@@ -55,7 +57,9 @@ pub struct InspectedPart {
     pub part: Part,
     /// What was written.
     pub version: Option<InspectedVersion>,
-    /// What each region has added.
+    /// What all regions have added.
+    pub added: Option<Added>,
+    /// What each region has added, if these are only integers.
     pub shares: BTreeMap<RegionId, i128>,
 }
 
@@ -110,7 +114,9 @@ pub fn inspect(
             let siblings = visible.shown_versions(&part).count().max(1);
             let pair = register_and_counter(&part).filter(|_| is_redis);
             let part = pair.map_or(part, |(register, _)| register);
-            if counted.insert(part.clone()) {
+            if matches!(&part, Part::Item(position) if group_record(position).is_some()) {
+                first.extend((first.len() < GROUP_PARTS_MAX).then_some(part));
+            } else if counted.insert(part.clone()) {
                 found.size += siblings as u64;
                 first.extend((first.len() < PARTS_MAX).then_some(part));
             }
@@ -123,7 +129,7 @@ pub fn inspect(
     }
     found.parts.truncate(PARTS_MAX);
     let deadline = filter.view.and_then(|view| view.deadline());
-    found.expires = deadline.filter(|_| found.size > 0).map(wall);
+    found.expires = deadline.filter(|_| !found.parts.is_empty()).map(wall);
     hash.update(&found.expires.map_or(0, |at| at.0).to_be_bytes());
     found.hash = is_whole.then(|| hash.digest128());
     let leaf = Token::of(key).leaf_index(partition.range(partitions).1, DIGEST_LEAVES);
@@ -239,8 +245,9 @@ impl Filter {
                 both.sums.extend(visible.sums);
             }
         }
-        let mut shares = BTreeMap::new();
-        for sum in &both.sums {
+        let (added, mut shares) = (Added::of(&both.sums), BTreeMap::new());
+        let is_whole = added.as_ref().is_some_and(Added::is_whole);
+        for sum in both.sums.iter().filter(|_| is_whole) {
             *shares.entry(sum.began.origin.region).or_default() += sum.value();
         }
         let versions = both.shown_versions(part).map(InspectedVersion::of);
@@ -249,6 +256,7 @@ impl Filter {
         let parts = parts.map(|version| InspectedPart {
             part: part.clone(),
             version,
+            added: added.clone(),
             shares: shares.clone(),
         });
         Ok(parts.collect())

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::part::stored_key;
 use crate::record::{Record, Version};
 use crate::store::{ColumnFamily, Span, Store, StoreError};
-use crate::{Collection, Part, RecordKey, Timestamp, Wall};
+use crate::{Addition, Collection, Part, RecordKey, Timestamp, Wall};
 
 use super::StateMachine;
 use super::index::names_in;
@@ -26,7 +26,7 @@ pub struct KeyChange {
     pub delete: Option<Deletion>,
     /// Values, members, fields, scores and items to remove, and counters to reset.
     pub remove: Vec<Part>,
-    /// Values, members, fields, scores and items to set.
+    /// Values, members, fields, scores and items to set. Since level 7, also counters with an [`Addition`].
     pub put: Vec<(Part, Bytes)>,
     /// Additions to counters.
     pub add: Vec<(Part, i64)>,
@@ -85,11 +85,11 @@ impl StateMachine {
                 Part::Field(_) | Part::Member(_) | Part::Score(_) | Part::Item(_) => {
                     self.write_part(part.clone(), Some(value.clone()), change, store)?;
                 }
-                Part::Clear(_)
-                | Part::Counter
-                | Part::Conflict(_)
-                | Part::FieldCounter(_)
-                | Part::AddedScore(_) => {}
+                Part::Counter | Part::FieldCounter(_) | Part::AddedScore(_) => {
+                    let added = (0, Addition::decode(value.clone()));
+                    let _in_range = self.add_with(part.clone(), added, change, store)?;
+                }
+                Part::Clear(_) | Part::Conflict(_) => {}
             }
         }
         for (part, delta) in &wanted.add {

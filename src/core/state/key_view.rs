@@ -6,9 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::part::stored_key;
-use crate::record::{Clear, Record, Sum, Version};
+use crate::record::{Clear, Record, Version};
 use crate::store::{ColumnFamily, Span, StoreError, load};
-use crate::{Collection, Duration, KeyspaceId, Part, Read, RecordKey, Timestamp, Wall};
+use crate::{Added, Collection, Duration, KeyspaceId, Part, Read, RecordKey, Timestamp, Wall};
 
 use super::merge::read_record;
 use super::{State, entries};
@@ -19,7 +19,7 @@ pub enum PartValue {
     /// A value, field, member, score or item.
     Bytes(Bytes),
     /// A counter.
-    Number(i128),
+    Added(Added),
 }
 
 /// The type of a key. If regions have written several types, it is the first of these.
@@ -43,6 +43,12 @@ pub enum KeyType {
 /// bytes.
 pub const STREAM_POSITION_BYTES: usize = 20;
 
+/// The name of a record of a stream's groups of consumers, if this is its position. It follows a position of zeros. Since level 7.
+pub fn group_record(position: &[u8]) -> Option<&[u8]> {
+    let name = position.strip_prefix(&[0; STREAM_POSITION_BYTES]);
+    name.filter(|name| !name.is_empty())
+}
+
 impl KeyType {
     /// The collection whose clear removes its parts. A string has none.
     pub(super) fn collection(self) -> Option<Collection> {
@@ -61,6 +67,7 @@ impl KeyType {
             Part::Member(_) => Some(Self::Set),
             Part::AddedScore(_) | Part::Score(_) => Some(Self::SortedSet),
             Part::Item(position) if position.len() == STREAM_POSITION_BYTES => Some(Self::Stream),
+            Part::Item(position) if group_record(position).is_some() => Some(Self::Stream),
             Part::Item(_) => Some(Self::List),
             Part::Clear(_) | Part::Conflict(_) | Part::Expiry => None,
         }
@@ -135,7 +142,8 @@ impl PartShown {
     pub fn cost(&self) -> usize {
         match &self.value {
             Some(PartValue::Bytes(value)) => 1 + value.len() / 1024,
-            Some(PartValue::Number(_)) | None => 1,
+            Some(PartValue::Added(added)) => 1 + added.size() / 1024,
+            None => 1,
         }
     }
 }
@@ -281,8 +289,7 @@ impl KeyView {
                 let visible = sums
                     .iter()
                     .filter(|sum| !sum.is_reset() && is_visible(sum.mark));
-                let values = visible.map(Sum::value);
-                values.reduce(|a, b| a + b).map(PartValue::Number)
+                Added::of(visible).map(PartValue::Added)
             }
             Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => None,
         };

@@ -57,6 +57,7 @@ pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_nam
 pub use key_update::{Keep, KeyUpdate, Ttl};
 pub use key_view::{
     Contents, KeyTime, KeyType, KeyView, PartShown, PartValue, STREAM_POSITION_BYTES, expiry,
+    group_record,
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use merge::{LeafRecords, PageQuery, leaf_records, read_record};

@@ -14,7 +14,8 @@ use crate::store::{
     encode_version, version_of,
 };
 use crate::{
-    Collection, Dot, Feature, Part, Read, RecordKey, Timestamp, VersionVector, Wall, codec,
+    Addition, Collection, Dot, Extra, Feature, Part, Read, RecordKey, Timestamp, VersionVector,
+    Wall, codec,
 };
 
 use super::merge::read_record;
@@ -475,6 +476,7 @@ impl StateMachine {
                     total: 0,
                     reset: None,
                     mark: Timestamp::ZERO,
+                    extra: Extra::default(),
                 });
                 sums.sort_unstable_by_key(|sum| sum.began);
                 sums.iter().position(|sum| sum.began == dot)?
@@ -506,9 +508,23 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> OpResult<i128> {
+        self.add_with(part, (delta, None), change, store)
+    }
+
+    /// Adds an integer to a counter, and perhaps a fraction or a sketch.
+    pub(super) fn add_with(
+        &mut self,
+        part: Part,
+        (delta, addition): (i64, Option<Addition>),
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> OpResult<i128> {
         let key = change.part(part);
         let mut sums = self.sums(&key, store)?;
         if let Some(sum) = Self::own_sum(&mut sums, change.dot) {
+            if let Some(addition) = addition {
+                sum.extra.add(addition);
+            }
             match sum.total.checked_add(delta) {
                 Some(total) => {
                     let since_reset = if sum.is_reset() {
@@ -527,6 +543,7 @@ impl StateMachine {
                         total: delta,
                         reset: None,
                         mark: change.mark,
+                        extra: Extra::default(),
                     });
                     sums.sort_unstable_by_key(|sum| sum.began);
                 }

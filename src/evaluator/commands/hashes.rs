@@ -1,6 +1,7 @@
 //! Hashes.
 
 use bytes::Bytes;
+use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::random::{choose, random_count};
@@ -156,7 +157,13 @@ fn hincrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> 
     };
     let sum = value.add(delta).ok_or(Error::INFINITE)?;
     let sum = Bytes::from(sum.to_string());
-    db.write_named::<Hash>(key, [name])?.set(name, sum.clone());
+    let has_fractions = Feature::Fractions.is_in(db.level());
+    let hash = db.write_named::<Hash>(key, [name])?;
+    if has_fractions {
+        hash.add_up_to(name, sum.clone());
+    } else {
+        hash.set(name, sum.clone());
+    }
     Ok(Reply::Bulk(sum))
 }
 

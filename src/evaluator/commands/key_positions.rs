@@ -80,7 +80,17 @@ fn counted(command: &[Bytes], at: usize) -> Option<&[Bytes]> {
 }
 
 fn streams(command: &[Bytes]) -> Option<&[Bytes]> {
-    let is_mark = |argument: &Bytes| argument.eq_ignore_ascii_case(b"streams");
-    let rest = command.get(command.iter().position(is_mark)? + 1..)?;
+    let mut arguments = command.iter();
+    loop {
+        let option = arguments.next()?;
+        if option.eq_ignore_ascii_case(b"streams") {
+            break;
+        }
+        // A group or consumer may have the name of an option.
+        if option.eq_ignore_ascii_case(b"group") {
+            arguments.nth(1)?;
+        }
+    }
+    let rest = arguments.as_slice();
     rest.get(..rest.len() / 2)
 }

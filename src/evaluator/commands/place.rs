@@ -1,14 +1,15 @@
 //! `PLACE`, a command of Sterna: puts an item or an entry where it was when the change feed showed it. To repeat it changes nothing.
 
-use sterna_core::RegionId;
 use sterna_core::evaluation::Reply;
-use sterna_core::state::KeyType;
+use sterna_core::state::{KeyType, group_record};
+use sterna_core::{Feature, RegionId};
 
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
+use crate::groups::{Name, Record, check_name};
 use crate::hash::Hash;
 use crate::list::List;
 use crate::number::parse_integer;
@@ -21,6 +22,8 @@ pub(super) const COMMANDS: &[Command] =
     &[Command::new("place", -4, Effect::Write, Keys::FIRST, place)];
 
 /// `PLACE key ITEM position [value]` or `PLACE key [ORIGIN region] ENTRY id field value …`. Without a value, removes what is there.
+///
+/// `PLACE key GROUP group part name value …` does the same with a record of a group of consumers.
 ///
 /// `PLACE key ALIAS alias` removes the member or field with a [long name](crate::long_names).
 fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -37,9 +40,13 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         }
         return Ok(Reply::OK);
     }
+    if arguments.accept("group") {
+        return place_in_group(db, key, arguments);
+    }
     if arguments.accept("item") {
         let position =
             parse_position(arguments.next()?).filter(|position| List::is_position(position));
+        let position = position.filter(|position| group_record(position).is_none());
         let position = position.ok_or(Error::new("ERR this is no position in a list"))?;
         let value = arguments.rest().first();
         db.check_length(value.map_or(0, bytes::Bytes::len))?;
@@ -65,7 +72,7 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if fields.is_empty() {
         // The change feed shows what the stream remembers in a line of its own.
         match db.edit::<Stream>(key)? {
-            Some(stream) if id == EntryId::ZERO => stream.set_history(History::default()),
+            Some(stream) if id == EntryId::ZERO => stream.forget_history(),
             Some(stream) => stream.forget(id, origin),
             None => {}
         }
@@ -79,5 +86,27 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let origin = origin.or_else(|| stream.region_of(id));
         stream.add(id, fields, origin.unwrap_or(UNKNOWN_ORIGIN));
     }
+    Ok(Reply::OK)
+}
+
+fn place_in_group(
+    db: &mut Db<'_>,
+    key: &bytes::Bytes,
+    mut arguments: Arguments<'_>,
+) -> Result<Reply> {
+    const INVALID: Error = Error::new("ERR this is no part of a group of consumers");
+    db.require(Feature::ConsumerGroups, "groups of consumers")?;
+    let (group, name) = (arguments.next()?, Name::parse(arguments.next()?));
+    let name = name.ok_or(INVALID)?;
+    check_name(group)?;
+    if arguments.is_empty() {
+        if let Some(stream) = db.edit::<Stream>(key)? {
+            stream.groups.remove(group, &name);
+        }
+        return Ok(Reply::OK);
+    }
+    db.check_length(arguments.rest().iter().map(bytes::Bytes::len).sum())?;
+    let record = Record::parse(name, arguments.rest()).ok_or(INVALID)?;
+    db.write::<Stream>(key)?.groups.put(group, record);
     Ok(Reply::OK)
 }

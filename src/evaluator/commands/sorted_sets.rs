@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 use sterna_wire::resp::format_float;
 
@@ -14,7 +15,7 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::list::End;
-use crate::sorted_set::{Place, SortedSet};
+use crate::sorted_set::{Fractions, Place, SortedSet};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("zadd", -4, Effect::Write, Keys::FIRST, |db, arguments| {
@@ -155,6 +156,11 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
         db.check_name(member)?;
     }
 
+    let fractions = if Feature::Fractions.is_in(db.level()) {
+        Fractions::Count
+    } else {
+        Fractions::Overwrite
+    };
     let set = db.write_named::<SortedSet>(key, given.iter().map(|(_, member)| *member))?;
     let (mut new, mut changed, mut sum) = (0, 0, Reply::Null);
     for (number, member) in given {
@@ -176,7 +182,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
             return Err(Error::new("ERR resulting score is not a number (NaN)"));
         }
         if adds {
-            set.add(member, number);
+            set.add(member, number, fractions);
         } else {
             set.set(member, score);
         }

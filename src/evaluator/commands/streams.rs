@@ -1,9 +1,8 @@
-//! Streams, without groups of consumers.
+//! Streams. Their groups of consumers, and `XINFO`, are in [`super::groups`].
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
-use super::inspect::help;
 use super::{Blocks, Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
@@ -28,15 +27,6 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("xtrim", -4, Effect::Remove, Keys::FIRST, xtrim),
     Command::new("xread", -4, Effect::Read, Keys::Streams, xread).blocking(Blocks::ForOption),
     Command::new("xsetid", -3, Effect::Write, Keys::FIRST, xsetid),
-    Command::new("xinfo", -2, Effect::Read, Keys::SECOND, xinfo),
-];
-
-const XINFO_HELP: &[&str] = &[
-    "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "STREAM <key> [FULL [COUNT <count>]",
-    "    Show information about the stream.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// How many entries are removed at most when a stream is trimmed approximately, unless a limit is given.
@@ -125,7 +115,7 @@ fn not_negative(arguments: &mut Arguments<'_>, error: &'static str) -> Result<us
 }
 
 /// `COUNT`. Negative numbers mean 0.
-fn count(arguments: &mut Arguments<'_>) -> Result<usize> {
+pub(super) fn count(arguments: &mut Arguments<'_>) -> Result<usize> {
     Ok(usize::try_from(arguments.integer()?).unwrap_or(0))
 }
 
@@ -188,10 +178,12 @@ fn xadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if stream.is_none() && options.needs_stream {
         return Ok(Reply::Null);
     }
-    let id = id.choose(
-        stream.map_or(EntryId::ZERO, |stream| stream.history().last),
-        now,
-    )?;
+    let last = stream.map_or(EntryId::ZERO, |stream| stream.history().last);
+    let id = match stream.and_then(|stream| stream.groups.last_of(region)) {
+        // A group would skip an id that it has passed. And `XACK` and `XDEL` cannot tell entries with the same id apart.
+        Some(passed) if matches!(id, NewId::Any) => db.own_id(id.choose(last.max(passed), now)?)?,
+        Some(_) | None => id.choose(last, now)?,
+    };
     db.check_length(fields.iter().map(Bytes::len).sum())?;
     let stream = db.write::<Stream>(key)?;
     stream.add(id, fields, region);
@@ -280,7 +272,7 @@ fn xsetid(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::OK)
 }
 
-fn entry((id, entry): (EntryId, &Bytes)) -> Reply {
+pub(super) fn entry((id, entry): (EntryId, &Bytes)) -> Reply {
     Reply::Array(vec![Reply::Bulk(id.into()), Reply::bulks(fields(entry))])
 }
 
@@ -298,16 +290,25 @@ fn bound(
     }
 }
 
+/// Reads the start of a range.
+pub(super) fn first_id(text: &[u8]) -> Result<EntryId> {
+    let id = bound(text, 0, EntryId::next)?;
+    id.ok_or(Error::new("ERR invalid start ID for the interval"))
+}
+
+/// Reads the end of a range.
+pub(super) fn last_id(text: &[u8]) -> Result<EntryId> {
+    let id = bound(text, u64::MAX, EntryId::previous)?;
+    id.ok_or(Error::new("ERR invalid end ID for the interval"))
+}
+
 fn range(db: &mut Db<'_>, mut arguments: Arguments<'_>, order: Order) -> Result<Reply> {
     let key = arguments.next()?;
     let (mut from, mut to) = (arguments.next()?, arguments.next()?);
     if order == Order::Falling {
         std::mem::swap(&mut from, &mut to);
     }
-    let from = bound(from, 0, EntryId::next)?;
-    let from = from.ok_or(Error::new("ERR invalid start ID for the interval"))?;
-    let to = bound(to, u64::MAX, EntryId::previous)?;
-    let to = to.ok_or(Error::new("ERR invalid end ID for the interval"))?;
+    let (from, to) = (first_id(from)?, last_id(to)?);
     let mut most = usize::MAX;
     while !arguments.is_empty() {
         if arguments.len() < 2 || !arguments.accept("count") {
@@ -329,7 +330,7 @@ fn range(db: &mut Db<'_>, mut arguments: Arguments<'_>, order: Order) -> Result<
 }
 
 /// Checks a timeout in milliseconds.
-fn check_timeout(db: &Db<'_>, mut arguments: Arguments<'_>) -> Result<()> {
+pub(super) fn check_timeout(db: &Db<'_>, mut arguments: Arguments<'_>) -> Result<()> {
     let millis = arguments.integer();
     let millis = millis
         .ok()
@@ -362,13 +363,7 @@ fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             return Err(Error::SYNTAX);
         }
     }
-    let streams = arguments.rest();
-    let (keys, ids) = streams.split_at(streams.len() / 2);
-    if keys.len() != ids.len() {
-        return Err(Error::new(
-            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
-        ));
-    }
+    let (keys, ids) = keys_and_ids(arguments.rest())?;
     let mut after = Vec::with_capacity(ids.len());
     for (key, id) in keys.iter().zip(ids) {
         let stream = db.read::<Stream>(key)?;
@@ -400,75 +395,30 @@ fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             Ok(Reply::NullArray)
         };
     }
+    Ok(by_stream(db, found))
+}
+
+/// Splits what follows `STREAMS`.
+pub(super) fn keys_and_ids(streams: &[Bytes]) -> Result<(&[Bytes], &[Bytes])> {
+    if !streams.len().is_multiple_of(2) {
+        return Err(Error::new(
+            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+        ));
+    }
+    Ok(streams.split_at(streams.len() / 2))
+}
+
+/// The reply with the entries that were found in each key.
+pub(super) fn by_stream(db: &Db<'_>, found: Vec<(Reply, Reply)>) -> Reply {
     if db.protocol >= 3 {
-        return Ok(Reply::Map(found));
+        return Reply::Map(found);
     }
     let pairs = found.into_iter();
     let pairs = pairs.map(|(key, entries)| Reply::Array(vec![key, entries]));
-    Ok(Reply::Array(pairs.collect()))
+    Reply::Array(pairs.collect())
 }
 
 fn only_with_group(option: &str) -> Error {
     format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.")
         .into()
-}
-
-fn xinfo(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let name = arguments.next()?;
-    if name.eq_ignore_ascii_case(b"help") {
-        return Ok(help(XINFO_HELP));
-    }
-    let stream = db.read::<Stream>(arguments.next()?)?;
-    let stream = stream.ok_or(Error::NO_SUCH_KEY)?;
-    let is_full = !arguments.is_empty();
-    let mut most = 10;
-    if is_full {
-        let has_count = arguments.len() == 3;
-        let is_right = has_count || arguments.len() == 1;
-        if !is_right || !arguments.accept("full") || has_count && !arguments.accept("count") {
-            let name = String::from_utf8_lossy(name);
-            return Err(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{name}'. Try XINFO HELP."
-            )
-            .into());
-        }
-        if has_count {
-            most = usize::try_from(arguments.integer()?).unwrap_or(most);
-        }
-    }
-    let history = stream.history();
-    let first = stream.range(EntryId::ZERO, EntryId::MAX).next();
-    let id = |id: EntryId| Reply::Bulk(id.into());
-    let blocks = stream.blocks();
-    let mut info = vec![
-        ("length", Reply::count(stream.len())),
-        ("radix-tree-keys", Reply::count(blocks)),
-        ("radix-tree-nodes", Reply::count(blocks + 1)),
-        ("last-generated-id", id(history.last)),
-        ("max-deleted-entry-id", id(history.deleted)),
-        (
-            "entries-added",
-            Reply::Integer(i64::try_from(history.added).unwrap_or(i64::MAX)),
-        ),
-        (
-            "recorded-first-entry-id",
-            id(first.map_or(EntryId::ZERO, |(id, _)| id)),
-        ),
-    ];
-    if is_full {
-        let most = if most == 0 { usize::MAX } else { most };
-        let entries = stream.range(EntryId::ZERO, EntryId::MAX).take(most);
-        info.push(("entries", Reply::Array(entries.map(entry).collect())));
-        info.push(("groups", Reply::Array(Vec::new())));
-    } else {
-        info.push(("groups", Reply::ZERO));
-        info.push(("first-entry", first.map_or(Reply::Null, entry)));
-        info.push(("last-entry", stream.last().map_or(Reply::Null, entry)));
-    }
-    let pairs = info.into_iter();
-    Ok(Reply::Map(
-        pairs
-            .map(|(name, value)| (Reply::Bulk(name.into()), value))
-            .collect(),
-    ))
 }

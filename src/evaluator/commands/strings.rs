@@ -1,6 +1,7 @@
 //! Strings.
 
 use bytes::{Bytes, BytesMut};
+use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::expiry::Clock;
@@ -276,7 +277,12 @@ fn incrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let delta = LongDouble::parse(arguments.next()?).ok_or(Error::NOT_FLOAT)?;
     let sum = value.add(delta).ok_or(Error::INFINITE)?;
     let sum = Bytes::from(sum.to_string());
-    db.set_text(key, sum.clone(), true)?;
+    if Feature::Fractions.is_in(db.level()) {
+        db.check_length(sum.len())?;
+        db.write::<Text>(key)?.add_up_to(sum.clone());
+    } else {
+        db.set_text(key, sum.clone(), true)?;
+    }
     Ok(Reply::Bulk(sum))
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Content, Deletion, EntryId, Line, LineError, Version};
+use super::{Change, Content, Deletion, EntryId, GroupPart, Line, LineError, Version};
 use crate::{Blob, Utc};
 
 /// The fields of a [`Line`], which may not make sense together. Read this to report a wrong line by its key.
@@ -24,6 +24,10 @@ pub struct LineJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    part: Option<Blob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Blob>,
     #[serde(skip_serializing_if = "Option::is_none")]
     siblings: Option<Vec<Blob>>,
@@ -33,6 +37,8 @@ pub struct LineJson {
     score: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     entry: Option<Vec<Blob>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<Vec<Blob>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,6 +59,7 @@ enum Deleted {
     Member,
     Item,
     Entry,
+    Part,
     Expiry,
     Key,
 }
@@ -112,7 +119,7 @@ impl From<Line> for LineJson {
 
 impl LineJson {
     fn has_content(&self) -> bool {
-        let texts = [&self.field, &self.member, &self.value];
+        let texts = [&self.field, &self.member, &self.value, &self.group];
         texts.iter().any(|text| text.is_some())
             || self.siblings.is_some()
             || self.counter.is_some()
@@ -138,6 +145,9 @@ impl LineJson {
             Content::Item(at, value?)
         } else if let Some(id) = self.id {
             Content::Entry(EntryId { id, origin }, texts(self.entry?))
+        } else if let Some(Blob(group)) = self.group {
+            let part = self.part?.0;
+            Content::Group(GroupPart { group, part }, texts(self.state?))
         } else if let Some(sum) = self.counter {
             Content::Counter(sum)
         } else if let Some(siblings) = self.siblings {
@@ -158,6 +168,10 @@ impl LineJson {
                 id: self.id?,
                 origin,
             }),
+            Deleted::Part => Deletion::Group(GroupPart {
+                group: self.group?.0,
+                part: self.part?.0,
+            }),
             Deleted::Expiry => Deletion::Expiry,
             Deleted::Set => Deletion::Set,
             Deleted::Map => Deletion::Map,
@@ -177,6 +191,7 @@ impl LineJson {
             Content::Member(_) => {}
             Content::Score(_, score) => self.score = Some(score),
             Content::Entry(_, fields) => self.entry = blobs(fields),
+            Content::Group(_, fields) => self.state = blobs(fields),
         }
     }
 
@@ -204,6 +219,10 @@ impl LineJson {
             Deletion::Entry(EntryId { id, origin }) => {
                 (self.id, self.origin) = (Some(id), origin);
                 Deleted::Entry
+            }
+            Deletion::Group(GroupPart { group, part }) => {
+                (self.group, self.part) = (Some(Blob(group)), Some(Blob(part)));
+                Deleted::Part
             }
             Deletion::Expiry => Deleted::Expiry,
             Deletion::Set => Deleted::Set,

@@ -61,6 +61,8 @@ pub enum Content {
     Item(String, Bytes),
     /// An entry of a stream, with its names and values.
     Entry(EntryId, Vec<Bytes>),
+    /// A part of a stream's group of consumers, with the names and values of its state.
+    Group(GroupPart, Vec<Bytes>),
 }
 
 /// What a [`Line`] deletes.
@@ -80,6 +82,8 @@ pub enum Deletion {
     Item(String),
     /// An entry of a stream.
     Entry(EntryId),
+    /// A part of a stream's group of consumers.
+    Group(GroupPart),
     /// The time at which the key would have expired.
     Expiry,
     /// All members of the set. Those that are still there follow.
@@ -97,6 +101,15 @@ pub struct EntryId {
     pub id: String,
     /// A number for the region that has made the entry. Two regions may give the same id to different entries.
     pub origin: Option<u32>,
+}
+
+/// Names a part of a group of consumers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GroupPart {
+    /// The name of the group.
+    pub group: Bytes,
+    /// Where it starts, how far a region has read, a consumer, or a pending entry.
+    pub part: Bytes,
 }
 
 /// When and where a value was written.
@@ -130,7 +143,8 @@ impl Content {
             | Self::Siblings(_)
             | Self::Counter(_)
             | Self::Item(..)
-            | Self::Entry(..) => 0,
+            | Self::Entry(..)
+            | Self::Group(..) => 0,
         }
     }
 
@@ -138,7 +152,7 @@ impl Content {
     pub fn value_bytes(&self) -> usize {
         match self {
             Self::Value(value) | Self::Field(_, value) | Self::Item(_, value) => value.len(),
-            Self::Siblings(values) | Self::Entry(_, values) => {
+            Self::Siblings(values) | Self::Entry(_, values) | Self::Group(_, values) => {
                 values.iter().map(Bytes::len).max().unwrap_or(0)
             }
             Self::Counter(_) | Self::FieldCounter(..) | Self::Member(_) | Self::Score(..) => 0,
@@ -155,6 +169,7 @@ impl Content {
             Self::Member(member) | Self::Score(member, _) => Deletion::Member(member.clone()),
             Self::Item(at, _) => Deletion::Item(at.clone()),
             Self::Entry(id, _) => Deletion::Entry(id.clone()),
+            Self::Group(part, _) => Deletion::Group(part.clone()),
         }
     }
 }

@@ -124,15 +124,47 @@ pub enum Shown {
         /// When the key expires.
         expires: Option<Wall>,
     },
+    /// The same if not only integers were added. Since level 7.
+    Extended {
+        /// The last written value.
+        written: Option<Bytes>,
+        /// The additions since then.
+        added: crate::Added,
+        /// When the key expires.
+        expires: Option<Wall>,
+    },
 }
 
 impl Shown {
+    /// A part of a key in a `redis` keyspace, in the oldest form that can express it.
+    pub fn object(
+        written: Option<Bytes>,
+        added: Option<crate::Added>,
+        expires: Option<Wall>,
+    ) -> Self {
+        match added {
+            Some(added) if !added.is_whole() => Self::Extended {
+                written,
+                added,
+                expires,
+            },
+            added => Self::Object {
+                written,
+                added: added.map(|added| added.whole),
+                expires,
+            },
+        }
+    }
+
     /// About how long its values are, in bytes.
     pub fn size(&self) -> usize {
         match self {
             Self::Nothing | Self::Counter(_) => 0,
             Self::Values(values) => values.iter().map(|value| value.value.len() + 32).sum(),
             Self::Object { written, .. } => written.as_ref().map_or(0, Bytes::len),
+            Self::Extended { written, added, .. } => {
+                written.as_ref().map_or(0, Bytes::len) + added.size()
+            }
         }
     }
 }

@@ -177,11 +177,11 @@ impl<S: Read> Page<'_, S> {
         }
         let written = match object.view.part(key.part.clone(), self.store)?.value {
             Some(PartValue::Bytes(written)) => Some(written),
-            Some(PartValue::Number(_)) | None => None,
+            Some(PartValue::Added(_)) | None => None,
         };
         let added = match register_and_counter(&key.part) {
             Some((_, counter)) => match object.view.part(counter, self.store)?.value {
-                Some(PartValue::Number(added)) => Some(added),
+                Some(PartValue::Added(added)) => Some(added),
                 Some(PartValue::Bytes(_)) | None => None,
             },
             None => None,
@@ -189,12 +189,7 @@ impl<S: Read> Page<'_, S> {
         let shown = if written.is_none() && added.is_none() {
             Shown::Nothing
         } else {
-            let expires = object.expires();
-            Shown::Object {
-                written,
-                added,
-                expires,
-            }
+            Shown::object(written, added, object.expires())
         };
         self.add(key, shown);
         Ok(())

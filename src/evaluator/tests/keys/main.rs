@@ -4,5 +4,6 @@
 mod garbage;
 mod large;
 mod manual;
+mod nothing_lost;
 mod random;
 mod region;

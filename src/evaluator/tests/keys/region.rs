@@ -8,12 +8,13 @@ use sterna_core::evaluation::{
     Access, Batch, BatchOutcome, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome,
     Step, Task,
 };
-use sterna_core::state::{KeyTime, Sweepable};
+use sterna_core::state::{KeyTime, Sweepable, feed};
 use sterna_core::{
-    ColumnFamily, Command, KeyspaceId, LEVEL, Memory, Origin, PageQuery, PartitionId, Read,
-    RecordKey, RegionId, Reply, Rules, Span, StateMachine, StoreError, Timestamp, Visit, Wall,
+    ColumnFamily, Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId, LEVEL,
+    Memory, Origin, PageQuery, PartitionId, Read, RecordKey, RegionId, Reply, Rules, Span,
+    StateMachine, StoreError, Timestamp, Visit, Wall,
 };
-use sterna_evaluator::{Evaluator, Sizes};
+use sterna_evaluator::{Evaluator, Sizes, commands_of, line_of};
 use sterna_wire::resp::encode_all;
 
 const REGIONS: [&str; 2] = ["us-east", "eu-west"];
@@ -97,6 +98,53 @@ impl Region {
     /// A region with the same data, the usual sizes, and nothing in memory.
     pub(crate) fn copy(&self) -> Self {
         Self::open(self.origin, self.store.clone(), Sizes::DEFAULT)
+    }
+
+    /// A new region to which the change feed of this one was written.
+    pub(crate) fn restored(&self, now: u64) -> Self {
+        let query = FeedQuery {
+            position: FeedPosition::START,
+            prefix: Bytes::new(),
+            most: 10_000,
+            bytes_max: 1 << 20,
+            visits_max: 10_000,
+        };
+        let answer = feed(
+            PARTITION,
+            1,
+            (query, FeedExpiry::Key),
+            Wall(now),
+            &self.store,
+        );
+        let FeedAnswer::Page(page) = answer.unwrap() else {
+            panic!("no page");
+        };
+        assert!(page.is_current);
+        let lines = page
+            .items
+            .into_iter()
+            .filter_map(|(key, shown)| line_of(&key, shown));
+        let commands = lines.flat_map(|line| commands_of(&line, Wall(now)).unwrap());
+        let mut restored = Self::new(REGIONS[0], Sizes::DEFAULT);
+        restored.finish(now, &pipeline(commands));
+        restored
+    }
+
+    /// Takes over only the records of another region's last change, as anti-entropy may do at first.
+    pub(crate) fn repair_last_change(&mut self, other: &Self) {
+        let state = other.machine.state();
+        let query = PageQuery {
+            origin: other.origin,
+            after: state.coverage.applied.get(other.origin) - 1,
+            bytes_max: usize::MAX,
+        };
+        let page = state.page(PARTITION, query, &other.store).unwrap().unwrap();
+        self.apply(&Command::Repair {
+            records: page.records,
+            sender: page.sender,
+            rules: RULES,
+        });
+        self.restart();
     }
 
     /// The evaluator forgets everything.

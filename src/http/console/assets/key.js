@@ -85,7 +85,7 @@ function dataOf(part) {
 
 /** @param {Copy[]} copies that differ, but show the same data */
 function unmarkedDifference(copies) {
-  const isAllShown = copies.every(({ size = 0, parts = [] }) => size <= parts.length && !parts.some((part) => part.is_cut));
+  const isAllShown = copies.every(({ size = 0, parts = [] }) => size <= parts.filter((part) => part.group === undefined).length && !parts.some((part) => part.is_cut));
   return isAllShown
     ? "The data is the same. Only the writes that made it differ, and the regions have yet to merge them."
     : "The difference is not among the shown elements. It lies in what is left out here, or only in the writes.";
@@ -162,8 +162,9 @@ function mark() {
  * @param {string} [keyExpires] of a Redis key, which an edit must keep
  */
 function partView(part, { differs, writeDiffers, nowMs, target }, keyExpires) {
-  const name = part.field ?? part.id ?? (part.score === undefined ? undefined : part.member);
-  const content = part.entry ?? [part.value ?? part.counter?.toString() ?? part.score ?? part.member ?? ""];
+  const ofGroup = part.group === undefined ? undefined : `group ${asText(part.group)}: ${asText(part.part ?? "")}`;
+  const name = ofGroup ?? part.field ?? part.id ?? (part.score === undefined ? undefined : part.member);
+  const content = part.entry ?? part.state ?? [part.value ?? part.counter?.toString() ?? part.score ?? part.member ?? ""];
   const notes = [
     part.written && h("time", { datetime: part.written, title: part.written }, `written ${part.region && part.region !== ALL_REGIONS ? `in ${part.region} ` : ""}${relative(Date.parse(part.written), nowMs)}`),
     part.shares?.filter(({ region }) => region !== ALL_REGIONS).map(({ region, sum }) => `${sum < 0 ? "" : "+"}${sum} in ${region}`).join(", "),

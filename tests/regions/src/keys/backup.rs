@@ -14,7 +14,6 @@ use sterna_wire::line::{Line, Renewals};
 use crate::network::{SimResult, rules, text};
 
 use super::client::{self, Kind, PARTITION};
-use super::view::View;
 
 /// See the module.
 #[derive(Debug)]
@@ -58,19 +57,27 @@ impl Backup {
 
     /// Reads what it lacks from a region, and checks that a restore shows what clients see there.
     pub(super) fn check(&mut self, store: &Memory, time: KeyTime, rng: &mut Rng) -> SimResult {
-        let mut pages = 0..10_000;
-        while !self.read(store, time.now, rng)? {
-            pages.next().ok_or("the change feed does not end")?;
-        }
+        let now = time.now;
+        let restored = self.restored(store, now, rng)?;
         let what = format!("K1: from a backup with expiry={:?}", self.expiry);
         client::compare(
             &client::stored(store, time)?,
-            &self.restore(time.now)?,
+            &client::stored(&restored, KeyTime { now, closed: now })?,
             &what,
         )
     }
 
-    fn restore(&self, now: Wall) -> SimResult<Vec<View>> {
+    /// Reads what it lacks from a region, and restores all of it.
+    pub(super) fn restored(
+        &mut self,
+        store: &Memory,
+        now: Wall,
+        rng: &mut Rng,
+    ) -> SimResult<Memory> {
+        let mut pages = 0..10_000;
+        while !self.read(store, now, rng)? {
+            pages.next().ok_or("the change feed does not end")?;
+        }
         let mut renewals = Renewals::default();
         self.lines.iter().for_each(|line| renewals.add(line));
         let mut commands = Vec::new();
@@ -107,6 +114,6 @@ impl Backup {
             machine.apply(at, command, &mut store).map_err(text)?;
         }
         machine.save(&mut store);
-        client::stored(&store, time)
+        Ok(store)
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn batch(region: RegionId, time: KeyTime) -> Batch {
         sweep: None,
         is_space_low: false,
         key_bytes_max: 100,
-        value_bytes_max: 100,
+        value_bytes_max: 20_000,
         effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
     }
 }
@@ -152,6 +152,15 @@ pub(super) fn views(
 /// What a new leader would show of each of [`KEYS`].
 pub(super) fn stored(store: &Memory, time: KeyTime) -> SimResult<Vec<View>> {
     views(&mut Evaluator::default(), batch(RegionId(1), time), store)
+}
+
+/// The replies of a new leader to commands, as they are sent.
+pub(super) fn ask(store: &Memory, time: KeyTime, commands: &[Words]) -> SimResult<Bytes> {
+    let batch = Batch {
+        programs: vec![program(commands.iter().cloned().map(bytes), Kind::Pipeline)],
+        ..batch(RegionId(1), time)
+    };
+    reply(evaluate(&mut Evaluator::default(), 1, batch, store)?.results)
 }
 
 /// Compares two results of [`views`].

@@ -5,6 +5,7 @@ mod backup;
 mod client;
 mod commands;
 mod history;
+mod nothing_lost;
 mod regions;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use crate::network::{Network, Output, SimResult, settings};
 use client::{Kind, PARTITION};
 use commands::Commands;
 use regions::Regions;
+use view::Words;
 
 /// What is special about a run.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -36,6 +38,15 @@ enum Plan {
 }
 
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
+    run_life(seed, output)?;
+    if seed.is_multiple_of(5) {
+        nothing_lost::run(seed, output)?;
+    }
+    Ok(())
+}
+
+/// Creates, changes and deletes keys of all types.
+fn run_life(seed: u64, output: Output) -> SimResult {
     let mut rng = Rng::with_seed(seed);
     let plan = match seed % 10 {
         0..3 => Plan::Concurrent,
@@ -81,7 +92,7 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
         if plan == Plan::Races {
             race(&mut regions, &mut commands)?;
         } else {
-            step(&mut regions, &mut commands, plan)?;
+            step(&mut regions, &mut |rng| commands.draw(rng), plan)?;
         }
     }
     regions.judge().map(drop)
@@ -108,7 +119,11 @@ fn race(regions: &mut Regions, commands: &mut Commands) -> SimResult {
     (0..3).try_for_each(|_| regions.read_feed(other))
 }
 
-fn step(regions: &mut Regions, commands: &mut Commands, plan: Plan) -> SimResult {
+fn step(
+    regions: &mut Regions,
+    draw: &mut dyn FnMut(&mut Rng) -> Vec<Words>,
+    plan: Plan,
+) -> SimResult {
     let (id, other) = (regions.network.any_region(), regions.network.any_region());
     let mut rng = regions.network.rng.fork();
     regions.wait(rng.u64(0..40_000))?;
@@ -129,7 +144,7 @@ fn step(regions: &mut Regions, commands: &mut Commands, plan: Plan) -> SimResult
             } else {
                 0
             };
-            regions.evaluate(id, commands.draw(&mut rng), kind, delay)?;
+            regions.evaluate(id, draw(&mut rng), kind, delay)?;
         }
         850..875 => regions.evaluate(id, Vec::new(), Kind::Pipeline, 0)?,
         // What a backup has read with a wrong clock may have expired too early.

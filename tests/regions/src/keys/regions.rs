@@ -46,7 +46,16 @@ struct Proposed {
     applied: VersionVector,
     writes: Vec<Write>,
     commands: Vec<Words>,
+    kind: Kind,
     seen: Vec<Seen>,
+    reply: Bytes,
+}
+
+/// Commands whose client has got this reply.
+pub(super) struct Answered {
+    pub(super) commands: Vec<Words>,
+    pub(super) kind: Kind,
+    pub(super) reply: Bytes,
 }
 
 /// See the module.
@@ -62,6 +71,7 @@ pub(super) struct Regions {
     /// Whether the regions began with an earlier level.
     is_upgrade: bool,
     backups: [Backup; 2],
+    pub(super) answered: Vec<Answered>,
 }
 
 impl Regions {
@@ -76,6 +86,7 @@ impl Regions {
             has_guarantees: true,
             is_upgrade: level < LEVEL,
             backups: [FeedExpiry::Key, FeedExpiry::Part].map(Backup::new),
+            answered: Vec::new(),
         };
         for id in ids {
             regions.raise(id, level)?;
@@ -153,14 +164,17 @@ impl Regions {
             self.forget(id)?;
             return self.evaluate(id, commands, kind, delay);
         };
+        let reply = client::reply(evaluation.results)?;
         let proposed = Proposed {
             number,
             began,
             time,
             applied: state.coverage.applied.clone(),
             writes: evaluation.writes,
-            seen: client::seen(&commands, kind, &client::reply(evaluation.results)?)?,
+            seen: client::seen(&commands, kind, &reply)?,
             commands,
+            kind,
+            reply,
         };
         let is_current = leader.proposed.is_empty();
         if is_current {
@@ -279,6 +293,11 @@ impl Regions {
 
     /// A batch is acknowledged: the store must have what its client saw, and without concurrency a single server would, too.
     fn answer(&mut self, id: RegionId, batch: &Proposed) -> SimResult {
+        self.answered.push(Answered {
+            commands: batch.commands.clone(),
+            kind: batch.kind,
+            reply: batch.reply.clone(),
+        });
         let last = batch.seen.iter().map(|seen| (seen.key, &seen.after));
         check_cache(&last.collect(), &self.network.region(id)?.store, batch.time)?;
         let Some(single) = self.single.as_mut().filter(|_| !batch.commands.is_empty()) else {
@@ -448,8 +467,28 @@ impl Regions {
         Err(format!("{what}: {}", self.network.describe()))
     }
 
-    /// Ends all faults, and judges what is left. Then deletes everything. Returns what was left.
-    pub(super) fn judge(mut self) -> SimResult<Vec<View>> {
+    /// The replies to commands that only read. They must be the same in all regions, and from the backups.
+    pub(super) fn ask_all(&mut self, commands: &[Words]) -> SimResult<Bytes> {
+        let (time, mut rng) = (self.time(RegionId(1))?, self.network.rng.fork());
+        let first = &self.network.region(RegionId(1))?.store;
+        let expected = client::ask(first, time, commands)?;
+        let backups = self.backups.iter_mut();
+        let restored = backups.map(|backup| backup.restored(first, time.now, &mut rng));
+        let restored = restored.collect::<SimResult<Vec<Memory>>>()?;
+        let regions = self.network.regions.iter().map(|region| &region.store);
+        for store in regions.chain(&restored) {
+            let found = client::ask(store, time, commands)?;
+            if found != expected {
+                return Err(format!(
+                    "K1: a region or backup has {found:?}, not {expected:?}"
+                ));
+            }
+        }
+        Ok(expected)
+    }
+
+    /// Ends all faults, and waits until all regions are equal.
+    pub(super) fn calm(&mut self) -> SimResult {
         self.network.trace(|| "calm".to_owned());
         self.network.is_lossy = false;
         self.network.cuts.clear();
@@ -461,7 +500,12 @@ impl Regions {
         let states = self.network.regions.iter().map(|it| it.machine.state());
         let latest = states.map(|state| state.closed_timestamp.micros).max();
         self.wait(latest.unwrap_or(0).saturating_sub(self.network.now))?;
-        self.exchange_until("the regions differ", |_| true)?;
+        self.exchange_until("the regions differ", |_| true)
+    }
+
+    /// Ends all faults, and judges what is left. Then deletes everything. Returns what was left.
+    pub(super) fn judge(mut self) -> SimResult<Vec<View>> {
+        self.calm()?;
         let first = RegionId(1);
         let (views, time) = (self.stored(first)?, self.time(first)?);
         for id in self.network.ids() {

@@ -508,7 +508,9 @@ fn deletion(content: &Content, merge: &str) -> Deletion {
         Content::Counter(_) => Deletion::Counter,
         Content::Member(_) => Deletion::Set,
         Content::Field(..) | Content::FieldCounter(..) => Deletion::Map,
-        Content::Score(..) | Content::Item(..) | Content::Entry(..) => Deletion::Key,
+        Content::Score(..) | Content::Item(..) | Content::Entry(..) | Content::Group(..) => {
+            Deletion::Key
+        }
     }
 }
 

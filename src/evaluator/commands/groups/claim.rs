@@ -1,0 +1,200 @@
+//! `XCLAIM` and `XAUTOCLAIM`: a consumer takes over pending entries, also those of other regions.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use sterna_core::evaluation::Reply;
+
+use super::lag::integer;
+use super::{Absences, consumer_name, existing};
+use crate::arguments::Arguments;
+use crate::commands::streams::{entry, first_id};
+use crate::db::Db;
+use crate::entry_id::EntryId;
+use crate::error::{Error, Result};
+use crate::groups::{Name, Pending, Progress, Record};
+use crate::stream::{Place, Stream};
+
+/// How many entries `XAUTOCLAIM` takes without `COUNT`.
+const COUNT_DEFAULT: usize = 100;
+/// The greatest `COUNT` that Redis accepts.
+const COUNT_MAX: i64 = i64::MAX / 16;
+/// For each of these, it looks at so many pending entries at most.
+const ATTEMPTS_FACTOR: usize = 10;
+
+/// Who claims, and how.
+struct Claim<'a> {
+    group: &'a Bytes,
+    consumer: Bytes,
+    absences: Absences,
+    now: u64,
+    idle_min: i64,
+    /// What claimed entries get as the time of their last delivery, and perhaps as the number of deliveries.
+    time: u64,
+    deliveries: Option<i64>,
+    /// `FORCE`: also entries that are not pending.
+    is_forced: bool,
+    /// `JUSTID`: this is no delivery.
+    is_just_id: bool,
+    /// The replies for the claimed entries, and for the deleted ones.
+    claimed: Vec<Reply>,
+    deleted: Vec<Reply>,
+}
+
+impl<'a> Claim<'a> {
+    fn new(db: &Db<'_>, key: &Bytes, group: &'a Bytes, consumer: &Bytes) -> Result<Self> {
+        Ok(Self {
+            group,
+            consumer: consumer_name(consumer)?,
+            absences: Absences::new(db, key)?,
+            now: db.now,
+            idle_min: 0,
+            time: db.now,
+            deliveries: None,
+            is_forced: false,
+            is_just_id: false,
+            claimed: Vec::new(),
+            deleted: Vec::new(),
+        })
+    }
+
+    /// Claims an entry if it is idle. If it was deleted, it is no longer pending.
+    fn take(&mut self, stream: &mut Stream, place: Place) {
+        let Some(group) = stream.groups.get(self.group) else {
+            return;
+        };
+        let (pending, id) = (group.pending().get(&place), Reply::Bulk(place.0.into()));
+        let Some(stored) = stream.get(place) else {
+            if pending.is_some() && self.absences.is_deleted(stream, group, place) {
+                stream.groups.remove(self.group, &Name::Pending(place));
+                self.deleted.push(id);
+            }
+            return;
+        };
+        let is_idle = |it: &Pending| integer(self.now.saturating_sub(it.time)) >= self.idle_min;
+        if !pending.map_or(self.is_forced, is_idle) {
+            return;
+        }
+        let before = pending.map_or(1, |pending| pending.deliveries);
+        let counted = before.saturating_add(i64::from(!self.is_just_id));
+        let pending = Pending {
+            consumer: self.consumer.clone(),
+            time: self.time,
+            deliveries: self.deliveries.unwrap_or(counted),
+        };
+        self.claimed.push(if self.is_just_id {
+            id
+        } else {
+            entry((place.0, stored))
+        });
+        let groups = &mut stream.groups;
+        groups.put(self.group, Record::Pending(place, pending));
+        if self.claimed.len() == 1 {
+            groups.put(
+                self.group,
+                Record::Consumer(self.consumer.clone(), self.now),
+            );
+        }
+    }
+
+    /// Reads the options of `XCLAIM`. Returns `LASTID`.
+    fn read_options(&mut self, mut arguments: Arguments<'_>) -> Result<EntryId> {
+        let (mut last, mut time) = (EntryId::ZERO, -1);
+        while let Ok(option) = arguments.next() {
+            let has_value = !arguments.is_empty();
+            let mut value = |what| number(&mut arguments, what, "XCLAIM");
+            match option.to_ascii_lowercase().as_slice() {
+                b"force" => self.is_forced = true,
+                b"justid" => self.is_just_id = true,
+                b"idle" if has_value => {
+                    time = integer(self.now).saturating_sub(value("IDLE option")?);
+                }
+                b"time" if has_value => time = value("TIME option")?,
+                b"retrycount" if has_value => {
+                    self.deliveries = Some(value("RETRYCOUNT option")?).filter(|count| *count >= 0);
+                }
+                b"lastid" if has_value => last = EntryId::parse(arguments.next()?, 0)?,
+                _ => {
+                    let option = String::from_utf8_lossy(option);
+                    return Err(format!("ERR Unrecognized XCLAIM option '{option}'").into());
+                }
+            }
+        }
+        self.time = u64::try_from(time).map_or(self.now, |time| time.min(self.now));
+        Ok(last)
+    }
+}
+
+pub(super) fn xclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let (key, name, consumer) = (arguments.next()?, arguments.next()?, arguments.next()?);
+    let before = existing(db, key, name)?.1.progress().clone();
+    let (mut claim, region) = (Claim::new(db, key, name, consumer)?, db.region);
+    claim.idle_min = number(&mut arguments, "min-idle-time", "XCLAIM")?;
+    let rest = arguments.rest();
+    let ids: Vec<EntryId> = (rest.iter().map_while(|id| EntryId::parse(id, 0).ok())).collect();
+    let last = claim.read_options(Arguments::new(rest.get(ids.len()..).unwrap_or_default()))?;
+    let stream = db.write::<Stream>(key)?;
+    if last > before.last {
+        let passed = Progress {
+            last,
+            floor: last,
+            read: before.read,
+            ..Progress::default()
+        };
+        stream.groups.advance(name, region, &passed);
+    }
+    for id in ids {
+        let group = stream.groups.get(name).into_iter();
+        let pending = group.flat_map(|group| group.pending_in(id..=id, None));
+        let places = pending.map(|(place, _)| place).chain(stream.places_of(id));
+        for place in places.collect::<BTreeSet<Place>>() {
+            claim.take(stream, place);
+        }
+    }
+    Ok(Reply::Array(claim.claimed))
+}
+
+pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let (key, name, consumer) = (arguments.next()?, arguments.next()?, arguments.next()?);
+    let mut claim = Claim::new(db, key, name, consumer)?;
+    claim.idle_min = number(&mut arguments, "min-idle-time", "XAUTOCLAIM")?;
+    let (from, mut most) = (first_id(arguments.next()?)?, COUNT_DEFAULT);
+    while !arguments.is_empty() {
+        if arguments.len() > 1 && arguments.accept("count") {
+            let count = arguments
+                .integer()
+                .ok()
+                .filter(|it| (1..=COUNT_MAX).contains(it));
+            let count = count.and_then(|count| usize::try_from(count).ok());
+            most = count.ok_or(Error::new("ERR COUNT must be > 0"))?;
+        } else if arguments.accept("justid") {
+            claim.is_just_id = true;
+        } else {
+            return Err(Error::SYNTAX);
+        }
+    }
+    let attempts = most.saturating_mul(ATTEMPTS_FACTOR);
+    let pending = existing(db, key, name)?
+        .1
+        .pending_in(from..=EntryId::MAX, None);
+    let places = pending.map(|(place, _)| place);
+    let places: Vec<Place> = places.take(attempts.saturating_add(1)).collect();
+    let (stream, mut next) = (db.write::<Stream>(key)?, EntryId::ZERO);
+    for (attempt, place) in places.into_iter().enumerate() {
+        if attempt == attempts || claim.claimed.len() + claim.deleted.len() == most {
+            next = place.0;
+            break;
+        }
+        claim.take(stream, place);
+    }
+    Ok(Reply::Array(vec![
+        Reply::Bulk(next.into()),
+        Reply::Array(claim.claimed),
+        Reply::Array(claim.deleted),
+    ]))
+}
+
+fn number(arguments: &mut Arguments<'_>, what: &str, command: &str) -> Result<i64> {
+    let invalid = || format!("ERR Invalid {what} argument for {command}").into();
+    arguments.integer().ok().ok_or_else(invalid)
+}

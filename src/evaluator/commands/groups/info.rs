@@ -1,0 +1,139 @@
+//! `XINFO`.
+
+use bytes::Bytes;
+use sterna_core::evaluation::Reply;
+
+use super::lag::{integer, read_and_lag};
+use super::{no_group, wrong_subcommand};
+use crate::arguments::Arguments;
+use crate::commands::streams::entry;
+use crate::db::Db;
+use crate::entry_id::EntryId;
+use crate::error::{Error, Result};
+use crate::groups::Group;
+use crate::stream::Stream;
+
+/// How many entries `FULL` shows of each list without `COUNT`.
+const COUNT_DEFAULT: usize = 10;
+
+type Pairs = Vec<(&'static str, Reply)>;
+
+pub(super) fn xinfo(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let (subcommand, key, now) = (arguments.next()?, arguments.next()?, db.now);
+    let stream = db.read::<Stream>(key)?.ok_or(Error::NO_SUCH_KEY)?;
+    if subcommand.eq_ignore_ascii_case(b"groups") {
+        let groups = stream.groups.iter();
+        return Ok(maps(groups.map(|(name, it)| group(stream, name, it))));
+    }
+    if subcommand.eq_ignore_ascii_case(b"consumers") {
+        let name = arguments.next()?;
+        let group = stream.groups.get(name).ok_or_else(|| no_group(key, name))?;
+        return Ok(maps(group.consumers().into_iter().map(|(name, seen)| {
+            vec![
+                ("name", Reply::Bulk(name.clone())),
+                ("pending", Reply::count(group.owned_count(name))),
+                ("idle", Reply::Integer(integer(now.saturating_sub(seen)))),
+            ]
+        })));
+    }
+    let mut info = head(stream);
+    let mut entries = stream.range(EntryId::ZERO, EntryId::MAX).map(entry);
+    if arguments.is_empty() {
+        info.push(("groups", Reply::count(stream.groups.iter().count())));
+        info.push(("first-entry", entries.next().unwrap_or(Reply::Null)));
+        info.push(("last-entry", stream.last().map_or(Reply::Null, entry)));
+        return Ok(map(info));
+    }
+    let has_count = arguments.len() == 3;
+    let is_right = has_count || arguments.len() == 1;
+    if !is_right || !arguments.accept("full") || has_count && !arguments.accept("count") {
+        return Err(wrong_subcommand("XINFO", subcommand));
+    }
+    let count = has_count.then(|| arguments.integer()).transpose()?;
+    let most = match count.and_then(|count| usize::try_from(count).ok()) {
+        Some(0) => usize::MAX,
+        count => count.unwrap_or(COUNT_DEFAULT),
+    };
+    let groups = stream.groups.iter();
+    let groups = groups.map(|(name, group)| full_group(stream, name, group, most));
+    info.push(("entries", Reply::Array(entries.take(most).collect())));
+    info.push(("groups", maps(groups)));
+    Ok(map(info))
+}
+
+fn head(stream: &Stream) -> Pairs {
+    let (history, blocks) = (stream.history(), stream.blocks());
+    let first = stream.range(EntryId::ZERO, EntryId::MAX).next();
+    let first = first.map_or(EntryId::ZERO, |(id, _)| id);
+    vec![
+        ("length", Reply::count(stream.len())),
+        ("radix-tree-keys", Reply::count(blocks)),
+        ("radix-tree-nodes", Reply::count(blocks + 1)),
+        ("last-generated-id", Reply::Bulk(history.last.into())),
+        ("max-deleted-entry-id", Reply::Bulk(history.deleted.into())),
+        ("entries-added", Reply::Integer(integer(history.added))),
+        ("recorded-first-entry-id", Reply::Bulk(first.into())),
+    ]
+}
+
+fn group(stream: &Stream, name: &Bytes, group: &Group) -> Pairs {
+    let mut info = vec![
+        ("name", Reply::Bulk(name.clone())),
+        ("consumers", Reply::count(group.consumers().len())),
+        ("pending", Reply::count(group.pending().len())),
+    ];
+    info.extend(progress(stream, group));
+    info
+}
+
+fn full_group(stream: &Stream, name: &Bytes, group: &Group, most: usize) -> Pairs {
+    let consumers = group.consumers().into_iter().map(|(name, seen)| {
+        vec![
+            ("name", Reply::Bulk(name.clone())),
+            ("seen-time", Reply::Integer(integer(seen))),
+            ("pel-count", Reply::count(group.owned_count(name))),
+            ("pending", pending(group, Some(name), most)),
+        ]
+    });
+    let mut info = vec![("name", Reply::Bulk(name.clone()))];
+    info.extend(progress(stream, group));
+    info.push(("pel-count", Reply::count(group.pending().len())));
+    info.push(("pending", pending(group, None, most)));
+    info.push(("consumers", maps(consumers)));
+    info
+}
+
+fn progress(stream: &Stream, group: &Group) -> Pairs {
+    let (read, lag) = read_and_lag(stream, group.progress());
+    vec![
+        (
+            "last-delivered-id",
+            Reply::Bulk(group.progress().last.into()),
+        ),
+        ("entries-read", read.map_or(Reply::Null, Reply::Integer)),
+        ("lag", lag.map_or(Reply::Null, Reply::Integer)),
+    ]
+}
+
+/// The first pending entries of a consumer, or of all with their names.
+fn pending(group: &Group, consumer: Option<&Bytes>, most: usize) -> Reply {
+    let entries = group.pending_in(EntryId::ZERO..=EntryId::MAX, consumer);
+    let entries = entries.take(most).map(|((id, _), pending)| {
+        let mut replies = vec![Reply::Bulk(id.into())];
+        if consumer.is_none() {
+            replies.push(Reply::Bulk(pending.consumer.clone()));
+        }
+        replies.extend([integer(pending.time), pending.deliveries].map(Reply::Integer));
+        Reply::Array(replies)
+    });
+    Reply::Array(entries.collect())
+}
+
+fn map(pairs: Pairs) -> Reply {
+    let named = |(name, value): (&'static str, Reply)| (Reply::Bulk(name.into()), value);
+    Reply::Map(pairs.into_iter().map(named).collect())
+}
+
+fn maps(all: impl Iterator<Item = Pairs>) -> Reply {
+    Reply::Array(all.map(map).collect())
+}

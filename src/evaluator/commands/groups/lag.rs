@@ -1,0 +1,78 @@
+//! How many entries a group has read, and how many it has not.
+
+use crate::entry_id::EntryId;
+use crate::groups::Progress;
+use crate::stream::Stream;
+
+/// `entries-read` and `lag`, as far as they are known.
+pub(super) fn read_and_lag(stream: &Stream, progress: &Progress) -> (Option<i64>, Option<i64>) {
+    let counts = Counts::of(stream);
+    let mut origins =
+        (stream.origins().map(|(origin, _)| origin)).chain(progress.origins.keys().copied());
+    let first = origins.next();
+    if origins.any(|origin| Some(origin) != first) {
+        // Regions do not count their entries together.
+        let left = |(origin, _)| stream.ids_after(origin, progress.of(origin)).count();
+        let lag = integer(stream.origins().map(left).sum::<usize>());
+        return (Some(counts.added.max(counts.len) - lag), Some(lag));
+    }
+    let read = match progress.read {
+        _ if counts.added == 0 => Some(0),
+        Some(read) if !counts.has_gap_from(progress.last) => Some(read),
+        Some(_) | None => counts.up_to(progress.last),
+    };
+    (progress.read, read.map(|read| counts.added - read))
+}
+
+/// What tells how many entries were added up to an id.
+pub(super) struct Counts {
+    added: i64,
+    len: i64,
+    first: EntryId,
+    last: EntryId,
+    deleted: EntryId,
+}
+
+impl Counts {
+    pub(super) fn of(stream: &Stream) -> Self {
+        let history = stream.history();
+        let first = stream.range(EntryId::ZERO, EntryId::MAX).next();
+        Self {
+            added: integer(history.added),
+            len: integer(stream.len()),
+            first: first.map_or(EntryId::ZERO, |(id, _)| id),
+            last: history.last,
+            deleted: history.deleted,
+        }
+    }
+
+    /// How many entries a group has read with this one, if it had read so many before.
+    pub(super) fn with(&self, id: EntryId, before: Option<i64>) -> Option<i64> {
+        match before {
+            Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
+            Some(_) | None if self.added > 0 => self.up_to(id),
+            Some(_) | None => before,
+        }
+    }
+
+    /// Whether an entry between others was deleted.
+    fn has_gap(&self) -> bool {
+        self.len > 0 && self.deleted != EntryId::ZERO && self.deleted >= self.first
+    }
+
+    fn has_gap_from(&self, id: EntryId) -> bool {
+        self.has_gap() && id <= self.deleted
+    }
+
+    fn up_to(&self, id: EntryId) -> Option<i64> {
+        if id == self.last || self.len == 0 && id < self.last {
+            return Some(self.added);
+        }
+        let is_known = id < self.last && id <= self.first && !self.has_gap();
+        is_known.then(|| self.added - self.len + i64::from(id == self.first))
+    }
+}
+
+pub(super) fn integer(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
+}

@@ -1,0 +1,106 @@
+//! The commands for [groups of consumers](crate::groups).
+
+mod claim;
+mod info;
+mod lag;
+mod manage;
+mod pending;
+mod read;
+
+use bytes::Bytes;
+use sterna_core::RegionId;
+
+use super::{Blocks, Command, Effect, Keys};
+use crate::db::Db;
+use crate::error::{Error, Result};
+use crate::groups::{Group, check_name};
+use crate::stream::{Place, Stream};
+
+// Consumers must be able to work off a stream when the disk is nearly full, so their commands count as removals.
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("xgroup", -2, Effect::Write, Keys::SECOND, manage::xgroup),
+    Command::new(
+        "xreadgroup",
+        -7,
+        Effect::Remove,
+        Keys::Streams,
+        read::xreadgroup,
+    )
+    .reading()
+    .blocking(Blocks::ForOption),
+    Command::new("xack", -4, Effect::Remove, Keys::FIRST, pending::xack),
+    Command::new("xpending", -3, Effect::Read, Keys::FIRST, pending::xpending),
+    Command::new("xclaim", -6, Effect::Remove, Keys::FIRST, claim::xclaim).reading(),
+    Command::new(
+        "xautoclaim",
+        -6,
+        Effect::Remove,
+        Keys::FIRST,
+        claim::xautoclaim,
+    )
+    .reading(),
+    Command::new("xinfo", -2, Effect::Read, Keys::SECOND, info::xinfo),
+];
+
+/// A stream and one of its groups, if both exist.
+fn find<'a>(
+    db: &'a mut Db<'_>,
+    key: &Bytes,
+    name: &Bytes,
+) -> Result<Option<(&'a Stream, &'a Group)>> {
+    let stream = db.read::<Stream>(key)?;
+    Ok(stream.and_then(|stream| Some((stream, stream.groups.get(name)?))))
+}
+
+/// The same, or an error.
+fn existing<'a>(db: &'a mut Db<'_>, key: &Bytes, name: &Bytes) -> Result<(&'a Stream, &'a Group)> {
+    find(db, key, name)?.ok_or_else(|| no_key_or_group(key, name, ""))
+}
+
+fn no_key_or_group(key: &Bytes, name: &Bytes, context: &str) -> Error {
+    let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
+    format!("NOGROUP No such key '{key}' or consumer group '{name}'{context}").into()
+}
+
+fn no_group(key: &Bytes, name: &Bytes) -> Error {
+    let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
+    format!("NOGROUP No such consumer group '{name}' for key name '{key}'").into()
+}
+
+fn wrong_subcommand(command: &str, name: &Bytes) -> Error {
+    let name = String::from_utf8_lossy(name);
+    format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP.")
+        .into()
+}
+
+/// Checks the name of a consumer, and copies it out of what the client has sent.
+fn consumer_name(name: &Bytes) -> Result<Bytes> {
+    check_name(name)?;
+    Ok(Bytes::copy_from_slice(name))
+}
+
+/// Tells why the stream lacks an entry that is pending: another region may have delivered it before it has arrived here.
+#[derive(Clone, Copy)]
+struct Absences {
+    region: RegionId,
+    are_in_order: bool,
+}
+
+impl Absences {
+    fn new(db: &Db<'_>, key: &Bytes) -> Result<Self> {
+        Ok(Self {
+            region: db.region,
+            are_in_order: db.arrivals(key)?.are_in_order(),
+        })
+    }
+
+    /// Whether this region surely had the entry.
+    fn is_deleted(self, stream: &Stream, group: &Group, (id, origin): Place) -> bool {
+        let cursor = group.cursor(self.region);
+        let has_later = || stream.ids_after(origin, id).next().is_some();
+        origin == self.region
+            || cursor.is_some_and(|own| own.of(origin) >= id)
+            || stream.history().deleted == id
+            || self.are_in_order && has_later()
+    }
+}

@@ -1,0 +1,79 @@
+//! `XACK` and `XPENDING`.
+
+use bytes::Bytes;
+use sterna_core::evaluation::Reply;
+
+use super::lag::integer;
+use super::{existing, find};
+use crate::arguments::Arguments;
+use crate::commands::streams::{count, first_id, last_id};
+use crate::db::Db;
+use crate::entry_id::EntryId;
+use crate::error::{Error, Result};
+use crate::groups::{Group, Name};
+use crate::stream::Stream;
+
+/// If regions have given an id to several entries, each needs an acknowledgement of its own.
+pub(super) fn xack(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let (key, name) = (arguments.next()?, arguments.next()?);
+    if find(db, key, name)?.is_none() {
+        return Ok(Reply::ZERO);
+    }
+    let ids = arguments.rest().iter().map(|id| EntryId::parse(id, 0));
+    let ids: Vec<EntryId> = ids.collect::<Result<_>>()?;
+    let (groups, mut count) = (&mut db.write::<Stream>(key)?.groups, 0);
+    for id in ids {
+        let first = |group: &Group| Some(group.pending_in(id..=id, None).next()?.0);
+        if let Some(place) = groups.get(name).and_then(first) {
+            groups.remove(name, &Name::Pending(place));
+            count += 1;
+        }
+    }
+    Ok(Reply::count(count))
+}
+
+pub(super) fn xpending(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let (key, name) = (arguments.next()?, arguments.next()?);
+    if arguments.is_empty() {
+        return Ok(summary(existing(db, key, name)?.1));
+    }
+    if !(3..=6).contains(&arguments.len()) {
+        return Err(Error::SYNTAX);
+    }
+    let mut idle_min = 0;
+    if arguments.accept("idle") {
+        idle_min = arguments.integer()?;
+    }
+    let (from, to, most) = (arguments.next()?, arguments.next()?, count(&mut arguments)?);
+    let (ids, now) = (first_id(from)?..=last_id(to)?, db.now);
+    let (_, group) = existing(db, key, name)?;
+    let found = group.pending_in(ids, arguments.rest().first());
+    let replies = found.filter_map(|((id, _), pending)| {
+        let idle = integer(now.saturating_sub(pending.time));
+        (idle >= idle_min).then(|| {
+            Reply::Array(vec![
+                Reply::Bulk(id.into()),
+                Reply::Bulk(pending.consumer.clone()),
+                Reply::Integer(idle),
+                Reply::Integer(pending.deliveries),
+            ])
+        })
+    });
+    Ok(Reply::Array(replies.take(most).collect()))
+}
+
+fn summary(group: &Group) -> Reply {
+    let pending = group.pending();
+    let ends = [pending.keys().next(), pending.keys().next_back()];
+    let [first, last] = ends.map(|end| Reply::bulk_or_null(end.map(|(id, _)| Bytes::from(*id))));
+    let owners = group.consumers().into_keys().filter_map(|name| {
+        let count = group.owned_count(name);
+        (count > 0).then(|| Reply::bulks([name.clone(), count.to_string().into()]))
+    });
+    let owners = if pending.is_empty() {
+        Reply::NullArray
+    } else {
+        Reply::Array(owners.collect())
+    };
+    Reply::Array(vec![Reply::count(pending.len()), first, last, owners])
+}

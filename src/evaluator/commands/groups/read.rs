@@ -1,0 +1,188 @@
+//! `XREADGROUP`.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use sterna_core::evaluation::Reply;
+
+use super::lag::Counts;
+use super::{Absences, consumer_name, existing, find, no_key_or_group};
+use crate::arguments::Arguments;
+use crate::commands::streams::{by_stream, check_timeout, count, entry, keys_and_ids};
+use crate::db::Db;
+use crate::entry_id::EntryId;
+use crate::error::{Error, Result};
+use crate::groups::{Pending, Progress, Record};
+use crate::stream::Stream;
+
+/// The reply gets no further new entries when it is so long, in bytes. A longer one might be refused again and again.
+const REPLY_BYTES_FULL: usize = 4 << 20;
+/// Nor does it when the records of its pending entries have this size, so that they fit into a step of a strong keyspace.
+const PENDING_BYTES_FULL: usize = 3 << 19;
+/// The most that such a record takes beside the names of its group and consumer, in bytes.
+const PENDING_BYTES: usize = 150;
+
+/// Who reads, and how.
+struct Reader<'a> {
+    group: &'a Bytes,
+    consumer: Bytes,
+    /// The most entries of each stream.
+    most: usize,
+    /// Otherwise what it reads does not become pending.
+    acknowledges: bool,
+    /// See [`REPLY_BYTES_FULL`] and [`PENDING_BYTES_FULL`].
+    reply_bytes: usize,
+    pending_bytes: usize,
+}
+
+pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let (mut names, mut most, mut waits, mut acknowledges) = (None, 0, false, true);
+    while arguments.len() < 2 || !arguments.accept("streams") {
+        let has_value = arguments.len() > 1;
+        if has_value && arguments.accept("block") {
+            check_timeout(db, arguments)?;
+            arguments.next()?;
+            waits = true;
+        } else if has_value && arguments.accept("count") {
+            most = count(&mut arguments)?;
+        } else if arguments.len() > 2 && arguments.accept("group") {
+            names = Some((arguments.next()?, arguments.next()?));
+        } else if arguments.accept("noack") {
+            acknowledges = false;
+        } else {
+            return Err(Error::SYNTAX);
+        }
+    }
+    let (keys, ids) = keys_and_ids(arguments.rest())?;
+    let (group, consumer) = names.ok_or(Error::new("ERR Missing GROUP option for XREADGROUP"))?;
+    let mut after = Vec::with_capacity(ids.len());
+    for (key, id) in keys.iter().zip(ids) {
+        if find(db, key, group)?.is_none() {
+            let context = " in XREADGROUP with GROUP option";
+            return Err(no_key_or_group(key, group, context));
+        }
+        after.push(parse_id(id)?);
+    }
+    let mut reader = Reader {
+        group,
+        consumer: consumer_name(consumer)?,
+        most: if most == 0 { usize::MAX } else { most },
+        acknowledges,
+        reply_bytes: 0,
+        pending_bytes: 0,
+    };
+    let mut found = Vec::new();
+    for (key, after) in keys.iter().zip(after) {
+        let entries = match after.next() {
+            Some(from) => Some(reader.read_again(db, key, from)?),
+            None => Some(reader.read_new(db, key)?).filter(|entries| !entries.is_empty()),
+        };
+        found.extend(entries.map(|entries| (Reply::Bulk(key.clone()), Reply::Array(entries))));
+    }
+    if !found.is_empty() {
+        Ok(by_stream(db, found))
+    } else if waits {
+        db.wait(keys, Reply::NullArray)
+    } else {
+        Ok(Reply::NullArray)
+    }
+}
+
+/// The id after which pending entries are read. As in Redis, the greatest one stands for `>`.
+fn parse_id(text: &[u8]) -> Result<EntryId> {
+    match text {
+        b">" => Ok(EntryId::MAX),
+        b"$" => Err(Error::new(
+            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
+        )),
+        id => EntryId::parse(id, 0),
+    }
+}
+
+impl Reader<'_> {
+    /// Delivers entries that the group has not passed. If there are none, it changes nothing: that would wake other readers.
+    fn read_new(&mut self, db: &mut Db<'_>, key: &Bytes) -> Result<Vec<Reply>> {
+        let (arrivals, now, region) = (db.arrivals(key)?, db.now, db.region);
+        let (stream, group) = existing(db, key, self.group)?;
+        let (before, counts) = (group.progress(), Counts::of(stream));
+        let mut delivered = Progress {
+            last: before.last,
+            read: before.read,
+            ..Progress::default()
+        };
+        let first = |origin, after| Some((stream.ids_after(origin, after).next()?, origin));
+        // The next entry of each region.
+        let mut next: BTreeSet<_> = (stream.origins())
+            .filter_map(|(origin, _)| first(origin, before.of(origin)))
+            .collect();
+        let (mut places, mut replies) = (Vec::new(), Vec::new());
+        while replies.len() < self.most
+            && self.has_room()
+            && let Some((id, origin)) = next.pop_first()
+        {
+            if !arrivals.is_entry_early((id, origin))?
+                && let Some(stored) = stream.get((id, origin))
+            {
+                next.extend(first(origin, id));
+                delivered.origins.insert(origin, id);
+                if id > delivered.last {
+                    (delivered.last, delivered.read) = (id, counts.with(id, delivered.read));
+                }
+                self.reply_bytes += stored.len() + PENDING_BYTES;
+                if self.acknowledges {
+                    self.pending_bytes += PENDING_BYTES + self.group.len() + self.consumer.len();
+                    places.push((id, origin));
+                }
+                replies.push(entry((id, stored)));
+            }
+        }
+        if replies.is_empty() {
+            return Ok(replies);
+        }
+        let groups = &mut db.write::<Stream>(key)?.groups;
+        groups.advance(self.group, region, &delivered);
+        groups.put(self.group, Record::Consumer(self.consumer.clone(), now));
+        for place in places {
+            groups.put(self.group, Record::Pending(place, self.pending(now, 1)));
+        }
+        Ok(replies)
+    }
+
+    /// Delivers the consumer's pending entries from an id on.
+    fn read_again(&self, db: &mut Db<'_>, key: &Bytes, from: EntryId) -> Result<Vec<Reply>> {
+        let (absences, now) = (Absences::new(db, key)?, db.now);
+        let (stream, group) = existing(db, key, self.group)?;
+        let mut records = vec![Record::Consumer(self.consumer.clone(), now)];
+        let mut replies = Vec::new();
+        for (place, pending) in group.pending_in(from..=EntryId::MAX, Some(&self.consumer)) {
+            if replies.len() == self.most {
+                break;
+            }
+            if let Some(stored) = stream.get(place) {
+                let again = self.pending(now, pending.deliveries.saturating_add(1));
+                records.push(Record::Pending(place, again));
+                replies.push(entry((place.0, stored)));
+            } else if absences.is_deleted(stream, group, place) {
+                let id = Reply::Bulk(place.0.into());
+                replies.push(Reply::Array(vec![id, Reply::NullArray]));
+            }
+        }
+        let groups = &mut db.write::<Stream>(key)?.groups;
+        for record in records {
+            groups.put(self.group, record);
+        }
+        Ok(replies)
+    }
+
+    fn has_room(&self) -> bool {
+        self.reply_bytes < REPLY_BYTES_FULL && self.pending_bytes < PENDING_BYTES_FULL
+    }
+
+    fn pending(&self, time: u64, deliveries: i64) -> Pending {
+        Pending {
+            consumer: self.consumer.clone(),
+            time,
+            deliveries,
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! `HyperLogLog`: strings that estimate how many different elements were added. Each region's additions count.
+
+use bytes::Bytes;
+use sterna_core::Feature;
+use sterna_core::evaluation::Reply;
+
+use super::{Command, Effect, Keys};
+use crate::arguments::Arguments;
+use crate::db::Db;
+use crate::error::Result;
+use crate::sketch::Sketch;
+use crate::value::Text;
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("pfadd", -2, Effect::Write, Keys::FIRST, pfadd),
+    Command::new("pfcount", -2, Effect::Read, Keys::EACH, pfcount),
+    Command::new("pfmerge", -2, Effect::Write, Keys::EACH, pfmerge).reading(),
+];
+
+fn pfadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    db.require(Feature::HyperLogLog, "HyperLogLog")?;
+    let key = arguments.next()?;
+    let found = read(db, key)?;
+    let mut is_changed = found.is_none();
+    let mut sketch = found.unwrap_or_default();
+    for element in arguments.rest() {
+        is_changed |= sketch.add(element);
+    }
+    if is_changed {
+        write(db, key, &sketch)?;
+    }
+    Ok(Reply::count(usize::from(is_changed)))
+}
+
+fn pfcount(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    Ok(Reply::Integer(union(db, arguments.rest())?.count()))
+}
+
+fn pfmerge(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    db.require(Feature::HyperLogLog, "HyperLogLog")?;
+    let union = union(db, arguments.rest())?;
+    write(db, arguments.next()?, &union)?;
+    Ok(Reply::OK)
+}
+
+fn union(db: &mut Db<'_>, keys: &[Bytes]) -> Result<Sketch> {
+    let mut union = Sketch::default();
+    for key in keys {
+        if let Some(sketch) = read(db, key)? {
+            union.merge(&sketch);
+        }
+    }
+    Ok(union)
+}
+
+fn read(db: &mut Db<'_>, key: &Bytes) -> Result<Option<Sketch>> {
+    let text = db.read::<Text>(key)?.map(Text::get);
+    text.map(|text| Sketch::decode(&text)).transpose()
+}
+
+fn write(db: &mut Db<'_>, key: &Bytes, sketch: &Sketch) -> Result<()> {
+    let text = sketch.encode();
+    db.check_length(text.len())?;
+    db.write::<Text>(key)?.set_sketch(text);
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! What the records of one group mean together.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use sterna_core::RegionId;
+
+use super::record::{Name, Pending, Progress, Record, Stamp};
+use crate::entry_id::EntryId;
+use crate::stream::{Place, places};
+
+/// A group of consumers. It exists if it has a start: other records may arrive before that, or outlive it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Group {
+    /// If regions have created it at the same time, the first one counts, as on one server.
+    starts: BTreeMap<Stamp, Progress>,
+    /// Only those count that began at that start.
+    cursors: BTreeMap<RegionId, (Stamp, Progress)>,
+    /// The start, joined with these cursors.
+    progress: Progress,
+    seen: BTreeMap<Bytes, u64>,
+    pending: BTreeMap<Place, Pending>,
+    /// The pending entries of each consumer that has some.
+    owned: BTreeMap<Bytes, BTreeSet<Place>>,
+}
+
+impl Group {
+    /// The start that counts.
+    pub(crate) fn stamp(&self) -> Option<Stamp> {
+        self.starts.keys().next().copied()
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    /// What a region has delivered itself.
+    pub(crate) fn cursor(&self, region: RegionId) -> Option<&Progress> {
+        let (stamp, cursor) = self.cursors.get(&region)?;
+        (Some(*stamp) == self.stamp()).then_some(cursor)
+    }
+
+    /// The consumers, with the time at which each was last seen. One that another region has deleted stays while it has entries.
+    pub(crate) fn consumers(&self) -> BTreeMap<&Bytes, u64> {
+        let last_delivery = |places: &BTreeSet<Place>| Some(self.pending.get(places.last()?)?.time);
+        let owners = self.owned.iter();
+        let owners = owners.map(|(name, places)| (name, last_delivery(places).unwrap_or(0)));
+        let seen = self.seen.iter().map(|(name, seen)| (name, *seen));
+        let mut all: BTreeMap<&Bytes, u64> = owners.collect();
+        all.extend(seen);
+        all
+    }
+
+    pub(crate) fn has_consumer(&self, name: &Bytes) -> bool {
+        self.seen.contains_key(name) || self.owned.contains_key(name)
+    }
+
+    pub(crate) fn pending(&self) -> &BTreeMap<Place, Pending> {
+        &self.pending
+    }
+
+    /// How many entries are pending for a consumer.
+    pub(crate) fn owned_count(&self, consumer: &Bytes) -> usize {
+        self.owned.get(consumer).map_or(0, BTreeSet::len)
+    }
+
+    /// The pending entries with these ids: those of one consumer, or all.
+    pub(crate) fn pending_in(
+        &self,
+        ids: RangeInclusive<EntryId>,
+        consumer: Option<&Bytes>,
+    ) -> Box<dyn Iterator<Item = (Place, &Pending)> + '_> {
+        let range = *places(*ids.start()).start()..=*places(*ids.end()).end();
+        match consumer.map(|name| self.owned.get(name)) {
+            _ if ids.is_empty() => Box::new(std::iter::empty()),
+            None => Box::new(self.pending.range(range).map(|(place, it)| (*place, it))),
+            Some(None) => Box::new(std::iter::empty()),
+            Some(Some(owned)) => {
+                let with_state = |place: &Place| Some((*place, self.pending.get(place)?));
+                Box::new(owned.range(range).filter_map(with_state))
+            }
+        }
+    }
+
+    /// The number of its records.
+    pub(super) fn len(&self) -> usize {
+        self.starts.len() + self.cursors.len() + self.seen.len() + self.pending.len()
+    }
+
+    /// The records that say how far it has come. The starts are last.
+    pub(super) fn positions(&self) -> impl Iterator<Item = Record> {
+        let cursors = self.cursors.clone().into_iter();
+        let cursors = cursors.map(|(region, (stamp, it))| Record::Cursor(region, stamp, it));
+        let starts = self.starts.clone().into_iter();
+        cursors.chain(starts.map(|(stamp, start)| Record::Start(stamp, start)))
+    }
+
+    /// All its records. The starts are last.
+    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
+        let pending = self.pending.iter();
+        let pending = pending.map(|(place, it)| Record::Pending(*place, it.clone()));
+        let seen = self.seen.iter();
+        let consumers = seen.map(|(name, seen)| Record::Consumer(name.clone(), *seen));
+        pending.chain(consumers).chain(self.positions())
+    }
+
+    pub(super) fn insert(&mut self, record: Record) {
+        match record {
+            Record::Start(stamp, start) => {
+                self.starts.insert(stamp, start);
+                self.join();
+            }
+            Record::Cursor(region, stamp, cursor) => {
+                self.cursors.insert(region, (stamp, cursor));
+                self.join();
+            }
+            Record::Consumer(name, seen) => _ = self.seen.insert(name, seen),
+            Record::Pending(place, pending) => {
+                self.remove(&Name::Pending(place));
+                let owned = self.owned.entry(pending.consumer.clone()).or_default();
+                owned.insert(place);
+                self.pending.insert(place, pending);
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, name: &Name) {
+        match name {
+            Name::Start(stamp) => {
+                self.starts.remove(stamp);
+                self.join();
+            }
+            Name::Cursor(region) => {
+                self.cursors.remove(region);
+                self.join();
+            }
+            Name::Consumer(name) => _ = self.seen.remove(name),
+            Name::Pending(place) => {
+                if let Some(Pending { consumer, .. }) = self.pending.remove(place)
+                    && let Some(owned) = self.owned.get_mut(&consumer)
+                {
+                    owned.remove(place);
+                    if owned.is_empty() {
+                        self.owned.remove(&consumer);
+                    }
+                }
+            }
+        }
+    }
+
+    fn join(&mut self) {
+        let mut progress = self.starts.values().next().cloned().unwrap_or_default();
+        for cursor in self.cursors.keys().filter_map(|it| self.cursor(*it)) {
+            progress.join(cursor);
+        }
+        self.progress = progress;
+    }
+}

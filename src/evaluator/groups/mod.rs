@@ -1,0 +1,189 @@
+//! The groups of consumers of a stream. Since level 7.
+//!
+//! Entries of another region may arrive after entries with greater ids were delivered. But those of each region arrive in order. So a
+//! group remembers the last delivered id *of each region*, and skips nothing. Each region notes what it delivers in a record of its own,
+//! so that none overwrites the progress of another.
+
+mod group;
+mod record;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use sterna_core::{KeyChange, Part, RegionId};
+
+use crate::entry_id::EntryId;
+use crate::stream::{encode_entry, fields};
+use crate::value::part_bytes;
+
+pub(crate) use group::Group;
+pub(crate) use record::{Name, Pending, Progress, Record, check_name, split_position};
+
+/// About what a record costs in memory, in bytes.
+const RECORD_BYTES: usize = 256;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Groups {
+    /// Each has a record.
+    groups: BTreeMap<Bytes, Group>,
+    /// The positions that have changed since the last batch, with their values.
+    changed: BTreeMap<Bytes, Option<Bytes>>,
+    written: usize,
+}
+
+impl Groups {
+    pub(crate) fn get(&self, name: &Bytes) -> Option<&Group> {
+        let group = self.groups.get(name);
+        group.filter(|group| group.stamp().is_some())
+    }
+
+    /// The groups that exist, by name.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Group)> {
+        let groups = self.groups.iter();
+        groups.filter(|(_, group)| group.stamp().is_some())
+    }
+
+    /// The greatest id of a region's entries that a group has passed. `None` if there is no group.
+    pub(crate) fn last_of(&self, origin: RegionId) -> Option<EntryId> {
+        let last = |group: &Group| group.progress().origins.get(&origin).copied();
+        let all = self.iter().map(|(_, it)| last(it).unwrap_or_default());
+        all.max()
+    }
+
+    pub(crate) fn put(&mut self, group: &Bytes, record: Record) {
+        let value = encode_entry(0, &record.fields());
+        self.note(record.name().position(group), Some(value));
+        self.insert(group, record);
+    }
+
+    pub(crate) fn remove(&mut self, group: &Bytes, name: &Name) {
+        self.note(name.position(group), None);
+        self.take(group, name);
+    }
+
+    /// Creates a group, or puts it to another place. What regions have delivered since earlier starts no longer counts.
+    pub(crate) fn start(&mut self, group: &Bytes, now: u64, region: RegionId, start: Progress) {
+        let found = self.groups.get(group);
+        // A cursor that is on its way must not fit to the new start.
+        let replaced = found.and_then(Group::stamp);
+        let time = replaced.map_or(now, |(time, _)| now.max(time.saturating_add(1)));
+        let old: Vec<Record> = found.into_iter().flat_map(Group::positions).collect();
+        for record in old {
+            self.remove(group, &record.name());
+        }
+        self.put(group, Record::Start((time, region), start));
+    }
+
+    /// Adds to what a region has delivered.
+    pub(crate) fn advance(&mut self, name: &Bytes, region: RegionId, more: &Progress) {
+        if let Some(group) = self.groups.get(name)
+            && let Some(stamp) = group.stamp()
+        {
+            let mut cursor = group.cursor(region).cloned().unwrap_or_default();
+            cursor.join(more);
+            self.put(name, Record::Cursor(region, stamp, cursor));
+        }
+    }
+
+    /// Removes a group. Returns its parts, which [`Groups::take_change`] will not name.
+    pub(crate) fn cut_group(&mut self, name: &Bytes) -> Vec<Part> {
+        let group = self.groups.get(name).into_iter();
+        let names = group.flat_map(Group::records).map(|record| record.name());
+        self.cut(name, &names.collect::<Vec<_>>())
+    }
+
+    /// The same for a consumer with its pending entries.
+    pub(crate) fn cut_consumer(&mut self, name: &Bytes, consumer: &Bytes) -> Vec<Part> {
+        let group = self.groups.get(name).into_iter();
+        let owned =
+            group.flat_map(|it| it.pending_in(EntryId::ZERO..=EntryId::MAX, Some(consumer)));
+        let mut names: Vec<Name> = owned.map(|(place, _)| Name::Pending(place)).collect();
+        names.push(Name::Consumer(consumer.clone()));
+        self.cut(name, &names)
+    }
+
+    /// Takes over a stored record. `None` if it is not there.
+    pub(crate) fn load(&mut self, position: &Bytes, value: Option<&Bytes>) {
+        let Some((group, Some(name))) =
+            split_position(position).map(|(group, name)| (group, Name::parse(&name)))
+        else {
+            return;
+        };
+        let fields: Vec<Bytes> = value.into_iter().flat_map(fields).collect();
+        match Record::parse(name.clone(), &fields) {
+            Some(record) => self.insert(&group, record),
+            None => self.take(&group, &name),
+        }
+    }
+
+    /// Whether there is no record.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// Their approximate size in memory, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.groups.values().map(Group::len).sum::<usize>() * RECORD_BYTES
+    }
+
+    /// The size of what has changed since [`Groups::take_change`], in bytes.
+    pub(crate) fn written(&self) -> usize {
+        self.written
+    }
+
+    /// Passes on what has changed since the last call.
+    pub(crate) fn take_change(&mut self, change: &mut KeyChange) {
+        self.written = 0;
+        for (position, value) in std::mem::take(&mut self.changed) {
+            match value {
+                Some(value) => change.put.push((Part::Item(position), value)),
+                None => change.remove.push(Part::Item(position)),
+            }
+        }
+    }
+
+    /// A copy for another key, in which everything is new.
+    pub(crate) fn copy(&self) -> Self {
+        let mut copy = Self::default();
+        for (name, group) in &self.groups {
+            group.records().for_each(|record| copy.put(name, record));
+        }
+        copy
+    }
+
+    fn cut(&mut self, group: &Bytes, names: &[Name]) -> Vec<Part> {
+        let cut = |name: &Name| {
+            let position = name.position(group);
+            self.take(group, name);
+            self.changed.remove(&position);
+            Part::Item(position)
+        };
+        names.iter().map(cut).collect()
+    }
+
+    fn note(&mut self, position: Bytes, value: Option<Bytes>) {
+        self.written += part_bytes(position.len() + value.as_ref().map_or(0, Bytes::len));
+        self.changed.insert(position, value);
+    }
+
+    fn insert(&mut self, group: &Bytes, record: Record) {
+        if !self.groups.contains_key(group) {
+            // The name may be a part of a large buffer.
+            let name = Bytes::copy_from_slice(group);
+            self.groups.insert(name, Group::default());
+        }
+        if let Some(group) = self.groups.get_mut(group) {
+            group.insert(record);
+        }
+    }
+
+    fn take(&mut self, group: &Bytes, name: &Name) {
+        if let Some(found) = self.groups.get_mut(group) {
+            found.remove(name);
+            if found.len() == 0 {
+                self.groups.remove(group);
+            }
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The stored records of a group. Their names and values are texts, which the change feed shows as they are.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use sterna_core::RegionId;
+use sterna_core::state::{STREAM_POSITION_BYTES, group_record};
+
+use crate::entry_id::EntryId;
+use crate::error::{Error, Result};
+use crate::stream::Place;
+
+/// The longest name of a group or consumer. Both must fit into the name of a record.
+const NAME_BYTES_MAX: usize = 4_000;
+
+/// When and where a group was created or set to another id. The time is in milliseconds since 1970.
+pub(crate) type Stamp = (u64, RegionId);
+
+/// How far a group has come.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Progress {
+    /// The greatest id, which clients see.
+    pub(crate) last: EntryId,
+    /// The entries of all regions up to this id are passed, also those that arrive later.
+    pub(crate) floor: EntryId,
+    /// So are those of each of these regions up to its id.
+    pub(crate) origins: BTreeMap<RegionId, EntryId>,
+    /// How many entries the stream had got up to `last`, if that is known.
+    pub(crate) read: Option<i64>,
+}
+
+/// An entry that was delivered, and not acknowledged yet.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Pending {
+    pub(crate) consumer: Bytes,
+    /// Of the last delivery, in milliseconds since 1970.
+    pub(crate) time: u64,
+    pub(crate) deliveries: i64,
+}
+
+/// Which record of a group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Name {
+    Start(Stamp),
+    Cursor(RegionId),
+    Consumer(Bytes),
+    Pending(Place),
+}
+
+/// A record of a group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Record {
+    /// Where `XGROUP CREATE` or `SETID` has put the group.
+    Start(Stamp, Progress),
+    /// What a region has delivered since a start. Only this region writes it.
+    Cursor(RegionId, Stamp, Progress),
+    /// A consumer, and when it was last seen.
+    Consumer(Bytes, u64),
+    Pending(Place, Pending),
+}
+
+/// Checks the length of the name of a group or consumer.
+pub(crate) fn check_name(name: &[u8]) -> Result<()> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Error::refused(format!(
+            "ERR the name of a group or consumer is too long: at most {NAME_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(())
+}
+
+/// The name of the group and the text of the [`Name`], if this is the position of such a record.
+pub(crate) fn split_position(position: &Bytes) -> Option<(Bytes, Bytes)> {
+    let mut rest = position.slice_ref(group_record(position)?);
+    let length = usize::from(rest.try_get_u16().ok()?);
+    (length <= rest.len()).then(|| (rest.split_to(length), rest))
+}
+
+impl Name {
+    pub(crate) fn parse(text: &Bytes) -> Option<Self> {
+        if let Some(name) = text.strip_prefix(b"consumer/") {
+            check_name(name).ok()?;
+            return Some(Self::Consumer(text.slice_ref(name)));
+        }
+        let pieces: Vec<&[u8]> = text.split(|byte| *byte == b'/').collect();
+        Some(match pieces[..] {
+            [b"start", time, region] => Self::Start((number(time)?, RegionId(number(region)?))),
+            [b"cursor", region] => Self::Cursor(RegionId(number(region)?)),
+            [b"pending", entry, origin] => Self::Pending((id(entry)?, RegionId(number(origin)?))),
+            _ => return None,
+        })
+    }
+
+    /// Its position among the records of a stream.
+    pub(super) fn position(&self, group: &[u8]) -> Bytes {
+        let mut position = BytesMut::zeroed(STREAM_POSITION_BYTES);
+        position.put_u16(u16::try_from(group.len()).unwrap_or(u16::MAX));
+        position.put_slice(group);
+        position.put_slice(&match self {
+            Self::Start((time, region)) => format!("start/{time}/{}", region.0).into_bytes(),
+            Self::Cursor(region) => format!("cursor/{}", region.0).into_bytes(),
+            Self::Consumer(name) => [b"consumer/", &name[..]].concat(),
+            Self::Pending((id, origin)) => format!("pending/{id}/{}", origin.0).into_bytes(),
+        });
+        position.freeze()
+    }
+}
+
+impl Record {
+    /// The inverse of [`Record::fields`].
+    pub(crate) fn parse(name: Name, fields: &[Bytes]) -> Option<Self> {
+        Some(match (name, fields) {
+            (Name::Start(stamp), progress) => Self::Start(stamp, Progress::parse(progress)?),
+            (Name::Cursor(region), [_, time, _, of, progress @ ..]) => {
+                let stamp = (number(time)?, RegionId(number(of)?));
+                Self::Cursor(region, stamp, Progress::parse(progress)?)
+            }
+            (Name::Consumer(name), [_, seen]) => Self::Consumer(name, number(seen)?),
+            (Name::Pending(place), [_, consumer, _, time, _, deliveries]) => {
+                check_name(consumer).ok()?;
+                let pending = Pending {
+                    consumer: consumer.clone(),
+                    time: number(time)?,
+                    deliveries: number(deliveries)?,
+                };
+                Self::Pending(place, pending)
+            }
+            (Name::Cursor(_) | Name::Consumer(_) | Name::Pending(_), _) => return None,
+        })
+    }
+
+    pub(super) fn name(&self) -> Name {
+        match self {
+            Self::Start(stamp, _) => Name::Start(*stamp),
+            Self::Cursor(region, ..) => Name::Cursor(*region),
+            Self::Consumer(name, _) => Name::Consumer(name.clone()),
+            Self::Pending(place, _) => Name::Pending(*place),
+        }
+    }
+
+    /// Its value: names, each followed by a text.
+    pub(super) fn fields(&self) -> Vec<Bytes> {
+        match self {
+            Self::Start(_, progress) => progress.fields(),
+            Self::Cursor(_, (time, of), progress) => {
+                let start = vec!["start".into(), text(time), "in".into(), text(&of.0)];
+                [start, progress.fields()].concat()
+            }
+            Self::Consumer(_, seen) => vec!["seen".into(), text(seen)],
+            Self::Pending(_, pending) => vec![
+                "consumer".into(),
+                pending.consumer.clone(),
+                "time".into(),
+                text(&pending.time),
+                "deliveries".into(),
+                text(&pending.deliveries),
+            ],
+        }
+    }
+}
+
+impl Progress {
+    /// The entries of a region up to this id are passed.
+    pub(crate) fn of(&self, origin: RegionId) -> EntryId {
+        let own = self.origins.get(&origin).copied();
+        own.unwrap_or_default().max(self.floor)
+    }
+
+    /// Also passes what the other one has passed.
+    pub(super) fn join(&mut self, other: &Self) {
+        if other.last >= self.last {
+            (self.last, self.read) = (other.last, other.read);
+        }
+        self.floor = self.floor.max(other.floor);
+        for (origin, id) in &other.origins {
+            let own = self.origins.entry(*origin).or_default();
+            *own = (*own).max(*id);
+        }
+    }
+
+    fn fields(&self) -> Vec<Bytes> {
+        let mut fields = vec![
+            "last".into(),
+            self.last.into(),
+            "floor".into(),
+            self.floor.into(),
+            "read".into(),
+            text(&self.read.unwrap_or(-1)),
+        ];
+        for (origin, id) in &self.origins {
+            fields.extend([text(&origin.0), (*id).into()]);
+        }
+        fields
+    }
+
+    fn parse(fields: &[Bytes]) -> Option<Self> {
+        let [_, last, _, floor, _, read, origins @ ..] = fields else {
+            return None;
+        };
+        let origins = origins.chunks(2).map(|pair| match pair {
+            [origin, last] => Some((RegionId(number(origin)?), id(last)?)),
+            _ => None,
+        });
+        Some(Self {
+            last: id(last)?,
+            floor: id(floor)?,
+            origins: origins.collect::<Option<_>>()?,
+            read: Some(number(read)?).filter(|read| *read >= 0),
+        })
+    }
+}
+
+fn text(number: &impl ToString) -> Bytes {
+    number.to_string().into()
+}
+
+fn number<T: FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+fn id(text: &[u8]) -> Option<EntryId> {
+    EntryId::parse(text, 0).ok()
+}

@@ -1,0 +1,284 @@
+//! Groups of consumers, `HyperLogLog` and fractions: in another region, after a restart, from a backup, after expiry, and when large.
+
+use sterna_core::{Dot, Extra, Record, Sum, Timestamp, codec};
+use sterna_evaluator::Sizes;
+
+use crate::region::{Region, Regions, pipeline, program, words};
+
+const READ: &str = "XREADGROUP GROUP g c STREAMS k >";
+
+/// Runs events, between which `;` stands: with the usual sizes, with tiny ones, and with a restart before each command.
+///
+/// `a: COMMAND → reply` runs in one region, `all:` in both and in a restored backup. `sync` exchanges changes, `wait` lets 10 s pass.
+#[track_caller]
+fn check(events: &str) {
+    for (sizes, restarts) in [
+        (Sizes::DEFAULT, false),
+        (Sizes::TINY, false),
+        (Sizes::DEFAULT, true),
+    ] {
+        let mut regions = Regions::new(sizes);
+        for event in events.split("; ") {
+            regions.now += 1_000;
+            if restarts {
+                regions.a.restart();
+                regions.b.restart();
+            }
+            let Some((name, rest)) = event.split_once(": ") else {
+                match event {
+                    "sync" => regions.exchange(),
+                    "wait" => regions.now += 10_000_000,
+                    _ => panic!("{event}"),
+                }
+                continue;
+            };
+            let (command, expected) = rest
+                .split_once(" → ")
+                .map_or((rest, None), |(it, reply)| (it, Some(reply)));
+            let Regions { a, b, now } = &mut regions;
+            let mut restored = a.restored(*now);
+            let chosen = match name {
+                "a" => vec![a],
+                "b" => vec![b],
+                _ => vec![a, b, &mut restored],
+            };
+            for region in chosen {
+                let reply = region.run(*now, command);
+                match expected {
+                    Some(expected) => assert_eq!(reply, expected, "{event}"),
+                    None => assert!(
+                        !reply.starts_with(['-']) || reply.parse::<f64>().is_ok(),
+                        "{event}: {reply}"
+                    ),
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_group_delivers_late_entries_with_smaller_ids() {
+    check(&format!(
+        "a: XGROUP CREATE k g $ MKSTREAM; sync; b: XADD k 1 f late; a: XADD k 2 f early; a: {READ} → k 2-0 f early; \
+         a: XACK k g 2-0 → 1; a: XDEL k 2-0; sync; \
+         all: XINFO GROUPS k → name g consumers 1 pending 0 last-delivered-id 2-0 entries-read 0 lag 1; \
+         all: {READ} → k 1-0 f late; sync; all: {READ} → (nil)"
+    ));
+}
+
+#[test]
+fn regions_do_not_overwrite_each_others_progress() {
+    check(&format!(
+        "a: XGROUP CREATE k g 0 MKSTREAM; sync; a: XADD k 1 f a; b: XADD k 2 f b; a: {READ}; b: XREADGROUP GROUP g d STREAMS k >; sync; \
+         all: {READ} → (nil); all: XPENDING k g → 2 1-0 2-0 c 1 d 1; wait; all: XAUTOCLAIM k g e 5000 0 → 0-0 1-0 f a 2-0 f b"
+    ));
+}
+
+#[test]
+fn the_first_of_concurrent_creations_counts() {
+    check(&format!(
+        "a: XGROUP CREATE k g $ MKSTREAM; b: XADD k 1 f x; b: XGROUP CREATE k g $; b: XADD k 2 f y; b: {READ} → k 2-0 f y; sync; \
+         all: {READ} → k 1-0 f x 2-0 f y"
+    ));
+}
+
+#[test]
+fn a_concurrent_read_does_not_undo_setid() {
+    check(&format!(
+        "a: XADD k 1 f x; a: XGROUP CREATE k g 0; sync; a: XGROUP SETID k g 0; b: {READ}; sync; all: {READ} → k 1-0 f x"
+    ));
+}
+
+#[test]
+fn a_concurrent_read_does_not_revive_a_group() {
+    check(&format!(
+        "a: XADD k 1 f x; a: XGROUP CREATE k g 0; sync; a: XGROUP DESTROY k g → 1; b: {READ}; sync; all: XINFO GROUPS k → (empty array)"
+    ));
+}
+
+#[test]
+fn a_stream_outlives_its_only_group() {
+    check(
+        "a: XGROUP CREATE k g $ MKSTREAM; sync; all: TYPE k → stream; b: XGROUP DESTROY k g; sync; all: TYPE k → stream",
+    );
+}
+
+#[test]
+fn regions_choose_different_ids_for_a_group() {
+    let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
+    a.run(now, "XGROUP CREATE k g $ MKSTREAM");
+    b.merge(&a);
+    let ids = [a, b].map(|mut it| [(); 2].map(|()| it.run(now, "XADD k * f v")));
+    let ids: std::collections::BTreeSet<_> = ids.into_iter().flatten().collect();
+    assert_eq!(ids.len(), 4, "{ids:?}");
+}
+
+#[test]
+fn copies_keep_their_groups() {
+    check(&format!(
+        "a: XADD k 1 f x; a: XGROUP CREATE k g 0; a: {READ}; a: XADD k 2 f y; a: COPY k m; a: RENAME m n; sync; \
+         all: XPENDING n g → 1 1-0 1-0 c 1; all: XREADGROUP GROUP g c STREAMS n > → n 2-0 f y"
+    ));
+}
+
+#[test]
+fn an_entry_is_not_delivered_before_earlier_ones_of_its_region() {
+    let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
+    a.run(now, "XGROUP CREATE k g 0 MKSTREAM");
+    b.merge(&a);
+    b.run(now, "XADD k 1 f first");
+    b.run(now, "XADD k 2 f second");
+    a.repair_last_change(&b);
+    assert_eq!(a.run(now, "XRANGE k - +"), "2-0 f second");
+    assert_eq!(a.run(now, READ), "(nil)");
+    a.merge(&b);
+    assert_eq!(a.run(now, READ), "k 1-0 f first 2-0 f second");
+}
+
+#[test]
+fn a_pending_entry_that_has_not_arrived_is_not_taken_for_deleted() {
+    let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
+    a.run(now, "XGROUP CREATE k g 0 MKSTREAM");
+    b.merge(&a);
+    b.run(now, "XADD k 1 f x");
+    b.run(now, READ);
+    a.repair_last_change(&b);
+    assert_eq!(a.run(now, "XAUTOCLAIM k g d 0 0"), "0-0");
+    a.merge(&b);
+    assert_eq!(a.run(now, "XAUTOCLAIM k g d 0 0"), "0-0 1-0 f x");
+}
+
+#[test]
+fn a_refused_transaction_leaves_a_group_as_it_was() {
+    let Regions { mut a, now, .. } = Regions::new(Sizes::DEFAULT);
+    a.run(now, "XADD k 1 f x");
+    a.run(now, "XGROUP CREATE k g 0");
+    let refused = format!("XGROUP CREATE k {} 0", "g".repeat(4_001));
+    let commands = [READ, "XGROUP DESTROY k g", &refused].map(words).into();
+    let reply = a.finish(now, &crate::region::transaction(Vec::new(), commands));
+    assert!(reply.starts_with(b"-"), "{reply:?}");
+    assert_eq!(a.run(now, READ), "k 1-0 f x");
+}
+
+#[test]
+fn a_large_backlog_is_delivered_in_parts_and_destroyed_in_slices() {
+    let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
+    a.run(now, "XGROUP CREATE k g 0 MKSTREAM");
+    for _ in 0..25 {
+        a.finish(now, &pipeline((0..1_000).map(|_| words("XADD k * f v"))));
+    }
+    let reads = (0..10).take_while(|_| a.run(now, READ) != "(nil)").count();
+    assert_eq!(reads, 3);
+    b.merge(&a);
+    assert!(b.run(now, "XPENDING k g").starts_with("25000 "));
+    assert_eq!(b.run(now, "XGROUP DESTROY k g"), "1");
+    b.restart();
+    b.run(now, "XGROUP CREATE k g $");
+    assert_eq!(b.run(now, "XPENDING k g"), "0");
+}
+
+#[test]
+fn all_of_them_expire_with_their_keys() {
+    check(
+        "a: XGROUP CREATE k g 0 MKSTREAM; a: PFADD h x; a: INCRBYFLOAT c 0.5; a: EXPIRE k 5; a: EXPIRE h 5; a: EXPIRE c 5; sync; \
+         b: XGROUP CREATECONSUMER k g c; b: PFADD h y; b: INCRBYFLOAT c 0.5; sync; all: EXISTS k h c → 3; wait; all: EXISTS k h c → 0; \
+         a: XADD k 1 f x; a: PFADD h z; a: INCRBYFLOAT c 0.25; sync; \
+         all: XINFO GROUPS k → (empty array); all: PFCOUNT h → 1; all: GET c → 0.25",
+    );
+}
+
+#[test]
+fn sketches_of_regions_are_united() {
+    check(
+        "a: PFADD k x y; b: PFADD k y z; sync; all: PFCOUNT k → 3; a: PFADD k v; b: PFMERGE m k; sync; all: PFCOUNT k m → 4",
+    );
+    check(
+        "a: PFADD m x; a: RENAME m k; sync; a: PFADD k y; b: PFADD k z; sync; all: PFCOUNT k → 3; a: DEL k; sync; all: EXISTS k → 0",
+    );
+    check("a: PFADD k x; b: SET k 5; sync; all: INCR k → 6");
+    check("a: PFADD k x; a: DEL k; a: INCR k; sync; all: GET k → 1");
+}
+
+#[test]
+fn a_dense_sketch_of_two_regions_has_the_bytes_of_one() {
+    let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
+    let mut single = Region::new("us-east", Sizes::DEFAULT);
+    for part in 0..100 {
+        let elements: String = (0..1_000).map(|n| format!(" {part}:{n}")).collect();
+        let region = if part % 2 == 0 { &mut a } else { &mut b };
+        for region in [region, &mut single] {
+            region.run(now, &format!("PFADD k{elements}"));
+        }
+    }
+    a.merge(&b);
+    let get = program(0, "GET k");
+    let expected = single.finish(now, &get);
+    assert!(expected.starts_with(b"$12304\r\nHYLL\0"));
+    assert_eq!(a.finish(now, &get), expected);
+    assert_eq!(a.restored(now).finish(now, &get), expected);
+    // As Redis 7.0 says.
+    assert_eq!(a.run(now, "PFCOUNT k"), "100124");
+}
+
+#[test]
+fn all_fractions_count() {
+    check(
+        "a: SET k 10; sync; a: INCRBYFLOAT k 0.5; b: INCRBYFLOAT k 0.25; sync; all: GET k → 10.75",
+    );
+    check("a: INCRBYFLOAT k 0.1; b: INCRBYFLOAT k -0.3; sync; all: GET k → -0.2");
+    check("a: HINCRBYFLOAT k f 0.5; b: HINCRBY k f 2; sync; all: HGET k f → 2.5");
+    check("a: ZADD k 1.5 x; sync; a: ZINCRBY k 0.5 x; b: ZINCRBY k 1 x; sync; all: ZSCORE k x → 3");
+    check(
+        "a: SET k 1.5; a: INCRBYFLOAT k 0.5; sync; a: INCR k → 3; b: INCR k → 3; sync; all: GET k → 4",
+    );
+}
+
+#[test]
+fn a_reset_takes_only_the_fractions_that_it_has_seen() {
+    check("a: INCRBYFLOAT k 0.5; sync; a: INCRBYFLOAT k 0.25; b: DEL k; sync; all: GET k → 0.25");
+    check(
+        "a: ZINCRBY k 0.5 x; sync; a: ZINCRBY k 0.25 x; b: ZADD k 7 x; sync; all: ZSCORE k x → 7.25",
+    );
+}
+
+#[test]
+fn a_hidden_counter_stays_hidden_beside_fractions() {
+    check(
+        "a: SET k 10.5; b: INCRBY k 3; sync; all: GET k → 10.5; a: INCRBYFLOAT k 0.25; sync; all: GET k → 10.75",
+    );
+}
+
+#[test]
+fn one_writer_gets_the_digits_of_redis() {
+    check(
+        "a: SET k 5000; a: INCRBYFLOAT k 0.1 → 5000.10000000000000009; sync; all: GET k → 5000.10000000000000009",
+    );
+    check(
+        "a: SET k 1.50; a: INCRBYFLOAT k 0; a: GET k → 1.5; a: INCRBYFLOAT k 1e25; a: INCRBYFLOAT k -1e25; a: GET k → 0",
+    );
+    check("a: ZINCRBY k 0.1 x; a: ZINCRBY k 0.2 x; sync; all: ZSCORE k x → 0.30000000000000004");
+    check(
+        "a: ZINCRBY k 1e-300 x; a: ZCOUNT k 1e-300 1e-300 → 1; a: ZINCRBY k inf x; sync; all: ZSCORE k x → inf",
+    );
+}
+
+#[test]
+fn a_sum_with_a_fraction_and_a_sketch_keeps_its_stored_form() {
+    let record = Record::Counter(vec![Sum {
+        began: Dot::NONE,
+        last: 5,
+        total: 1,
+        reset: None,
+        mark: Timestamp::ZERO,
+        extra: Extra {
+            fraction: 3,
+            reset_fraction: -1,
+            sketch: Some("HYLL".into()),
+        },
+    }]);
+    let stored = codec::encode(1, &record).unwrap();
+    assert_eq!(
+        stored,
+        b"\x01\x07\x01\0\0\0\x05\x02\0\0\0\x06\x01\x01\x04HYLL"
+    );
+}
