@@ -4,6 +4,7 @@ mod blob;
 pub mod header;
 pub mod json;
 pub mod line;
+pub mod rdb;
 pub mod resp;
 mod time;
 

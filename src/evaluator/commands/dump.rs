@@ -1,0 +1,166 @@
+//! `DUMP` and `RESTORE`. They read and write a key through the commands of its type.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use sterna_core::evaluation::Reply;
+use sterna_wire::rdb::{self, Element, Kind, Omitted, Problem, Rebuild, StreamWriter};
+
+use super::{Command, Effect, Keys, find};
+use crate::arguments::Arguments;
+use crate::db::Db;
+use crate::error::{Error, Result};
+use crate::value::part_bytes;
+use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("dump", 2, Effect::Read, Keys::FIRST, dump),
+    Command::new("restore", -4, Effect::Write, Keys::FIRST, restore),
+];
+
+const BAD_DATA: Error = Error::new("ERR Bad data format");
+
+fn dump(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let key = arguments.next()?;
+    let mut read = |before: &[&'static str], after: &[&'static str]| {
+        let mut command: Vec<Bytes> = before.iter().copied().map(Bytes::from).collect();
+        command.push(key.clone());
+        command.extend(after.iter().copied().map(Bytes::from));
+        run(db, &command)
+    };
+    let Some(kind) = Kind::of(&read(&["type"], &[])?) else {
+        return Ok(Reply::Null);
+    };
+    let reply = match kind {
+        Kind::String => read(&["get"], &[]),
+        Kind::List => read(&["lrange"], &["0", "-1"]),
+        Kind::Set => read(&["smembers"], &[]),
+        Kind::Hash => read(&["hgetall"], &[]),
+        Kind::SortedSet => read(&["zrange"], &["0", "-1", "withscores"]),
+        Kind::Stream => read(&["xinfo", "stream"], &["full", "count", "0"]),
+    }?;
+    let mut elements = Vec::new();
+    let count = if kind == Kind::Stream {
+        put_stream(&reply, &mut elements)
+    } else {
+        kind.put_elements(&reply, &mut elements)
+    };
+    if elements.len() > REPLY_BYTES_MAX {
+        return Err(REPLY_TOO_LARGE);
+    }
+    let count = count.ok_or(Error::new("ERR the key cannot be serialized"))?;
+    Ok(Reply::Bulk(rdb::payload(kind, count, &elements)))
+}
+
+fn put_stream(info: &Reply, out: &mut Vec<u8>) -> Option<u64> {
+    let Reply::Array(entries) = rdb::field(info, "entries")? else {
+        return None;
+    };
+    let mut writer = StreamWriter::default();
+    writer.put_entries(entries, out)?;
+    writer.finish(info, out)
+}
+
+/// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`. The last two have no effect, as nothing is evicted.
+fn restore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let key = arguments.next()?;
+    let mut ttl = arguments;
+    let (_, payload) = (arguments.next()?, arguments.next()?);
+    let (mut replaces, mut since) = (false, db.now);
+    let (mut has_idle_time, mut has_frequency) = (false, false);
+    while !arguments.is_empty() {
+        let has_value = arguments.len() > 1;
+        if arguments.accept("replace") {
+            replaces = true;
+        } else if arguments.accept("absttl") {
+            since = 0;
+        } else if has_value && !has_frequency && arguments.accept("idletime") {
+            has_idle_time = true;
+            if arguments.integer()? < 0 {
+                return Err(Error::new("ERR Invalid IDLETIME value, must be >= 0"));
+            }
+        } else if has_value && !has_idle_time && arguments.accept("freq") {
+            has_frequency = true;
+            if u8::try_from(arguments.integer()?).is_err() {
+                return Err(Error::new(
+                    "ERR Invalid FREQ value, must be >= 0 and <= 255",
+                ));
+            }
+        } else {
+            return Err(Error::SYNTAX);
+        }
+    }
+    if !replaces && db.exists(key)? {
+        return Err(Error::new("BUSYKEY Target key name already exists."));
+    }
+    let ttl = u64::try_from(ttl.integer()?).ok();
+    let ttl = ttl.ok_or(Error::new("ERR Invalid TTL value, must be >= 0"))?;
+    let mut commands = commands_of(key, payload, db.effects_bytes_max)?;
+    let expires = (ttl > 0).then(|| (since + ttl).min(i64::MAX.unsigned_abs()));
+    if expires.is_some_and(|expires| expires <= db.now) {
+        commands.clear();
+    } else if let Some(expires) = expires {
+        let expires = expires.to_string().into();
+        commands.push(vec!["pexpireat".into(), key.clone(), expires]);
+    }
+    if db.exists(key)? {
+        db.delete(key)?;
+    }
+    for command in commands {
+        db.settle();
+        // The key has changed already, so a failure must undo that.
+        if let Err(error) = run(db, &command) {
+            let (Error::Reply(text) | Error::Refused(text)) = error else {
+                return Err(error);
+            };
+            return Err(Error::Stopped(text));
+        }
+    }
+    Ok(Reply::OK)
+}
+
+/// The commands that build the value in a payload, unless they change more than `bytes_max`.
+fn commands_of(key: &Bytes, payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<Bytes>>> {
+    let (mut commands, mut bytes, mut omitted) = (Vec::new(), 0, None);
+    let mut rebuild = Rebuild::new(key.clone());
+    let read = rdb::read_payload(payload, &mut |element| {
+        match element {
+            Element::Omitted(Omitted::Producers) => {}
+            Element::Omitted(what) => omitted = Some(what),
+            element @ (Element::Text(_)
+            | Element::Item(_)
+            | Element::Member(_)
+            | Element::Scored(..)
+            | Element::Field(..)
+            | Element::Entry(..)
+            | Element::History(_)
+            | Element::Group(_)) => {
+                // The least that it can count. The exact size is checked when the key is built.
+                bytes += part_bytes(element.bytes());
+                if bytes > bytes_max {
+                    return ControlFlow::Break(());
+                }
+                rebuild.add(element, &mut |command| commands.push(command));
+            }
+        }
+        ControlFlow::Continue(())
+    });
+    rebuild.flush(&mut |command| commands.push(command));
+    match (read, omitted) {
+        (Err(Problem::Checksum), _) => {
+            Err(Error::new("ERR DUMP payload version or checksum are wrong"))
+        }
+        (Err(Problem::Stopped), _) => Err(Error::effects_too_large(bytes_max)),
+        (Ok(()), Some(what)) => Err(Error::refused(format!(
+            "ERR the key cannot be restored: {what}"
+        ))),
+        (Ok(()), None) if !commands.is_empty() => Ok(commands),
+        (Ok(()) | Err(_), _) => Err(BAD_DATA),
+    }
+}
+
+/// Evaluates a command as a part of this one: without permissions or notifications of its own.
+fn run(db: &mut Db<'_>, command: &[Bytes]) -> Result<Reply> {
+    let (name, arguments) = command.split_first().ok_or(Error::SYNTAX)?;
+    (find(name).ok_or(Error::SYNTAX)?.run)(db, Arguments::new(arguments))
+}

@@ -1,0 +1,1 @@
+//! `DUMP` and `RESTORE` need no methods of their own.

@@ -1,0 +1,195 @@
+//! Writes a stream, from replies to `XRANGE` and `XINFO STREAM … FULL`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{BufMut as _, Bytes};
+use sterna_core::evaluation::Reply;
+
+use super::packed::Listpack;
+use super::stream::HAS_FIRST_NAMES;
+use super::write::{array, field, put_length, put_string, string};
+use super::{Consumer, Pending, StreamId, parse};
+
+/// The size of a block, as Redis makes them by default.
+const BLOCK_ENTRIES_FULL: usize = 100;
+const BLOCK_BYTES_FULL: usize = 4096;
+
+/// Writes what follows the number of blocks. Its methods return `None` if a reply has another form than it should.
+#[derive(Debug, Default)]
+pub struct StreamWriter {
+    block: Option<Block>,
+    blocks: u64,
+    length: u64,
+    first: Option<StreamId>,
+    last: StreamId,
+}
+
+#[derive(Debug)]
+struct Block {
+    /// The id and the names of the first entry.
+    base: StreamId,
+    names: Vec<Bytes>,
+    count: usize,
+    entries: Listpack,
+}
+
+impl StreamWriter {
+    /// Takes the next entries. Two regions can give entries the same id, which Redis does not allow: the second gets the next one.
+    pub fn put_entries(&mut self, entries: &[Reply], out: &mut Vec<u8>) -> Option<()> {
+        for entry in entries {
+            let [own, fields] = array(entry)? else {
+                return None;
+            };
+            let fields: Vec<&Bytes> = array(fields)?.iter().map(string).collect::<Option<_>>()?;
+            let next = match self.last {
+                StreamId(time, u64::MAX) => StreamId(time.checked_add(1)?, 0),
+                StreamId(time, number) => StreamId(time, number + 1),
+            };
+            self.last = id(own)?.max(next);
+            self.first.get_or_insert(self.last);
+            self.length += 1;
+            let block = self.block.get_or_insert_with(|| Block {
+                base: self.last,
+                names: fields.iter().step_by(2).copied().cloned().collect(),
+                count: 0,
+                entries: Listpack::default(),
+            });
+            block.add(self.last, &fields);
+            if block.count >= BLOCK_ENTRIES_FULL || block.entries.bytes() >= BLOCK_BYTES_FULL {
+                self.put_block(out);
+            }
+        }
+        Some(())
+    }
+
+    /// Appends the rest, and returns the number of blocks. `info` must have all pending entries.
+    pub fn finish(mut self, info: &Reply, out: &mut Vec<u8>) -> Option<u64> {
+        self.put_block(out);
+        put_length(self.length, out);
+        put_id(id(field(info, "last-generated-id")?)?.max(self.last), out);
+        put_id(self.first.unwrap_or_default(), out);
+        put_id(id(field(info, "max-deleted-entry-id")?)?, out);
+        put_length(number(field(info, "entries-added")?)?.max(self.length), out);
+        let groups = array(field(info, "groups")?)?;
+        put_length(groups.len() as u64, out);
+        for group in groups {
+            put_group(group, out)?;
+        }
+        Some(self.blocks)
+    }
+
+    fn put_block(&mut self, out: &mut Vec<u8>) {
+        let Some(block) = self.block.take() else {
+            return;
+        };
+        let mut head = Listpack::default();
+        let deleted = 0;
+        for count in [block.count, deleted, block.names.len()] {
+            head.count(count);
+        }
+        for name in &block.names {
+            head.string(name);
+        }
+        head.count(0);
+        put_string(&raw_id(block.base), out);
+        put_string(&head.join(&block.entries), out);
+        self.blocks += 1;
+    }
+}
+
+impl Block {
+    fn add(&mut self, id: StreamId, fields: &[&Bytes]) {
+        let has_first_names = fields.iter().step_by(2).copied().eq(&self.names);
+        let entries = &mut self.entries;
+        entries.integer(if has_first_names { HAS_FIRST_NAMES } else { 0 }.into());
+        entries.integer(id.0.wrapping_sub(self.base.0).cast_signed());
+        entries.integer(id.1.wrapping_sub(self.base.1).cast_signed());
+        // The entry ends with the number of its elements.
+        if has_first_names {
+            for value in fields.iter().skip(1).step_by(2) {
+                entries.string(value);
+            }
+            entries.count(3 + fields.len() / 2);
+        } else {
+            entries.count(fields.len() / 2);
+            for name_or_value in fields {
+                entries.string(name_or_value);
+            }
+            entries.count(4 + fields.len());
+        }
+        self.count += 1;
+    }
+}
+
+fn put_group(group: &Reply, out: &mut Vec<u8>) -> Option<()> {
+    put_string(string(field(group, "name")?)?, out);
+    put_id(id(field(group, "last-delivered-id")?)?, out);
+    put_length(
+        number(field(group, "entries-read")?).unwrap_or(u64::MAX),
+        out,
+    );
+    let consumers = array(field(group, "consumers")?)?.iter().map(consumer);
+    let mut consumers: Vec<Consumer> = consumers.collect::<Option<_>>()?;
+    // Redis refuses a file in which an id is pending twice.
+    let mut seen = BTreeSet::new();
+    for consumer in &mut consumers {
+        consumer.pending.retain(|pending| seen.insert(pending.id));
+    }
+    let all = consumers.iter().flat_map(|consumer| &consumer.pending);
+    let all: BTreeMap<StreamId, &Pending> = all.map(|pending| (pending.id, pending)).collect();
+    put_length(all.len() as u64, out);
+    for pending in all.values() {
+        out.put_slice(&raw_id(pending.id));
+        out.put_u64_le(pending.delivered_ms);
+        put_length(pending.deliveries, out);
+    }
+    put_length(consumers.len() as u64, out);
+    for consumer in &consumers {
+        put_string(&consumer.name, out);
+        out.put_u64_le(consumer.seen_ms);
+        put_length(consumer.pending.len() as u64, out);
+        for pending in &consumer.pending {
+            out.put_slice(&raw_id(pending.id));
+        }
+    }
+    Some(())
+}
+
+fn consumer(reply: &Reply) -> Option<Consumer> {
+    let pending = array(field(reply, "pending")?)?.iter().map(|pending| {
+        let [entry, delivered, deliveries] = array(pending)? else {
+            return None;
+        };
+        Some(Pending {
+            id: id(entry)?,
+            delivered_ms: number(delivered)?,
+            deliveries: number(deliveries)?,
+        })
+    });
+    Some(Consumer {
+        name: string(field(reply, "name")?)?.clone(),
+        seen_ms: number(field(reply, "seen-time")?)?,
+        pending: pending.collect::<Option<_>>()?,
+    })
+}
+
+fn number(reply: &Reply) -> Option<u64> {
+    let Reply::Integer(number) = reply else {
+        return None;
+    };
+    (*number).try_into().ok()
+}
+
+fn id(reply: &Reply) -> Option<StreamId> {
+    let mut halves = string(reply)?.splitn(2, |byte| *byte == b'-');
+    Some(StreamId(parse(halves.next()?)?, parse(halves.next()?)?))
+}
+
+fn put_id(id: StreamId, out: &mut Vec<u8>) {
+    put_length(id.0, out);
+    put_length(id.1, out);
+}
+
+fn raw_id(id: StreamId) -> [u8; 16] {
+    (u128::from(id.0) << 64 | u128::from(id.1)).to_be_bytes()
+}
