@@ -53,7 +53,7 @@ pub(super) struct Batch {
     replies: Vec<(usize, Bytes)>,
     bytes: usize,
     pub(super) special: Special,
-    /// If its last step is a transaction: its `INFO` and `SLOWLOG` commands, with their places. The endpoint does them afterwards.
+    /// If its last step is a transaction: the commands that the endpoint does after it, such as `INFO`, with their places.
     pub(super) postponed: Vec<(usize, Vec<Bytes>)>,
     /// The keys that its steps read, and that the client caches.
     pub(super) cached: Vec<Bytes>,

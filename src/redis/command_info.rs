@@ -65,7 +65,8 @@ fn list(options: &[Bytes]) -> Reply {
     let mut names = Vec::new();
     for command in all() {
         let doc = command_docs::find(command.name.as_bytes());
-        let subcommands = doc.into_iter().flat_map(Doc::subcommands);
+        let mut subcommands = doc.into_iter().flat_map(Doc::subcommands).peekable();
+        let is_container = subcommands.peek().is_some();
         for name in [command.name]
             .into_iter()
             .chain(subcommands.map(|it| it.name))
@@ -74,6 +75,8 @@ fn list(options: &[Bytes]) -> Reply {
                 None => true,
                 Some((b"module", _)) => false,
                 Some((b"pattern", pattern)) => glob::matches(pattern, name.as_bytes()),
+                // Only its subcommands do anything.
+                Some((b"aclcat", _)) if is_container && name == command.name => false,
                 Some((b"aclcat", wanted)) => is_in_category(&command, doc, wanted),
                 Some(_) => return error("ERR syntax error"),
             };

@@ -346,11 +346,18 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     /// Does one of [`Batch::postponed`].
     async fn postponed(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
         let arguments = command.get(1..).unwrap_or_default();
-        if command.first().and_then(|name| own::known_name(name)) == Some("slowlog") {
-            return self.server.slow_log.command(arguments, &self.session, api);
+        match command.first().and_then(|name| own::known_name(name)) {
+            Some("pubsub") => self.session.pubsub(arguments, api),
+            Some("slowlog") => self.server.slow_log.command(arguments, &self.session, api),
+            Some("spublish") => {
+                self.has_written = true;
+                self.session.publish(b"spublish", arguments, api)
+            }
+            _ => {
+                let info = self.info(arguments, api).await;
+                info.unwrap_or_else(|why| error(format!("ERR {}", why.message)))
+            }
         }
-        let info = self.info(arguments, api).await;
-        info.unwrap_or_else(|why| error(format!("ERR {}", why.message)))
     }
 
     /// Counts and logs the first steps of a batch, which have got these replies in this time.

@@ -399,6 +399,7 @@ fn latency(arguments: &[Bytes]) -> Reply {
 fn module(arguments: &[Bytes]) -> Reply {
     match arguments {
         [what] if what.eq_ignore_ascii_case(b"list") => Reply::Array(Vec::new()),
+        [what, ..] if what.eq_ignore_ascii_case(b"list") => error(wrong_count("module|list")),
         _ => error("ERR MODULE is not available: there are no modules"),
     }
 }

@@ -25,7 +25,7 @@ use super::tracking::Tracking;
 
 /// The most keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
-/// A transaction may have `INFO` and `SLOWLOG` so often.
+/// A transaction may have so many commands that the endpoint does after it. Their replies may be long.
 const POSTPONED_MAX: usize = 16;
 
 /// See the module.
@@ -179,10 +179,10 @@ impl Session {
             } else if self.is_stranger() && !own.is_open {
                 self.refuse(own::no_auth(), batch);
             } else if self.transaction.is_some() && !own::ENDS_TRANSACTION.contains(&own.name) {
-                if matches!(name, b"info" | b"slowlog") {
-                    self.postpone(command, batch);
-                } else if sterna_evaluator::find(name).is_some() {
+                if sterna_evaluator::find(name).is_some() {
                     self.queue(command, batch);
+                } else if matches!(name, b"info" | b"pubsub" | b"slowlog" | b"spublish") {
+                    self.postpone(command, batch);
                 } else {
                     let text = format!("ERR '{}' is not available in a transaction", own.name);
                     self.refuse(text.into(), batch);
@@ -301,7 +301,7 @@ impl Session {
         };
         if open.postponed.len() == POSTPONED_MAX {
             let text = format!(
-                "ERR a transaction may have INFO and SLOWLOG at most {POSTPONED_MAX} times"
+                "ERR a transaction may have at most {POSTPONED_MAX} of INFO, PUBSUB, SLOWLOG and SPUBLISH"
             );
             return self.refuse(text.into(), batch);
         }

@@ -104,6 +104,7 @@ async fn tools_find_what_they_ask_for() {
     let mut client = connect(&address);
     for (commands, part) in [
         ("MULTI|SET k 1|INFO keyspace|GET k|EXEC", "db0:keys=1,"),
+        ("MULTI|SPUBLISH c m|PUBSUB NUMPAT|EXEC", "*2|:0|:0|"),
         ("MODULE LIST", "*0|"),
         ("CLIENT HELP", "|+UNBLOCK id [TIMEOUT|ERROR]|"),
         ("CONFIG HELP more", "for 'config|help' command"),
