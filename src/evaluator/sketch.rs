@@ -65,10 +65,7 @@ impl Sketch {
 
     /// Adds an element. Returns whether a register has changed.
     pub(crate) fn add(&mut self, element: &[u8]) -> bool {
-        let hash = murmur64a(element);
-        let index = usize::try_from(hash % (1 << INDEX_BITS)).unwrap_or(0);
-        let rest = hash >> INDEX_BITS | 1 << (64 - INDEX_BITS);
-        let rank = u8::try_from(rest.trailing_zeros() + 1).unwrap_or(0);
+        let (index, rank) = register_of(element);
         let lower = self.registers.get_mut(index).filter(|old| **old < rank);
         lower.map(|register| *register = rank).is_some()
     }
@@ -128,23 +125,39 @@ impl Sketch {
     }
 }
 
+/// Whether a string is a dense sketch that these elements would not change. Most additions to a large one end here.
+pub(crate) fn is_dense_with(text: &[u8], elements: &[Bytes]) -> bool {
+    let is_dense = text.len() == DENSE_BYTES && text.starts_with(b"HYLL\0");
+    let has = |element: &Bytes| {
+        let (index, rank) = register_of(element);
+        let start = HEADER_BYTES + index / 4 * 3;
+        let four = text.get(start..start + 3).map(unpack);
+        four.is_some_and(|four| four.get(index % 4) >= Some(&rank))
+    };
+    is_dense && elements.iter().all(has)
+}
+
+/// The index of an element's register, and the least value that it then has.
+fn register_of(element: &[u8]) -> (usize, u8) {
+    let hash = murmur64a(element);
+    let index = usize::try_from(hash % (1 << INDEX_BITS)).unwrap_or(0);
+    let rest = hash >> INDEX_BITS | 1 << (64 - INDEX_BITS);
+    (index, u8::try_from(rest.trailing_zeros() + 1).unwrap_or(0))
+}
+
 fn header(encoding: u8) -> Vec<u8> {
     [MAGIC, &[encoding], &[0; 10], &[STALE]].concat()
 }
 
 fn dense_registers(body: &[u8]) -> Vec<u8> {
-    let mut registers = Vec::with_capacity(REGISTERS);
-    for three in body.chunks_exact(3) {
-        if let [a, b, c] = *three {
-            registers.extend([
-                a & 63,
-                (a >> 6 | b << 2) & 63,
-                (b >> 4 | c << 4) & 63,
-                c >> 2,
-            ]);
-        }
-    }
-    registers
+    let fours: Vec<[u8; 4]> = body.chunks_exact(3).map(unpack).collect();
+    fours.into_flattened()
+}
+
+/// The four registers in three bytes.
+fn unpack(three: &[u8]) -> [u8; 4] {
+    let [a, b, c] = *three else { return [0; 4] };
+    [a, a >> 6 | b << 2, b >> 4 | c << 4, c >> 2].map(|bits| bits & 63)
 }
 
 /// `None` if the runs do not add up to all registers.

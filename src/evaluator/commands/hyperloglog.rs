@@ -8,7 +8,7 @@ use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::Result;
-use crate::sketch::Sketch;
+use crate::sketch::{Sketch, is_dense_with};
 use crate::value::Text;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -20,7 +20,14 @@ pub(super) const COMMANDS: &[Command] = &[
 fn pfadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     db.require(Feature::HyperLogLog, "HyperLogLog")?;
     let key = arguments.next()?;
-    let found = read(db, key)?;
+    let text = db.read::<Text>(key)?.map(Text::get);
+    if text
+        .as_ref()
+        .is_some_and(|text| is_dense_with(text, arguments.rest()))
+    {
+        return Ok(Reply::ZERO);
+    }
+    let found = text.map(|text| Sketch::decode(&text)).transpose()?;
     let mut is_changed = found.is_none();
     let mut sketch = found.unwrap_or_default();
     for element in arguments.rest() {
@@ -46,16 +53,11 @@ fn pfmerge(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 fn union(db: &mut Db<'_>, keys: &[Bytes]) -> Result<Sketch> {
     let mut union = Sketch::default();
     for key in keys {
-        if let Some(sketch) = read(db, key)? {
-            union.merge(&sketch);
+        if let Some(text) = db.read::<Text>(key)? {
+            union.merge(&Sketch::decode(&text.get())?);
         }
     }
     Ok(union)
-}
-
-fn read(db: &mut Db<'_>, key: &Bytes) -> Result<Option<Sketch>> {
-    let text = db.read::<Text>(key)?.map(Text::get);
-    text.map(|text| Sketch::decode(&text)).transpose()
 }
 
 fn write(db: &mut Db<'_>, key: &Bytes, sketch: &Sketch) -> Result<()> {

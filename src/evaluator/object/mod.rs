@@ -46,6 +46,8 @@ pub(crate) struct Object {
     seen_edits: u64,
     /// What it was before the current batch deleted it, unless that is cheap to read again.
     deleted: Option<Box<Self>>,
+    /// The type of the collection that its last update has deleted.
+    deleted_type: Option<KeyType>,
     /// A value that may take long to free.
     discarded: Option<Box<Value>>,
 }
@@ -149,6 +151,10 @@ impl Object {
 
     /// How many waiting programs it could serve.
     pub(crate) fn takeable(&self) -> Option<usize> {
+        if self.deleted_type == Some(KeyType::Stream) {
+            // Its consumers must learn that their groups are gone.
+            return Some(usize::MAX);
+        }
         let count = self.value()?.takeable()?;
         Some(if self.is_partial() { usize::MAX } else { count })
     }
@@ -230,7 +236,9 @@ impl Object {
     /// What has changed since the last call, for a partition of this level. `None` if nothing has: then what is hidden stays, too.
     pub(crate) fn take_update(&mut self, time: KeyTime, level: u16) -> Option<KeyUpdate> {
         let parts = self.take_change();
+        self.deleted_type = None;
         if let Some(deleted) = self.deleted.take() {
+            self.deleted_type = deleted.value.as_ref().map(Value::key_type);
             self.discarded = deleted.value.map(Box::new);
         }
         if self.value().is_none() {

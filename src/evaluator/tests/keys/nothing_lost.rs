@@ -114,6 +114,16 @@ fn regions_choose_different_ids_for_a_group() {
 }
 
 #[test]
+fn the_deletion_of_a_stream_wakes_its_readers() {
+    let Regions { mut a, now, .. } = Regions::new(Sizes::DEFAULT);
+    for command in ["DEL k", "SET k v"] {
+        a.run(now, "XGROUP CREATE k g $ MKSTREAM");
+        let evaluation = a.evaluate(now, vec![program(0, command)], false);
+        assert_eq!(evaluation.ready, [("k".into(), usize::MAX)]);
+    }
+}
+
+#[test]
 fn copies_keep_their_groups() {
     check(&format!(
         "a: XADD k 1 f x; a: XGROUP CREATE k g 0; a: {READ}; a: XADD k 2 f y; a: COPY k m; a: RENAME m n; sync; \
@@ -216,8 +226,12 @@ fn a_dense_sketch_of_two_regions_has_the_bytes_of_one() {
     assert!(expected.starts_with(b"$12304\r\nHYLL\0"));
     assert_eq!(a.finish(now, &get), expected);
     assert_eq!(a.restored(now).finish(now, &get), expected);
+    assert_eq!(a.run(now, "PFADD k 0:0 1:1 2:2 3:3 99:999"), "0");
     // As Redis 7.0 says.
     assert_eq!(a.run(now, "PFCOUNT k"), "100124");
+    // So does Redis: few new elements raise a register.
+    let add = |n: &u32| a.run(now, &format!("PFADD k new{n}")) == "1";
+    assert_eq!((0..200).filter(add).count(), 28);
 }
 
 #[test]
