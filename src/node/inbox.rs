@@ -3,7 +3,6 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use sterna_core::KeyspaceId;
 use tokio::sync::Notify;
 
@@ -13,7 +12,7 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 const KEY_BYTES: usize = 64;
 
 /// What a client must drop from its cache.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Stale {
     /// These keys, in any database.
     Keys(KeyspaceId, Vec<Bytes>),
@@ -36,7 +35,7 @@ struct Waiting {
 
 impl Stale {
     /// The memory that it takes, in bytes.
-    pub fn size(&self) -> usize {
+    fn size(&self) -> usize {
         match self {
             Self::Keys(_, keys) => keys.iter().map(|key| key.len() + KEY_BYTES).sum(),
             Self::All => KEY_BYTES,

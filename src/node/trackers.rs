@@ -273,17 +273,38 @@ impl Table {
         for key in keys {
             self.invalidate_key(keyspace, key, writer);
         }
-        for (prefix, trackers) in &self.prefixes {
-            let matching = keys.iter().filter(|key| key.starts_with(prefix));
-            let matching: Vec<Bytes> = matching.map(|key| Bytes::copy_from_slice(key)).collect();
-            if matching.is_empty() {
-                continue;
+        let mut by_prefix: BTreeMap<&Bytes, Vec<Bytes>> = BTreeMap::new();
+        for key in keys {
+            for prefix in self.prefixes_of(key) {
+                let matching = by_prefix.entry(prefix).or_default();
+                matching.push(Bytes::copy_from_slice(key));
             }
-            let others = trackers.iter().filter(|tracker| Some(**tracker) != writer);
+        }
+        for (prefix, matching) in by_prefix {
+            let trackers = self.prefixes.get(prefix).into_iter().flatten();
+            let others = trackers.filter(|tracker| Some(**tracker) != writer);
             for inbox in others.filter_map(|tracker| self.inboxes.get(tracker)) {
                 inbox.push(Stale::Keys(keyspace, matching.clone()));
             }
         }
+    }
+
+    /// The tracked prefixes of a key, without a look at all others.
+    fn prefixes_of(&self, key: &[u8]) -> Vec<&Bytes> {
+        let (mut found, mut start) = (Vec::new(), Some(key));
+        while let Some(last) = start
+            && let range = (Bound::Unbounded, Bound::Included(last))
+            && let Some((prefix, _)) = self.prefixes.range::<[u8], _>(range).next_back()
+        {
+            let common = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
+            start = if common == prefix.len() {
+                found.push(prefix);
+                common.checked_sub(1).and_then(|length| key.get(..length))
+            } else {
+                key.get(..common)
+            };
+        }
+        found
     }
 
     fn invalidate_key(&mut self, keyspace: KeyspaceId, key: &[u8], writer: Option<u64>) {

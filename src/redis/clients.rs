@@ -203,7 +203,8 @@ struct Numbered {
 impl Clients {
     pub(super) fn new(node: NodeId) -> Self {
         Self(Mutex::new(Numbered {
-            first_id: first_id(node),
+            // Clients may still know ids from before a restart.
+            first_id: first_id(node) + fastrand::u64(..1 << 31),
             total: 0,
             open: BTreeMap::new(),
         }))
@@ -291,7 +292,7 @@ impl Clients {
     }
 }
 
-/// The id of a node's first connection. Its upper bits tell the nodes of a region apart, and it is exact as a floating-point number.
+/// The lowest id of a node's connections. Its upper bits tell the nodes of a region apart, and it is exact as a floating-point number.
 pub(super) fn first_id(node: NodeId) -> u64 {
     u64::from(node.0 % (1 << 20)) << 32 | 1
 }

@@ -15,14 +15,11 @@ use crate::api::{Api, Need, NodeHandle};
 use crate::node::{Inbox, Stale};
 
 use super::connection::{Connection, Gone};
-use super::questions::{Question, ask, node_of};
 use super::session::Session;
 use super::subscribe::{INVALIDATIONS, push};
 
 /// While a command waits, invalidations wait so long. It may have caused them, and then its reply comes first.
 const REPLY_FIRST_FOR: Duration = Duration::from_millis(20);
-/// Another node gets about so many bytes of invalidations at once.
-const FORWARDED_BYTES_FULL: usize = 64 << 10;
 
 impl Session {
     /// Waits until there are invalidations to pass on.
@@ -93,7 +90,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             self.session.keep_readable(&mut own, api);
             match redirect {
                 Some(target) if !own.is_empty() => {
-                    if !Box::pin(self.redirect(target, own, api)).await? {
+                    if !self.server.clients.invalidate(target, own) {
                         self.on_redirect_broken(target, &mut out);
                     }
                 }
@@ -130,29 +127,6 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 () = self.session.invalidated_meanwhile() => self.invalidate_meanwhile(api).await,
             }
         }
-    }
-
-    /// Gives invalidations to another connection. Returns whether that exists. If nobody knows, this one must end, so that its client
-    /// drops its cache.
-    async fn redirect(&mut self, target: u64, all: Vec<Stale>, api: &Api<N>) -> Result<bool, Gone> {
-        let clients = &self.server.clients;
-        let Some(node) = node_of(target, api).filter(|node| *node != api.node.node()) else {
-            return Ok(clients.invalidate(target, all));
-        };
-        let mut all = all.into_iter().peekable();
-        while all.peek().is_some() {
-            let (mut part, mut bytes) = (Vec::new(), 0);
-            while let Some(stale) = all.next_if(|_| bytes < FORWARDED_BYTES_FULL) {
-                bytes += stale.size();
-                part.push(stale);
-            }
-            let question = Question::Invalidate(target, part);
-            let exists: bool = ask(node, &question, clients, api).await.ok_or(Gone)?;
-            if !exists {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     fn on_redirect_broken(&mut self, target: u64, out: &mut BytesMut) {

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use sterna_core::NodeId;
 
 use crate::api::{Api, NodeHandle};
-use crate::node::Stale;
 
 use super::clients::{Clients, Selection, Unblock, first_id, listen_address};
 use super::regions::RegionReport;
@@ -28,8 +27,6 @@ pub(super) enum Question {
     Kill(Selection),
     /// Ends the blocking commands of these connections: their number.
     Unblock(Selection, Unblock),
-    /// Gives invalidations to a connection: whether it exists.
-    Invalidate(u64, Vec<Stale>),
     /// What the leaders on the node know about other regions: a list of [`RegionReport`].
     Regions,
 }
@@ -88,7 +85,6 @@ fn answer<N: NodeHandle>(question: &[u8], clients: &Clients, node: &N) -> Result
             let selected = clients.select(&selection, listen);
             encode(&selected.iter().filter(|it| it.unblock(how)).count())
         }
-        Question::Invalidate(client, stale) => encode(&clients.invalidate(client, stale)),
         Question::Regions => encode(&RegionReport::all(&node.view())),
     }
 }

@@ -86,18 +86,23 @@ impl Session {
         Ok(Reply::count(count.unwrap_or(0)))
     }
 
-    /// Whether a connection exists, and this client may see it.
-    pub(super) async fn sees_client<N: NodeHandle>(
+    /// Checks the connection that is to get this one's invalidations. At another node, it would not notice that this node has failed.
+    pub(super) fn check_redirect<N: NodeHandle>(
         &self,
         id: u64,
         server: &RedisServer<N>,
         api: &Api<N>,
-    ) -> bool {
-        let Some(node) = node_of(id, api) else {
-            return false;
-        };
-        let lines = list(node, &self.visible_one(id), server, api).await;
-        !lines.is_empty()
+    ) -> Result<(), Reply> {
+        if !server.clients.select(&self.visible_one(id), "").is_empty() {
+            return Ok(());
+        }
+        Err(error(
+            if node_of(id, api).is_some_and(|node| node != api.node.node()) {
+                "ERR The client ID you want redirect to is at another node: open both connections to one node, or use HELLO 3 without REDIRECT"
+            } else {
+                "ERR The client ID you want redirect to does not exist"
+            },
+        ))
     }
 
     /// The connections that the client may see and end: all for an administrator, otherwise those of its token.

@@ -10,6 +10,7 @@ use crate::api::{Api, Error, NodeHandle};
 
 use super::connection::Connection;
 use super::login::wrong_client_count;
+use super::reply::{error, error_text};
 use super::settings::{self, NOTIFICATIONS};
 
 /// A kind of such commands.
@@ -102,8 +103,15 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             commands: vec![command.collect()],
         }]);
         let stored = loop {
-            if let Some(reply) = self.call(program.clone(), api, close).await?.pop() {
-                break reply;
+            match self.call(program.clone(), api, close).await {
+                Ok(mut replies) => {
+                    if let Some(reply) = replies.pop() {
+                        break reply;
+                    }
+                }
+                // Monitors read all parameters, also while there is no leader.
+                Err(why) if flags.is_none() => break error(error_text(&why)),
+                Err(why) => return Err(why),
             }
         };
         if flags.is_some() && matches!(stored, Reply::Error(_)) {
@@ -113,7 +121,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         if let Reply::Map(pairs) = &mut reply {
             let name = Reply::Bulk(NOTIFICATIONS.into());
             if matches!(stored, Reply::Error(_)) {
-                // The token may not read it.
+                // The token may not read it, or no leader has answered.
                 pairs.retain(|(other, _)| *other != name);
             } else if let Some((_, value)) = pairs.iter_mut().find(|(other, _)| *other == name) {
                 *value = stored;

@@ -88,6 +88,12 @@ impl SlowLog {
         let commands = steps.iter().flat_map(|step| &step.commands);
         let count = commands.clone().count();
         let each = time / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+        if !self.is_slow(each)
+            && let Some(first) = commands.clone().next()
+        {
+            // Nobody knows which of them was slow, so the first stands for all.
+            return self.on_command((first, time), session, api);
+        }
         for command in commands.skip(count.saturating_sub(ENTRIES_MAX)) {
             self.on_command((command, each), session, api);
         }

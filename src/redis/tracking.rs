@@ -65,19 +65,16 @@ impl Session {
         server: &RedisServer<N>,
         api: &Api<N>,
     ) -> Result<(), Reply> {
-        let (options, mut prefixes) = parse(options)?;
-        if let Some(target) = options.redirect
-            && !self.sees_client(target, server, api).await
-        {
-            return Err(error(
-                "ERR The client ID you want redirect to does not exist",
-            ));
+        let is_on = switch.eq_ignore_ascii_case(b"on");
+        let (options, mut prefixes) = parse(options, is_on)?;
+        if let Some(target) = options.redirect {
+            self.check_redirect(target, server, api)?;
         }
         if switch.eq_ignore_ascii_case(b"off") {
             self.tracking = None;
             return Ok(());
         }
-        if !switch.eq_ignore_ascii_case(b"on") {
+        if !is_on {
             return Err(error("ERR syntax error"));
         }
         if !Feature::Tracking.is_in(api.node.revision().level) {
@@ -237,8 +234,8 @@ fn may_read(script: &[u8]) -> bool {
     })
 }
 
-/// Reads the options and the prefixes.
-fn parse(mut words: &[Bytes]) -> Result<(Options, Vec<&[u8]>), Reply> {
+/// Reads the options and the prefixes. Their combination matters only if tracking is turned on.
+fn parse(mut words: &[Bytes], is_on: bool) -> Result<(Options, Vec<&[u8]>), Reply> {
     let (mut options, mut prefixes, mut modes) = (Options::default(), Vec::new(), Vec::new());
     while let Some((word, rest)) = words.split_first() {
         words = rest;
@@ -267,10 +264,10 @@ fn parse(mut words: &[Bytes]) -> Result<(Options, Vec<&[u8]>), Reply> {
     }
     options.mode = modes.first().copied().unwrap_or_default();
     let is_broadcast = modes.contains(&Mode::Broadcast);
-    if !is_broadcast && !prefixes.is_empty() {
+    if is_on && !is_broadcast && !prefixes.is_empty() {
         return Err(error("ERR PREFIX option requires BCAST mode to be enabled"));
     }
-    if modes.iter().any(|mode| *mode != options.mode) {
+    if is_on && modes.iter().any(|mode| *mode != options.mode) {
         return Err(error(if is_broadcast {
             "ERR OPTIN and OPTOUT are not compatible with BCAST"
         } else {

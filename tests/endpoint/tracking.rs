@@ -168,22 +168,24 @@ async fn options_choose_what_is_invalidated() {
 }
 
 #[tokio::test]
-async fn invalidations_are_redirected_to_any_node_of_the_region() {
+async fn invalidations_are_redirected_within_a_node() {
     let (_cluster, addresses) = start(&[("us", 3)], ["us-1", "us-2", "us-3"]).await;
-    for address in &addresses[..2] {
-        let mut target = connect(address);
-        let id = id(&mut target);
-        send(&mut target, "SUBSCRIBE __redis__:invalidate");
-        read_until(&mut target, ":1|");
-        let mut client = tracker(&addresses[0], &format!("BCAST REDIRECT {id}"));
-        assert_eq!(call(&mut client, "CLIENT GETREDIR"), format!(":{id}|"));
-        call(&mut client, "SET k 1");
-        read_until(&mut target, "*3|$7|message|$20|__redis__:invalidate|");
-        assert_eq!(call(&mut client, &format!("CLIENT KILL ID {id}")), ":1|");
-        target.read_to_end(&mut Vec::new()).unwrap();
-        while !call(&mut client, "SET k 2").contains("tracking-redir-broken") {}
-        assert!(call(&mut client, "CLIENT TRACKINGINFO").contains("broken_redirect"));
-    }
+    let mut target = connect(&addresses[0]);
+    let id = id(&mut target);
+    send(&mut target, "SUBSCRIBE __redis__:invalidate");
+    read_until(&mut target, ":1|");
+    let redirect = format!("CLIENT TRACKING ON REDIRECT {id}");
+    assert!(call(&mut connect(&addresses[1]), &redirect).contains("is at another node"));
+    let mut client = tracker(&addresses[0], &format!("BCAST REDIRECT {id}"));
+    // Prefixes of other clients stand between the empty one and the key.
+    let _other = tracker(&addresses[0], "BCAST PREFIX a PREFIX ka PREFIX kez");
+    assert_eq!(call(&mut client, "CLIENT GETREDIR"), format!(":{id}|"));
+    call(&mut client, "SET key 1");
+    read_until(&mut target, "*3|$7|message|$20|__redis__:invalidate|");
+    assert_eq!(call(&mut client, &format!("CLIENT KILL ID {id}")), ":1|");
+    target.read_to_end(&mut Vec::new()).unwrap();
+    while !call(&mut client, "SET key 2").contains("tracking-redir-broken") {}
+    assert!(call(&mut client, "CLIENT TRACKINGINFO").contains("broken_redirect"));
 }
 
 #[tokio::test]

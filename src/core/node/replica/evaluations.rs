@@ -50,6 +50,8 @@ struct Running {
     evaluation: Option<Evaluation>,
     /// Where its effects are in the log, if it has any.
     position: Option<Position>,
+    /// Whether it may remove a slice of what an earlier batch has left.
+    has_slice: bool,
 }
 
 impl Running {
@@ -81,7 +83,8 @@ impl Running {
             |write: &Write| matches!(&write.op, WriteOp::Update(it) if it.ttl == Ttl::Swept);
         let writes = self.evaluation.iter().flat_map(|it| &it.writes);
         let keys = writes.filter(|it| !is_swept(it)).map(|write| &write.key);
-        Changed::of(keys, hints.next().and_then(|hints| hints.unless))
+        let writer = hints.next().and_then(|hints| hints.unless);
+        Changed::of(keys, writer.filter(|_| !self.has_slice))
     }
 }
 
@@ -297,6 +300,7 @@ impl Evaluations {
             read,
             evaluation: None,
             position: None,
+            has_slice: self.is_removing,
         });
         let output = Output::Evaluate(number, self.partition, Box::new(batch));
         turn.services.outputs.push(output);
