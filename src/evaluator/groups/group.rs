@@ -20,6 +20,8 @@ pub(crate) struct Group {
     /// The start, joined with these cursors.
     progress: Progress,
     seen: BTreeMap<Bytes, u64>,
+    /// The length of the names in `seen`.
+    pub(super) name_bytes: usize,
     pending: BTreeMap<Place, Pending>,
     /// The pending entries of each consumer that has some.
     owned: BTreeMap<Bytes, BTreeSet<Place>>,
@@ -115,7 +117,14 @@ impl Group {
                 self.cursors.insert(region, (stamp, cursor));
                 self.join();
             }
-            Record::Consumer(name, seen) => _ = self.seen.insert(name, seen),
+            Record::Consumer(name, seen) => {
+                self.name_bytes += if self.seen.contains_key(&name) {
+                    0
+                } else {
+                    name.len()
+                };
+                self.seen.insert(name, seen);
+            }
             Record::Pending(place, pending) => {
                 self.remove(&Name::Pending(place));
                 let owned = self.owned.entry(pending.consumer.clone()).or_default();
@@ -135,7 +144,9 @@ impl Group {
                 self.cursors.remove(region);
                 self.join();
             }
-            Name::Consumer(name) => _ = self.seen.remove(name),
+            Name::Consumer(name) => {
+                self.name_bytes -= self.seen.remove(name).map_or(0, |_| name.len());
+            }
             Name::Pending(place) => {
                 if let Some(Pending { consumer, .. }) = self.pending.remove(place)
                     && let Some(owned) = self.owned.get_mut(&consumer)

@@ -124,7 +124,10 @@ impl Groups {
 
     /// Their approximate size in memory, in bytes.
     pub(crate) fn size(&self) -> usize {
-        self.groups.values().map(Group::len).sum::<usize>() * RECORD_BYTES
+        let size = |(name, group): (&Bytes, &Group)| {
+            name.len() + group.name_bytes + group.len() * RECORD_BYTES
+        };
+        self.groups.iter().map(size).sum()
     }
 
     /// The size of what has changed since [`Groups::take_change`], in bytes.

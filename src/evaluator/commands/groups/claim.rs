@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::lag::integer;
-use super::{Absences, consumer_name, existing};
+use super::{Absences, Delivered, consumer_name, existing};
 use crate::arguments::Arguments;
 use crate::commands::streams::{entry, first_id};
 use crate::db::Db;
@@ -39,6 +39,7 @@ struct Claim<'a> {
     /// The replies for the claimed entries, and for the deleted ones.
     claimed: Vec<Reply>,
     deleted: Vec<Reply>,
+    delivered: Delivered,
 }
 
 impl<'a> Claim<'a> {
@@ -55,6 +56,7 @@ impl<'a> Claim<'a> {
             is_just_id: false,
             claimed: Vec::new(),
             deleted: Vec::new(),
+            delivered: Delivered::default(),
         })
     }
 
@@ -68,6 +70,7 @@ impl<'a> Claim<'a> {
             if pending.is_some() && self.absences.is_deleted(stream, group, place) {
                 stream.groups.remove(self.group, &Name::Pending(place));
                 self.deleted.push(id);
+                self.delivered.add(None, self.group, &self.consumer);
             }
             return;
         };
@@ -82,6 +85,8 @@ impl<'a> Claim<'a> {
             time: self.time,
             deliveries: self.deliveries.unwrap_or(counted),
         };
+        let sent = Some(stored).filter(|_| !self.is_just_id);
+        self.delivered.add(sent, self.group, &self.consumer);
         self.claimed.push(if self.is_just_id {
             id
         } else {
@@ -174,14 +179,19 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
         }
     }
     let attempts = most.saturating_mul(ATTEMPTS_FACTOR);
-    let pending = existing(db, key, name)?
-        .1
-        .pending_in(from..=EntryId::MAX, None);
-    let places = pending.map(|(place, _)| place);
+    let (stream, group) = existing(db, key, name)?;
+    // Entries that may not have arrived yet must not use up the attempts.
+    let is_known = |place: &Place| {
+        stream.get(*place).is_some() || claim.absences.is_deleted(stream, group, *place)
+    };
+    let pending = group.pending_in(from..=EntryId::MAX, None);
+    let places = pending.map(|(place, _)| place).filter(is_known);
     let places: Vec<Place> = places.take(attempts.saturating_add(1)).collect();
     let (stream, mut next) = (db.write::<Stream>(key)?, EntryId::ZERO);
     for (attempt, place) in places.into_iter().enumerate() {
-        if attempt == attempts || claim.claimed.len() + claim.deleted.len() == most {
+        let is_full =
+            claim.claimed.len() + claim.deleted.len() == most || !claim.delivered.has_room();
+        if attempt == attempts || is_full {
             next = place.0;
             break;
         }

@@ -79,6 +79,30 @@ fn consumer_name(name: &Bytes) -> Result<Bytes> {
     Ok(Bytes::copy_from_slice(name))
 }
 
+/// What a command has delivered. It stops before it would be refused as too large, because that would happen again and again.
+#[derive(Default)]
+struct Delivered {
+    reply_bytes: usize,
+    pending_bytes: usize,
+}
+
+impl Delivered {
+    const REPLY_BYTES_FULL: usize = 4 << 20;
+    /// The records of pending entries must fit into a step of a strong keyspace.
+    const PENDING_BYTES_FULL: usize = 3 << 19;
+    /// The most that such a record takes beside the names of its group and consumer.
+    const PENDING_BYTES: usize = 150;
+
+    fn has_room(&self) -> bool {
+        self.reply_bytes < Self::REPLY_BYTES_FULL && self.pending_bytes < Self::PENDING_BYTES_FULL
+    }
+
+    fn add(&mut self, entry: Option<&Bytes>, group: &Bytes, consumer: &Bytes) {
+        self.reply_bytes += entry.map_or(0, Bytes::len);
+        self.pending_bytes += Self::PENDING_BYTES + group.len() + consumer.len();
+    }
+}
+
 /// Tells why the stream lacks an entry that is pending: another region may have delivered it before it has arrived here.
 #[derive(Clone, Copy)]
 struct Absences {
@@ -98,9 +122,11 @@ impl Absences {
     fn is_deleted(self, stream: &Stream, group: &Group, (id, origin): Place) -> bool {
         let cursor = group.cursor(self.region);
         let has_later = || stream.ids_after(origin, id).next().is_some();
+        // A region adds an entry before it delivers it.
+        let has_delivered = || group.cursor(origin).is_some_and(|it| it.of(origin) >= id);
         origin == self.region
             || cursor.is_some_and(|own| own.of(origin) >= id)
             || stream.history().deleted == id
-            || self.are_in_order && has_later()
+            || self.are_in_order && (has_later() || has_delivered())
     }
 }

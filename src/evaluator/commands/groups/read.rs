@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::lag::Counts;
-use super::{Absences, consumer_name, existing, find, no_key_or_group};
+use super::{Absences, Delivered, consumer_name, existing, find, no_key_or_group};
 use crate::arguments::Arguments;
 use crate::commands::streams::{by_stream, check_timeout, count, entry, keys_and_ids};
 use crate::db::Db;
@@ -14,13 +14,6 @@ use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
 use crate::groups::{Pending, Progress, Record};
 use crate::stream::Stream;
-
-/// The reply gets no further new entries when it is so long, in bytes. A longer one might be refused again and again.
-const REPLY_BYTES_FULL: usize = 4 << 20;
-/// Nor does it when the records of its pending entries have this size, so that they fit into a step of a strong keyspace.
-const PENDING_BYTES_FULL: usize = 3 << 19;
-/// The most that such a record takes beside the names of its group and consumer, in bytes.
-const PENDING_BYTES: usize = 150;
 
 /// Who reads, and how.
 struct Reader<'a> {
@@ -30,9 +23,7 @@ struct Reader<'a> {
     most: usize,
     /// Otherwise what it reads does not become pending.
     acknowledges: bool,
-    /// See [`REPLY_BYTES_FULL`] and [`PENDING_BYTES_FULL`].
-    reply_bytes: usize,
-    pending_bytes: usize,
+    delivered: Delivered,
 }
 
 pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -68,8 +59,7 @@ pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
         consumer: consumer_name(consumer)?,
         most: if most == 0 { usize::MAX } else { most },
         acknowledges,
-        reply_bytes: 0,
-        pending_bytes: 0,
+        delivered: Delivered::default(),
     };
     let mut found = Vec::new();
     for (key, after) in keys.iter().zip(after) {
@@ -117,7 +107,7 @@ impl Reader<'_> {
             .collect();
         let (mut places, mut replies) = (Vec::new(), Vec::new());
         while replies.len() < self.most
-            && self.has_room()
+            && self.delivered.has_room()
             && let Some((id, origin)) = next.pop_first()
         {
             if !arrivals.is_entry_early((id, origin))?
@@ -128,9 +118,8 @@ impl Reader<'_> {
                 if id > delivered.last {
                     (delivered.last, delivered.read) = (id, counts.with(id, delivered.read));
                 }
-                self.reply_bytes += stored.len() + PENDING_BYTES;
+                self.delivered.add(Some(stored), self.group, &self.consumer);
                 if self.acknowledges {
-                    self.pending_bytes += PENDING_BYTES + self.group.len() + self.consumer.len();
                     places.push((id, origin));
                 }
                 replies.push(entry((id, stored)));
@@ -149,15 +138,18 @@ impl Reader<'_> {
     }
 
     /// Delivers the consumer's pending entries from an id on.
-    fn read_again(&self, db: &mut Db<'_>, key: &Bytes, from: EntryId) -> Result<Vec<Reply>> {
+    fn read_again(&mut self, db: &mut Db<'_>, key: &Bytes, from: EntryId) -> Result<Vec<Reply>> {
         let (absences, now) = (Absences::new(db, key)?, db.now);
         let (stream, group) = existing(db, key, self.group)?;
         let mut records = vec![Record::Consumer(self.consumer.clone(), now)];
         let mut replies = Vec::new();
         for (place, pending) in group.pending_in(from..=EntryId::MAX, Some(&self.consumer)) {
-            if replies.len() == self.most {
+            // An empty reply would say that nothing is pending.
+            if replies.len() == self.most || !replies.is_empty() && !self.delivered.has_room() {
                 break;
             }
+            self.delivered
+                .add(stream.get(place), self.group, &self.consumer);
             if let Some(stored) = stream.get(place) {
                 let again = self.pending(now, pending.deliveries.saturating_add(1));
                 records.push(Record::Pending(place, again));
@@ -167,15 +159,12 @@ impl Reader<'_> {
                 replies.push(Reply::Array(vec![id, Reply::NullArray]));
             }
         }
+        db.needs_room = !group.has_consumer(&self.consumer);
         let groups = &mut db.write::<Stream>(key)?.groups;
         for record in records {
             groups.put(self.group, record);
         }
         Ok(replies)
-    }
-
-    fn has_room(&self) -> bool {
-        self.reply_bytes < REPLY_BYTES_FULL && self.pending_bytes < PENDING_BYTES_FULL
     }
 
     fn pending(&self, time: u64, deliveries: i64) -> Pending {

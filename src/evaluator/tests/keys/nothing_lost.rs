@@ -124,6 +124,14 @@ fn the_deletion_of_a_stream_wakes_its_readers() {
 }
 
 #[test]
+fn trimmed_entries_that_another_region_has_delivered_stop_being_pending() {
+    check(&format!(
+        "a: XGROUP CREATE k g 0 MKSTREAM; sync; b: XADD k 1 f x; b: {READ}; sync; a: XTRIM k MAXLEN 0; \
+         a: XAUTOCLAIM k g d 0 0 → 0-0 1-0; sync; all: XPENDING k g → 0"
+    ));
+}
+
+#[test]
 fn copies_keep_their_groups() {
     check(&format!(
         "a: XADD k 1 f x; a: XGROUP CREATE k g 0; a: {READ}; a: XADD k 2 f y; a: COPY k m; a: RENAME m n; sync; \
@@ -179,6 +187,13 @@ fn a_large_backlog_is_delivered_in_parts_and_destroyed_in_slices() {
     }
     let reads = (0..10).take_while(|_| a.run(now, READ) != "(nil)").count();
     assert_eq!(reads, 3);
+    for again in [
+        "XREADGROUP GROUP g c STREAMS k 0",
+        "XAUTOCLAIM k g c 0 0 COUNT 25000",
+    ] {
+        let count = a.run(now, again).matches(" f v").count();
+        assert!((10_000..11_000).contains(&count), "{again}: {count}");
+    }
     b.merge(&a);
     assert!(b.run(now, "XPENDING k g").starts_with("25000 "));
     assert_eq!(b.run(now, "XGROUP DESTROY k g"), "1");
