@@ -28,8 +28,8 @@ use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use topology::{free_port, topology};
 
-/// `sterna-redis-comparison` compares others.
-const SEEDS: Range<u64> = 0..20;
+/// Enough to favour each section of `commands.txt` once. `sterna-redis-comparison` compares others.
+const SEEDS: Range<u64> = 0..22;
 
 const KEYSPACE: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
 
@@ -162,6 +162,9 @@ async fn the_endpoint_replies_as_redis_does() {
         println!("seed {seed}");
         let found = comparison.run_with_restart(seed, COMMANDS_PER_SEED, &mut restart);
         if let Some(mismatch) = found.unwrap() {
+            panic!("{mismatch}");
+        }
+        if let Some(mismatch) = comparison.run_notified(seed, COMMANDS_PER_SEED).unwrap() {
             panic!("{mismatch}");
         }
     }

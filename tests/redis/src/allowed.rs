@@ -5,9 +5,12 @@ use crate::replies::Reply;
 
 pub(crate) fn is_allowed(command: &Command, ours: &Reply, theirs: &Reply) -> bool {
     let both_begin = |start| ours.starts_with(start) && theirs.starts_with(start);
-    // Redis ends the name in the first error at a zero byte. In the second, each server names its own setting.
+    // Redis ends the names in the first two errors at a zero byte. In the third, each server names its own setting.
     both_begin("ERR unknown subcommand")
+        || (both_begin("NOGROUP") && command.words.iter().any(|word| word.contains(&0)))
         || both_begin("ERR string exceeds maximum allowed size")
+        || without_count(ours) == without_count(theirs)
+        || (has_coordinates(command) && with_17_decimals(ours) == with_17_decimals(theirs))
         || command
             .rule
             .accepts(&without_negative_zero(ours), &without_negative_zero(theirs))
@@ -26,4 +29,42 @@ pub(crate) fn without_negative_zero(reply: &Reply) -> Reply {
         },
         Reply::One { .. } | Reply::Null { .. } => reply.clone(),
     }
+}
+
+fn has_coordinates(command: &Command) -> bool {
+    let asks = |word: &Vec<u8>| {
+        word.eq_ignore_ascii_case(b"GEOPOS") || word.eq_ignore_ascii_case(b"WITHCOORD")
+    };
+    command.words.iter().any(asks)
+}
+
+/// In RESP3, Redis writes a coordinate with 17 decimal places, and we write it like any other double.
+fn with_17_decimals(reply: &Reply) -> Reply {
+    match reply {
+        Reply::One { kind: b',', text } => {
+            let number = String::from_utf8_lossy(text).parse::<f64>();
+            Reply::One {
+                kind: b',',
+                text: number.map_or_else(|_| text.clone(), |number| format!("{number:.17}").into()),
+            }
+        }
+        Reply::Many { kind, items } => Reply::Many {
+            kind: *kind,
+            items: items.iter().map(with_17_decimals).collect(),
+        },
+        Reply::One { .. } | Reply::Null { .. } => reply.clone(),
+    }
+}
+
+/// `PFCOUNT` of Redis keeps its result in the header of the string. Ours writes nothing.
+pub(crate) fn without_count(reply: &Reply) -> Reply {
+    let mut reply = reply.clone();
+    match &mut reply {
+        Reply::One { text, .. } if text.starts_with(b"HYLL") => {
+            text.get_mut(8..16).unwrap_or_default().fill(0);
+        }
+        Reply::Many { items, .. } => *items = items.iter().map(without_count).collect(),
+        Reply::One { .. } | Reply::Null { .. } => {}
+    }
+    reply
 }

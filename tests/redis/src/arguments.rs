@@ -15,9 +15,11 @@ enum Usual {
     Words(&'static [&'static [u8]]),
     /// A number from the first to the last.
     Numbers(i64, i64),
+    /// The same with six decimal places.
+    Decimals(i64, i64),
 }
 
-use Usual::{Numbers, Words};
+use Usual::{Decimals, Numbers, Words};
 
 const EVERY_KEY: &[&[u8]] = &[
     b"s1",
@@ -177,6 +179,99 @@ const KINDS: &[Kind] = &[
         rare: ENTRIES,
     },
     Kind {
+        name: "grouped",
+        usual: Words(&[b"x1", b"x1", b"x1", b"x1", b"x1", b"x1", b"x1", b"x2"]),
+        rare: EVERY_KEY,
+    },
+    Kind {
+        name: "group",
+        usual: Words(&[b"g1", b"g1", b"g1", b"g1", b"g1", b"g2"]),
+        rare: &[b"", b"G1", b"\x00\xff"],
+    },
+    Kind {
+        name: "consumer",
+        usual: Words(&[b"c1", b"c2", b"c3"]),
+        rare: &[b"", b"C1", b"\x00\xff"],
+    },
+    Kind {
+        name: "unread",
+        usual: Words(&[b">"]),
+        rare: ENTRIES,
+    },
+    // In milliseconds. An entry was delivered a moment ago, or was claimed with `long-ago`.
+    Kind {
+        name: "idle",
+        usual: Words(&[b"0", b"0", b"3600000"]),
+        rare: &[b"-1", b"abc", b""],
+    },
+    Kind {
+        name: "long-ago",
+        usual: Numbers(7_200_000, 100_000_000),
+        rare: &[b"0", b"-1", b"abc", b"", b"9999999999999"],
+    },
+    Kind {
+        name: "hyperloglog",
+        usual: Words(&[b"p1", b"p2", b"p3"]),
+        rare: EVERY_KEY,
+    },
+    Kind {
+        name: "visitor",
+        usual: Numbers(0, 200),
+        rare: NOT_NUMBERS,
+    },
+    Kind {
+        name: "places",
+        usual: Words(&[b"geo1", b"geo1", b"geo2"]),
+        rare: EVERY_KEY,
+    },
+    Kind {
+        name: "longitude",
+        usual: Decimals(12, 15),
+        rare: &[
+            b"180", b"-180", b"179.9", b"-179.9", b"0", b"181", b"abc", b"", b"nan", b"inf",
+        ],
+    },
+    Kind {
+        name: "latitude",
+        usual: Decimals(37, 39),
+        rare: &[
+            b"85.05112878",
+            b"-85.05112878",
+            b"84",
+            b"-70",
+            b"0",
+            b"86",
+            b"abc",
+            b"",
+        ],
+    },
+    Kind {
+        name: "distance",
+        usual: Words(&[b"50", b"100", b"150.5", b"300", b"1000", b"200000"]),
+        rare: &[b"0", b"-1", b"abc", b"", b"1e9", b"inf"],
+    },
+    Kind {
+        name: "unit",
+        usual: Words(&[b"km", b"km", b"KM", b"mi", b"m", b"ft"]),
+        rare: &[b"yd", b""],
+    },
+    Kind {
+        name: "payload",
+        usual: Words(PAYLOADS),
+        rare: BAD_PAYLOADS,
+    },
+    Kind {
+        name: "copy-script",
+        usual: Words(&[b"local dump = redis.call('DUMP', KEYS[1]) \
+            return dump and redis.call('RESTORE', KEYS[2], 0, dump, unpack(ARGV))"]),
+        rare: &[b"return type(redis.call('DUMP', KEYS[1]))"],
+    },
+    Kind {
+        name: "names",
+        usual: Words(&[b"geo*", b"x*", b"pf[acm]*", b"?et", b"H*ALL"]),
+        rare: &[b"", b"none"],
+    },
+    Kind {
         name: "sorted",
         usual: Words(&[b"z1", b"z2", b"z3", b"u1"]),
         rare: EVERY_KEY,
@@ -307,6 +402,12 @@ const KINDS: &[Kind] = &[
         usual: Numbers(10_000_000, 100_000_000_000),
         rare: BAD_TIMES,
     },
+    // Not the highest integer: in `RESTORE` of Redis it overflows.
+    Kind {
+        name: "lifetime",
+        usual: Numbers(10_000_000, 100_000_000_000),
+        rare: &[b"-1", b"abc", b"", b"1.5"],
+    },
     Kind {
         name: "date",
         usual: Numbers(4_000_000_000, 5_000_000_000),
@@ -368,6 +469,28 @@ const KINDS: &[Kind] = &[
     },
 ];
 
+/// What `DUMP` of Redis 7.0 returns for three strings, a hash, two sets, a sorted set, a list, and a stream with a group.
+/// That has no consumer, because `RESTORE` does not keep when one was last seen.
+const PAYLOADS: &[&[u8]] = &[
+    b"\0\x05Hello\x0a\0\xbc\xc9\xf7\xe8\x3d\x05\xff\x83",
+    b"\0\xc1\xe8\x03\x0a\0\x89\xd1G\x8e\xba\xc4\xb7d",
+    b"\0\xc3\x09\x3c\x01aa\xe0\x2f\0\x01aa\x0a\0\xa6\x7e\x08\xb2\x17\xd0\x97\x80",
+    b"\x10\x14\x14\0\0\0\x04\0\x82f1\x03\x81a\x02\x82f2\x03\x0a\x01\xff\x0a\0\x5dco\xde\x25\x09\x1b\x8b",
+    b"\x0b\x0e\x02\0\0\0\x03\0\0\0\x01\0\x02\0\x0a\0\x0a\0\x3f4\xb0o\x5f\xdc\xc3\x5d",
+    b"\x02\x02\x01b\x01a\x0a\0u\xd9\x9d\x83\x5e\xf8\x5fe",
+    b"\x11\x14\x14\0\0\0\x04\0\x81a\x02\x01\x01\x81b\x02\x832\x2e5\x04\xff\x0a\0\xd4Ln\xa4\xf6D\xd9\xd7",
+    b"\x12\x01\x02\x0f\x0f\0\0\0\x03\0\x81a\x02\x01\x01\x81b\x02\xff\x0a\0\x90C\xa3L\xeb\x8e\x1b\x1c",
+    b"\x13\x01\x10\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01\x3a\x3a\0\0\0\x16\0\x02\x01\x01\x01\x01\x01\x82f1\x03\0\x01\x02\x01\0\x01\0\x01\x81a\x02\x04\x01\0\x01\x01\x01\0\x01\x01\x01\x82f2\x03\x01\x01\x06\x01\x03\x01\x02\x01\xdf\xff\x02\x81b\x02\x04\x01\xff\x02\x03\0\x01\x01\x03\0\x03\x01\x02g1\x01\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\0\0\x0a\0i\x9cE\x3d\x0f\x7b\x9dq",
+];
+
+/// Empty, cut, with a changed byte, and of a version that does not exist.
+const BAD_PAYLOADS: &[&[u8]] = &[
+    b"",
+    b"\0\x05Hello\x0a\0",
+    b"\0\x05Hallo\x0a\0\xbc\xc9\xf7\xe8\x3d\x05\xff\x83",
+    b"\0\x05Hello\xff\x7f\xbc\xc9\xf7\xe8\x3d\x05\xff\x83",
+];
+
 const SCRIPTS: &[&[u8]] = &[
     b"return redis.call('GET', KEYS[1])",
     b"return {KEYS[1], ARGV[1], #KEYS, #ARGV}",
@@ -421,6 +544,9 @@ pub(crate) fn pick(rng: &mut Rng, kind: usize) -> Vec<u8> {
     match kind.usual {
         Words(words) => one_of(rng, words),
         Numbers(first, last) => rng.i64(first..=last).to_string().into_bytes(),
+        Decimals(first, last) => {
+            format!("{}.{:06}", rng.i64(first..last), rng.u32(..1_000_000)).into_bytes()
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! A connection to a server.
 
+use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -16,6 +17,8 @@ pub(crate) struct Connection {
     taken: usize,
     /// The number of commands without a reply.
     pub(crate) missing: usize,
+    /// Those that came before a reply.
+    invalidations: VecDeque<Reply>,
 }
 
 impl Connection {
@@ -29,6 +32,7 @@ impl Connection {
             received: Vec::new(),
             taken: 0,
             missing: 0,
+            invalidations: VecDeque::new(),
         })
     }
 
@@ -53,11 +57,28 @@ impl Connection {
     /// The next reply.
     pub(crate) fn receive(&mut self) -> io::Result<Reply> {
         loop {
+            let reply = self.read()?;
+            if !reply.is_invalidation() {
+                self.missing -= 1;
+                return Ok(reply);
+            }
+            self.invalidations.push_back(reply);
+        }
+    }
+
+    /// The next message that is no reply to a command.
+    pub(crate) fn message(&mut self) -> io::Result<Reply> {
+        self.invalidations
+            .pop_front()
+            .map_or_else(|| self.read(), Ok)
+    }
+
+    fn read(&mut self) -> io::Result<Reply> {
+        loop {
             let rest = self.received.get(self.taken..).unwrap_or_default();
             match Reply::read(rest).map_err(io::Error::other)? {
                 Some((reply, length)) => {
                     self.taken += length;
-                    self.missing -= 1;
                     return Ok(reply);
                 }
                 None => self.fill()?,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use crate::allowed::without_negative_zero;
+use crate::allowed::{without_count, without_negative_zero};
 use crate::connection::Connection;
 use crate::replies::{Reply, Rule};
 
@@ -65,11 +65,11 @@ impl Key {
             ("list", "LRANGE 0 -1", Rule::Equal),
             ("set", "SMEMBERS", Rule::AnyOrder),
             ("zset", "ZRANGE 0 -1 WITHSCORES", Rule::Equal),
-            ("stream", "XRANGE - +", Rule::Equal),
+            ("stream", "XINFO STREAM FULL COUNT 0", Rule::Times),
         ];
         let read = reads.into_iter().find(|(of, ..)| kind.starts_with(of));
         let (_, command, rule) = read.unwrap_or(("none", "EXISTS", Rule::Equal));
-        let mut value = ask(connection, command, name)?;
+        let mut value = without_count(&ask(connection, command, name)?);
         if kind.starts_with("zset") {
             value = without_negative_zero(&value);
         }
@@ -88,10 +88,34 @@ impl Key {
     }
 }
 
+/// Restores two replies to `DUMP` in a server, and returns their values if these differ.
+pub(crate) fn compare_dumps(
+    address: &str,
+    dumps: [&[u8]; 2],
+) -> io::Result<Option<(String, String)>> {
+    let mut connection = Connection::open(address)?;
+    let [ours, theirs] = dumps.map(|dump| {
+        let words = [b"RESTORE", &b"restored"[..], b"0", dump].map(Vec::from);
+        connection.send([words.as_slice()].into_iter())?;
+        let reply = connection.receive()?;
+        let key = Key::read(&mut connection, b"restored")?;
+        connection.call("DEL restored")?;
+        io::Result::Ok((
+            format!("RESTORE in Redis: {reply}, {} {}", key.kind, key.value),
+            key,
+        ))
+    });
+    let (ours, theirs) = (ours?, theirs?);
+    Ok((!ours.1.is_like(&theirs.1, 0)).then_some((ours.0, theirs.0)))
+}
+
 /// Sends a command, with `first` after its name.
 fn ask(connection: &mut Connection, command: &str, first: &[u8]) -> io::Result<Reply> {
     let mut words: Vec<Vec<u8>> = command.split(' ').map(Vec::from).collect();
-    words.insert(1, first.to_vec());
+    words.insert(
+        1 + usize::from(command.starts_with("XINFO")),
+        first.to_vec(),
+    );
     connection.send([words.as_slice()].into_iter())?;
     let reply = connection.receive()?;
     // A key may get another type between two commands.

@@ -45,6 +45,17 @@ impl Step {
         commands: Vec::new(),
     };
 
+    /// From here on, keyspace notifications are compared, too.
+    pub(crate) const LISTEN: Self = Self {
+        connection: 0,
+        pipeline: usize::MAX - 1,
+        commands: Vec::new(),
+    };
+
+    pub(crate) fn is_listen(&self) -> bool {
+        self.pipeline == Self::LISTEN.pipeline
+    }
+
     pub(crate) fn is_restart(&self) -> bool {
         self.pipeline == Self::RESTART.pipeline
     }
@@ -64,6 +75,8 @@ struct Generator<'a> {
     has_transactions: bool,
     has_protocols: bool,
     usual: Vec<&'a Syntax>,
+    /// The usual ones of one section, or all of them.
+    favoured: Vec<&'a Syntax>,
     rare: Vec<&'a Syntax>,
     nested: Vec<&'a Syntax>,
     /// For scripts.
@@ -157,8 +170,15 @@ impl<'a> Generator<'a> {
                     .any(|part| matches!(part, Part::Command))
         };
         let has = |name: &str| syntaxes.iter().any(|syntax| syntax.name() == [name]);
+        let mut sections: Vec<&str> = usual.iter().map(|syntax| syntax.section).collect();
+        sections.dedup();
+        let turn = usize::try_from(seed / 2).unwrap_or_default();
+        let section = sections.get(turn % sections.len().max(1));
+        let is_favoured =
+            |syntax: &&Syntax| seed.is_multiple_of(2) || section == Some(&syntax.section);
         Self {
             rng: Rng::with_seed(seed),
+            favoured: usual.iter().copied().filter(is_favoured).collect(),
             has_transactions: has("MULTI"),
             has_protocols: has("HELLO"),
             plain: usual
@@ -193,6 +213,7 @@ impl<'a> Generator<'a> {
         let syntaxes = match (is_queueing, self.rng.u16(..3000)) {
             (true, 0..100) | (false, 0..3) => &self.nested,
             (false, 3..30) => &self.rare,
+            (_, 900..) => &self.favoured,
             _ => &self.usual,
         };
         let Some(&syntax) = self.rng.choice(syntaxes) else {

@@ -7,6 +7,7 @@ mod arguments;
 mod connection;
 mod contents;
 mod generator;
+mod notifications;
 mod replies;
 mod server;
 mod session;
@@ -76,6 +77,7 @@ impl Comparison {
             .iter()
             .map(|syntax| syntax.name().join(" "))
             .collect();
+        names.retain(|name| !name.is_empty());
         names.sort();
         names.dedup();
         let mut unknown = Vec::new();
@@ -142,6 +144,13 @@ impl Comparison {
         self.run_steps(seed, steps, &mut || {})
     }
 
+    /// As [`Self::run`], but also compares all keyspace notifications, in their order.
+    pub fn run_notified(&self, seed: u64, commands: usize) -> io::Result<Option<Mismatch>> {
+        let mut steps = generator::steps(seed, commands, &self.syntaxes);
+        steps.insert(0, Step::LISTEN);
+        self.run_steps(seed, steps, &mut || {})
+    }
+
     /// As [`Self::run`], but calls `restart` at a random moment. That must restart the server to test, so that it forgets
     /// what it has only in memory, and wait until it is ready.
     pub fn run_with_restart(
@@ -169,7 +178,9 @@ impl Comparison {
         let commands = steps.iter().flat_map(|step| {
             let commands = step.commands.iter();
             let lines = commands.map(|command| command.line(step.connection));
-            lines.chain(step.is_restart().then(|| "(restart)".to_owned()))
+            let restart = step.is_restart().then_some("(restart)");
+            let listen = step.is_listen().then_some("(notifications)");
+            lines.chain(restart.or(listen).map(str::to_owned))
         });
         Ok(Some(Mismatch {
             seed: Some(seed),

@@ -11,6 +11,7 @@ use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, Servers};
 /// difference, 2 an error.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of the command line")]
 struct Arguments {
     /// The server to test.
     #[arg(long, value_name = "HOST:PORT")]
@@ -37,6 +38,9 @@ struct Arguments {
     /// Only compare commands that wait while others change their keys. The number of commands is that of the seeds.
     #[arg(long)]
     waiting: bool,
+    /// Also compare keyspace notifications.
+    #[arg(long, conflicts_with_all = ["timed", "waiting"])]
+    notifications: bool,
     /// Go on after this many differences.
     #[arg(long, default_value_t = 0, value_name = "COUNT")]
     tolerate: usize,
@@ -73,6 +77,8 @@ fn run(arguments: Arguments) -> io::Result<ExitCode> {
         left -= commands;
         let mismatch = if arguments.waiting {
             comparison.run_waiting(seed)
+        } else if arguments.notifications {
+            comparison.run_notified(seed, commands)
         } else {
             comparison.run(seed, commands)
         };

@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// Each server takes the time from its own clock, when it gets the command.
+const TOLERANCE_MILLIS: i64 = 5_000;
+
 /// A reply. `kind` is the character with which it begins.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Reply {
@@ -23,6 +26,10 @@ pub(crate) enum Rule {
     ScanPairs,
     /// Numbers may differ by so much.
     Near(i64),
+    /// The times of consumers and of pending entries may differ by a few seconds.
+    Times,
+    /// As `Form`. At the end, Redis restores both replies.
+    Dump,
     Form,
     /// As `Form`; then the key is deleted.
     Pop,
@@ -38,7 +45,9 @@ impl Rule {
             "scan" => Self::Scan,
             "scan pairs" => Self::ScanPairs,
             "seconds" => Self::Near(5),
-            "millis" => Self::Near(5_000),
+            "millis" => Self::Near(TOLERANCE_MILLIS),
+            "times" => Self::Times,
+            "dump" => Self::Dump,
             "form" => Self::Form,
             "pop" => Self::Pop,
             "success" => Self::Success,
@@ -64,7 +73,8 @@ impl Rule {
                 (Some(ours), Some(theirs)) => (ours - theirs).abs() <= distance,
                 _ => false,
             },
-            Self::Form | Self::Pop => ours.form() == theirs.form(),
+            Self::Times => ours.is_same_but_for_times(theirs),
+            Self::Dump | Self::Form | Self::Pop => ours.form() == theirs.form(),
             Self::Success => true,
         }
     }
@@ -104,12 +114,55 @@ impl Reply {
         }
     }
 
+    /// A time stands after its name, or before the count of deliveries that ends a pending entry.
+    fn is_same_but_for_times(&self, other: &Self) -> bool {
+        let (
+            Self::Many { kind, items },
+            Self::Many {
+                kind: other_kind,
+                items: others,
+            },
+        ) = (self, other)
+        else {
+            return self == other;
+        };
+        let is_name = |item: &Self| item.starts_with("idle") || item.starts_with("seen-time");
+        let time = match items.as_slice() {
+            [
+                Self::One { kind: b'$', .. },
+                ..,
+                Self::One { kind: b':', .. },
+                Self::One { kind: b':', .. },
+            ] => Some(items.len() - 2),
+            _ => items.iter().position(is_name).map(|name| name + 1),
+        };
+        let is_same =
+            |(index, (one, other)): (usize, (&Self, &Self))| match (one.integer(), other.integer())
+            {
+                (Some(one), Some(other)) if time == Some(index) => {
+                    (one - other).abs() <= TOLERANCE_MILLIS
+                }
+                _ => one.is_same_but_for_times(other),
+            };
+        kind == other_kind
+            && items.len() == others.len()
+            && items.iter().zip(others).enumerate().all(is_same)
+    }
+
+    /// Whether it tells a client to drop keys from its cache.
+    pub(crate) fn is_invalidation(&self) -> bool {
+        matches!(self, Self::Many { kind: b'>', items } if items.first().is_some_and(|item| item.starts_with("invalidate")))
+    }
+
     fn positive(&self) -> Option<i64> {
+        self.integer().filter(|number| *number > 0)
+    }
+
+    fn integer(&self) -> Option<i64> {
         let Self::One { kind: b':', text } = self else {
             return None;
         };
-        let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-        (number > 0).then_some(number)
+        std::str::from_utf8(text).ok()?.parse().ok()
     }
 
     /// The type, and the number and types of items.

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use crate::allowed;
 use crate::connection::Connection;
-use crate::contents::Contents;
+use crate::contents::{Contents, compare_dumps};
 use crate::generator::{CONNECTIONS, Command, Step};
-use crate::replies::Reply;
+use crate::notifications::Listeners;
+use crate::replies::{Reply, Rule};
 
 /// The addresses of both servers. Their data is deleted.
 #[derive(Clone, Debug)]
@@ -46,6 +47,8 @@ pub(crate) struct Pair {
     pub(crate) theirs: Connection,
     /// The commands of a transaction that has begun.
     queued: Vec<Command>,
+    /// Both replies to each `DUMP` outside of a transaction.
+    dumps: Vec<[Vec<u8>; 2]>,
 }
 
 impl Pair {
@@ -54,6 +57,7 @@ impl Pair {
             ours: Connection::open(&servers.ours)?,
             theirs: Connection::open(&servers.theirs)?,
             queued: Vec::new(),
+            dumps: Vec::new(),
         })
     }
 
@@ -108,6 +112,11 @@ impl Pair {
         } else if matches!(name.as_deref(), Some(b"EXEC" | b"DISCARD")) {
             self.queued.clear();
         }
+        if let (Rule::Dump, Reply::One { kind: b'$', text }, Reply::One { text: other, .. }) =
+            (command.rule, &ours, &theirs)
+        {
+            self.dumps.push([text.clone(), other.clone()]);
+        }
         if is_equal {
             return Ok(None);
         }
@@ -120,11 +129,15 @@ fn is_equal(command: &Command, ours: &Reply, theirs: &Reply) -> bool {
     command.rule.accepts(ours, theirs) || allowed::is_allowed(command, ours, theirs)
 }
 
-/// Deletes all data and scripts of both servers.
+/// Deletes all data and scripts of both servers, and turns their notifications off.
 pub(crate) fn flush(servers: &Servers) -> io::Result<()> {
     for address in [&servers.ours, &servers.theirs] {
         let mut connection = Connection::open(address)?;
-        for command in ["FLUSHALL", "SCRIPT FLUSH"] {
+        for command in [
+            "CONFIG SET notify-keyspace-events ",
+            "FLUSHALL",
+            "SCRIPT FLUSH",
+        ] {
             if connection.call(command)?.is_error() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
@@ -194,6 +207,7 @@ fn attempt(
     flush(servers)?;
     let mut pairs = open_pairs(servers)?;
     let mut done = 0;
+    let mut listeners = None;
     let is_read_before = |step: &Step| servers.second_region.is_some() && step.flushes();
     for pipeline in steps.chunk_by(|a, b| a.pipeline == b.pipeline && !is_read_before(b)) {
         if pipeline.iter().any(Step::is_restart) {
@@ -201,6 +215,9 @@ fn attempt(
             // The other server loses its connections and scripts, too.
             Connection::open(&servers.theirs)?.call("SCRIPT FLUSH")?;
             pairs = open_pairs(servers)?;
+        }
+        if pipeline.iter().any(Step::is_listen) {
+            listeners = Some(Listeners::open(servers)?);
         }
         if pipeline.iter().any(is_read_before)
             && let Some(difference) = compare_second_region(servers, done)?
@@ -226,7 +243,21 @@ fn attempt(
             done += 1;
         }
     }
-    compare_second_region(servers, done)
+    if let Some(difference) = compare_second_region(servers, done)? {
+        return Ok(Some(difference));
+    }
+    let mut found = match &mut listeners {
+        Some(listeners) => listeners.difference(servers)?,
+        None => None,
+    };
+    for [ours, theirs] in pairs.values().flat_map(|pair| &pair.dumps) {
+        found = found.or(compare_dumps(&servers.theirs, [ours, theirs])?);
+    }
+    Ok(found.map(|(ours, theirs)| Difference {
+        step: done.saturating_sub(1),
+        ours,
+        theirs,
+    }))
 }
 
 /// Leaves out steps as long as there is still a difference.

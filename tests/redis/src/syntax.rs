@@ -3,6 +3,11 @@
 use crate::arguments;
 use crate::replies::Rule;
 
+/// Commands that have subcommands.
+const CONTAINERS: [&str; 9] = [
+    "CLIENT", "COMMAND", "MEMORY", "MODULE", "OBJECT", "PUBSUB", "SCRIPT", "XGROUP", "XINFO",
+];
+
 /// How to write one command.
 #[derive(Clone, Debug)]
 #[expect(
@@ -12,6 +17,8 @@ use crate::replies::Rule;
 pub(crate) struct Syntax {
     /// Its line in `commands.txt`.
     pub(crate) line: &'static str,
+    /// The heading above that line.
+    pub(crate) section: &'static str,
     pub(crate) parts: Vec<Part>,
     pub(crate) rule: Rule,
     pub(crate) is_often: bool,
@@ -50,20 +57,25 @@ impl Syntax {
             Part::Word(word) => Some(word.as_str()),
             Part::Argument(_) | Part::Command | Part::Group(_) => None,
         });
-        let is_container = matches!(self.parts.first(), Some(Part::Word(word)) if ["SCRIPT", "OBJECT", "MEMORY", "XINFO"].contains(&word.as_str()));
+        let is_container = matches!(self.parts.first(), Some(Part::Word(word)) if CONTAINERS.contains(&word.as_str()));
         words.take(if is_container { 2 } else { 1 }).collect()
     }
 }
 
 /// All commands. An error names the line that cannot be read.
 pub(crate) fn all() -> Result<Vec<Syntax>, String> {
-    let lines = include_str!("commands.txt").lines();
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let read = lines.map(|line| read(line).ok_or_else(|| format!("commands.txt: {line}")));
-    read.collect()
+    let (mut all, mut section) = (Vec::new(), "");
+    for line in include_str!("commands.txt").lines() {
+        if line.starts_with('#') {
+            section = line;
+        } else if !line.is_empty() {
+            all.push(read(line, section).ok_or_else(|| format!("commands.txt: {line}"))?);
+        }
+    }
+    Ok(all)
 }
 
-fn read(line: &'static str) -> Option<Syntax> {
+fn read(line: &'static str, section: &'static str) -> Option<Syntax> {
     let (syntax, notes) = line.split_once(" = ").unwrap_or((line, ""));
     let spaced: String = syntax
         .chars()
@@ -79,6 +91,7 @@ fn read(line: &'static str) -> Option<Syntax> {
     };
     let mut read = Syntax {
         line,
+        section,
         parts,
         rule: Rule::Equal,
         is_often: false,

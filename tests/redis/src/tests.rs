@@ -69,7 +69,7 @@ fn equal_servers_do_not_differ() {
     let comparison = compare(&one.address, &other.address);
     assert!(comparison.unknown.is_empty(), "{:?}", comparison.unknown);
     for seed in 0..25 {
-        if let Some(mismatch) = comparison.run(seed, COMMANDS_PER_SEED).unwrap() {
+        if let Some(mismatch) = comparison.run_notified(seed, COMMANDS_PER_SEED).unwrap() {
             panic!("{mismatch}");
         }
     }
@@ -91,6 +91,17 @@ fn a_wrong_reply_is_found_and_the_way_to_it_is_short() {
     assert!(mismatch.theirs.starts_with("-WRONGTYPE"), "{mismatch}");
     // One command creates the key, another may rename it, and the last expects another type.
     assert!(mismatch.commands.len() <= 3, "{mismatch}");
+}
+
+#[test]
+fn a_wrong_notification_is_found() {
+    let Some((server, other)) = start() else {
+        return;
+    };
+    let proxy = change_replies(&server.address, "__:hset", "__:hdel");
+    let found = compare(&proxy, &other.address).run_notified(0, COMMANDS_PER_SEED);
+    let mismatch = found.unwrap().expect("a difference");
+    assert!(mismatch.theirs.contains("__:hset"), "{mismatch}");
 }
 
 #[test]
@@ -117,6 +128,10 @@ fn contents_differ_by_keys_types_values_and_expiry() {
         "ZADD z 2 a",
         "XADD x 1-1 f v",
         "XADD x 2-1 f v",
+        "XGROUP CREATE x g 0",
+        "XREADGROUP GROUP g c STREAMS x >",
+        "XCLAIM x g c 0 1-1 TIME 1000 JUSTID",
+        "XCLAIM x g c 0 1-1 TIME 1000 RETRYCOUNT 2",
     ] {
         for (connection, differs) in connections.iter_mut().zip([true, false]) {
             connection.call(command).unwrap();

@@ -32,11 +32,27 @@ pub(crate) fn run(servers: &Servers, lines: &[&str]) -> io::Result<Option<Differ
         let (Some(pair), Some(sent)) = (pairs.get_mut(index), sent.get_mut(index)) else {
             return Err(wrong());
         };
+        if what == "!" {
+            let theirs = pair.theirs.message()?.to_string();
+            let ours = pair.ours.message();
+            let ours = ours.map_or_else(
+                |error| format!("no message: {error}"),
+                |ours| ours.to_string(),
+            );
+            if ours != theirs {
+                return Ok(Some(Difference { step, ours, theirs }));
+            }
+            continue;
+        }
         if what != "<" {
             let words = words.split_whitespace();
             let command = Command {
                 words: words.map(|word| word.as_bytes().to_vec()).collect(),
-                rule: Rule::AnyOrder,
+                rule: if what == "=" {
+                    Rule::Success
+                } else {
+                    Rule::AnyOrder
+                },
             };
             pair.send(&[&command])?;
             *sent = Some(command);
