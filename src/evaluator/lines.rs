@@ -14,6 +14,11 @@ use crate::parts::{PartView, entry_id_text, entry_origin, position_text};
 /// The deletion of a member or field with a long name has its alias.
 pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
     let mut stored = key.part.clone();
+    let (database, key) = client_key(&key.key);
+    // The setting of notifications is no key of clients.
+    if database >= DATABASES {
+        return None;
+    }
     if let Some(name) = long_names::name_of(&mut stored).filter(|it| long_names::is_alias(it))
         && let Shown::Object {
             written: Some(value),
@@ -46,7 +51,6 @@ pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
         } => put(written, Some(added), expires)?,
         Shown::Nothing | Shown::Values(_) | Shown::Counter(_) => Change::Delete(part),
     };
-    let (database, key) = client_key(&key.key);
     Some(Line {
         key,
         database,
@@ -184,4 +188,16 @@ fn command(name: &'static str, key: &Bytes, arguments: &[&Bytes]) -> Vec<Bytes> 
 
 fn text(value: &impl ToString) -> Bytes {
     value.to_string().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::databases::NOTIFY_SETTING;
+
+    #[test]
+    fn the_setting_of_notifications_is_not_in_the_feed() {
+        let line = |key| line_of(&RecordKey::new(key, Part::Value), Shown::Nothing);
+        assert!(line("key".into()).is_some() && line(NOTIFY_SETTING).is_none());
+    }
 }

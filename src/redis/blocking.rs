@@ -106,6 +106,24 @@ pub(super) fn replace(program: &mut Program, last_ids: &[(usize, Bytes)], replie
     }
 }
 
+/// The replies to a program that has waited. If the stream or group of an `XREADGROUP` has gone meanwhile, Redis says so.
+pub(super) fn after_wait(program: &Program, mut replies: Vec<Reply>) -> Vec<Reply> {
+    let name = program
+        .steps
+        .last()
+        .and_then(|step| step.commands.first()?.first());
+    if name.is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"))
+        && let Some(Reply::Error(text)) = replies.last_mut()
+    {
+        if text.starts_with(b"NOGROUP") {
+            *text = "NOGROUP the consumer group this client was blocked on no longer exists".into();
+        } else if text.starts_with(b"WRONGTYPE") {
+            *text = "UNBLOCKED the stream key no longer exists".into();
+        }
+    }
+    replies
+}
+
 fn id_of(entry: &Reply) -> Option<Bytes> {
     let Reply::Array(entry) = entry else {
         return None;

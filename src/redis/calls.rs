@@ -94,7 +94,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         if !last_ids.is_empty() {
             blocking::replace(&mut program, &last_ids, &replies);
         }
-        let mut is_there = !self.input.has_left;
+        let (mut is_there, mut has_waited) = (!self.input.has_left, false);
         let hints = self.cache_hints(&program, api);
         let blocked = Blocked::new(&self.server.blocked, &self.session.record);
         while is_there && blocked.ended().is_none() {
@@ -122,7 +122,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 }
             };
             match waited {
-                Ok(none) if none.is_empty() => {}
+                Ok(none) if none.is_empty() => has_waited = true,
+                Ok(reply) if has_waited => return Ok(blocking::after_wait(&program, reply)),
                 Ok(reply) => return Ok(reply),
                 Err(why) if is_passing(&why) => is_there &= self.pause(api).await,
                 Err(why) => return Err(why),

@@ -179,10 +179,11 @@ impl Session {
             } else if self.is_stranger() && !own.is_open {
                 self.refuse(own::no_auth(), batch);
             } else if self.transaction.is_some() && !own::ENDS_TRANSACTION.contains(&own.name) {
-                if sterna_evaluator::find(name).is_some() {
-                    self.queue(command, batch);
-                } else if matches!(name, b"info" | b"pubsub" | b"slowlog" | b"spublish") {
+                // Leaders of earlier releases do not know `SPUBLISH`.
+                if matches!(name, b"info" | b"pubsub" | b"slowlog" | b"spublish") {
                     self.postpone(command, batch);
+                } else if sterna_evaluator::find(name).is_some() {
+                    self.queue(command, batch);
                 } else {
                     let text = format!("ERR '{}' is not available in a transaction", own.name);
                     self.refuse(text.into(), batch);

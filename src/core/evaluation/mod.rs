@@ -214,6 +214,8 @@ pub struct Evaluation {
     pub ready: Vec<(Bytes, usize)>,
     /// Messages for the subscribers of channels.
     pub published: Vec<(Bytes, Bytes)>,
+    /// The same for the channels of `SPUBLISH`.
+    pub shard_published: Vec<(Bytes, Bytes)>,
     /// Whether a large key is being loaded. Each batch loads a slice of it.
     pub is_loading: bool,
     /// Whether parts of a key are left to be removed. A batch removes a slice of them if the last slice is applied. Nothing may be merged

@@ -31,7 +31,7 @@ const SAMPLES: &str = "append k:a V|bitcount k:a|bitfield k:a set u8 0 1|bitfiel
     hstrlen k:h f|hvals k:h|incr k:a|incrby k:a 1|incrbyfloat k:a 1|keys *|lcs k:a k:b|lindex k:l 0|linsert k:l before 1 V|llen k:l|\
     lmove k:l k:m left left|lmpop 2 k:l k:m left|lpop k:l|lpos k:l 1|lpush k:l 1 V|lpushx k:l 1 V|lrange k:l 0 1|lrem k:l 0 1|\
     lset k:l 0 V|ltrim k:l 0 0|memory usage k:a|mget k:a k:b|move k:a 1|mset k:a V k:b V|msetnx k:n V k:o V|object encoding k:a|\
-    persist k:a|pexpire k:a 9|pexpireat k:a 9|pexpiretime k:a|ping|place k:x entry 2-1 f V|psetex k:a 9 V|pttl k:a|publish c m|randomkey|\
+    persist k:a|pexpire k:a 9|pexpireat k:a 9|pexpiretime k:a|ping|place k:x entry 2-1 f V|psetex k:a 9 V|pttl k:a|publish c m|spublish c m|randomkey|\
     rename k:a k:n|renamenx k:a k:n|rpop k:l|rpoplpush k:l k:m|rpush k:l 1 V|rpushx k:l 1 V|sadd k:s n V|scan 0|scard k:s|\
     script exists a|sdiff k:t k:s|sdiffstore k:n k:t k:s|select 1|set k:a V ex 9|setbit k:a 0 1|setex k:a 9 V|setnx k:n V|\
     setrange k:a 0 V|sinter k:s k:t|sintercard 2 k:s k:t limit 1|sinterstore k:n k:s k:t|sismember k:s m|smembers k:s|\
@@ -266,7 +266,7 @@ fn each_token_allows_the_same_alone_in_a_transaction_and_in_a_script() {
         let (_, effects) = evaluate(batch(&Access::default(), vec![alone(command.clone())]));
         let is_write = effects != unchanged || find(&command[0]).unwrap().is_write();
         let is_flush = flushes.contains(&command);
-        let is_foreign = command == ["publish", "c", "m"];
+        let is_foreign = is_in("publish spublish") && command[1] == "c";
         for (access, is_allowed) in [
             (&reader, !is_write && !is_flush),
             (
@@ -345,6 +345,17 @@ fn a_full_disk_refuses_a_transaction_or_script_as_a_whole() {
         assert!(reply.starts_with('-') && reply.contains("OOM"), "{reply}");
         assert_eq!(effects, Evaluation::default());
     }
+}
+
+#[test]
+fn a_script_publishes_on_a_shard_channel() {
+    let script = pipeline("eval redis.call('spublish','c','m') 0");
+    let (_, effects) = evaluate(batch(&Access::default(), script));
+    let message = (Bytes::from("c"), Bytes::from("m"));
+    assert_eq!(
+        (effects.published, effects.shard_published),
+        (Vec::new(), vec![message])
+    );
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! What commands read and change: the databases of a partition, while a batch is evaluated.
 
 mod all_keys;
-mod dump;
 mod groups;
 mod limits;
 mod notifications;
@@ -60,6 +59,7 @@ pub(crate) struct Db<'a> {
     /// How often a command may have changed or published something.
     changes: usize,
     published: Vec<(Bytes, Bytes)>,
+    shard_published: Vec<(Bytes, Bytes)>,
     published_bytes: usize,
     notifications: Notifications,
     database: u8,
@@ -101,6 +101,7 @@ impl<'a> Db<'a> {
             changes: 0,
             published_bytes: 0,
             published: Vec::new(),
+            shard_published: Vec::new(),
             notifications: Notifications::default(),
             database: 0,
             access: Access::default(),
@@ -393,6 +394,13 @@ impl<'a> Db<'a> {
         self.published.push((channel, message));
     }
 
+    /// The same for a channel of `SPUBLISH`.
+    pub(crate) fn publish_to_shard(&mut self, channel: Bytes, message: Bytes) {
+        self.published_bytes += channel.len() + message.len();
+        self.changes += 1;
+        self.shard_published.push((channel, message));
+    }
+
     /// There is nothing to take from these keys: waits, or replies with `instead` where no command may wait.
     pub(crate) fn wait(&self, keys: &[Bytes], instead: Reply) -> Result<Reply> {
         match self.waiting {
@@ -446,6 +454,7 @@ impl<'a> Db<'a> {
             writes,
             ready,
             published: self.published,
+            shard_published: self.shard_published,
             is_loading: self.cache.is_loading(),
             is_removing: self.cache.is_removing(),
             removed: self.cache.take_removed(),

@@ -5,6 +5,7 @@
 //! remembers them. If they are lost, so are those of all later batches. See [`crate::evaluation`].
 
 use std::collections::VecDeque;
+use std::iter::repeat;
 
 use sterna_consensus::{LogIndex, PendingRead, Position, Raft, ReadState, Term};
 
@@ -473,10 +474,12 @@ impl Evaluations {
             let outcome = Outcome::Evaluated(done.outcome);
             done.program.reply(outcome, &mut turn.services.outputs);
         }
-        for (channel, message) in evaluation.published {
+        let plain = evaluation.published.into_iter().zip(repeat(false));
+        let sharded = evaluation.shard_published.into_iter().zip(repeat(true));
+        for ((channel, message), is_sharded) in plain.chain(sharded) {
             let publication = Publication {
                 keyspace: self.partition.keyspace,
-                is_sharded: false,
+                is_sharded,
                 channel,
                 message,
             };

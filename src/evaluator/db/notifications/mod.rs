@@ -77,6 +77,10 @@ impl Db<'_> {
         notifier.merged.append(&mut notifier.changed);
         if self.notifies() {
             self.notify_merged()?;
+        }
+        // For `del`, too: the sweep of another region is no deletion.
+        if self.notifies() && (self.notifies_of(Class::Expired) || self.notifies_of(Class::Generic))
+        {
             self.notify_expired(applied)?;
         }
         Ok(())

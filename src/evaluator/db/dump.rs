@@ -1,1 +1,0 @@
-//! `DUMP` and `RESTORE` need no methods of their own.
