@@ -64,7 +64,7 @@ impl Credentials {
     }
 
     /// The settings of TLS.
-    pub(super) fn tls(&self) -> Result<ClientConfig, Error> {
+    pub(crate) fn tls(&self) -> Result<ClientConfig, Error> {
         let failed = |error: rustls::Error| Error::Credentials(error.to_string());
         let mut roots = RootCertStore::empty();
         match &self.ca {

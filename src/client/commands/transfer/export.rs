@@ -23,6 +23,7 @@ use super::backoff::{Backoff, interrupted};
 use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use super::feed::{Feed, START};
 use super::format::{Fields, Format};
+use super::redis::{self, EndpointArgs, Target};
 
 /// Values that are read at once.
 const PAGE_ROWS: usize = 500;
@@ -45,6 +46,9 @@ const SHOWN_MAX: usize = 20;
 ///
 /// After an interruption, continue with --resume. The progress is in FILE.sterna-export. If values had to be left out,
 /// they are counted and the exit code is 1.
+///
+/// A FILE that ends with .rdb gets all of a keyspace for Redis clients: the token's, or the first one. Redis 7.0 or later and Valkey
+/// start from it. Changes during the export may be missing.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
@@ -52,7 +56,8 @@ Examples:
   sterna export plain.ndjson
   sterna export - --keyspace users --records | jq .name
   sterna export cities.csv --keyspace cities --records
-  sterna export plain.ndjson --resume")]
+  sterna export plain.ndjson --resume
+  sterna export dump.rdb")]
 #[expect(
     clippy::struct_excessive_bools,
     reason = "each is a switch of the command line"
@@ -86,6 +91,8 @@ pub struct ExportArgs {
     /// Give up if the cluster does not respond for this long
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     patience: Duration,
+    #[command(flatten)]
+    redis_endpoint: EndpointArgs,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
@@ -125,12 +132,37 @@ struct Progress {
 }
 
 impl ExportArgs {
+    async fn run_redis(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        if self.records || self.resume {
+            return Err(CommandError::usage(
+                "an RDB file is written as a whole: leave out --records and --resume",
+            ));
+        }
+        let start = Instant::now();
+        let options = (&self.redis_endpoint, self.patience);
+        let target = Target::find(&self.node.client()?, &self.keyspace, options).await?;
+        let keys = redis::export(&target, &self.file).await?;
+        let (name, seconds) = (&target.keyspace.name, start.elapsed().as_secs_f64());
+        if self.json {
+            writeln!(out, "{}", json!({"keys": keys, "seconds": seconds}))?;
+        } else {
+            writeln!(
+                out,
+                "{keys} keys of the keyspace `{name}` exported, {seconds:.1} s"
+            )?;
+        }
+        Ok(Exit::Success)
+    }
+
     /// `notes` gets what was left out.
     pub(crate) async fn run(
         &self,
         out: &mut dyn Write,
         notes: &mut dyn Write,
     ) -> Result<Exit, CommandError> {
+        if self.format.is_none() && self.file.extension().is_some_and(|it| it == "rdb") {
+            return Box::pin(self.run_redis(out)).await;
+        }
         let start = Instant::now();
         let has_checkpoint = is_regular_file(&self.file);
         let is_output = self.file == Path::new("-");

@@ -45,7 +45,7 @@ impl Format {
         };
         format.or(by_name).ok_or_else(|| {
             CommandError::usage(format!(
-                "the name {} does not show the format: give --format ndjson, csv or tsv",
+                "the name {} does not show the format: give --format ndjson, csv or tsv. A snapshot of Redis needs a name that ends with .rdb",
                 path.display()
             ))
         })

@@ -27,6 +27,7 @@ use super::backoff::interrupted;
 use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use super::feed::{check_feed_level, find_keyspace, nearest, request_timeout};
 use super::json::IF_PLAIN;
+use super::redis::{self, EndpointArgs, MoveArgs, Target};
 use super::sender::{RecordError, Row, Sender};
 use super::source::{Layout, Record, Source};
 
@@ -35,7 +36,7 @@ const BATCH_MAX: i64 = 1000;
 /// Errors that are printed if all are listed in a file.
 const PRINTED_MAX: u64 = 20;
 
-/// Write the records of a file to a keyspace.
+/// Write the records of a file, or the data of Redis, to a keyspace.
 ///
 /// Reads NDJSON, JSON arrays, CSV (RFC 4180) or TSV (tabs, no quotes). One column is the key. The value is another column,
 /// or the whole record as JSON. If several records have the same key, the last one wins.
@@ -48,6 +49,10 @@ const PRINTED_MAX: u64 = 20;
 ///
 /// After an interruption, continue with --resume. The progress is in FILE.sterna-import. Records that cannot be imported
 /// are listed in FILE.errors.ndjson, or on the error stream if the input is a pipe, and the exit code is 1.
+///
+/// An RDB file of Redis or Valkey goes into a keyspace for Redis clients: the token's, or the first one. All of it is checked before
+/// anything is written. With redis://[[USER]:PASSWORD@]HOST[:PORT], or rediss:// for TLS, it copies a running server as its replica,
+/// and follows its writes until you press Ctrl-C. The password may also be in REDISCLI_AUTH.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
@@ -59,11 +64,13 @@ Examples:
   mongoexport -c users | sterna import - --format ndjson --key '_id.$oid'
   consul kv export | sterna import - --format ndjson --key key --value value
   sterna import plain.ndjson --key key --value value      what `sterna export` wrote
-  sterna import all.ndjson                                what `sterna export --all` wrote")]
+  sterna import all.ndjson                                what `sterna export --all` wrote
+  sterna import dump.rdb --check                          does a snapshot of Redis fit?
+  sterna import redis://10.0.0.5:6379                     a running Redis, and its further writes")]
 pub struct ImportArgs {
     #[command(flatten)]
     target: KeyspaceArgs,
-    /// The file; `-` is standard input
+    /// The file, or the URL of a Redis server; `-` is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -83,6 +90,10 @@ pub struct ImportArgs {
     /// Give up if the cluster accepts nothing for this long
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     patience: Duration,
+    #[command(flatten)]
+    from_redis: MoveArgs,
+    #[command(flatten)]
+    redis_endpoint: EndpointArgs,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
@@ -132,6 +143,14 @@ impl ImportArgs {
         out: &mut dyn Write,
         notes: &mut dyn Write,
     ) -> Result<Exit, CommandError> {
+        if self.layout.format.is_none() && redis::is_redis(&self.file) {
+            return Box::pin(self.run_redis(out, notes)).await;
+        }
+        if self.from_redis != MoveArgs::default() {
+            return Err(CommandError::usage(
+                "--check, --partial, --flush and --source-ca are for an RDB file or a redis:// URL",
+            ));
+        }
         let bar = match std::fs::metadata(&self.file) {
             Ok(file) if file.is_file() => ProgressBar::new(file.len()),
             Ok(_) | Err(_) => ProgressBar::no_length(),
@@ -195,6 +214,25 @@ impl ImportArgs {
             writeln!(notes, "note: {note}")?;
         }
         self.report(out, &tracker, written_before, start.elapsed())
+    }
+
+    async fn run_redis(
+        &self,
+        out: &mut dyn Write,
+        notes: &mut dyn Write,
+    ) -> Result<Exit, CommandError> {
+        if !self.layout.key.is_empty() || self.resume {
+            return Err(CommandError::usage(
+                "data of Redis needs no --key, and has no --resume: an import that has stopped is repeated",
+            ));
+        }
+        let options = (&self.redis_endpoint, self.patience);
+        let import = redis::Import {
+            args: &self.from_redis,
+            target: Target::find(&self.target.client()?, &self.target.keyspace, options).await?,
+            is_json: self.json,
+        };
+        import.run(&self.file, out, notes).await
     }
 
     /// Loads the progress of an import to resume, and creates the files beside the input.

@@ -1,4 +1,5 @@
-//! Commands that copy whole keyspaces to files and back, and print their changes. All use constant memory.
+//! Commands that copy whole keyspaces to files and back, and print their changes. Their memory does not grow with the data, except for the times of
+//! expiry in a live move from Redis.
 
 mod backoff;
 mod backup;
@@ -11,6 +12,7 @@ mod hints;
 mod import;
 mod json;
 mod quote_check;
+mod redis;
 mod sender;
 mod source;
 mod table;

@@ -1,0 +1,159 @@
+//! Reads all of a snapshot before anything is written, and finds what does not fit into a keyspace.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::ops::ControlFlow;
+
+use sterna_core::Limits;
+use sterna_core::evaluation::EFFECTS_BYTES_MAX;
+use sterna_wire::rdb::{self, Element, Event, Key, Omitted, ReadError, quoted};
+
+use super::{DATABASES, Target};
+
+/// A key cannot grow beyond so many bytes in the memory of the leader (`docs/redis.md`).
+const KEY_MEMORY_MAX: usize = 512 << 20;
+/// The most fields of an entry: a command has a limited number of arguments.
+const ENTRY_FIELDS_MAX: usize = 262_144 - 3;
+/// What a write takes besides its key and element, at most.
+const WRITE_OVERHEAD_BYTES: usize = 256;
+
+/// What a snapshot has.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub(super) keys: u64,
+    /// The keys that do not fit, by their numbers in the snapshot.
+    pub(super) unfit: BTreeSet<u64>,
+    /// How many keys and other things cannot be imported as they are.
+    pub(super) losses: u64,
+    /// See [`Event::Selected`].
+    pub(super) selected: u64,
+}
+
+/// Calls `report` with a line for each thing that would be left out.
+pub(super) fn check(
+    snapshot: &mut dyn Read,
+    target: &Target,
+    report: &mut dyn FnMut(String) -> ControlFlow<()>,
+) -> Result<Survey, ReadError> {
+    let mut survey = Survey::default();
+    let mut noted = BTreeSet::new();
+    let mut current = KeyCheck::default();
+    rdb::read_file(snapshot, &mut |event| {
+        match event {
+            Event::Key(key) => current = KeyCheck::new(key, target),
+            // Applications work without these. Redis 8 writes data of its modules even if they were never used.
+            Event::Element(Element::Omitted(what @ Omitted::Producers))
+            | Event::Omitted(what @ Omitted::ModuleData(_)) => {
+                if noted.insert(what.to_string()) {
+                    report(format!("note: {what}"))?;
+                }
+            }
+            Event::Element(element) => current.add(&element, target),
+            Event::KeyEnd => {
+                if current.refusal.is_some() {
+                    survey.unfit.insert(survey.keys);
+                }
+                survey.keys += 1;
+                if let Some(line) = current.finding() {
+                    survey.losses += 1;
+                    report(line)?;
+                }
+            }
+            Event::Omitted(what) => {
+                survey.losses += 1;
+                report(what.to_string())?;
+            }
+            Event::Selected(database) => survey.selected = database,
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(survey)
+}
+
+#[derive(Default)]
+struct KeyCheck {
+    key: Key,
+    memory: usize,
+    /// Why it cannot be imported.
+    refusal: Option<String>,
+    has_field_expiry: bool,
+}
+
+impl KeyCheck {
+    fn new(key: Key, target: &Target) -> Self {
+        let (bytes, most) = (key.name.len(), target.limits.key_bytes_max);
+        let refusal = if key.database >= DATABASES {
+            Some("Sterna has only the databases 0 to 15".to_owned())
+        } else if bytes > most {
+            Some(format!(
+                "its name has {bytes} bytes, and key_bytes_max is {most}"
+            ))
+        } else if !key.name.starts_with(target.prefix.as_bytes()) {
+            Some("the token is only for keys with another prefix".to_owned())
+        } else {
+            None
+        };
+        Self {
+            key,
+            refusal,
+            ..Self::default()
+        }
+    }
+
+    fn add(&mut self, element: &Element, target: &Target) {
+        if self.refusal.is_none() {
+            self.refusal = self.refusal_of(element, target);
+        }
+    }
+
+    fn refusal_of(&mut self, element: &Element, target: &Target) -> Option<String> {
+        let bytes = element.bytes();
+        // Its longest value, and what it takes in memory besides its bytes.
+        let (longest, overhead) = match element {
+            Element::Text(_) | Element::Item(_) => (bytes, 112),
+            Element::Member(_) => (bytes, 48),
+            Element::Scored(..) => (bytes, 192),
+            Element::Field(name, value) => (name.len().max(value.len()), 96),
+            Element::Entry(_, fields) if fields.len() > ENTRY_FIELDS_MAX => {
+                return Some(format!("an entry has {} fields", fields.len() / 2));
+            }
+            Element::Entry(_, fields) => (bytes - fields.len(), 112),
+            Element::History(_) | Element::Group(_) => return None,
+            Element::Omitted(Omitted::FieldExpiry) => {
+                self.has_field_expiry = true;
+                return None;
+            }
+            Element::Omitted(what) => return Some(what.to_string()),
+        };
+        self.memory += bytes + overhead;
+        let most = target.limits.value_bytes_max;
+        let write_max = if target.keyspace.strong {
+            Limits::STRONG_WRITE_BYTES_MAX
+        } else {
+            EFFECTS_BYTES_MAX
+        };
+        if longest > most {
+            Some(format!(
+                "it has a value of {longest} bytes, and value_bytes_max is {most}"
+            ))
+        } else if bytes + self.key.name.len() + WRITE_OVERHEAD_BYTES > write_max {
+            Some(format!(
+                "it has an element of {bytes} bytes, and a write to this keyspace must stay below {} MiB",
+                write_max >> 20
+            ))
+        } else {
+            let reason = "it would take more than 512 MiB of memory: divide it among several keys";
+            (self.memory > KEY_MEMORY_MAX).then(|| reason.to_owned())
+        }
+    }
+
+    fn finding(&self) -> Option<String> {
+        let finding = match &self.refusal {
+            Some(reason) => format!("does not fit: {reason}"),
+            None if self.has_field_expiry => format!("changes: {}", Omitted::FieldExpiry),
+            None => return None,
+        };
+        let (name, database) = (quoted(&self.key.name), self.key.database);
+        Some(format!("key {name} in database {database} {finding}"))
+    }
+}

@@ -1,0 +1,133 @@
+//! A connection to Redis, or to the Redis endpoint of a node.
+
+use std::io::{self, Write as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use sterna_core::evaluation::Reply;
+use sterna_wire::resp;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+/// A node answers within a minute, and Redis pings its replicas every 10 seconds.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(90);
+/// The longest reply, or command of the source.
+pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 20;
+const READ_BYTES: usize = 256 << 10;
+
+/// After an error it is of no further use.
+pub(super) struct Connection {
+    stream: Either<TcpStream, Box<TlsStream<TcpStream>>>,
+    /// What has arrived, and was not taken yet.
+    pub(super) received: Bytes,
+}
+
+impl Connection {
+    /// Connects to `host:port`.
+    pub(super) async fn open(address: &str, tls: Option<&Arc<ClientConfig>>) -> io::Result<Self> {
+        let open = async {
+            let plain = TcpStream::connect(address).await?;
+            plain.set_nodelay(true)?;
+            let Some(tls) = tls else {
+                return io::Result::Ok(Either::Left(plain));
+            };
+            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+            let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+            let connector = TlsConnector::from(Arc::clone(tls));
+            let secure = connector.connect(name.map_err(io::Error::other)?, plain);
+            Ok(Either::Right(Box::new(secure.await?)))
+        };
+        Ok(Self {
+            stream: timeout(CONNECT_TIME_MAX, Box::pin(open)).await??,
+            received: Bytes::new(),
+        })
+    }
+
+    pub(super) async fn call(&mut self, command: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
+        self.send_command(command).await?;
+        self.reply().await
+    }
+
+    pub(super) async fn send_command(&mut self, command: &[impl AsRef<[u8]>]) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        encode(command, &mut bytes);
+        self.send(&bytes).await
+    }
+
+    pub(super) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let send = async {
+            self.stream.write_all(bytes).await?;
+            self.stream.flush().await
+        };
+        timeout(SILENCE_MAX, send).await?
+    }
+
+    pub(super) async fn reply(&mut self) -> io::Result<Reply> {
+        loop {
+            if let Some(reply) = resp::decode(&mut self.received) {
+                return Ok(reply);
+            }
+            self.receive().await?;
+        }
+    }
+
+    /// The next line that is not empty. Redis sends empty ones while it prepares a snapshot.
+    pub(super) async fn line(&mut self) -> io::Result<String> {
+        loop {
+            let Some(end) = self.received.iter().position(|byte| *byte == b'\n') else {
+                self.receive().await?;
+                continue;
+            };
+            let line = self.received.split_to(end);
+            self.received.advance(1);
+            if !line.trim_ascii().is_empty() {
+                return Ok(String::from_utf8_lossy(line.trim_ascii()).into_owned());
+            }
+        }
+    }
+
+    /// Waits for more bytes. If it is cancelled, it loses only those that were in `received` before.
+    pub(super) async fn receive(&mut self) -> io::Result<()> {
+        if self.received.len() > MESSAGE_BYTES_MAX {
+            return Err(io::Error::other("it does not speak the protocol of Redis"));
+        }
+        let mut buffer = BytesMut::from(std::mem::take(&mut self.received));
+        buffer.reserve(READ_BYTES);
+        let count = timeout(SILENCE_MAX, self.stream.read_buf(&mut buffer)).await??;
+        self.received = buffer.freeze();
+        if count == 0 {
+            return Err(io::Error::other("it has closed the connection"));
+        }
+        Ok(())
+    }
+}
+
+/// Appends a command in RESP.
+pub(super) fn encode(command: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
+    // Writing to memory does not fail.
+    _ = write!(out, "*{}\r\n", command.len());
+    for word in command {
+        _ = write!(out, "${}\r\n", word.as_ref().len());
+        out.put_slice(word.as_ref());
+        out.put_slice(b"\r\n");
+    }
+}
+
+/// The text of an error. In the reply to `EXEC`, it is that of the first command that has failed.
+pub(super) fn error_of(reply: &Reply) -> Option<String> {
+    if let Reply::Array(replies) = reply {
+        return replies.iter().find_map(error_of);
+    }
+    let Reply::Error(text) = reply else {
+        return None;
+    };
+    Some(String::from_utf8_lossy(text).into_owned())
+}

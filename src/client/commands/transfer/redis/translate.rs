@@ -1,0 +1,201 @@
+//! Turns a command that the source has sent to its replicas into commands for Sterna.
+//!
+//! Most stay as they are. The source sends only what has had an effect, so conditions are dropped.
+
+use bytes::Bytes;
+use sterna_wire::rdb::{Omitted, quoted};
+
+use super::deadlines::Deadlines;
+use super::{DATABASES, parse, text};
+
+/// The commands for Sterna, and what they leave out.
+#[derive(Default)]
+pub(super) struct Translation {
+    pub(super) commands: Vec<Vec<Bytes>>,
+    pub(super) loss: Option<String>,
+}
+
+/// Translates one command.
+pub(super) struct Translator<'a> {
+    pub(super) deadlines: &'a mut Deadlines,
+    pub(super) database: u64,
+    pub(super) now_ms: u64,
+}
+
+impl Translator<'_> {
+    /// `name` is in capitals.
+    pub(super) fn translate(&mut self, name: &[u8], arguments: &[Bytes]) -> Translation {
+        let database = self.database;
+        let lost = |what: String| Translation {
+            commands: Vec::new(),
+            loss: Some(what),
+        };
+        let of_key =
+            |key: &Bytes, what: &str| format!("key {} in database {database} {what}", quoted(key));
+        let field_expiry = |key| of_key(key, &format!("changes: {}", Omitted::FieldExpiry));
+        let commands = match (name, arguments) {
+            (b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"HPERSIST", _) => {
+                Vec::new()
+            }
+            (b"FUNCTION", _) => {
+                return lost(
+                    "the source has changed its functions, and Sterna has none".to_owned(),
+                );
+            }
+            (_, [key, ..]) if database >= DATABASES && name != b"FLUSHALL" => {
+                return lost(of_key(
+                    key,
+                    "does not fit: Sterna has only the databases 0 to 15",
+                ));
+            }
+            (b"FLUSHDB", _) if database >= DATABASES => Vec::new(),
+            (b"HPEXPIREAT", [key, ..]) => return lost(field_expiry(key)),
+            (b"HSETEX", [key, rest @ ..]) => {
+                let options = rest.iter().take_while(|it| !is(it, "FIELDS"));
+                let fields = rest.iter().skip(options.clone().count() + 2);
+                let hset = ["HSET".into(), key.clone()].into_iter();
+                let expires = self.expiry(rest.get(..options.count()).unwrap_or_default());
+                return Translation {
+                    commands: vec![hset.chain(fields.cloned()).collect()],
+                    loss: expires.map(|_| field_expiry(key)),
+                };
+            }
+            (b"MSETEX", [count, rest @ ..]) => {
+                let words = parse(count).map_or(0, |count: usize| count.saturating_mul(2));
+                let (pairs, options) = rest.split_at(words.min(rest.len()));
+                let pairs = pairs.as_chunks().0.iter();
+                Vec::from_iter(pairs.map(|[key, value]| self.set(key, value, options)))
+            }
+            (b"XADD" | b"XTRIM", [key, rest @ ..]) => {
+                let start = vec![Bytes::copy_from_slice(name), key.clone()];
+                Vec::from_iter(stream_command(start, rest))
+            }
+            _ => vec![self.rewritten(name, arguments).unwrap_or_else(|| {
+                self.track(name, arguments);
+                [&[Bytes::copy_from_slice(name)], arguments].concat()
+            })],
+        };
+        Translation {
+            commands,
+            loss: None,
+        }
+    }
+
+    /// `None` if the command stays as it is.
+    fn rewritten(&mut self, name: &[u8], arguments: &[Bytes]) -> Option<Vec<Bytes>> {
+        Some(match (name, arguments) {
+            (b"SET", [key, value, options @ ..]) => self.set(key, value, options),
+            (b"SETEX", [key, time, value]) => self.set(key, value, &["EX".into(), time.clone()]),
+            (b"PSETEX", [key, time, value]) => self.set(key, value, &["PX".into(), time.clone()]),
+            (b"EXPIRE", [key, time, ..]) => self.expire(key, "EX", time)?,
+            (b"PEXPIRE", [key, time, ..]) => self.expire(key, "PX", time)?,
+            (b"EXPIREAT", [key, time, ..]) => self.expire(key, "EXAT", time)?,
+            (b"PEXPIREAT", [key, time, ..]) => self.expire(key, "PXAT", time)?,
+            (b"RESTORE" | b"RESTORE-ASKING", [key, time, payload, options @ ..]) => {
+                let is_absolute = options.iter().any(|it| is(it, "ABSTTL"));
+                let unit = if is_absolute { "PXAT" } else { "PX" };
+                let at = self.expiry(&[unit.into(), time.clone()]);
+                let at = at.filter(|_| time != "0");
+                let at = at.map_or_else(|| text(0), |at| self.deadline(key, at));
+                let start = ["RESTORE".into(), key.clone(), at, payload.clone()];
+                [&start[..], &["REPLACE".into(), "ABSTTL".into()]].concat()
+            }
+            _ => return None,
+        })
+    }
+
+    /// Follows a deadline that a command removes, or gives to another key.
+    fn track(&mut self, name: &[u8], arguments: &[Bytes]) {
+        let (database, deadlines) = (self.database, &mut *self.deadlines);
+        let place = |key: &Bytes| (database, key.clone());
+        match (name, arguments) {
+            (b"DEL" | b"UNLINK" | b"PERSIST", keys) => {
+                for key in keys {
+                    deadlines.forget(&place(key));
+                }
+            }
+            (b"RENAME" | b"RENAMENX", [from, to]) if from != to => {
+                deadlines.copy(&place(from), (database, to));
+                deadlines.forget(&place(from));
+            }
+            (b"MOVE", [key, to]) => {
+                deadlines.copy(&place(key), (parse(to).unwrap_or(database), key));
+                deadlines.forget(&place(key));
+            }
+            (b"COPY", [from, to, options @ ..]) => {
+                let other = options.iter().rev().find_map(|it| parse(it));
+                deadlines.copy(&place(from), (other.unwrap_or(database), to));
+            }
+            (b"FLUSHDB", _) => deadlines.clear(Some(database)),
+            (b"FLUSHALL", _) => deadlines.clear(None),
+            _ => {}
+        }
+    }
+
+    fn set(&mut self, key: &Bytes, value: &Bytes, options: &[Bytes]) -> Vec<Bytes> {
+        let mut command = vec!["SET".into(), key.clone(), value.clone()];
+        if let Some(at) = self.expiry(options) {
+            command.extend(["PXAT".into(), self.deadline(key, at)]);
+        } else if options.iter().any(|it| is(it, "KEEPTTL")) {
+            command.push("KEEPTTL".into());
+        } else {
+            self.deadlines.forget(&(self.database, key.clone()));
+        }
+        command
+    }
+
+    fn expire(&mut self, key: &Bytes, unit: &'static str, time: &Bytes) -> Option<Vec<Bytes>> {
+        let at = self.expiry(&[unit.into(), time.clone()])?;
+        Some(vec![
+            "PEXPIREAT".into(),
+            key.clone(),
+            self.deadline(key, at),
+        ])
+    }
+
+    /// The deadline in options such as those of `SET`. Redis 6 sends times from now on.
+    fn expiry(&self, options: &[Bytes]) -> Option<u64> {
+        options.windows(2).find_map(|pair| {
+            let (unit_ms, since) = match pair.first()?.to_ascii_uppercase().as_slice() {
+                b"EX" => (1000, self.now_ms),
+                b"PX" => (1, self.now_ms),
+                b"EXAT" => (1000, 0),
+                b"PXAT" => (1, 0),
+                _ => return None,
+            };
+            let time: i64 = parse(pair.last()?)?;
+            Some(since.saturating_add_signed(time.saturating_mul(unit_ms)))
+        })
+    }
+
+    fn deadline(&mut self, key: &Bytes, at: u64) -> Bytes {
+        text(self.deadlines.set((self.database, key), at, self.now_ms))
+    }
+}
+
+/// Appends the rest of an `XADD` or `XTRIM`. The source has made its bound exact, but leaves in options that then have no meaning.
+/// `None` for an entry without an id: the source has found it to be a duplicate, and has not added it.
+fn stream_command(mut command: Vec<Bytes>, mut rest: &[Bytes]) -> Option<Vec<Bytes>> {
+    while let Some(word) = rest.first() {
+        let (count, is_kept) = match word.to_ascii_uppercase().as_slice() {
+            b"MAXLEN" | b"MINID" if rest.get(1).is_some_and(|it| it == "=" || it == "~") => {
+                (3, true)
+            }
+            b"MAXLEN" | b"MINID" => (2, true),
+            b"KEEPREF" | b"NOMKSTREAM" => (1, false),
+            b"LIMIT" | b"IDMPAUTO" => (2, false),
+            b"IDMP" => (3, false),
+            _ => break,
+        };
+        let option = rest.split_off(..count.min(rest.len())).unwrap_or_default();
+        if is_kept {
+            command.extend_from_slice(option);
+        }
+    }
+    command.extend_from_slice(rest);
+    rest.first().is_none_or(|id| id != "*").then_some(command)
+}
+
+fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
+}
