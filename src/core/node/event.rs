@@ -6,12 +6,12 @@ use sterna_consensus::{Persist, WriteId};
 
 use crate::evaluation::{Batch, BatchOutcome};
 use crate::node::applier::{Applied, SnapshotItem, StoreOp, SyncId};
+use crate::node::changed_keys::Invalidation;
 use crate::node::clock::ClockDifferences;
 use crate::node::layout::Layout;
 use crate::node::message::Message;
 use crate::node::pubsub::Publication;
 use crate::node::query::{Query, QueryAnswer};
-use crate::node::tracking::Invalidation;
 use crate::request::{Outcome, Request};
 use crate::{KeyspaceId, NodeId, PartitionId, Time, Wall};
 

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use sterna_consensus::LogStart;
 
 use crate::node::applier::SnapshotItem;
+use crate::node::changed_keys::TrackingMessage;
 use crate::node::layout::DiskId;
 use crate::node::pubsub::{Publication, Topic};
-use crate::node::tracking::TrackingMessage;
 use crate::replicate::RegionMessage;
 use crate::request::{Outcome, Request};
 use crate::{NodeId, PartitionId, RegionId, Timestamp, Wall};

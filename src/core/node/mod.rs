@@ -4,6 +4,7 @@
 //! arrive together share a log entry, a round of messages and a sync. The server and the simulators run the same code.
 
 mod applier;
+mod changed_keys;
 mod clock;
 mod context;
 mod event;
@@ -40,6 +41,7 @@ pub use applier::{
     Applied, Applier, SnapshotCursor, SnapshotItem, StoreOp, StoredPartition, SyncId, encode,
     snapshot_part,
 };
+pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use clock::ClockDifferences;
 pub use context::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX};
 pub use event::{DiskSpace, Input, Output, Present, Report, RequestId};
@@ -48,7 +50,6 @@ pub use message::{Answer, ConsensusMessages, Inquiry, InquiryBody, LevelReport, 
 pub use pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
-pub use tracking::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use view::{RegionView, View};
 
 use context::{Context, Neighbour};

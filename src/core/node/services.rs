@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use sterna_consensus::Term;
 
 use crate::hlc::Hlc;
+use crate::node::changed_keys::Changed;
 use crate::node::context::Context;
 use crate::node::event::{Output, Present, Report};
 use crate::node::layout::Layout;
@@ -12,7 +13,7 @@ use crate::node::merges::Merges;
 use crate::node::message::Message;
 use crate::node::pending::Pending;
 use crate::node::settled::SettledReport;
-use crate::node::tracking::{Changed, Surroundings, Tracking};
+use crate::node::tracking::{Surroundings, Tracking};
 use crate::node::view::View;
 use crate::{Duration, NodeId, PartitionId, Time, Timestamp};
 

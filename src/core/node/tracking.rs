@@ -6,11 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use sterna_consensus::Term;
 
-use crate::evaluation::ClientId;
+use crate::node::changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 use crate::node::event::Output;
 use crate::node::layout::Layout;
 use crate::node::message::Message;
@@ -24,46 +22,6 @@ const SUBSCRIBED_FOR: Duration = Duration::from_secs(5);
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(200);
 /// After so long without a message, a subscriber no longer trusts what its clients have cached.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The most bytes of keys in a message. A larger change invalidates everything.
-const KEYS_BYTES_MAX: usize = 1 << 20;
-
-/// A message about changed keys. It shares its lane with responses, so it arrives before the response to its write.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum TrackingMessage {
-    /// The sender's clients cache keys of this keyspace.
-    Subscribe(KeyspaceId),
-    /// From the leader of a partition to a subscriber.
-    Changed(PartitionId, MessageNumber, Changed),
-}
-
-/// The place of a message among those of one leader for one subscriber.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MessageNumber {
-    term: Term,
-    /// When the subscription began, in microseconds of the leader. One that had ended has missed changes.
-    subscription: u64,
-    count: u64,
-}
-
-/// What has changed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Changed {
-    /// These stored keys. The client is named if it alone has changed them, and does not want to hear of that.
-    Keys(Vec<Bytes>, Option<ClientId>),
-    /// Perhaps all keys.
-    All,
-}
-
-/// What a node must tell its clients that cache keys.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Invalidation {
-    /// Something has changed.
-    Changed(Changed),
-    /// Changes may have been missed, and more will be. Nothing may be cached.
-    Suspended,
-    /// Changes may have been missed, but no later ones will be.
-    Resumed,
-}
 
 /// A node that has subscribed here.
 #[derive(Debug)]
@@ -97,22 +55,6 @@ pub(super) struct Tracking {
     renewed_at: Time,
     received: BTreeMap<PartitionId, Received>,
     subscribers: BTreeMap<KeyspaceId, BTreeMap<NodeId, Subscriber>>,
-}
-
-impl Changed {
-    /// A change of these keys, which may repeat.
-    pub(super) fn of<'a>(keys: impl Iterator<Item = &'a Bytes>, by: Option<ClientId>) -> Self {
-        let mut seen = BTreeSet::new();
-        let keys: Vec<&Bytes> = keys.filter(|key| seen.insert(*key)).collect();
-        if keys.iter().map(|key| key.len() + 1).sum::<usize>() > KEYS_BYTES_MAX {
-            return Self::All;
-        }
-        Self::Keys(keys.into_iter().cloned().collect(), by)
-    }
-
-    fn is_empty(&self) -> bool {
-        matches!(self, Self::Keys(keys, _) if keys.is_empty())
-    }
 }
 
 impl Tracking {

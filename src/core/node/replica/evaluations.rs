@@ -13,12 +13,12 @@ use crate::evaluation::{
     Batch, BatchOutcome, COMMAND_MICROS_MAX, Evaluated, Evaluation, ProgramOutcome,
 };
 use crate::node::applier::encode;
+use crate::node::changed_keys::Changed;
 use crate::node::event::{DiskSpace, Output};
 use crate::node::pace::Pace;
 use crate::node::pending::Pending;
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
-use crate::node::tracking::Changed;
 use crate::replicate::{Local, Replicator};
 use crate::request::{Outcome, Unavailable, Write, WriteOp};
 use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};

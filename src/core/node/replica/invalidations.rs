@@ -2,8 +2,8 @@
 //! [`crate::node::tracking`].
 
 use crate::Wall;
+use crate::node::changed_keys::Changed;
 use crate::node::services::Turn;
-use crate::node::tracking::Changed;
 use crate::state::{Deadline, KeyTime, Reply};
 
 use super::Replica;
