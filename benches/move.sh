@@ -5,12 +5,14 @@
 #   benches/move.sh STERNA KEYS [SERVER…]     SERVER is a program of Redis 7 or later, or of Valkey [default: redis-server]
 #
 # PORT_OFFSET moves the ports of `sterna dev`, and REDIS_PORT is the first of two for the servers. With LIVE=1, the keys come from
-# the running server instead of its file.
+# the running server instead of its file. TOPOLOGY is a file like regions/local.toml, perhaps with fewer nodes.
 set -euo pipefail
 sterna=$(realpath "${1:?usage: benches/move.sh STERNA KEYS [SERVER…]}")
 keys=${2:?give the number of keys}
 shift 2
 offset=${PORT_OFFSET:-0}
+topology=()
+if [ -n "${TOPOLOGY:-}" ]; then topology=(--topology "$(realpath "$TOPOLOGY")"); fi
 source=${REDIS_PORT:-6399}
 back=$((source + 1))
 export STERNA_ENDPOINT=http://127.0.0.1:$((7101 + offset))
@@ -124,7 +126,7 @@ for server in "${@:-redis-server}"; do
     redis-cli -e -p "$source" save >/dev/null
     echo "$keys keys, $(du -k "$dir/run/$source.rdb" | cut -f1) KiB"
 
-    (cd "$dir/run" && exec "$sterna" dev --plain --data data --port-offset "$offset" >sterna.log 2>&1) &
+    (cd "$dir/run" && exec "$sterna" dev "${topology[@]}" --plain --data data --port-offset "$offset" >sterna.log 2>&1) &
     cluster=$!
     await "$sterna" import "$dir/run/$source.rdb" --check
     if [ -n "${LIVE:-}" ]; then import_live; else measure import import "$dir/run/$source.rdb"; fi

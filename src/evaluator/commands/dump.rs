@@ -122,7 +122,7 @@ fn restore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 /// The commands that build the value in a payload, unless they change more than `bytes_max`.
 fn commands_of(key: &Bytes, payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<Bytes>>> {
     let (mut commands, mut bytes, mut omitted) = (Vec::new(), 0, None);
-    let mut rebuild = Rebuild::new(key.clone());
+    let (mut rebuild, mut words) = (Rebuild::new(key.clone()), 0);
     let read = rdb::read_payload(payload, &mut |element| {
         match element {
             Element::Omitted(Omitted::Producers) => {}
@@ -137,7 +137,11 @@ fn commands_of(key: &Bytes, payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<
             | Element::Group(_)) => {
                 // The least that it can count. The exact size is checked when the key is built.
                 bytes += part_bytes(element.bytes());
-                if bytes > bytes_max {
+                if let Element::Entry(_, fields) = &element {
+                    words += fields.len();
+                }
+                // An empty field counts as one byte, but takes 32 in memory.
+                if bytes > bytes_max || words > bytes_max / 4 {
                     return ControlFlow::Break(());
                 }
                 rebuild.add(element, &mut |command| commands.push(command));

@@ -52,6 +52,14 @@ pub enum Element {
     Omitted(Omitted),
 }
 
+impl Group {
+    /// The length of its name or that of a consumer, whichever is the greatest.
+    pub fn longest_name(&self) -> usize {
+        let consumers = self.consumers.iter().map(|it| it.name.len());
+        consumers.fold(self.name.len(), usize::max)
+    }
+}
+
 impl Element {
     /// The length of its names and values, with 32 bytes for each consumer and pending entry.
     pub fn bytes(&self) -> usize {

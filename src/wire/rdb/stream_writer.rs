@@ -22,6 +22,27 @@ pub struct StreamWriter {
     length: u64,
     first: Option<StreamId>,
     last: StreamId,
+    moved: Moved,
+}
+
+/// The entries that have got other ids: the old and the new one of each, in order.
+#[derive(Debug, Default)]
+struct Moved(Vec<(StreamId, StreamId)>);
+
+impl Moved {
+    /// The ids of all entries that had this one. Nobody knows which of them is pending.
+    fn ids(&self, old: StreamId) -> impl Iterator<Item = StreamId> {
+        let is_taken = self.0.binary_search_by_key(&old, |(_, new)| *new).is_ok();
+        let from = self.0.iter().skip(self.0.partition_point(|it| it.0 < old));
+        let moved = from.take_while(move |it| it.0 == old).map(|it| it.1);
+        (!is_taken).then_some(old).into_iter().chain(moved)
+    }
+
+    /// The greatest id of the entries that had one up to this.
+    fn last(&self, old: StreamId) -> StreamId {
+        let moved = self.0.iter().take_while(|it| it.0 <= old);
+        moved.map(|it| it.1).fold(old, Ord::max)
+    }
 }
 
 #[derive(Debug)]
@@ -45,7 +66,11 @@ impl StreamWriter {
                 StreamId(time, u64::MAX) => StreamId(time.checked_add(1)?, 0),
                 StreamId(time, number) => StreamId(time, number + 1),
             };
-            self.last = id(own)?.max(next);
+            let own = id(own)?;
+            self.last = own.max(next);
+            if self.last != own {
+                self.moved.0.push((own, self.last));
+            }
             self.first.get_or_insert(self.last);
             self.length += 1;
             let block = self.block.get_or_insert_with(|| Block {
@@ -73,7 +98,7 @@ impl StreamWriter {
         let groups = array(field(info, "groups")?)?;
         put_length(groups.len() as u64, out);
         for group in groups {
-            put_group(group, out)?;
+            put_group(group, &self.moved, out)?;
         }
         Some(self.blocks)
     }
@@ -121,9 +146,9 @@ impl Block {
     }
 }
 
-fn put_group(group: &Reply, out: &mut Vec<u8>) -> Option<()> {
+fn put_group(group: &Reply, moved: &Moved, out: &mut Vec<u8>) -> Option<()> {
     put_string(string(field(group, "name")?)?, out);
-    put_id(id(field(group, "last-delivered-id")?)?, out);
+    put_id(moved.last(id(field(group, "last-delivered-id")?)?), out);
     put_length(
         number(field(group, "entries-read")?).unwrap_or(u64::MAX),
         out,
@@ -133,7 +158,9 @@ fn put_group(group: &Reply, out: &mut Vec<u8>) -> Option<()> {
     // Redis refuses a file in which an id is pending twice.
     let mut seen = BTreeSet::new();
     for consumer in &mut consumers {
-        consumer.pending.retain(|pending| seen.insert(pending.id));
+        let pending = consumer.pending.iter();
+        let all = pending.flat_map(|it| moved.ids(it.id).map(|id| Pending { id, ..*it }));
+        consumer.pending = all.filter(|pending| seen.insert(pending.id)).collect();
     }
     let all = consumers.iter().flat_map(|consumer| &consumer.pending);
     let all: BTreeMap<StreamId, &Pending> = all.map(|pending| (pending.id, pending)).collect();
@@ -192,4 +219,20 @@ fn put_id(id: StreamId, out: &mut Vec<u8>) {
 
 fn raw_id(id: StreamId) -> [u8; 16] {
     (u128::from(id.0) << 64 | u128::from(id.1)).to_be_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pending_ids_follow_their_entries() {
+        // Two entries had 5-0, and one 5-1.
+        let [first, second, third] = [0, 1, 2].map(|number| StreamId(5, number));
+        let moved = Moved(vec![(first, second), (second, third)]);
+        assert!(moved.ids(first).eq([first, second]));
+        assert!(moved.ids(second).eq([third]));
+        assert!(moved.ids(StreamId(6, 0)).eq([StreamId(6, 0)]));
+        assert_eq!([first, second].map(|id| moved.last(id)), [second, third]);
+    }
 }

@@ -143,7 +143,8 @@ impl ImportArgs {
         out: &mut dyn Write,
         notes: &mut dyn Write,
     ) -> Result<Exit, CommandError> {
-        if self.layout.format.is_none() && redis::is_redis(&self.file) {
+        let is_url = redis::url_of(&self.file).is_some();
+        if is_url || self.layout.format.is_none() && redis::is_redis(&self.file) {
             return Box::pin(self.run_redis(out, notes)).await;
         }
         if self.from_redis != MoveArgs::default() {

@@ -14,6 +14,8 @@ use super::{DATABASES, Target};
 const KEY_MEMORY_MAX: usize = 512 << 20;
 /// The most fields of an entry: a command has a limited number of arguments.
 const ENTRY_FIELDS_MAX: usize = 262_144 - 3;
+/// The longest name of a group or consumer.
+const GROUP_NAME_BYTES_MAX: usize = 4_000;
 /// What a write takes besides its key and element, at most.
 const WRITE_OVERHEAD_BYTES: usize = 256;
 
@@ -118,6 +120,11 @@ impl KeyCheck {
                 return Some(format!("an entry has {} fields", fields.len() / 2));
             }
             Element::Entry(_, fields) => (bytes - fields.len(), 112),
+            Element::Group(group) if group.longest_name() > GROUP_NAME_BYTES_MAX => {
+                return Some(format!(
+                    "the name of a group or consumer has more than {GROUP_NAME_BYTES_MAX} bytes"
+                ));
+            }
             Element::History(_) | Element::Group(_) => return None,
             Element::Omitted(Omitted::FieldExpiry) => {
                 self.has_field_expiry = true;

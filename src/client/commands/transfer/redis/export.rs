@@ -174,10 +174,6 @@ impl Exporter<'_> {
         loop {
             let options = |size| vec![cursor.clone(), "COUNT".into(), text(size)];
             let page = self.page((name, key), &mut size, options).await?;
-            // A scan returns all of a key with few elements, however large they are.
-            if kind == Kind::Hash && count == 0 && is_too_large(&page) {
-                return self.put_fields(key).await;
-            }
             let (next, elements) = page_of(&page).ok_or_else(|| unreadable(key, &page))?;
             count += self.put_elements(key, kind, &Reply::Array(elements.to_vec()))?;
             if next == "0" {
@@ -185,19 +181,6 @@ impl Exporter<'_> {
             }
             cursor = next.clone();
         }
-    }
-
-    async fn put_fields(&mut self, key: &Bytes) -> Result<u64, CommandError> {
-        let names = self.ask("HKEYS", key, &[]).await?;
-        let mut count = 0;
-        for name in array(key, &names)?.iter().filter_map(bulk) {
-            let value = self.ask("HGET", key, std::slice::from_ref(name)).await?;
-            if value != Reply::Null {
-                let field = Reply::Array(vec![Reply::Bulk(name.clone()), value]);
-                count += self.put_elements(key, Kind::Hash, &field)?;
-            }
-        }
-        Ok(count)
     }
 
     async fn put_stream(&mut self, key: &Bytes) -> Result<u64, CommandError> {

@@ -14,7 +14,7 @@ use sterna_wire::resp;
 use tokio::sync::Notify;
 use tokio::time::{Instant, interval, timeout};
 
-use crate::commands::CommandError;
+use crate::commands::{CommandError, stop_signal};
 
 use super::connection::{Connection, MESSAGE_BYTES_MAX, SILENCE_MAX};
 use super::deadlines::{Change, Deadlines};
@@ -106,10 +106,20 @@ impl Follower<'_> {
         let link = self.link;
         let mut lag = Lag::default();
         let mut is_stopping = false;
+        let mut second_stop = None;
         let failure = loop {
             if !is_stopping && stop.as_mut().now_or_never().is_some() {
                 (is_stopping, lag.mark, lag.asked) = (true, None, None);
+                second_stop = Some(Box::pin(stop_signal()?));
                 self.say("ending: Sterna gets the last writes of the source")?;
+            }
+            if second_stop
+                .as_mut()
+                .is_some_and(|it| it.now_or_never().is_some())
+            {
+                let why =
+                    || io::Error::other("the move was stopped before Sterna had the last writes");
+                break Some(link.failure.get_or_init(why));
             }
             if let Err(error) = lag.ask(self.source).await {
                 link.failure.get_or_init(|| error);
@@ -162,6 +172,10 @@ impl Follower<'_> {
                     break;
                 }
                 self.stream.extend(&more)?;
+            }
+            // One refused command would undo the others of its transaction, and their `SELECT`s.
+            if self.allows_losses {
+                self.stream.transaction = None;
             }
             is_idle = false;
         }
@@ -340,10 +354,14 @@ impl Lag {
             return Ok(());
         }
         let now = *self.asked.insert(Instant::now());
-        let mut connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => source.connect().await?,
-        };
+        // The source may have closed it while it was idle.
+        if let Some(connection) = &mut self.connection
+            && let Ok(offset) = source::offset(connection).await
+        {
+            self.mark = offset.map(|it| (it, now));
+            return Ok(());
+        }
+        let mut connection = source.connect().await?;
         self.mark = source::offset(&mut connection).await?.map(|it| (it, now));
         self.connection = Some(connection);
         Ok(())

@@ -61,9 +61,10 @@ pub(in crate::commands::transfer) fn is_redis(path: &Path) -> bool {
     url_of(path).is_some() || has_ending || is_regular_file(path) && has_header()
 }
 
-fn url_of(path: &Path) -> Option<&str> {
-    let is_url = |text: &&str| text.starts_with("redis://") || text.starts_with("rediss://");
-    path.to_str().filter(is_url)
+pub(in crate::commands::transfer) fn url_of(path: &Path) -> Option<&str> {
+    // Also with a wrong scheme: the error for a file would show the password.
+    path.to_str()
+        .filter(|text| text.contains("://") && !path.exists())
 }
 
 /// See the module.

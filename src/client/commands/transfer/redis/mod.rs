@@ -17,7 +17,7 @@ mod translate;
 use bytes::Bytes;
 
 pub(super) use export::export;
-pub(super) use import::{Import, MoveArgs, is_redis};
+pub(super) use import::{Import, MoveArgs, is_redis, url_of};
 pub(super) use target::{EndpointArgs, Target};
 
 /// Sterna has so many databases.

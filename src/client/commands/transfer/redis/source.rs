@@ -31,7 +31,8 @@ impl Source {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
-        if !matches!(database, "" | "0") || host.is_empty() {
+        let is_host = !host.is_empty() && !host.contains('?');
+        if !matches!((scheme, database), ("redis" | "rediss", "" | "0")) || !is_host {
             return Err(CommandError::usage(
                 "write the source as redis://[[USER]:PASSWORD@]HOST[:PORT], without a database: all are copied",
             ));

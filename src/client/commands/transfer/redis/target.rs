@@ -323,18 +323,23 @@ impl Lane<'_> {
         *is_sent = true;
         connection.send(&batch.bytes).await?;
         let (mut replies, mut bytes) = (Vec::with_capacity(batch.labels.len()), 0);
+        // All replies are read: otherwise the rest of the batch could be done after its repetition.
+        let mut failure = None;
         for label in &batch.labels {
-            if bytes > REPLIES_BYTES_FULL && !batch.is_once_only {
+            if failure.is_none() && bytes > REPLIES_BYTES_FULL && !batch.is_once_only {
                 return Ok(replies);
             }
             let reply = connection.reply().await?;
             if let Some(text) = error_of(&reply)
                 && (label.is_none() || TRANSIENT.iter().any(|start| text.starts_with(start)))
             {
-                return Err(io::Error::other(text));
+                failure.get_or_insert(text);
             }
             bytes += reply.size();
-            replies.extend(label.as_ref().map(|_| reply));
+            replies.extend(label.as_ref().filter(|_| failure.is_none()).map(|_| reply));
+        }
+        if let Some(text) = failure {
+            return Err(io::Error::other(text));
         }
         self.connection = Some(connection);
         Ok(replies)
