@@ -86,6 +86,8 @@ async fn a_snapshot_moves_in_and_back() {
         // The second import replaces the keys of the first.
         sterna.run(0, &["import", &file, "--flush"]);
         sterna.run(0, &["import", &file]);
+        let refusal = sterna.run(2, &["import", &file, "--flush", "--keyspace", "default"]);
+        assert_has(&refusal, &["`default`"]);
         assert_same(&mut theirs, &mut sterna.client());
         theirs.ok("DEL odd");
         sterna.client().ok("DEL odd");

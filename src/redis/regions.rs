@@ -228,7 +228,7 @@ fn named_regions<N: NodeHandle>(
         found.ok_or_else(|| {
             let known: Vec<&str> = all.clone().map(name_of).collect();
             error(format!(
-                "ERR the keyspace is in no region `{}`: use one of {}",
+                "ERR the keyspace is in no region `{}`: after the timeout, name none or some of {}",
                 String::from_utf8_lossy(name),
                 known.join(", ")
             ))

@@ -134,14 +134,18 @@ async fn a_move_that_cannot_be_complete_says_why() {
         return;
     };
     let (sterna, source) = (Sterna::start().await, Server::start(&program, &[], None));
+    let has_its_true_deadline = || {
+        let ttl = sterna.client().ok("TTL k");
+        assert!(matches!(ttl, Reply::Integer(1..=100)), "{ttl:?}");
+    };
     let mut import = Import::start(&sterna, &source.url());
-    source.client().ok("SWAPDB 0 1");
+    source.client().ok("SET k v EX 100|WAIT 1 0|SWAPDB 0 1");
     assert_has(&import.end(2), &["SWAPDB", "not complete"]);
+    has_its_true_deadline();
 
     let mut import = Import::start(&sterna, &source.url());
     source.client().ok("SET k v EX 100|WAIT 1 0");
     drop(source);
     assert_has(&import.end(2), &["may have had later ones"]);
-    let ttl = sterna.client().ok("TTL k");
-    assert!(matches!(ttl, Reply::Integer(1..=100)), "{ttl:?}");
+    has_its_true_deadline();
 }

@@ -43,14 +43,29 @@ impl NodeArgs {
     }
 }
 
+pub(super) const DEFAULT_KEYSPACE: &str = "default";
+
+/// `--keyspace`.
+#[derive(Args, Clone, Debug)]
+pub(super) struct KeyspaceName {
+    /// Keyspace [default: default]
+    #[arg(id = "keyspace", long, short = 'k', value_name = "NAME")]
+    pub(super) given: Option<String>,
+}
+
+impl KeyspaceName {
+    pub(super) fn name(&self) -> &str {
+        self.given.as_deref().unwrap_or(DEFAULT_KEYSPACE)
+    }
+}
+
 /// A keyspace and the consistency level of requests to it.
 #[derive(Args, Clone, Debug)]
 pub(super) struct KeyspaceArgs {
     #[command(flatten)]
     pub(super) node: NodeArgs,
-    /// Keyspace
-    #[arg(long, short = 'k', default_value = "default", value_name = "NAME")]
-    pub(super) keyspace: String,
+    #[command(flatten)]
+    pub(super) keyspace: KeyspaceName,
     /// `eventual` reads from any replica, `regional` is linearizable within the region, `all_regions` waits for all
     /// regions, `strong` insists on a strong keyspace [default: as the topology file says for the keyspace]
     #[arg(long, value_name = "LEVEL")]
@@ -87,7 +102,7 @@ impl RequestArgs {
     }
 
     pub(super) fn keyspace(&self) -> &str {
-        &self.target.keyspace
+        self.target.keyspace.name()
     }
 
     /// Parses a key, member or field name.

@@ -140,7 +140,7 @@ impl BenchArgs {
         let status = client.status().await?;
         if let Some(path) = &self.check_ack_log {
             let scope = check::Scope {
-                keyspace: &self.target.keyspace,
+                keyspace: self.target.keyspace.name(),
                 regions: &region_nodes(&status, "all")?,
                 wait: self.wait,
             };
@@ -170,7 +170,7 @@ impl BenchArgs {
             protocol: Protocol::Http,
             access: client.access(),
             regions: region_nodes(status, &self.regions)?,
-            keyspace: self.target.keyspace.clone(),
+            keyspace: self.target.keyspace.name().to_owned(),
             key_prefix: self.key_prefix.clone(),
             consistency: self.target.consistency,
             timeout: self.target.node.timeout.unwrap_or(TIMEOUT),
@@ -199,9 +199,9 @@ impl BenchArgs {
     }
 
     async fn lag_plan(&self, client: &Client, status: &Status) -> Result<LagPlan, CommandError> {
-        let name = &self.target.keyspace;
+        let name = self.target.keyspace.name();
         let mut keyspaces = status.keyspaces.iter();
-        if keyspaces.any(|it| it.name == *name && it.strong && it.merge == "redis") {
+        if keyspaces.any(|it| it.name == name && it.strong && it.merge == "redis") {
             return Err(CommandError::usage(format!(
                 "the strong keyspace `{name}` has no lag, because its leader answers the reads of all regions: leave --lag out"
             )));

@@ -9,6 +9,7 @@ use sterna_core::Duration;
 use sterna_placement::{MergePolicy, NodeDescriptor, Topology};
 
 use crate::bench::{Access, LagPlan, Plan, Protocol, RegionNodes, Until};
+use crate::commands::options::DEFAULT_KEYSPACE;
 use crate::workload::{Distribution, Mix, Spec};
 
 use super::super::CommandError;
@@ -37,9 +38,6 @@ const TOPOLOGIES: [(&str, &str); 3] = [
 
 /// The time that a node has for a request.
 const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The keyspace of a load that names none.
-pub(super) const DEFAULT_KEYSPACE: &str = "default";
 
 /// The workload of Redis clients.
 const CHURN: &str = "redis-churn";

@@ -25,12 +25,13 @@ use crate::bench::{self, Report};
 use crate::http::{Client, Reply, segment};
 use crate::wall_clock;
 
+use super::options::DEFAULT_KEYSPACE;
 use super::signals::stop_signal;
 use super::table::write;
 use super::{CommandError, Exit};
 
 pub use experiment::Rate;
-use experiment::{Action, BUILT_IN, DEFAULT_KEYSPACE, Experiment, nodes_named};
+use experiment::{Action, BUILT_IN, Experiment, nodes_named};
 pub use page::{PLOT_SCRIPT, PLOT_STYLE};
 use processes::Processes;
 use result::{EventPoint, FORMAT, Machine, Results};

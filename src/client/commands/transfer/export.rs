@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::http::{Error, Page, keyspace_path};
 
 use super::super::listing::{Listing, ListingArgs};
-use super::super::options::{NodeArgs, duration};
+use super::super::options::{KeyspaceName, NodeArgs, duration};
 use super::super::table::scaled;
 use super::super::{CommandError, Exit};
 use super::backoff::{Backoff, interrupted};
@@ -67,9 +67,8 @@ pub struct ExportArgs {
     node: NodeArgs,
     #[command(flatten)]
     listing: ListingArgs,
-    /// Keyspace
-    #[arg(long, short = 'k', default_value = "default", value_name = "NAME")]
-    keyspace: String,
+    #[command(flatten)]
+    keyspace: KeyspaceName,
     /// The file; `-` is standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -175,7 +174,14 @@ impl ExportArgs {
         let begin = progress.cursor.as_deref().unwrap_or(START);
         let mut listing = self.listing.listing(&client);
         let client = client.with_consistency(Some(self.listing.consistency));
-        let feed = || Feed::new((&client, &status), &self.keyspace, begin, self.patience);
+        let feed = || {
+            Feed::new(
+                (&client, &status),
+                self.keyspace.name(),
+                begin,
+                self.patience,
+            )
+        };
         let mut feed = self.all.then(feed).transpose()?.map(Feed::within_region);
         let bytes = progress.bytes;
         // Read the first page before an older file is overwritten.
@@ -235,7 +241,7 @@ impl ExportArgs {
             writeln!(notes, "values with a time to live: {count} {what}")?;
         }
         if !self.all {
-            let keyspace = &self.keyspace;
+            let keyspace = self.keyspace.name();
             writeln!(
                 notes,
                 "note: only plain values are exported, not the counters, sets and maps of `{keyspace}`: --all exports everything"
@@ -251,7 +257,7 @@ impl ExportArgs {
             return Err(CommandError::usage(reason));
         }
         let job = Job {
-            keyspace: self.keyspace.clone(),
+            keyspace: self.keyspace.name().to_owned(),
             format,
             records: self.records,
             expiring: self.expiring,
@@ -284,7 +290,7 @@ impl ExportArgs {
 
     /// Reads the next page of values. Tries again while that may help.
     async fn page(&self, listing: &mut Listing, progress: &Progress) -> Result<Page<Item>, Error> {
-        let path = keyspace_path("kv", &self.keyspace) + "?values=true";
+        let path = keyspace_path("kv", self.keyspace.name()) + "?values=true";
         let mut backoff = Backoff::new(self.patience);
         loop {
             match listing

@@ -162,7 +162,7 @@ impl ImportArgs {
         let mut source = Source::open(&self.file, self.layout.clone(), &bar)?;
         let client = self.target.client()?;
         let status = client.status().await?;
-        let name = &self.target.keyspace;
+        let name = self.target.keyspace.name();
         let has_siblings = find_keyspace(&status, name)?.merge == "siblings";
         let (_, client) = nearest((&client, &status), name)?;
         let sender = Sender {
@@ -224,7 +224,7 @@ impl ImportArgs {
     ) -> Result<Exit, CommandError> {
         if !self.layout.key.is_empty() || self.resume {
             return Err(CommandError::usage(
-                "data of Redis needs no --key, and has no --resume: an import that has stopped is repeated",
+                "data of Redis has its own keys and times of expiry, so leave out --key and --ttl. Instead of --resume, repeat the import",
             ));
         }
         let options = (&self.redis_endpoint, self.patience);
@@ -239,7 +239,7 @@ impl ImportArgs {
     /// Loads the progress of an import to resume, and creates the files beside the input.
     fn tracker(&self, bar: ProgressBar) -> Result<Tracker, CommandError> {
         let job = Job {
-            keyspace: self.target.keyspace.clone(),
+            keyspace: self.target.keyspace.name().to_owned(),
             layout: self.layout.clone(),
             ttl: self.ttl,
             file_bytes: bar.length().unwrap_or_default(),

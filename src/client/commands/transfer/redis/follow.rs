@@ -97,9 +97,18 @@ pub(super) struct Follower<'a> {
 }
 
 impl Follower<'_> {
-    /// Follows until Sterna has all that the source had at the `stop`, or until the source fails. Then it gives all keys their true
+    /// Follows until Sterna has all that the source had at the `stop`, or until something fails. Then it gives all keys their true
     /// deadlines.
     pub(super) async fn run(
+        &mut self,
+        stop: Pin<&mut impl Future<Output = ()>>,
+    ) -> Result<(), CommandError> {
+        let followed = self.follow(stop).await;
+        let mut commands = self.stream.deadlines.release();
+        followed.and(write_all(&mut self.lane, &mut commands).await)
+    }
+
+    async fn follow(
         &mut self,
         mut stop: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), CommandError> {
@@ -142,8 +151,6 @@ impl Follower<'_> {
                 _ = timeout(REPORT_EVERY, link.has_received.notified()).await;
             }
         };
-        let mut commands = self.stream.deadlines.release();
-        write_all(&mut self.lane, &mut commands).await?;
         failure.map_or(Ok(()), |failure| {
             Err(CommandError::Stopped(format!(
                 "the source {}: {failure}\nSterna has all {} writes that have arrived, but the source may have had later ones",

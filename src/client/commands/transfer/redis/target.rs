@@ -15,6 +15,7 @@ use sterna_wire::rdb::quoted;
 use tokio::time::{Instant, sleep};
 
 use crate::commands::CommandError;
+use crate::commands::options::KeyspaceName;
 use crate::http::Client;
 
 use super::super::feed::find_keyspace;
@@ -85,10 +86,10 @@ struct Node {
 }
 
 impl Target {
-    /// Finds the keyspace with this name. `default` also means the one that a Redis client with the same token gets.
+    /// Finds the keyspace that the user has named, or else the one that a Redis client with the same token gets.
     pub(in crate::commands::transfer) async fn find(
         client: &Client,
-        name: &str,
+        named: &KeyspaceName,
         (endpoint, patience): (&EndpointArgs, Duration),
     ) -> Result<Self, CommandError> {
         let status = client.status().await?;
@@ -107,8 +108,8 @@ impl Target {
         let mut keyspaces = status.keyspaces.iter();
         let first = keyspaces.find(|it| it.merge == "redis").map(|it| &it.name);
         let own = rights.keyspace.as_ref().or(first);
-        let own = own.map_or(name, String::as_str);
-        let keyspace = find_keyspace(&status, if name == "default" { own } else { name })?;
+        let own = own.map_or(named.name(), String::as_str);
+        let keyspace = find_keyspace(&status, named.given.as_deref().unwrap_or(own))?;
         let name = &keyspace.name;
         if keyspace.merge != "redis" {
             return Err(CommandError::usage(format!(
