@@ -246,7 +246,7 @@ impl PartPreview {
                 (self.member, self.score) = (Some(short(&name)), Some(score));
             }
             Content::Item(at, text) => (self.at, value) = (Some(at), Some(text)),
-            Content::Entry(id, texts) => {
+            Content::Entry(id, texts, _) => {
                 (self.id, self.origin) = (Some(id.id), id.origin);
                 self.entry = Some(texts.iter().take(ENTRY_TEXTS_MAX).map(&mut short).collect());
                 self.is_cut = texts.len() > ENTRY_TEXTS_MAX;

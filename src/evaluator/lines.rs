@@ -88,8 +88,11 @@ fn content_of(part: Deletion, view: PartView) -> Option<Content> {
         (Deletion::Item(at), PartView::Text(text)) => Content::Item(at, text),
         (Deletion::Member(member), PartView::Member) => Content::Member(member),
         (Deletion::Member(member), PartView::Score(score)) => Content::Score(member, score),
-        (Deletion::Entry(id), PartView::Entry(fields)) => Content::Entry(id, fields),
-        (Deletion::Group(part), PartView::Entry(fields)) => Content::Group(part, fields),
+        (Deletion::Entry(id), PartView::Entry(number, fields)) => {
+            Content::Entry(id, fields, Some(number))
+        }
+        (Deletion::Entry(id), PartView::Record(fields)) => Content::Entry(id, fields, None),
+        (Deletion::Group(part), PartView::Record(fields)) => Content::Group(part, fields),
         _ => return None,
     })
 }
@@ -137,7 +140,7 @@ fn put(key: &Bytes, content: &Content) -> Result<Vec<Bytes>, LineError> {
         Content::Member(member) => command("SADD", key, &[member]),
         Content::Score(member, score) => command("ZADD", key, &[&text(score), member]),
         Content::Item(at, value) => command("PLACE", key, &[&"ITEM".into(), &text(at), value]),
-        Content::Entry(id, fields) => place_entry(key, id, fields),
+        Content::Entry(id, fields, number) => place_entry(key, id, *number, fields),
         Content::Group(part, fields) => place_in_group(key, part, fields),
     })
 }
@@ -156,20 +159,22 @@ fn delete(key: &Bytes, deletion: &Deletion) -> Vec<Vec<Bytes>> {
         // It deletes only strings.
         Deletion::Value | Deletion::Counter => command("GETDEL", key, &[]),
         Deletion::Item(at) => command("PLACE", key, &[&"ITEM".into(), &text(at)]),
-        Deletion::Entry(id) => place_entry(key, id, &[]),
+        Deletion::Entry(id) => place_entry(key, id, None, &[]),
         Deletion::Group(part) => place_in_group(key, part, &[]),
         Deletion::Expiry => command("PERSIST", key, &[]),
         Deletion::Key | Deletion::Set | Deletion::Map => command("DEL", key, &[]),
     }]
 }
 
-fn place_entry(key: &Bytes, EntryId { id, origin }: &EntryId, fields: &[Bytes]) -> Vec<Bytes> {
+fn place_entry(
+    key: &Bytes,
+    EntryId { id, origin }: &EntryId,
+    number: Option<u64>,
+    fields: &[Bytes],
+) -> Vec<Bytes> {
     let mut command = command("PLACE", key, &[]);
-    command.extend(
-        origin
-            .iter()
-            .flat_map(|origin| ["ORIGIN".into(), text(origin)]),
-    );
+    command.extend(origin.iter().flat_map(|it| ["ORIGIN".into(), text(it)]));
+    command.extend(number.iter().flat_map(|it| ["NUMBER".into(), text(it)]));
     command.extend(["ENTRY".into(), text(id)]);
     command.extend_from_slice(fields);
     command

@@ -19,8 +19,10 @@ pub(crate) enum PartView {
     Member,
     /// The score of a member, as a text.
     Score(String),
-    /// The names and values of an entry of a stream, or of a record of its groups.
-    Entry(Vec<Bytes>),
+    /// The number of an entry of a stream, and its names and values.
+    Entry(u64, Vec<Bytes>),
+    /// The names and values of a stream's history, or of a record of its groups.
+    Record(Vec<Bytes>),
 }
 
 impl PartView {
@@ -40,16 +42,13 @@ impl PartView {
                 set.load(&Part::AddedScore(name.clone()), added.map(PartValue::Added));
                 set.score(name).map(format_float).map(Self::Score)
             }
-            Part::Item(position) if entry_id(position).is_some() => {
-                let fields = if entry_id(position) == Some(EntryId::ZERO) {
-                    History::decode(written?)?.fields().into()
-                } else {
-                    stream::fields(&written?).collect()
-                };
-                Some(Self::Entry(fields))
+            Part::Item(position) if entry_id(position) == Some(EntryId::ZERO) => {
+                Some(Self::Record(History::decode(written?)?.fields().into()))
             }
+            Part::Item(position) if entry_id(position).is_some() => written
+                .map(|entry| Self::Entry(stream::number(&entry), stream::fields(&entry).collect())),
             Part::Item(position) if group_record(position).is_some() => {
-                Some(Self::Entry(stream::fields(&written?).collect()))
+                Some(Self::Record(stream::fields(&written?).collect()))
             }
             Part::Item(_) => written.map(Self::Text),
             Part::Clear(_)

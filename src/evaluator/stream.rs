@@ -98,7 +98,7 @@ pub(crate) fn place(mut position: &[u8]) -> Option<Place> {
 }
 
 /// Which entry of its stream this was, from 1 on.
-fn number(entry: &Bytes) -> u64 {
+pub(crate) fn number(entry: &Bytes) -> u64 {
     let number = entry.get(1..FIELDS_START);
     number.map_or(0, |mut number| number.get_u64())
 }
@@ -276,6 +276,11 @@ impl Stream {
         let before = entries.find(|((_, of), _)| [region, UNKNOWN_ORIGIN].contains(of));
         let next = || self.history().added.saturating_add(1);
         let number = before.map_or_else(next, |(_, entry)| number(entry));
+        self.put((id, region), number, fields);
+    }
+
+    /// Like [`Stream::add`], for an entry that has its [`number`] already.
+    pub(crate) fn put(&mut self, (id, region): Place, number: u64, fields: &[Bytes]) {
         self.forget(id, Some(region));
         let entry = encode_entry(number, fields);
         self.written += part_bytes(STREAM_POSITION_BYTES + entry.len());

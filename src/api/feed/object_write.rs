@@ -28,17 +28,9 @@ impl<N: NodeHandle> Api<N> {
         let mut outcomes = Outcomes::new();
         let (mut steps, mut owners, mut bytes) = (Vec::new(), Vec::new(), 0);
         let now = self.node.now();
-        let has_origins = Feature::StreamOrigins.is_in(self.node.revision().level);
+        let level = self.node.revision().level;
         for (index, mut line) in lines {
-            if let Change::Put {
-                content: Content::Entry(id, _),
-                ..
-            }
-            | Change::Delete(Deletion::Entry(id)) = &mut line.change
-                && !has_origins
-            {
-                id.origin = None;
-            }
+            fit_to_level(&mut line.change, level);
             let commands = match commands_of(&line, now) {
                 Ok(commands) => commands,
                 Err(error) => {
@@ -107,4 +99,20 @@ impl<N: NodeHandle> Api<N> {
             }
         }
     }
+}
+
+/// Leaves out what the nodes of an earlier release do not understand.
+fn fit_to_level(change: &mut Change, level: u16) {
+    let id = match change {
+        Change::Put {
+            content: Content::Entry(id, _, number),
+            ..
+        } => {
+            *number = number.filter(|_| Feature::ConsumerGroups.is_in(level));
+            id
+        }
+        Change::Delete(Deletion::Entry(id)) => id,
+        Change::Put { .. } | Change::Expire(_) | Change::Delete(_) => return,
+    };
+    id.origin = id.origin.filter(|_| Feature::StreamOrigins.is_in(level));
 }

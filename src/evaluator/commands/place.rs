@@ -21,7 +21,8 @@ use crate::stream::{History, Stream, UNKNOWN_ORIGIN};
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("place", -4, Effect::Write, Keys::FIRST, place)];
 
-/// `PLACE key ITEM position [value]` or `PLACE key [ORIGIN region] ENTRY id field value …`. Without a value, removes what is there.
+/// `PLACE key ITEM position [value]` or `PLACE key [ORIGIN region] [NUMBER number] ENTRY id field value …`.
+/// Without a value, removes what is there.
 ///
 /// `PLACE key GROUP group part name value …` does the same with a record of a group of consumers.
 ///
@@ -63,6 +64,11 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let region = RegionId(number.ok_or(Error::SYNTAX)?);
         origin = Some(region).filter(|region| *region != UNKNOWN_ORIGIN);
     }
+    let mut number = None;
+    if arguments.accept("number") {
+        let text = std::str::from_utf8(arguments.next()?).ok();
+        number = Some(text.and_then(|it| it.parse().ok()).ok_or(Error::SYNTAX)?);
+    }
     if !arguments.accept("entry") {
         return Err(Error::SYNTAX);
     }
@@ -84,7 +90,11 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         stream.set_history(history);
     } else {
         let origin = origin.or_else(|| stream.region_of(id));
-        stream.add(id, fields, origin.unwrap_or(UNKNOWN_ORIGIN));
+        let origin = origin.unwrap_or(UNKNOWN_ORIGIN);
+        match number {
+            Some(number) => stream.put((id, origin), number, fields),
+            None => stream.add(id, fields, origin),
+        }
     }
     Ok(Reply::OK)
 }

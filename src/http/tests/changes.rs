@@ -104,8 +104,8 @@ async fn lines_of_redis_clients_are_written_and_read() {
         json!({"key": "l", "at": place(1), "value": "first"}),
         json!({"key": "l", "at": place(2), "value": "second"}),
         json!({"key": "l", "at": place(1) + &place(1), "value": "inserted"}),
-        json!({"key": "x", "id": "5-1", "origin": 7, "entry": ["name", "Ada"]}),
-        json!({"key": "x", "id": "5-1", "origin": 8, "entry": ["name", "Bo"]}),
+        json!({"key": "x", "id": "5-1", "origin": 7, "number": 1, "entry": ["name", "Ada"]}),
+        json!({"key": "x", "id": "5-1", "origin": 8, "number": 2, "entry": ["name", "Bo"]}),
         json!({"key": "x", "id": "0-0", "entry": ["last", "7-1", "added", "3", "deleted", "7-1"]}),
     ];
     let sorted = |lines: &[Value]| {
@@ -287,7 +287,7 @@ async fn lines_with_origins_continue_older_ones_without() {
     let server = Server::start().await;
     raise_level(&server).await;
     let old = |id| json!({"key": "x", "id": id, "entry": ["name", "Ada"]});
-    let new = json!({"key": "x", "id": "6-1", "origin": 7, "entry": ["name", "Ada"]});
+    let new = json!({"key": "x", "id": "6-1", "origin": 7, "number": 9, "entry": ["name", "Ada"]});
     let deletion = json!({"key": "x", "id": "5-1", "origin": 7, "deleted": "entry"});
     write(
         &server,
@@ -303,8 +303,7 @@ async fn a_line_changes_only_the_entry_of_its_origin() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
     raise_level(&server).await;
-    let entry =
-        |origin, name| json!({"key": "x", "id": "1-1", "origin": origin, "entry": ["name", name]});
+    let entry = |origin, name| json!({"key": "x", "id": "1-1", "origin": origin, "number": 1, "entry": ["name", name]});
     let deletion = json!({"key": "x", "id": "1-1", "origin": 1, "deleted": "entry"});
     write(
         &server,

@@ -24,6 +24,8 @@ pub struct LineJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    number: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<Blob>,
     #[serde(skip_serializing_if = "Option::is_none")]
     part: Option<Blob>,
@@ -144,7 +146,7 @@ impl LineJson {
         } else if let Some(at) = self.at {
             Content::Item(at, value?)
         } else if let Some(id) = self.id {
-            Content::Entry(EntryId { id, origin }, texts(self.entry?))
+            Content::Entry(EntryId { id, origin }, texts(self.entry?), self.number)
         } else if let Some(Blob(group)) = self.group {
             let part = self.part?.0;
             Content::Group(GroupPart { group, part }, texts(self.state?))
@@ -190,7 +192,9 @@ impl LineJson {
             Content::Counter(sum) | Content::FieldCounter(_, sum) => self.counter = Some(sum),
             Content::Member(_) => {}
             Content::Score(_, score) => self.score = Some(score),
-            Content::Entry(_, fields) => self.entry = blobs(fields),
+            Content::Entry(_, fields, number) => {
+                (self.entry, self.number) = (blobs(fields), number);
+            }
             Content::Group(_, fields) => self.state = blobs(fields),
         }
     }
@@ -254,7 +258,7 @@ mod tests {
             r#","member":"m""#,
             r#","member":"m","score":"1.5""#,
             r#","at":"80","value":"v""#,
-            r#","id":"1-1","origin":7,"entry":["a","b"]"#,
+            r#","id":"1-1","origin":7,"number":3,"entry":["a","b"]"#,
             r#","expires":"2026-12-24T10:00:00.000Z""#,
             r#","deleted":"value""#,
             r#","deleted":"counter""#,

@@ -59,8 +59,8 @@ pub enum Content {
     Score(Bytes, String),
     /// The position and the value of an item in a list. Positions sort like their items.
     Item(String, Bytes),
-    /// An entry of a stream, with its names and values.
-    Entry(EntryId, Vec<Bytes>),
+    /// An entry of a stream, its names and values, and how many entries the stream had got with it.
+    Entry(EntryId, Vec<Bytes>, Option<u64>),
     /// A part of a stream's group of consumers, with the names and values of its state.
     Group(GroupPart, Vec<Bytes>),
 }
@@ -152,7 +152,7 @@ impl Content {
     pub fn value_bytes(&self) -> usize {
         match self {
             Self::Value(value) | Self::Field(_, value) | Self::Item(_, value) => value.len(),
-            Self::Siblings(values) | Self::Entry(_, values) | Self::Group(_, values) => {
+            Self::Siblings(values) | Self::Entry(_, values, _) | Self::Group(_, values) => {
                 values.iter().map(Bytes::len).max().unwrap_or(0)
             }
             Self::Counter(_) | Self::FieldCounter(..) | Self::Member(_) | Self::Score(..) => 0,
@@ -168,7 +168,7 @@ impl Content {
             Self::FieldCounter(name, _) => Deletion::FieldCounter(name.clone()),
             Self::Member(member) | Self::Score(member, _) => Deletion::Member(member.clone()),
             Self::Item(at, _) => Deletion::Item(at.clone()),
-            Self::Entry(id, _) => Deletion::Entry(id.clone()),
+            Self::Entry(id, ..) => Deletion::Entry(id.clone()),
             Self::Group(part, _) => Deletion::Group(part.clone()),
         }
     }
