@@ -55,7 +55,7 @@ const OPTIONS: &str = "set k:a v get|set k:a v NX GET|set k:a get|zadd k:z incr 
 
 /// The commands whose samples a token may use that can only write. Their replies have no stored value but that of a counter.
 const WRITES: &str = "append decr decrby del eval expire expireat flushall flushdb hdel hmset hset hsetnx incr incrby linsert lpush \
-    lpushx lrem lset ltrim move mset msetnx persist pexpire pexpireat place psetex publish rename renamenx rpush rpushx sadd set setex \
+    lpushx lrem lset ltrim move mset msetnx persist pexpire pexpireat place psetex publish rename renamenx rpush rpushx sadd set setex spublish \
     setnx smove srem unlink xadd xdel xsetid xtrim zadd zrem zremrangebylex zremrangebyrank zremrangebyscore \
     geoadd pfadd restore xack xgroup";
 /// Those whose samples any token may use.

@@ -9,6 +9,8 @@ pub(crate) fn is_allowed(command: &Command, ours: &Reply, theirs: &Reply) -> boo
     both_begin("ERR unknown subcommand")
         || (both_begin("NOGROUP") && command.words.iter().any(|word| word.contains(&0)))
         || both_begin("ERR string exceeds maximum allowed size")
+        // If the stream of a waiting consumer is deleted, Sterna answers as Redis 8 does.
+        || (ours.starts_with("NOGROUP the consumer group") && theirs.starts_with("UNBLOCKED the stream key"))
         || without_count(ours) == without_count(theirs)
         || (has_coordinates(command) && with_17_decimals(ours) == with_17_decimals(theirs))
         || command
