@@ -436,6 +436,20 @@ async fn one_node(name: &str) -> (ProcessCluster, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_trimmed_stream_comes_back_with_its_count_of_entries() {
+    let (cluster, redis) = one_node("trimmed").await;
+    let mut client = Connection::new(&redis);
+    let add = "EVAL \"for id = 1, 4 do redis.call('xadd', 'k', 'maxlen', 2, id, 'f', 'v') end return 1\" 0";
+    until("it is written", async || client.write(add, false)).await;
+    cluster.succeed("us-1", &["backup", "backups"]);
+    assert!(client.write("DEL k", false));
+    cluster.succeed("us-1", &["restore", "backups", "--replace"]);
+    let lines = lines(&cluster, "us-1");
+    let numbers = Vec::from_iter(lines.iter().filter_map(|line| line["number"].as_u64()));
+    assert_eq!(numbers, [3, 4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_empty_key_and_times_to_live_come_back_from_a_backup_and_an_export() {
     let (old, redis) = one_node("old").await;
     let mut client = Connection::new(&redis);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::{FeedExpiry, FeedPosition, KeyspaceId, codec};
 use sterna_wire::Blob;
 use sterna_wire::json::Results;
-use sterna_wire::line::{Changes, Line, LineJson};
+use sterna_wire::line::{Change, Changes, Content, Line, LineJson};
 
 use crate::api::{
     ChangesPage, ChangesQuery, KeyspacePosition, NodeHandle, Progress, RequestContext, TIMEOUT_MAX,
@@ -67,6 +67,7 @@ pub(super) async fn read<N: NodeHandle>(
         wait: Duration::ZERO,
         may_rewind: false,
     };
+    let mut has_numbers = false;
     for (name, value) in query_bytes(uri)? {
         match (name.as_str(), value.as_slice()) {
             ("after", b"start") => {}
@@ -83,6 +84,9 @@ pub(super) async fn read<N: NodeHandle>(
             ("expiry", b"part") => query.expiry = FeedExpiry::Part,
             ("expiry", b"key") => query.expiry = FeedExpiry::Key,
             ("expiry", _) => return Err(bad_query("expiry must be `part` or `key`")),
+            ("entries", b"plain") => has_numbers = false,
+            ("entries", b"numbered") => has_numbers = true,
+            ("entries", _) => return Err(bad_query("entries must be `plain` or `numbered`")),
             ("behind", b"wait") => query.may_rewind = false,
             ("behind", b"rewind") => query.may_rewind = true,
             ("behind", _) => return Err(bad_query("behind must be `wait` or `rewind`")),
@@ -94,18 +98,21 @@ pub(super) async fn read<N: NodeHandle>(
             }
             (name, _) => {
                 return Err(bad_query(format!(
-                    "unknown parameter `{name}`: this feed takes after, limit, prefix, expiry, behind, wait"
+                    "unknown parameter `{name}`: this feed takes after, limit, prefix, expiry, entries, behind, wait"
                 )));
             }
         }
     }
     let ChangesPage {
-        lines,
+        mut lines,
         next,
         progress,
         session,
         permit: _permit,
     } = http.api.changes(query, &request).await?;
+    if !has_numbers {
+        lines.iter_mut().for_each(remove_number);
+    }
     let page = Changes {
         items: lines,
         next: encode(&next, request.keyspace.id),
@@ -113,6 +120,16 @@ pub(super) async fn read<N: NodeHandle>(
         is_behind: progress == Progress::Behind,
     };
     Ok(http.json(&page, &session))
+}
+
+fn remove_number(line: &mut Line) {
+    if let Change::Put {
+        content: Content::Entry(_, _, number),
+        ..
+    } = &mut line.change
+    {
+        *number = None;
+    }
 }
 
 /// Writes lines, in their order.

@@ -125,7 +125,10 @@ async fn lines_of_redis_clients_are_written_and_read() {
             "{}",
             answer.text()
         );
-        let page = server.get(REDIS).await.json();
+        let page = server
+            .get(&format!("{REDIS}?entries=numbered"))
+            .await
+            .json();
         assert_eq!(sorted(page["items"].as_array().unwrap()), sorted(&lines));
         next = page["next"].as_str().unwrap().to_owned();
     }
@@ -287,7 +290,7 @@ async fn lines_with_origins_continue_older_ones_without() {
     let server = Server::start().await;
     raise_level(&server).await;
     let old = |id| json!({"key": "x", "id": id, "entry": ["name", "Ada"]});
-    let new = json!({"key": "x", "id": "6-1", "origin": 7, "number": 9, "entry": ["name", "Ada"]});
+    let new = json!({"key": "x", "id": "6-1", "origin": 7, "entry": ["name", "Ada"]});
     let deletion = json!({"key": "x", "id": "5-1", "origin": 7, "deleted": "entry"});
     write(
         &server,
@@ -303,7 +306,8 @@ async fn a_line_changes_only_the_entry_of_its_origin() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
     raise_level(&server).await;
-    let entry = |origin, name| json!({"key": "x", "id": "1-1", "origin": origin, "number": 1, "entry": ["name", name]});
+    let entry =
+        |origin, name| json!({"key": "x", "id": "1-1", "origin": origin, "entry": ["name", name]});
     let deletion = json!({"key": "x", "id": "1-1", "origin": 1, "deleted": "entry"});
     write(
         &server,

@@ -182,7 +182,11 @@ impl ExportArgs {
                 self.patience,
             )
         };
-        let mut feed = self.all.then(feed).transpose()?.map(Feed::within_region);
+        let mut feed = self
+            .all
+            .then(feed)
+            .transpose()?
+            .map(|feed| feed.within_region().with_numbers(&status));
         let bytes = progress.bytes;
         // Read the first page before an older file is overwritten.
         let mut text = self.next(&mut listing, &mut feed, &mut progress).await?;

@@ -109,6 +109,14 @@ impl Feed {
         self
     }
 
+    /// Asks for the numbers of entries. Without them, the copy of a trimmed stream shows its groups a wrong lag.
+    pub(super) fn with_numbers(mut self, status: &Status) -> Self {
+        if status.level >= Some(Feature::ConsumerGroups.level()) {
+            self.path += "entries=numbered&";
+        }
+        self
+    }
+
     /// Asks only nodes of the nearest region. Others may lack what that has acknowledged.
     pub(super) fn within_region(mut self) -> Self {
         self.others.retain(|(region, _)| *region == self.node.0);

@@ -231,7 +231,7 @@ impl CreateArgs {
             let feed = Feed::new((client, status), name, position, self.patience)?;
             copies.push(KeyspaceCopy {
                 name: name.clone(),
-                feed: feed.with_expiry_of_keys(status),
+                feed: feed.with_expiry_of_keys(status).with_numbers(status),
                 entry: Keyspace {
                     merge: merge.clone(),
                     strong: *strong,
