@@ -134,7 +134,7 @@ for server in "${@:-redis-server}"; do
     await "$sterna" verify
     echo "all regions are equal $((SECONDS - start)) s later"
     measure export export "$dir/run/$back.rdb" --endpoint "http://127.0.0.1:$((7301 + offset))"
-    echo "nine nodes: peak memory $(awk '/VmHWM/ { print $2 }' /proc/$cluster/status) KiB"
+    echo "all nodes: peak memory $(awk '/VmHWM/ { print $2 }' /proc/$cluster/status) KiB"
     kill $cluster
 
     start_server "$server" "$back"
