@@ -354,9 +354,11 @@ async fn a_reader_of_the_feed_may_be_killed() {
             });
         }
         let mut data = Copy::default();
-        lines(&cluster, "us-1")
-            .into_iter()
-            .for_each(|line| data.add(line));
+        for mut line in lines(&cluster, "us-1") {
+            // Only an export asks for the numbers of entries.
+            line.as_object_mut().unwrap().remove("number");
+            data.add(line);
+        }
         copy.0 == data.0 && data.0.len() > WRITES.len()
     })
     .await;
