@@ -119,16 +119,8 @@ impl Handle {
         if direct.as_ref().is_some_and(|peer| !knows_inquiries(peer)) {
             return Err(NoAnswer::EarlierRelease);
         }
-        let id = shared.inquiries.last_id.fetch_add(1, Ordering::Relaxed);
-        let (sender, mut replies) = mpsc::channel(shared.topology.load().regions.len() + 1);
-        shared.inquiries.lock_open().insert(id, sender);
-        let _open = OpenQuestion(&shared.inquiries, id);
-        let inquiry = Inquiry {
-            id,
-            asker: shared.node,
-            target,
-            body: InquiryBody::Question(question),
-        };
+        let (inquiry, mut replies, _open) =
+            shared.open_inquiry(target, InquiryBody::Question(question));
         let began = Instant::now();
         // The ways on which an answer may still come.
         let (mut ways, mut reply) = (0, None);
@@ -175,16 +167,8 @@ impl Handle {
         timeout: Duration,
     ) -> Result<Bytes, NoAnswer> {
         let shared = &*self.shared;
-        let id = shared.inquiries.last_id.fetch_add(1, Ordering::Relaxed);
-        let (sender, mut replies) = mpsc::channel(1);
-        shared.inquiries.lock_open().insert(id, sender);
-        let _open = OpenQuestion(&shared.inquiries, id);
-        let inquiry = Inquiry {
-            id,
-            asker: shared.node,
-            target,
-            body: InquiryBody::RedisQuestion(question),
-        };
+        let (inquiry, mut replies, _open) =
+            shared.open_inquiry(target, InquiryBody::RedisQuestion(question));
         if shared.send_inquiry(target, inquiry)
             && let Ok(Some((_, InquiryBody::Answer(answer)))) =
                 timeout_at(Instant::now() + timeout, replies.recv()).await
@@ -224,6 +208,28 @@ impl Handle {
 }
 
 impl NodeState {
+    /// Makes an inquiry. Its replies arrive until the [`OpenQuestion`] is dropped.
+    fn open_inquiry(
+        &self,
+        target: NodeId,
+        body: InquiryBody,
+    ) -> (
+        Inquiry,
+        mpsc::Receiver<(NodeId, InquiryBody)>,
+        OpenQuestion<'_>,
+    ) {
+        let id = self.inquiries.last_id.fetch_add(1, Ordering::Relaxed);
+        let (sender, replies) = mpsc::channel(self.topology.load().regions.len() + 1);
+        self.inquiries.lock_open().insert(id, sender);
+        let inquiry = Inquiry {
+            id,
+            asker: self.node,
+            target,
+            body,
+        };
+        (inquiry, replies, OpenQuestion(&self.inquiries, id))
+    }
+
     pub(super) fn on_inquiry(&self, from: NodeId, inquiry: Inquiry) {
         let Inquiry {
             id, asker, target, ..
