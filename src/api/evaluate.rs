@@ -35,31 +35,23 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// Has the leader evaluate a program, and returns the replies to its first steps. The others must be sent again, and so must one
-    /// that has waited. `since` says when its client began to wait.
+    /// Has the leader of a partition evaluate a program, and returns the replies to its first steps. The others must be sent again, and so must one
+    /// that has waited. `since` says when its client began to wait, and `hints` what it means for clients that cache keys.
     pub(crate) async fn evaluate(
         &self,
-        program: Program,
-        since: Option<Wall>,
-        request: &RequestContext<'_>,
-    ) -> Result<Vec<Reply>, Error> {
-        self.evaluate_with_hints(program, (since, CacheHints::default()), request)
-            .await
-    }
-
-    /// The same, with what the program means for clients that cache keys.
-    pub(crate) async fn evaluate_with_hints(
-        &self,
-        program: Program,
+        (partition, program): (u16, Program),
         (since, hints): (Option<Wall>, CacheHints),
         request: &RequestContext<'_>,
     ) -> Result<Vec<Reply>, Error> {
         let operation = if Feature::Tasks.is_in(self.node.revision().level) {
-            Operation::Task(Box::new(Task::Commands {
-                program,
-                since,
-                hints,
-            }))
+            Operation::Task(
+                partition,
+                Box::new(Task::Commands {
+                    program,
+                    since,
+                    hints,
+                }),
+            )
         } else {
             Operation::Evaluate(Box::new(program))
         };

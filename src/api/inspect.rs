@@ -124,10 +124,16 @@ impl KeyCopy {
         let topology = node.topology();
         let stored_in = topology.keyspace(keyspace);
         let stored_in = stored_in.ok_or("it does not know the keyspace yet")?;
+        let name = if stored_in.merge == MergePolicy::Redis {
+            sterna_evaluator::client_key(&key).1
+        } else {
+            key.clone()
+        };
+        let number = stored_in.partition_of(&name, topology.partitions);
         let request = Request {
             region: None,
             keyspace,
-            operation: Operation::Inspect(key),
+            operation: Operation::Inspect(number, key),
             consistency: Some(Consistency::Eventual),
             session: Session::default(),
             fresh_as_of: None,

@@ -99,6 +99,16 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
+    /// The number of partitions of a keyspace.
+    pub(crate) fn partition_count(&self, keyspace: &Keyspace) -> u16 {
+        keyspace.partition_count(self.topology.partitions)
+    }
+
+    /// The number of the partition that has a key.
+    pub(crate) fn partition_of(&self, keyspace: &Keyspace, key: &[u8]) -> u16 {
+        keyspace.partition_of(key, self.topology.partitions)
+    }
+
     /// Checks whether the caller may use the keyspace, and adds all defaults to the options. `need` is [`Need::Read`] or
     /// [`Need::Write`].
     pub(crate) fn request<'a>(

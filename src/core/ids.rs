@@ -2,9 +2,12 @@
 //! depend on the order of that file. `placement` refuses a file in which two names collide.
 
 use std::fmt;
+use std::ops::{Range, RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::SLOTS;
 
 fn hash32(name: &str, seed: u64) -> u32 {
     let [a, b, c, d, ..] = xxh3_64_with_seed(name.as_bytes(), seed).to_be_bytes();
@@ -50,6 +53,12 @@ impl KeyspaceId {
     pub fn of_strong(name: &str) -> Self {
         Self(hash32(name, 4))
     }
+
+    /// The id of this keyspace if it has its own number of partitions. It differs, so that data is never read with another number.
+    #[must_use]
+    pub fn with_partitions(self, count: u16) -> Self {
+        Self(hash32(&format!("{}/{count}", self.0), 5))
+    }
 }
 
 /// The 64-bit hash of a key. Records are stored in the order of their tokens.
@@ -93,48 +102,143 @@ pub enum KeyspaceKind {
     Redis,
 }
 
-/// A partition: a range of the tokens of one keyspace. Each has its own placement, Raft groups and digests.
+/// A partition: a range of the tokens or slots of one keyspace. Each has its own placement, Raft groups and digests.
+///
+/// The index describes the partition, so that stored data can be read without the topology:
+///
+/// | index | partition |
+/// |---|---|
+/// | `i` | number `i` of an HTTP keyspace with as many partitions as the cluster says |
+/// | `0x4000 + n + i` | number `i` of an HTTP keyspace with `partitions = n` |
+/// | `0x8000 + n + i` | the same for Redis clients |
+/// | [`PartitionId::ONLY`] | all keys of a Redis keyspace without `partitions` |
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct PartitionId {
     /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// The index, from 0, or [`PartitionId::ONLY`]. It also says which kind the keyspace has.
+    /// See the table.
     pub index: u16,
 }
 
 impl PartitionId {
     /// The index of the partition that has all keys of a Redis keyspace, however many partitions others have.
     pub const ONLY: u16 = u16::MAX;
+    /// The most partitions of a keyspace.
+    pub const COUNT_MAX: u16 = 4096;
+    const HTTP: u16 = 0x4000;
+    const REDIS: u16 = 0x8000;
 
-    /// The kind of its keyspace. It follows from the index, so that stored data can be read without the topology.
+    /// The indexes in a keyspace with `partitions = count`. That is a power of two, up to [`PartitionId::COUNT_MAX`].
+    pub fn indexes(kind: KeyspaceKind, count: u16) -> RangeInclusive<u16> {
+        let first = count
+            + match kind {
+                KeyspaceKind::Http => Self::HTTP,
+                KeyspaceKind::Redis => Self::REDIS,
+            };
+        first..=first + (count - 1)
+    }
+
+    /// The kind of its keyspace.
     pub fn kind(self) -> KeyspaceKind {
-        if self.index == Self::ONLY {
+        if self.index >= Self::REDIS {
             KeyspaceKind::Redis
         } else {
             KeyspaceKind::Http
         }
     }
 
-    /// Its index among the partitions of its keyspace, and their number, if others have `partitions`.
+    /// If its keyspace has its own `partitions`: its number, from 0, and how many there are.
+    pub fn own_place(self) -> Option<(u16, u16)> {
+        let sum = self.index % Self::HTTP;
+        let count = 1 << sum.checked_ilog2()?;
+        (Self::HTTP..Self::ONLY)
+            .contains(&self.index)
+            .then(|| (sum - count, count))
+    }
+
+    /// Its number among the partitions of its keyspace, from 0. Requests and people name it by that.
+    pub fn number(self) -> u16 {
+        self.place(0).0
+    }
+
+    /// Its number, and how many partitions its keyspace has, if most keyspaces have `partitions`.
+    pub fn place(self, partitions: u16) -> (u16, u16) {
+        match self.own_place() {
+            Some(place) => place,
+            None if self.index == Self::ONLY => (0, 1),
+            None => (self.index, partitions),
+        }
+    }
+
+    /// Which of how many equal ranges of tokens it has, if most keyspaces have `partitions`. Redis keys go by slots, so their
+    /// partitions have keys with any token.
     pub fn range(self, partitions: u16) -> (u16, u16) {
-        if self.index == Self::ONLY {
-            (0, 1)
-        } else {
-            (self.index, partitions)
+        match self.kind() {
+            KeyspaceKind::Http => self.place(partitions),
+            KeyspaceKind::Redis => (0, 1),
+        }
+    }
+
+    /// Its slots, if its keyspace has others.
+    pub fn slots(self) -> Option<Range<u16>> {
+        let (number, count) = self.own_place().filter(|(_, count)| *count > 1)?;
+        let each = SLOTS / count;
+        (self.kind() == KeyspaceKind::Redis).then(|| number * each..(number + 1) * each)
+    }
+
+    /// The id under which its records are stored. Partitions with slots have one each, so that their records are not mixed.
+    pub fn records(self) -> KeyspaceId {
+        match self.kind() {
+            KeyspaceKind::Http => self.keyspace,
+            KeyspaceKind::Redis => KeyspaceId(self.keyspace.0.wrapping_add(self.number().into())),
         }
     }
 }
 
 impl fmt::Display for PartitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (index, _) = self.range(1);
-        write!(f, "{:08x}/{index}", self.keyspace.0)
+        write!(f, "{:08x}/{}", self.keyspace.0, self.number())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_index_describes_the_partition() {
+        let partition = |index| PartitionId {
+            keyspace: KeyspaceId(u32::MAX),
+            index,
+        };
+        for count in (0..=PartitionId::COUNT_MAX.ilog2()).map(|bits| 1 << bits) {
+            let mut next_slot = 0;
+            let http = PartitionId::indexes(KeyspaceKind::Http, count).map(partition);
+            let redis = PartitionId::indexes(KeyspaceKind::Redis, count).map(partition);
+            for (number, (http, redis)) in (0..).zip(http.zip(redis)) {
+                assert_eq!(
+                    (http.kind(), http.range(7)),
+                    (KeyspaceKind::Http, (number, count))
+                );
+                assert_eq!((http.slots(), http.records()), (None, http.keyspace));
+                assert_eq!(
+                    (redis.kind(), redis.range(7)),
+                    (KeyspaceKind::Redis, (0, 1))
+                );
+                assert_eq!(redis.place(7), (number, count));
+                assert_eq!(redis.records().0.wrapping_add(1), u32::from(number));
+                let slots = redis.slots().unwrap_or(0..SLOTS);
+                assert_eq!(slots.start, std::mem::replace(&mut next_slot, slots.end));
+                for slot in [slots.start, slots.end - 1] {
+                    assert_eq!(crate::Slot(slot).partition(count), number);
+                }
+            }
+            assert_eq!(next_slot, SLOTS);
+        }
+        let (only, usual) = (partition(PartitionId::ONLY), partition(4095));
+        assert_eq!((only.place(7), only.records()), ((0, 1), only.keyspace));
+        assert_eq!((only.slots(), usual.place(4096)), (None, (4095, 4096)));
+    }
 
     #[test]
     fn leaf_start_is_the_first_token_of_its_leaf() {

@@ -73,6 +73,8 @@ pub enum Feature {
     Notifications,
     /// `CLIENT TRACKING`.
     Tracking,
+    /// Keyspaces with their own `partitions`, and with it their limits. Also the port for cluster clients.
+    Partitions,
 }
 
 impl Feature {
@@ -99,7 +101,8 @@ impl Feature {
             | Self::HyperLogLog
             | Self::Fractions
             | Self::Notifications
-            | Self::Tracking => 7,
+            | Self::Tracking
+            | Self::Partitions => 7,
         }
     }
 

@@ -4,6 +4,7 @@
 //! [`merge`] merges the copies of different regions.
 
 mod addition;
+mod capacity;
 mod causality;
 pub mod codec;
 pub mod compare;
@@ -20,6 +21,7 @@ mod part;
 mod record;
 pub mod replicate;
 mod request;
+mod slots;
 pub mod state;
 mod store;
 #[cfg(test)]
@@ -27,6 +29,7 @@ mod tests;
 mod time;
 
 pub use addition::{Added, Addition, Extra};
+pub use capacity::{Capacity, Eviction};
 pub use causality::{Coverage, Dot, Origin, VersionVector};
 pub use digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode, Tree};
 pub use ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
@@ -40,6 +43,7 @@ pub use request::{
     Condition, Consistency, Data, Denied, Etag, IdempotencyKey, Operation, Outcome, ReadWhat,
     Refusal, Request, Seen, Session, Unavailable, WhenBehind, Write, WriteOp, Written,
 };
+pub use slots::{SLOTS, Slot};
 pub use state::{
     ChangeLog, ChangePage, Command, Deletion, FeedAnswer, FeedExpiry, FeedPage, FeedPosition,
     FeedQuery, FieldValue, KeyChange, KeyPage, KeyQuery, LeafRecords, ListItem, ListPage,

@@ -262,7 +262,7 @@ pub(crate) fn stored_leaf(
 ) -> Vec<u8> {
     let mut out = Vec::with_capacity(12);
     let (index, partitions) = partition.range(partitions);
-    out.put_u32(partition.keyspace.0);
+    out.put_u32(partition.records().0);
     out.put_u64(Token::leaf_start(index, partitions, leaf, leaves).0);
     out
 }

@@ -37,7 +37,7 @@ pub struct Request {
     pub when_behind: WhenBehind,
 }
 
-/// An operation.
+/// An operation. It names a partition by [`PartitionId::number`](crate::PartitionId::number).
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Operation {
     /// Changes a key.
@@ -90,13 +90,15 @@ pub enum Operation {
     },
     /// Reads the change feed of a `redis` keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since level 6.
     FeedWithKeyExpiry(Box<FeedQuery>),
-    /// Has something evaluated in a `redis` keyspace. Since level 7.
-    Task(Box<Task>),
-    /// Reads all that a key has, in any kind of keyspace. Since level 7.
-    Inspect(Bytes),
+    /// Has something evaluated in a partition of a `redis` keyspace. Since level 7.
+    Task(u16, Box<Task>),
+    /// Reads all that a key has in a partition, in any kind of keyspace. Since level 7.
+    Inspect(u16, Bytes),
     /// Changes a key. What it writes expires so long after the leader has proposed it, whatever the clocks of other regions show. Since
     /// level 7.
     WriteWithTtl(Box<Write>, Duration),
+    /// [`Operation::FeedWithKeyExpiry`] for any partition. Since level 7.
+    SlotFeed(u16, Box<FeedQuery>),
 }
 
 impl Operation {
@@ -118,12 +120,12 @@ impl Operation {
 
     /// Whether it is for the evaluator.
     pub(crate) fn is_task(&self) -> bool {
-        matches!(self, Self::Evaluate(_) | Self::Task(_))
+        matches!(self, Self::Evaluate(_) | Self::Task(..))
     }
 
     /// What the evaluator must do for it.
     pub(crate) fn task(&self) -> Option<Task> {
-        if let Self::Task(task) = self {
+        if let Self::Task(_, task) = self {
             return Some(Task::clone(task));
         }
         self.program().cloned().map(Task::Level6)
@@ -134,7 +136,9 @@ impl Operation {
         if let Self::Evaluate(program) = self {
             return Some(program);
         }
-        let Self::Task(task) = self else { return None };
+        let Self::Task(_, task) = self else {
+            return None;
+        };
         match &**task {
             Task::Commands { program, .. } | Task::Level6(program) => Some(program),
             Task::Key(_) => None,
@@ -142,7 +146,9 @@ impl Operation {
     }
 
     pub(crate) fn key_request(&self) -> Option<&KeyRequest> {
-        let Self::Task(task) = self else { return None };
+        let Self::Task(_, task) = self else {
+            return None;
+        };
         let Task::Key(request) = &**task else {
             return None;
         };
@@ -158,7 +164,7 @@ impl Operation {
     pub fn grace(&self) -> Duration {
         // The clients of other requests choose their timeouts.
         let is_for_redis = matches!(self.key_request(), None | Some(KeyRequest::Count(_)));
-        let has_grace = matches!(self, Self::Task(_)) && is_for_redis;
+        let has_grace = matches!(self, Self::Task(..)) && is_for_redis;
         if has_grace && !self.may_wait() {
             LEADER_GRACE
         } else {

@@ -146,7 +146,7 @@ impl Evaluate for Evaluator {
             None => cache.clear(),
         }
         let source = Source {
-            keyspace: partition.keyspace,
+            keyspace: partition.records(),
             time: batch.time,
             store,
             sizes: self.sizes,

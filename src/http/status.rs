@@ -189,7 +189,7 @@ pub(super) fn region<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Respo
         .map(|(partition, until)| RegionPartition {
             keyspace: keyspace_name(&api.topology, partition.keyspace)
                 .unwrap_or_else(|| "unknown".to_owned()),
-            partition: partition.range(0).0,
+            partition: partition.number(),
             complete_until: Utc(*until).to_string(),
         });
     Ok(json(&RegionState {
@@ -212,7 +212,7 @@ pub(super) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
     let partitions = digests.iter().filter_map(|digest| {
         Some(PartitionDigest {
             keyspace: keyspace_name(topology, digest.partition.keyspace)?,
-            partition: digest.partition.range(0).0,
+            partition: digest.partition.number(),
             root: format!("{:032x}", digest.root),
         })
     });

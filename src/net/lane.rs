@@ -60,6 +60,7 @@ impl Lane {
             Message::Hello { .. }
             | Message::IsMember { .. }
             | Message::Removed(_)
+            | Message::Leading(_)
             | Message::Level(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
             Message::Request { .. }

@@ -426,7 +426,7 @@ fn log_report(shared: &NodeState, report: &Report) {
     let name_partition = |partition: &PartitionId| {
         let keyspace = topology.keyspace(partition.keyspace);
         let name = keyspace.map_or("?", |keyspace| keyspace.name.as_str());
-        format!("{name}/{}", partition.range(0).0)
+        format!("{name}/{}", partition.number())
     };
     let node = name(me);
     match report {

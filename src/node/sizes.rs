@@ -79,7 +79,7 @@ impl Handle {
         let (began, partitions) = (Instant::now(), self.led_partitions());
         let mut sizes = KeyspaceSizes::new();
         for &partition in &partitions {
-            let (_, count) = partition.range(self.topology().partitions);
+            let (_, count) = partition.place(self.topology().partitions);
             let keys_max = (SAMPLE_KEYS / usize::from(count)).max(PARTITION_SAMPLE_KEYS_MIN);
             // The scrub and the readers report damage.
             if let Ok(size) = self

@@ -60,6 +60,7 @@ impl Topology {
                 known.http.clone_from(&own.http);
                 known.peer.clone_from(&own.peer);
                 known.redis.clone_from(&own.redis);
+                known.redis_cluster.clone_from(&own.redis_cluster);
                 known.listen.clone_from(&own.listen);
             }
         }

@@ -34,6 +34,15 @@ pub(super) fn without_options_above(level: u16, text: &str) -> Result<String, To
     {
         keyspaces.retain(|one| one.get("strong").and_then(Value::as_bool) != Some(true));
     }
+    if !Feature::Partitions.is_in(level) {
+        for node in tables(&mut file, "region").flat_map(|region| tables(region, "node")) {
+            node.remove("redis_cluster");
+            node.remove("redis_cluster_listen");
+        }
+        if let Some(Value::Array(keyspaces)) = file.get_mut("keyspace") {
+            keyspaces.retain(|one| one.get("partitions").is_none());
+        }
+    }
     if !Feature::Locations.is_in(level) {
         for region in tables(&mut file, "region") {
             region.remove("location");

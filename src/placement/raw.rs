@@ -61,9 +61,11 @@ pub(super) struct RawNode {
     pub(super) http: Spanned<String>,
     pub(super) peer: Spanned<String>,
     pub(super) redis: Option<Spanned<String>>,
+    pub(super) redis_cluster: Option<Spanned<String>>,
     pub(super) http_listen: Option<Spanned<String>>,
     pub(super) peer_listen: Option<Spanned<String>>,
     pub(super) redis_listen: Option<Spanned<String>>,
+    pub(super) redis_cluster_listen: Option<Spanned<String>>,
     pub(super) weight: Option<Spanned<i64>>,
 }
 
@@ -77,6 +79,10 @@ pub(super) struct RawKeyspace {
     pub(super) regions: Option<Spanned<Vec<Spanned<String>>>>,
     pub(super) replication: Option<Spanned<i64>>,
     pub(super) consistency: Option<Spanned<String>>,
+    pub(super) partitions: Option<Spanned<i64>>,
+    pub(super) split_transactions: Option<Spanned<bool>>,
+    pub(super) max_bytes: Option<Spanned<i64>>,
+    pub(super) eviction: Option<Spanned<String>>,
     pub(super) ttl_s: Option<Spanned<i64>>,
     pub(super) conflicts_kept_s: Option<Spanned<i64>>,
 }

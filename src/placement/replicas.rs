@@ -45,6 +45,9 @@ impl Placement {
                     index,
                 };
                 let ranking = match partition.kind() {
+                    _ if keyspace.own_partitions.is_some() => {
+                        partition.number() % topology.partitions
+                    }
                     KeyspaceKind::Http => index,
                     // Otherwise all such keyspaces would be on the same nodes.
                     KeyspaceKind::Redis => {

@@ -1,9 +1,11 @@
 //! The checked content of a topology file: cluster, regions, nodes, keyspaces, links, limits.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use sterna_core::{
-    Consistency, Duration, FIRST_LEVEL, Feature, KeyspaceId, Limits, NodeId, PartitionId, RegionId,
+    Capacity, Consistency, Duration, FIRST_LEVEL, Feature, KeyspaceId, KeyspaceKind, Limits,
+    NodeId, PartitionId, RegionId, Slot, Token,
 };
 
 use super::check;
@@ -17,7 +19,7 @@ pub const ALL_REGIONS: &str = "*";
 pub struct Topology {
     /// The cluster's name, which is also in its certificates.
     pub cluster: String,
-    /// Partitions of every keyspace. Cannot change after the cluster was created.
+    /// Partitions of every HTTP keyspace that does not have its own number. Cannot change after the cluster was created.
     pub partitions: u16,
     /// Regions, in the order of the file.
     pub regions: Vec<Region>,
@@ -59,6 +61,8 @@ pub struct NodeDescriptor {
     pub peer: String,
     /// host:port of its Redis endpoint, if it has one.
     pub redis: Option<String>,
+    /// host:port of its endpoint for clients of Redis Cluster, if it has one.
+    pub redis_cluster: Option<String>,
     /// The addresses it listens on, if they differ.
     pub listen: Listen,
     /// Its share of the partitions, relative to other nodes.
@@ -74,6 +78,8 @@ pub struct Listen {
     pub peer: Option<String>,
     /// host:port of its Redis endpoint.
     pub redis: Option<String>,
+    /// host:port of its endpoint for clients of Redis Cluster.
+    pub redis_cluster: Option<String>,
 }
 
 impl NodeDescriptor {
@@ -91,6 +97,12 @@ impl NodeDescriptor {
     pub fn redis_listen(&self) -> Option<&str> {
         let address = self.listen.redis.as_ref().or(self.redis.as_ref());
         address.map(String::as_str)
+    }
+
+    /// host:port on which it listens for clients of Redis Cluster, if it does.
+    pub fn redis_cluster_listen(&self) -> Option<&str> {
+        let address = self.listen.redis_cluster.as_deref();
+        address.or(self.redis_cluster.as_deref())
     }
 }
 
@@ -138,6 +150,12 @@ pub struct Keyspace {
     pub has_replication: bool,
     /// The default consistency of requests.
     pub consistency: Consistency,
+    /// Its number of partitions, if the file has one for it.
+    pub own_partitions: Option<u16>,
+    /// Whether a transaction with keys in several slots is divided among their partitions. Otherwise it is refused.
+    pub splits_transactions: bool,
+    /// How much it may hold, if it has a limit.
+    pub capacity: Option<Capacity>,
     /// The default time to live of values. `None` means that they do not expire.
     pub ttl: Option<Duration>,
     /// How long versions are kept that lost to a concurrent write. `None` means that they are only counted.
@@ -148,7 +166,10 @@ impl Keyspace {
     /// What can never change about it, in words.
     pub fn kind(&self) -> String {
         let strong = if self.is_strong { "strong " } else { "" };
-        format!("{strong}{}", self.merge)
+        let partitions = self
+            .own_partitions
+            .map(|count| format!(" with partitions = {count}"));
+        format!("{strong}{}{}", self.merge, partitions.unwrap_or_default())
     }
 
     /// The ids of keyspaces with its name that store their data in another way.
@@ -157,7 +178,11 @@ impl Keyspace {
             KeyspaceId::of(&self.name),
             KeyspaceId::of_strong(&self.name),
         ];
-        ids.into_iter().filter(|id| *id != self.id)
+        let counts = || (0..=PartitionId::COUNT_MAX.ilog2()).map(|bits| 1 << bits);
+        let with_partitions =
+            move |id: KeyspaceId| counts().map(move |count| id.with_partitions(count));
+        let all = ids.into_iter().flat_map(with_partitions).chain(ids);
+        all.filter(|id| *id != self.id)
     }
 
     /// The origin of the changes that the clients of a region make.
@@ -170,22 +195,37 @@ impl Keyspace {
     }
 
     /// The indexes of its partitions, if most keyspaces have `partitions`.
-    pub fn partitions(&self, partitions: u16) -> impl Iterator<Item = u16> + use<> {
-        if self.merge == MergePolicy::Redis {
-            PartitionId::ONLY..=PartitionId::ONLY
-        } else {
-            0..=partitions - 1
+    pub fn partitions(&self, partitions: u16) -> RangeInclusive<u16> {
+        match (self.own_partitions, self.merge == MergePolicy::Redis) {
+            (Some(count), true) => PartitionId::indexes(KeyspaceKind::Redis, count),
+            (Some(count), false) => PartitionId::indexes(KeyspaceKind::Http, count),
+            (None, true) => PartitionId::ONLY..=PartitionId::ONLY,
+            (None, false) => 0..=partitions - 1,
+        }
+    }
+
+    /// Its partition with this number.
+    pub fn partition(&self, number: u16) -> PartitionId {
+        PartitionId {
+            keyspace: self.id,
+            index: self.partitions(1).start().saturating_add(number),
         }
     }
 
     /// The number of its partitions, if most keyspaces have `partitions`.
     pub fn partition_count(&self, partitions: u16) -> u16 {
-        PartitionId {
-            keyspace: self.id,
-            index: self.partitions(partitions).next().unwrap_or(0),
+        self.partition(0).place(partitions).1
+    }
+
+    /// The number of the partition that has a key, if most keyspaces have `partitions`. A Redis key is as its client names it.
+    pub fn partition_of(&self, key: &[u8], partitions: u16) -> u16 {
+        match (self.partition_count(partitions), self.merge) {
+            (1, _) => 0,
+            (count, MergePolicy::Redis) => Slot::of(key).partition(count),
+            (count, MergePolicy::Lww | MergePolicy::Siblings) => {
+                Token::of(key).partition_index(count)
+            }
         }
-        .range(partitions)
-        .1
     }
 }
 
@@ -241,7 +281,10 @@ impl Topology {
                 .keyspaces
                 .iter()
                 .any(|keyspace| keyspace.merge == MergePolicy::Redis);
-        if self.keyspaces.iter().any(|keyspace| keyspace.is_strong) {
+        let has_partitions = self.keyspaces.iter().any(|it| it.own_partitions.is_some());
+        if has_partitions || self.nodes().any(|it| it.redis_cluster_listen().is_some()) {
+            Feature::Partitions.level()
+        } else if self.keyspaces.iter().any(|keyspace| keyspace.is_strong) {
             Feature::Strong.level()
         } else if self.limits.value_bytes_max > Limits::EARLIER_VALUE_BYTES_MAX {
             Feature::LargeValues.level()
@@ -275,7 +318,9 @@ impl Topology {
                 &mut node.listen.http,
                 &mut node.listen.peer,
                 &mut node.listen.redis,
+                &mut node.listen.redis_cluster,
                 &mut node.redis,
+                &mut node.redis_cluster,
             ];
             let addresses = [&mut node.http, &mut node.peer].into_iter();
             for address in addresses.chain(listen.into_iter().flatten()) {

@@ -170,7 +170,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         request.consistency = Some(Consistency::Regional);
         let (mut counts, mut from) = (Counts::new(), Token(0));
         loop {
-            let (page, next) = match api.count_keys(from, &request).await {
+            let (page, next) = match api.count_keys((0, from), &request).await {
                 Err(why) if is_passing(&why) && served_at.elapsed() < UNSERVED_MAX => {
                     if self.pause(api).await {
                         continue;

@@ -210,7 +210,7 @@ async fn send<N: NodeHandle>(
     api: &Api<N>,
 ) -> Result<Vec<Reply>, Error> {
     let request = request(api, caller, wait)?;
-    let done = api.evaluate_with_hints(program.clone(), (since, hints), &request);
+    let done = api.evaluate((0, program.clone()), (since, hints), &request);
     done.await.map_err(|why| {
         if why.kind == ErrorKind::UnknownOutcome && !may_write(program) {
             Error::new(ErrorKind::NotYet, "nobody answered in time: read again")

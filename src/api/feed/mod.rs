@@ -323,15 +323,17 @@ impl<N: NodeHandle> Api<N> {
         reader: &ChangesQuery,
         request: &RequestContext<'_>,
     ) -> Result<(FeedPage, Session), Error> {
-        let query = Box::new(query);
+        let (index, query) = (u16::try_from(index).unwrap_or(u16::MAX), Box::new(query));
         // Below that level, the reader gets more lines than it needs.
         let operation = if reader.expiry == FeedExpiry::Key
             && request.keyspace.merge == MergePolicy::Redis
             && Feature::FeedKeyExpiry.is_in(self.node.revision().level)
         {
-            Operation::FeedWithKeyExpiry(query)
+            match index {
+                0 => Operation::FeedWithKeyExpiry(query),
+                _ => Operation::SlotFeed(index, query),
+            }
         } else {
-            let index = u16::try_from(index).unwrap_or(u16::MAX);
             Operation::Feed { index, query }
         };
         let start = Instant::now();

@@ -1,7 +1,10 @@
 //! Writes lines to keyspaces for Redis clients, as commands.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use sterna_core::evaluation::{Program, Reply, Step};
+use futures_util::stream::{self, StreamExt as _};
+use sterna_core::evaluation::{CacheHints, Program, Reply, Step};
 use sterna_core::{Consistency, Feature};
 use sterna_evaluator::commands_of;
 use sterna_wire::line::{Change, Content, Deletion};
@@ -17,12 +20,31 @@ use super::write::{IndexedLine, Outcomes};
 const COMMANDS_FULL: usize = 500;
 /// See [`COMMANDS_FULL`].
 const BYTES_FULL: usize = 2 << 20;
+/// Partitions that are written at the same time.
+const CONCURRENCY: usize = 64;
 
 impl<N: NodeHandle> Api<N> {
-    /// Writes lines in their order, some with each program.
+    /// Writes lines: those of a partition in their order, others concurrently.
     pub(super) async fn write_object_lines(
         &self,
         lines: Vec<IndexedLine>,
+        request: &RequestContext<'_>,
+    ) -> Outcomes {
+        let mut partitions: BTreeMap<u16, Vec<IndexedLine>> = BTreeMap::new();
+        for (index, line) in lines {
+            let partition = self.partition_of(request.keyspace, &line.key);
+            partitions.entry(partition).or_default().push((index, line));
+        }
+        let written =
+            stream::iter(partitions).map(|lines| self.write_partition_lines(lines, request));
+        let written: Vec<_> = written.buffer_unordered(CONCURRENCY).collect().await;
+        written.into_iter().flatten().collect()
+    }
+
+    /// Writes the lines of a partition, some with each program.
+    async fn write_partition_lines(
+        &self,
+        (partition, lines): (u16, Vec<IndexedLine>),
         request: &RequestContext<'_>,
     ) -> Outcomes {
         let mut outcomes = Outcomes::new();
@@ -50,11 +72,11 @@ impl<N: NodeHandle> Api<N> {
             if steps.len() >= COMMANDS_FULL || bytes >= BYTES_FULL {
                 bytes = 0;
                 let (steps, owners) = (std::mem::take(&mut steps), std::mem::take(&mut owners));
-                self.write_steps(steps, owners, request, &mut outcomes)
+                self.write_steps((partition, steps), owners, request, &mut outcomes)
                     .await;
             }
         }
-        self.write_steps(steps, owners, request, &mut outcomes)
+        self.write_steps((partition, steps), owners, request, &mut outcomes)
             .await;
         outcomes
     }
@@ -62,7 +84,7 @@ impl<N: NodeHandle> Api<N> {
     /// `owners` has the line of each step, and whether it deletes something.
     async fn write_steps(
         &self,
-        steps: Vec<Step>,
+        (partition, steps): (u16, Vec<Step>),
         owners: Vec<(usize, bool)>,
         request: &RequestContext<'_>,
         outcomes: &mut Outcomes,
@@ -79,7 +101,12 @@ impl<N: NodeHandle> Api<N> {
                 may_wait: false,
                 steps: left.into(),
             };
-            let replies = match self.evaluate(program, None, &request).await {
+            let done = self.evaluate(
+                (partition, program),
+                (None, CacheHints::default()),
+                &request,
+            );
+            let replies = match done.await {
                 Ok(replies) => replies,
                 Err(error) => {
                     return outcomes.extend(owners.map(|(index, _)| (index, Err(error.clone()))));

@@ -5,6 +5,7 @@ mod level6;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _};
 use sterna_core::evaluation::{
     KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite, ProgramOutcome, Task,
 };
@@ -27,6 +28,9 @@ use super::sizes::check_sizes;
 /// For each region, the timestamp of the latest change that a client may have seen.
 type Latest = BTreeMap<RegionId, Timestamp>;
 
+/// Partitions that are asked at the same time.
+const CONCURRENCY: usize = 64;
+
 impl<N: NodeHandle> Api<N> {
     /// Executes a read.
     pub(super) async fn read_object(
@@ -37,14 +41,17 @@ impl<N: NodeHandle> Api<N> {
     ) -> Result<(Data, Session), Error> {
         let asked = if let Operation::Read { key, what } = operation {
             check_sizes(&self.topology.limits, &key, 0)?;
-            KeyRequest::Read(key, what)
-        } else if let Operation::ListKeys { query, .. } = operation {
+            (
+                self.partition_of(request.keyspace, &key),
+                KeyRequest::Read(key, what),
+            )
+        } else if let Operation::ListKeys { index, query } = operation {
             if query.listed == Listed::Conflicts {
                 return Err(unsupported(
                     "a keyspace for Redis clients keeps no conflicts: see its merge rules",
                 ));
             }
-            KeyRequest::List(query)
+            (index, KeyRequest::List(query))
         } else {
             return Err(Error::wrong_answer());
         };
@@ -54,14 +61,14 @@ impl<N: NodeHandle> Api<N> {
         }
     }
 
-    /// Counts some keys of each database, from a token on. Returns the token to go on with, if there may be more.
+    /// Counts some keys of each database in a partition, from a token on. Returns the token to go on with, if there may be more.
     pub(crate) async fn count_keys(
         &self,
-        from: Token,
+        (partition, from): (u16, Token),
         request: &RequestContext<'_>,
     ) -> Result<(BTreeMap<u8, KeyCount>, Option<Token>), Error> {
         match self
-            .read_only(Op::Evaluate, KeyRequest::Count(from), request)
+            .read_only(Op::Evaluate, (partition, KeyRequest::Count(from)), request)
             .await?
         {
             (KeyAnswer::Counted(counts, next), _) => Ok((counts, next)),
@@ -73,14 +80,21 @@ impl<N: NodeHandle> Api<N> {
     pub(crate) async fn catch_up(&self, mut request: RequestContext<'_>) -> Result<Session, Error> {
         request.consistency = Some(Consistency::Regional);
         // It reads next to nothing.
-        let asked = KeyRequest::Count(Token(u64::MAX));
-        Ok(self.read_only(Op::Wait, asked, &request).await?.1)
+        let asked = |partition| (partition, KeyRequest::Count(Token(u64::MAX)));
+        let mut answers = stream::iter(0..self.partition_count(request.keyspace))
+            .map(|partition| self.read_only(Op::Wait, asked(partition), &request))
+            .buffer_unordered(CONCURRENCY);
+        let mut session = request.session.clone();
+        while let Some(answer) = answers.next().await {
+            self.extend_session(&mut session, &answer?.1);
+        }
+        Ok(session)
     }
 
     async fn read_only(
         &self,
         op: Op,
-        asked: KeyRequest,
+        asked: (u16, KeyRequest),
         request: &RequestContext<'_>,
     ) -> Result<(KeyAnswer, Session), Error> {
         match self.ask(op, asked, request).await {
@@ -100,13 +114,14 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Result<(Written, Session), Error> {
         self.check_write(&write, request)?;
+        let partition = self.partition_of(request.keyspace, &write.key);
         let asked = KeyRequest::Write(KeyWrite {
             key: write.key,
             op: write.op,
             ttl: write.ttl,
             condition: write.condition,
         });
-        match self.ask(op, asked, request).await {
+        match self.ask(op, (partition, asked), request).await {
             Ok((KeyAnswer::Written { etag, counter }, session)) => {
                 let written = Written {
                     timestamp: Timestamp::ZERO,
@@ -125,15 +140,15 @@ impl<N: NodeHandle> Api<N> {
         }
     }
 
-    /// Has the leader evaluate a request. The session includes what the answer shows, unless there is no other region.
+    /// Has the leader of a partition evaluate a request. The session includes what the answer shows, unless there is no other region.
     async fn ask(
         &self,
         op: Op,
-        asked: KeyRequest,
+        (partition, asked): (u16, KeyRequest),
         request: &RequestContext<'_>,
     ) -> Result<(KeyAnswer, Session), Error> {
         let (answer, latest) = if Feature::Tasks.is_in(self.node.revision().level) {
-            let task = Operation::Task(Box::new(Task::Key(asked)));
+            let task = Operation::Task(partition, Box::new(Task::Key(asked)));
             let outcome = self.call(op, task, request).await;
             let Outcome::Evaluated(ProgramOutcome::Key(answer, latest)) = outcome else {
                 return Err(self.error(&outcome, request));

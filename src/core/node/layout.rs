@@ -6,7 +6,7 @@ use sterna_consensus::ReplicaId;
 
 use crate::request::{Consistency, Operation, Request};
 use crate::state::Rules;
-use crate::{Duration, Feature, KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
+use crate::{Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Token};
 
 /// The cluster as one node sees it.
 #[derive(Clone, PartialEq, Debug)]
@@ -21,7 +21,7 @@ pub struct Layout {
     pub region: RegionId,
     /// All nodes and their regions.
     pub nodes: BTreeMap<NodeId, RegionId>,
-    /// The number of partitions in each keyspace, except those with only one.
+    /// The number of partitions in each HTTP keyspace that does not have its own.
     pub partitions: u16,
     /// The keyspaces.
     pub keyspaces: BTreeMap<KeyspaceId, Keyspace>,
@@ -112,34 +112,32 @@ impl Layout {
         replicas.map_or(&[], Vec::as_slice)
     }
 
-    /// The kind of a keyspace, if it exists.
-    pub(super) fn kind(&self, keyspace: KeyspaceId) -> Option<KeyspaceKind> {
-        let index = *self.keyspaces.get(&keyspace)?.replicas.keys().next()?;
-        Some(PartitionId { keyspace, index }.kind())
-    }
-
     /// The partition that a request is about.
     pub(super) fn partition_of(&self, request: &Request) -> PartitionId {
-        let index = match &request.operation {
-            _ if self.kind(request.keyspace) == Some(KeyspaceKind::Redis) => PartitionId::ONLY,
-            Operation::Evaluate(_) | Operation::Task(_) | Operation::FeedWithKeyExpiry(_) => {
-                PartitionId::ONLY
-            }
-            Operation::Write(write) | Operation::WriteWithTtl(write, _) => {
-                Token::of(&write.key).partition_index(self.partitions)
-            }
-            Operation::Read { key, .. } | Operation::Inspect(key) => {
-                Token::of(key).partition_index(self.partitions)
-            }
+        let keyspace = request.keyspace;
+        let placed = self.keyspaces.get(&keyspace);
+        let index = placed.and_then(|placed| placed.replicas.keys().next().copied());
+        let first = PartitionId {
+            keyspace,
+            index: index.unwrap_or(0),
+        };
+        let of_key = |key| Token::of(key).partition_index(first.range(self.partitions).1);
+        let number = match &request.operation {
+            Operation::Evaluate(_) | Operation::FeedWithKeyExpiry(_) => 0,
+            Operation::Write(write) | Operation::WriteWithTtl(write, _) => of_key(&write.key),
+            Operation::Read { key, .. } => of_key(key),
             Operation::List { index, .. }
             | Operation::ListConflicts { index, .. }
             | Operation::ListKeys { index, .. }
             | Operation::Feed { index, .. }
-            | Operation::AwaitReplication { index, .. } => *index,
+            | Operation::AwaitReplication { index, .. }
+            | Operation::Task(index, _)
+            | Operation::Inspect(index, _)
+            | Operation::SlotFeed(index, _) => *index,
         };
         PartitionId {
-            keyspace: request.keyspace,
-            index,
+            keyspace,
+            index: first.index.saturating_add(number),
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sterna_consensus::LogStart;
+use sterna_consensus::{LogStart, Term};
 
 use crate::node::applier::SnapshotItem;
 use crate::node::changed_keys::TrackingMessage;
@@ -110,6 +110,8 @@ pub enum Message {
     Inquiry(Box<Inquiry>),
     /// About the keys that clients cache. Since level 7.
     Tracking(Box<TrackingMessage>),
+    /// The Redis partitions that the sender leads, with its terms. Since level 7.
+    Leading(Vec<(PartitionId, Term)>),
 }
 
 /// A question that one node asks another for its console, or the answer. A third node may relay both.

@@ -5,6 +5,7 @@
 
 mod applier;
 mod changed_keys;
+mod claims;
 mod clock;
 mod context;
 mod event;
@@ -52,6 +53,7 @@ pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
 pub use view::{RegionView, View};
 
+use claims::Claims;
 use context::{Context, Neighbour};
 use merges::Proposal;
 use outbox::Outbox;
@@ -85,6 +87,7 @@ pub struct Node {
     requests: Requests,
     /// The last known leader of each partition, in each region.
     leaders: BTreeMap<(RegionId, PartitionId), NodeId>,
+    claims: Claims,
     /// Partitions that had lost their quorum for good at the last check.
     without_quorum: usize,
     ticked_at: Time,
@@ -117,6 +120,7 @@ impl Node {
             write_rounds: WriteRounds::new(present.time),
             requests: Requests::new(present),
             leaders: BTreeMap::new(),
+            claims: Claims::default(),
             without_quorum: 0,
             ticked_at: present.time,
         };
@@ -369,6 +373,7 @@ impl Node {
         }
         if is_hello_due {
             self.send_hello(present.time);
+            self.send_claims(present.time);
         }
         let replicators = self.replicas.values().filter_map(Replica::replicator);
         let unapplied = self.replicas.values().map(Replica::unapplied_bytes);
@@ -494,6 +499,7 @@ impl Node {
                 Turn::new(present, &self.context, &mut self.services)
                     .with_tracking(|tracking, node| tracking.on_message(from, *message, node));
             }
+            Message::Leading(led) => self.on_claims(present.time, from, led),
             // These are for [`Subscriptions`].
             Message::Published(_)
             | Message::Subscribers(_)

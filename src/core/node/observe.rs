@@ -90,6 +90,13 @@ impl Node {
                 }
             }
         }
+        let steady = self
+            .claims
+            .steady(present.time)
+            .filter(|(partition, node)| {
+                view.leaders.get(partition) == Some(node) && !view.silent.contains(node)
+            });
+        view.steady_leaders = steady.collect();
         view
     }
 

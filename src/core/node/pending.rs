@@ -51,7 +51,7 @@ impl Pending {
             Operation::Write(write) | Operation::WriteWithTtl(write, _) => {
                 write.key.len() + write.op.size()
             }
-            operation @ (Operation::Evaluate(_) | Operation::Task(_)) => {
+            operation @ (Operation::Evaluate(_) | Operation::Task(..)) => {
                 match operation.key_request() {
                     Some(KeyRequest::Write(write)) => write.key.len() + write.op.size(),
                     Some(_) | None => operation.program().map_or(0, Program::size),
@@ -63,14 +63,15 @@ impl Pending {
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
             | Operation::FeedWithKeyExpiry(_)
-            | Operation::Inspect(_)
+            | Operation::SlotFeed(..)
+            | Operation::Inspect(..)
             | Operation::AwaitReplication { .. } => 0,
         }
     }
 
     /// What its program means for clients that cache keys.
     pub(super) fn cache_hints(&self) -> CacheHints {
-        if let Operation::Task(task) = &self.request.operation
+        if let Operation::Task(_, task) = &self.request.operation
             && let Task::Commands { hints, .. } = **task
         {
             return hints;
@@ -132,9 +133,10 @@ impl Pending {
             | Operation::ListKeys { .. }
             | Operation::Feed { .. }
             | Operation::FeedWithKeyExpiry(_)
-            | Operation::Inspect(_)
+            | Operation::SlotFeed(..)
+            | Operation::Inspect(..)
             | Operation::Evaluate(_)
-            | Operation::Task(_) => Timestamp::ZERO,
+            | Operation::Task(..) => Timestamp::ZERO,
         }
     }
 

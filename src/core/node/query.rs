@@ -135,11 +135,11 @@ fn client(
             let query = (*query, FeedExpiry::Part);
             Data::Feed(state::feed(partition, partitions, query, now, store)?)
         }
-        Operation::FeedWithKeyExpiry(query) => {
+        Operation::FeedWithKeyExpiry(query) | Operation::SlotFeed(_, query) => {
             let query = (*query, FeedExpiry::Key);
             Data::Feed(state::feed(partition, partitions, query, now, store)?)
         }
-        Operation::Inspect(key) => {
+        Operation::Inspect(_, key) => {
             let found = state::inspect((partition, partitions), &key, time, store)?;
             Data::Inspection(Box::new(found))
         }
@@ -148,7 +148,7 @@ fn client(
         | Operation::Write(_)
         | Operation::WriteWithTtl(..)
         | Operation::Evaluate(_)
-        | Operation::Task(_) => {
+        | Operation::Task(..) => {
             return Ok(Outcome::Unavailable(Unavailable::NoLeader));
         }
     };
@@ -230,7 +230,7 @@ fn compare(
                 if bytes >= ANSWER_BYTES {
                     break;
                 }
-                let record = state::read_record(partition.keyspace, key, store)?;
+                let record = state::read_record(partition.records(), key, store)?;
                 bytes += key.size() + record.as_ref().map_or(0, crate::Record::size);
                 records.push((key.clone(), record));
             }

@@ -319,9 +319,10 @@ fn is_too_far_in_future(request: &Request, wall: Wall, max_offset: Duration) -> 
         | Operation::ListKeys { .. }
         | Operation::Feed { .. }
         | Operation::FeedWithKeyExpiry(_)
-        | Operation::Inspect(_)
+        | Operation::SlotFeed(..)
+        | Operation::Inspect(..)
         | Operation::Evaluate(_)
-        | Operation::Task(_) => session,
+        | Operation::Task(..) => session,
     };
     latest.micros > wall.0.saturating_add(limit)
 }

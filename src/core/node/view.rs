@@ -26,6 +26,8 @@ pub struct View {
     pub settled: SettledReport,
     /// The leaders of this region's partitions and of strong ones, as far as they are known.
     pub leaders: BTreeMap<PartitionId, NodeId>,
+    /// The Redis partitions that other nodes of the region have led for a while, with these nodes.
+    pub steady_leaders: BTreeMap<PartitionId, NodeId>,
     /// The last log entry that was applied to the cluster's metadata. `None` if no complete replica of it is here.
     pub metadata_version: Option<u64>,
     /// Requests that wait for another node or for a leader.

@@ -90,7 +90,7 @@ pub fn inspect(
     let mut found = Inspection::default();
     let (mut hash, mut cost, mut is_whole) = (Xxh3Default::new(), 0, true);
     let (mut first, mut counted) = (Vec::new(), BTreeSet::new());
-    let span = Span::prefix(&stored_key(partition.keyspace, key));
+    let span = Span::prefix(&stored_key(partition.records(), key));
     let visit = |name: &[u8], record: Record| {
         if cost >= RECORDS_MAX {
             is_whole = false;
@@ -185,7 +185,7 @@ impl Filter {
         time: KeyTime,
         store: &(impl Read + ?Sized),
     ) -> Result<Self, StoreError> {
-        let keyspace = partition.keyspace;
+        let keyspace = partition.records();
         let is_redis = partition.kind() == KeyspaceKind::Redis;
         let view = is_redis.then(|| KeyView::open(keyspace, key, time, store));
         Ok(Self {
@@ -239,7 +239,7 @@ impl Filter {
         let mut both = Visible::default();
         for part in [part.clone()].into_iter().chain(pair.map(|pair| pair.1)) {
             let name = RecordKey::new(self.key.clone(), part);
-            let record = read_record(self.partition.keyspace, &name, store)?;
+            let record = read_record(self.partition.records(), &name, store)?;
             if let Some(visible) = record.and_then(|record| self.visible(&name.part, record)) {
                 both.versions.extend(visible.versions);
                 both.sums.extend(visible.sums);

@@ -127,7 +127,7 @@ impl StateMachine {
         most: usize,
         store: &impl Store,
     ) -> Result<Vec<Part>, StoreError> {
-        let span = Span::prefix(&stored_key(self.partition.keyspace, key));
+        let span = Span::prefix(&stored_key(self.partition.records(), key));
         let names = names_in(ColumnFamily::Records, &span, most, store)?;
         let keys = names.iter().filter_map(|name| RecordKey::of_stored(name));
         Ok(keys.map(|key| key.part).collect())

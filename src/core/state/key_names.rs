@@ -66,7 +66,7 @@ pub fn key_names(
     // The stored key that is being read, with what is known of it.
     let (mut current, mut clears, mut budget) = (Vec::new(), Clears::default(), 0);
     let (mut records, mut last_start) = (0, None);
-    let from = token_name(partition.keyspace, query.from);
+    let from = token_name(partition.records(), query.from);
     walk((partition, partitions), &from, store, |name, stored, _| {
         let (Some((prefix, _)), Some(RecordKey { key, part })) =
             (split_stored(name), RecordKey::of_stored(name))
@@ -91,7 +91,7 @@ pub fn key_names(
             None if budget > 0 => return Ok(Next::Record),
             None => None,
             Some((first, record)) => {
-                let view = KeyView::open(partition.keyspace, &key, time, store)?;
+                let view = KeyView::open(partition.records(), &key, time, store)?;
                 expires = view.deadline().is_some();
                 if view.show(record).value.is_some() {
                     Some(Some(first))

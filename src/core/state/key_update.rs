@@ -90,7 +90,7 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let (keyspace, key) = (self.partition.keyspace, change.key);
+        let (keyspace, key) = (self.partition.records(), change.key);
         match update.keep {
             Keep::All => {}
             Keep::Only(kept) => self.keep_only(Some(kept), update.time, change, store)?,
@@ -125,7 +125,7 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let view = KeyView::open(self.partition.keyspace, change.key, time, store)?;
+        let view = KeyView::open(self.partition.records(), change.key, time, store)?;
         let mut parts = self.first_parts(change.key, FEW + 1, store)?;
         if parts.len() > FEW {
             let spared = kept.and_then(KeyType::collection);
@@ -209,7 +209,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let key = change.part(part);
-        let mut record = read_record(self.partition.keyspace, &key, store)?;
+        let mut record = read_record(self.partition.records(), &key, store)?;
         let mut is_changed = false;
         if let Some(Record::Siblings(siblings)) = &mut record {
             let versions = &mut siblings.versions;
@@ -240,7 +240,7 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let Some(version) = latest(self.partition.keyspace, change.key, part.clone(), store)?
+        let Some(version) = latest(self.partition.records(), change.key, part.clone(), store)?
         else {
             return Ok(());
         };

@@ -170,7 +170,7 @@ fn list_after<T>(
 ) -> Result<ListPage<T>, StoreError> {
     let mut from = Vec::new();
     if let Some(after) = &query.after {
-        from = after.stored(partition.keyspace).split_off(KEYSPACE_BYTES);
+        from = after.stored(partition.records()).split_off(KEYSPACE_BYTES);
         from.push(0);
     }
     let query = KeyQuery {
@@ -204,7 +204,7 @@ fn scan(
     let mut viewer = Viewer::new(partition, query.listed, now, store)?;
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut last, mut next) = (Vec::new(), None);
-    let from = [&partition.keyspace.0.to_be_bytes()[..], &query.from].concat();
+    let from = [&partition.records().0.to_be_bytes()[..], &query.from].concat();
     walk(
         (partition, partitions),
         &from,
@@ -300,7 +300,7 @@ impl Viewer {
             }
             (Listed::Collections(collection), record) => {
                 if self.clear.as_ref().is_none_or(|(known, _)| *known != key) {
-                    let clear = clear_of(self.partition.keyspace, &key, collection, store)?;
+                    let clear = clear_of(self.partition.records(), &key, collection, store)?;
                     self.clear = Some((key.clone(), clear));
                 }
                 let clear = self.clear.as_ref().and_then(|(_, clear)| clear.as_ref());

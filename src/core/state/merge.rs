@@ -163,7 +163,7 @@ impl StateMachine {
         for (RecordKey { key, part }, theirs) in records {
             if let (Part::Expiry, Some(Record::Latest(theirs))) = (part, theirs)
                 && Feature::KeyLife.is_in(self.state.level)
-                && let Some(ours) = latest(self.partition.keyspace, key, Part::Expiry, store)?
+                && let Some(ours) = latest(self.partition.records(), key, Part::Expiry, store)?
                 && ours.rank() < theirs.rank()
                 && let Some(deadline) = ours.value.as_deref().and_then(expiry)
                 && deadline <= closed
@@ -188,7 +188,7 @@ impl StateMachine {
         let mut revived = Vec::new();
         for (key, expiry) in passed {
             let view =
-                KeyView::with_expiry(self.partition.keyspace, key, Some(expiry), time, store)?;
+                KeyView::with_expiry(self.partition.records(), key, Some(expiry), time, store)?;
             if view.has_passed() && view.has_hidden(view.first(store)?.key_type, store)? {
                 revived.push(RecordKey::whole(key.clone()));
             }
@@ -247,7 +247,7 @@ impl StateMachine {
                 }
             });
         }
-        let keyspace = self.partition.keyspace;
+        let keyspace = self.partition.records();
         let ours = read_record(keyspace, key, store)?;
         if let (Some(Record::Latest(ours)), Some(Record::Latest(theirs))) = (&ours, &theirs)
             && key.part == Part::Value
@@ -386,7 +386,7 @@ impl State {
                 if !keys.insert(key.clone()) {
                     continue;
                 }
-                let record = read_record(partition.keyspace, &key, store)?;
+                let record = read_record(partition.records(), &key, store)?;
                 bytes += key.size() + record.as_ref().map_or(0, Record::size);
                 if bytes > PAGE_BYTES_MAX {
                     // Too large for a message, so the other region has to run anti-entropy.
@@ -457,12 +457,12 @@ pub(super) fn leaves_span(
         Some(stored_leaf(partition, partitions, last + 1, DIGEST_LEAVES))
     } else if index + 1 < count {
         let next = PartitionId {
-            index: index + 1,
+            index: partition.index + 1,
             ..partition
         };
         Some(stored_leaf(next, partitions, 0, DIGEST_LEAVES))
     } else {
-        Span::prefix(&partition.keyspace.0.to_be_bytes()).to
+        Span::prefix(&partition.records().0.to_be_bytes()).to
     };
     Span {
         from: stored_leaf(partition, partitions, first, DIGEST_LEAVES),
@@ -479,7 +479,7 @@ pub fn leaf_records(
     limit: usize,
     store: &(impl Read + ?Sized),
 ) -> Result<LeafRecords, StoreError> {
-    let after = after.map(|after| after.stored(partition.keyspace));
+    let after = after.map(|after| after.stored(partition.records()));
     let mut found = LeafRecords {
         hashes: Vec::new(),
         has_more: false,

@@ -289,7 +289,7 @@ impl StateMachine {
         load(
             store,
             ColumnFamily::Records,
-            &key.stored(self.partition.keyspace),
+            &key.stored(self.partition.records()),
         )
     }
 
@@ -301,7 +301,7 @@ impl StateMachine {
         written: Wall,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
-        let name = key.stored(self.partition.keyspace);
+        let name = key.stored(self.partition.records());
         let before = store.get(ColumnFamily::Records, &name)?;
         let after = record.map(|record| encode_value(ColumnFamily::Records, &name, record));
         let garbage_at = record.and_then(|record| record.garbage_at(written));

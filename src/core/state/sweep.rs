@@ -171,7 +171,7 @@ impl StateMachine {
             let swept = swept.filter(|swept| swept.entry == entry && swept.clear == clear);
             swept.map(|swept| swept.upto)
         };
-        let prefix = stored_key(self.partition.keyspace, &key.key);
+        let prefix = stored_key(self.partition.records(), &key.key);
         let mut covered = Vec::new();
         for &tag in cleared_tags(*collection) {
             if *budget == 0 {

@@ -333,7 +333,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> OpResult {
         let key = change.part(Part::Value);
-        let name = key.stored(self.partition.keyspace);
+        let name = key.stored(self.partition.records());
         let stored = store.get(ColumnFamily::Records, &name)?;
         let current: Option<Record> = stored
             .as_ref()
@@ -441,7 +441,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let key = change.part(part);
-        let before = read_record(self.partition.keyspace, &key, store)?;
+        let before = read_record(self.partition.records(), &key, store)?;
         let mut siblings = if let Some(Record::Siblings(siblings)) = before {
             siblings
         } else {
@@ -588,7 +588,7 @@ impl StateMachine {
                 ..change.dot
             });
         }
-        let prefix = stored_key(self.partition.keyspace, change.key);
+        let prefix = stored_key(self.partition.records(), change.key);
         let mut ahead = BTreeSet::new();
         let mut counters = Vec::new();
         let mut is_empty = true;
@@ -650,7 +650,7 @@ impl StateMachine {
             upto,
             ahead,
         };
-        let entry = names::cleared(self.partition, &key.stored(self.partition.keyspace));
+        let entry = names::cleared(self.partition, &key.stored(self.partition.records()));
         self.garbage.cleared.add(entry, store);
         self.put(key, Some(&Record::Clear(clear)), change, store)
     }

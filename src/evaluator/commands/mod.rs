@@ -43,7 +43,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use crate::arguments::Arguments;
-use crate::db::Db;
+use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
 
 pub(crate) use key_positions::Keys;
@@ -117,6 +117,11 @@ impl Command {
             in_scripts: false,
             ..self
         }
+    }
+
+    /// Whether it may use keys that it does not name: a script, or `SORT`.
+    fn has_unnamed_keys(&self) -> bool {
+        self.keys == Keys::Sort || self.effect == Effect::None && self.keys != Keys::None
     }
 
     /// Whether it may change data or publish, and so needs the permission to write.
@@ -270,6 +275,11 @@ fn admit(db: &Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
             "OOM the disk of the leader is nearly full: delete something, or add disk space",
         ));
     }
+    if found.keys == Keys::Keyspace && db.slots.is_some() && db.waiting == Waiting::Never {
+        return Err(Error::refused(
+            "CROSSSLOT the keyspace has several partitions: send commands on all keys outside of transactions and scripts",
+        ));
+    }
     // A script need not use the keys that it declares. Each command that it calls is checked.
     if found.effect == Effect::None {
         return Ok(());
@@ -301,7 +311,12 @@ fn run(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<Reply> {
         arguments = &copies;
     }
     db.needs_room = found.effect == Effect::Write;
-    let reply = (found.run)(db, Arguments::new(arguments));
+    let run = |db: &mut Db<'_>| (found.run)(db, Arguments::new(arguments));
+    let reply = if db.slots.is_some() && found.has_unnamed_keys() {
+        db.in_slot_of(found.keys.of(command).next(), run)
+    } else {
+        run(db)
+    };
     db.settle();
     match reply {
         // Only the data could show this, such as a key that is too large to load. The command may have changed another key before.

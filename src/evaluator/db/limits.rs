@@ -1,8 +1,8 @@
 //! Which keys, names and values a client may use.
 
 use bytes::Bytes;
-use sterna_core::Feature;
 use sterna_core::evaluation::EFFECTS_BYTES_MAX;
+use sterna_core::{Feature, Slot};
 
 use super::Db;
 use crate::error::{Error, Result};
@@ -23,7 +23,31 @@ impl Db<'_> {
         {
             return Err(Error::refused("NOPERM this token may not use this key"));
         }
+        if let Some(slots) = &self.slots
+            && !slots.contains(&Slot::of(key).0)
+        {
+            return Err(Error::refused(
+                "CROSSSLOT a script or SORT may only use keys in the hash slot of the keys that it names: name one, and give all the same {tag}",
+            ));
+        }
         Ok(())
+    }
+
+    /// Runs a command that may use other keys than it names. They must have the slot of its first key, so that it works with any
+    /// number of partitions.
+    pub(crate) fn in_slot_of<T>(
+        &mut self,
+        key: Option<&Bytes>,
+        run: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let before = self.slots.clone();
+        if let Some(slots) = &mut self.slots {
+            let slot = key.map(|key| Slot::of(key).0);
+            *slots = (slot.filter(|slot| slots.contains(slot))).map_or(0..0, |slot| slot..slot + 1);
+        }
+        let result = run(self);
+        self.slots = before;
+        result
     }
 
     /// Only a token for all keys may use commands on all keys.

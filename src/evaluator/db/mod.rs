@@ -6,6 +6,8 @@ mod limits;
 mod notifications;
 mod sweep;
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program};
@@ -63,6 +65,8 @@ pub(crate) struct Db<'a> {
     published_bytes: usize,
     notifications: Notifications,
     database: u8,
+    /// The slots of the keys that the current command may use, if the keyspace has several partitions.
+    pub(crate) slots: Option<Range<u16>>,
     /// What the current program may do.
     pub(crate) access: Access,
     /// The version of the protocol that its client reads.
@@ -104,6 +108,7 @@ impl<'a> Db<'a> {
             shard_published: Vec::new(),
             notifications: Notifications::default(),
             database: 0,
+            slots: partition.slots(),
             access: Access::default(),
             protocol: 2,
             waiting: Waiting::Never,

@@ -18,7 +18,7 @@ impl Db<'_> {
     /// Deletes the next expired keys. Must be called before any program has changed something.
     pub(crate) fn sweep(&mut self, sweepable: &Sweepable) -> Result<()> {
         let (mut after, most) = self.cache.resume_sweep();
-        let (keyspace, store) = (self.partition.keyspace, self.source.store);
+        let (keyspace, store) = (self.partition.records(), self.source.store);
         // One more shows whether any are left.
         let due = sweepable.due(self.partition, after.as_ref(), most + 1, store)?;
         // Perhaps these no longer expire.

@@ -264,7 +264,7 @@ impl KeyspaceSurvey {
                 index,
             };
             PartitionEntry {
-                index: partition.range(topology.partitions).0,
+                index: partition.number(),
                 leader: leaders.get(&index).and_then(name),
                 replicas: http
                     .placement()

@@ -7,7 +7,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
 use serde::{Deserialize, Serialize};
-use sterna_core::{KeyspaceId, NodeId, PartitionId, Token};
+use sterna_core::{KeyspaceId, NodeId};
 use sterna_wire::Blob;
 
 use crate::api::{Caller, KeyCopy, NodeHandle, Preview, check_sizes};
@@ -90,21 +90,16 @@ pub(in crate::http) async fn compare<N: NodeHandle>(
         }
         database = parse_database(&value, keyspace)?;
     }
-    let (stored, index) = if keyspace.merge == MergePolicy::Redis {
-        let stored = sterna_evaluator::stored_key(database, &key);
-        (stored, PartitionId::ONLY)
+    let stored = if keyspace.merge == MergePolicy::Redis {
+        sterna_evaluator::stored_key(database, &key)
     } else {
-        let index = Token::of(&key).partition_index(api.topology.partitions);
-        (key.clone(), index)
+        key.clone()
     };
     let question = KeyQuestion {
         keyspace: keyspace.id,
         key: Blob(stored),
     };
-    let partition = PartitionId {
-        keyspace: keyspace.id,
-        index,
-    };
+    let partition = keyspace.partition(api.partition_of(keyspace, &key));
     let placement = http.placement();
     let regions = api.topology.regions.iter();
     let (storing, others): (Vec<_>, Vec<_>) =

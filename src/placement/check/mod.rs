@@ -2,6 +2,7 @@
 
 mod fields;
 mod limits;
+mod partitions;
 mod strong;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,10 +138,20 @@ fn node<'a>(
         Some(at) => Some(source.address("redis", at, addresses)?),
         None => None,
     };
+    let redis_cluster = match (&raw.redis_cluster, &raw.redis_cluster_listen) {
+        (Some(at), _) => Some(source.address("redis_cluster", at, addresses)?),
+        (None, Some(at)) => {
+            let message =
+                "clients are told where to find this node: add its address as `redis_cluster`";
+            return Err(source.error(at.span().start, message));
+        }
+        (None, None) => None,
+    };
     let listen = Listen {
         http: source.listen("http_listen", raw.http_listen.as_ref())?,
         peer: source.listen("peer_listen", raw.peer_listen.as_ref())?,
         redis: source.listen("redis_listen", raw.redis_listen.as_ref())?,
+        redis_cluster: source.listen("redis_cluster_listen", raw.redis_cluster_listen.as_ref())?,
     };
     let weight = match &raw.weight {
         Some(at) => source.integer("weight", at, 1, 1000)?,
@@ -153,6 +164,7 @@ fn node<'a>(
         http,
         peer,
         redis,
+        redis_cluster,
         listen,
         weight,
     })
@@ -179,8 +191,9 @@ fn keyspaces(
         } else {
             KeyspaceId::of(&name)
         };
-        source.unique(&mut ids, id.0, &raw.name)?;
         let merge = merge(source, &raw.merge)?;
+        let own_partitions = partitions::count(source, raw, merge)?;
+        let id = own_partitions.map_or(id, |count| id.with_partitions(count));
         if merge == MergePolicy::Redis {
             check_redis(source, raw)?;
         }
@@ -191,7 +204,7 @@ fn keyspaces(
         } else {
             replication(source, raw.replication.as_ref(), &own)?
         };
-        keyspaces.push(Keyspace {
+        let keyspace = Keyspace {
             id,
             name,
             merge,
@@ -202,9 +215,17 @@ fn keyspaces(
             replication,
             has_replication: raw.replication.is_some(),
             consistency: consistency(source, raw.consistency.as_ref(), is_strong)?,
+            own_partitions,
+            splits_transactions: raw
+                .split_transactions
+                .as_ref()
+                .is_some_and(|at| *at.get_ref()),
+            capacity: partitions::capacity(source, raw, own_partitions)?,
             ttl: seconds(source, "ttl_s", raw.ttl_s.as_ref())?,
             conflicts_kept: seconds(source, "conflicts_kept_s", raw.conflicts_kept_s.as_ref())?,
-        });
+        };
+        partitions::check_ids(source, &mut ids, &keyspace, &raw.name)?;
+        keyspaces.push(keyspace);
     }
     Ok(keyspaces)
 }
@@ -212,17 +233,18 @@ fn keyspaces(
 /// Rejects options that Redis clients set for each key, or that would have no effect.
 fn check_redis(source: &Source<'_>, raw: &RawKeyspace) -> Result<(), TopologyError> {
     let conflicts = raw.conflicts_kept_s.as_ref().map(Spanned::span);
+    let ttl = raw.ttl_s.as_ref().filter(|_| raw.partitions.is_none());
     let options = [
-        ("ttl_s", raw.ttl_s.as_ref().map(Spanned::span)),
+        ("ttl_s", ttl.map(Spanned::span)),
         ("consistency", raw.consistency.as_ref().map(Spanned::span)),
         ("conflicts_kept_s", conflicts),
     ];
     for (name, span) in options {
         if let Some(span) = span {
-            let hint = if name == "consistency" {
-                ". For locks that hold in all regions, write `strong = true`"
-            } else {
-                ""
+            let hint = match name {
+                "consistency" => ". For locks that hold in all regions, write `strong = true`",
+                "ttl_s" => ", or make a new keyspace with `partitions`",
+                _ => "",
             };
             let message = format!(
                 "`{name}` has no effect in a keyspace for Redis clients: leave it out{hint}"

@@ -111,7 +111,7 @@ impl Simulation {
             let operation = if request_id.0.is_multiple_of(8) {
                 Operation::FeedWithKeyExpiry(everything(Bytes::new()))
             } else if Feature::Tasks.is_in(self.layout.level) && self.rng.u8(0..4) > 0 {
-                Operation::Task(Box::new(Task::commands(program)))
+                Operation::Task(0, Box::new(Task::commands(program)))
             } else {
                 Operation::Evaluate(Box::new(program))
             };
@@ -304,13 +304,13 @@ impl Simulation {
                 }
                 "denied"
             }
-            (Operation::Evaluate(_) | Operation::Task(_), Outcome::Evaluated(reply))
+            (Operation::Evaluate(_) | Operation::Task(..), Outcome::Evaluated(reply))
                 if programs::is_refused(reply) && !pending.must_succeed =>
             {
                 "not evaluated"
             }
             (
-                program @ (Operation::Evaluate(_) | Operation::Task(_)),
+                program @ (Operation::Evaluate(_) | Operation::Task(..)),
                 Outcome::Evaluated(reply),
             ) => {
                 let value = programs::value(reply)?;
@@ -318,7 +318,7 @@ impl Simulation {
                 "evaluated"
             }
             (
-                program @ (Operation::Evaluate(_) | Operation::Task(_)),
+                program @ (Operation::Evaluate(_) | Operation::Task(..)),
                 Outcome::Unknown
                 | Outcome::NotYet
                 | Outcome::Unavailable(_)
@@ -406,7 +406,8 @@ impl Simulation {
                 Operation::Read { .. }
                 | Operation::ListKeys { .. }
                 | Operation::Feed { .. }
-                | Operation::FeedWithKeyExpiry(_),
+                | Operation::FeedWithKeyExpiry(_)
+                | Operation::SlotFeed(..),
                 Outcome::Unknown
                 | Outcome::NotYet
                 | Outcome::Unavailable(_)

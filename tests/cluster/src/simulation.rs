@@ -453,6 +453,7 @@ impl Simulation {
             Message::Request { .. }
             | Message::Response { .. }
             | Message::Goodbye { .. }
+            | Message::Leading(_)
             | Message::Tracking(_) => 2,
             Message::Region { .. } => 3,
             Message::FetchSnapshot { .. } | Message::Snapshot { .. } => 4,

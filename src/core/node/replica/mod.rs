@@ -159,7 +159,7 @@ impl Replica {
         let usual = &context.config.consensus;
         let pace = Pace::of(&context.config.layout, self.partition);
         // The partitions of a strong keyspace share the links, on which their heartbeats wait behind their entries.
-        let (_, count) = self.partition.range(context.config.layout.partitions);
+        let (_, count) = self.partition.place(context.config.layout.partitions);
         let share = usual.max_in_flight_bytes / u64::from(count.min(pace.sharing_max));
         Config {
             max_in_flight_bytes: share,
@@ -479,7 +479,7 @@ impl Replica {
                 .reply_when_replicated(applied, regions, outcome, pending);
         }
         let operation = pending.request.operation.clone();
-        let query = Query::Client(self.partition.keyspace, operation, at);
+        let query = Query::Client(self.partition.records(), operation, at);
         self.queries
             .send(QueryPurpose::Client(pending), query, turn);
     }

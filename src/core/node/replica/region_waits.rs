@@ -105,7 +105,7 @@ impl RegionWaits {
                 region: None,
                 keyspace: self.partition.keyspace,
                 operation: Operation::AwaitReplication {
-                    index: self.partition.index,
+                    index: self.partition.number(),
                     after,
                     regions: Vec::new(),
                 },

@@ -42,7 +42,7 @@ pub(super) struct Takers {
 
 /// Since when the client of a program waits. Nodes of earlier releases do not say.
 fn since(program: &Pending) -> Option<Wall> {
-    let Operation::Task(task) = &program.request.operation else {
+    let Operation::Task(_, task) = &program.request.operation else {
         return None;
     };
     let Task::Commands { since, .. } = &**task else {

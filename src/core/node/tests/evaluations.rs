@@ -616,11 +616,14 @@ fn send_taker_since(cluster: &mut Cluster, since: u64) -> RequestId {
     let since = Some(Wall(since));
     cluster.request(
         A,
-        Operation::Task(Box::new(Task::Commands {
-            program,
-            since,
-            hints: CacheHints::default(),
-        })),
+        Operation::Task(
+            0,
+            Box::new(Task::Commands {
+                program,
+                since,
+                hints: CacheHints::default(),
+            }),
+        ),
     )
 }
 
@@ -658,7 +661,7 @@ fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
 fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.timeout = 2 * SECOND;
-    let task = Operation::Task(Box::new(Task::commands(program())));
+    let task = Operation::Task(0, Box::new(Task::commands(program())));
     let (slow, old) = (cluster.request(B, task), cluster.send_program(B));
     cluster.pause_writer(A);
     cluster.deliver_messages();
@@ -679,7 +682,7 @@ fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
 fn committed_commands_are_answered_by_a_former_leader_that_applies_them_slowly() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.timeout = 2 * SECOND;
-    let request = cluster.request(A, Operation::Task(Box::new(Task::commands(program()))));
+    let request = cluster.request(A, Operation::Task(0, Box::new(Task::commands(program()))));
     cluster.pause_writer(A);
     cluster.evaluate(A, adds(1));
     cluster.replace_leader();

@@ -22,7 +22,7 @@ impl<S: Read> Page<'_, S> {
         let record = load(
             self.store,
             ColumnFamily::Records,
-            &changed.stored(self.partition.keyspace),
+            &changed.stored(self.partition.records()),
         )?;
         let shown = self.show(&changed, record)?;
         self.add(changed, shown);
@@ -46,7 +46,7 @@ impl<S: Read> Page<'_, S> {
 
     /// Adds all members or fields of a collection.
     fn add_collection(&mut self, key: &Bytes, collection: Collection) -> Result<(), StoreError> {
-        let keyspace = self.partition.keyspace;
+        let keyspace = self.partition.records();
         let query = (None, usize::MAX, self.now);
         let named = |part| RecordKey::new(key.clone(), part);
         match collection {
@@ -110,7 +110,7 @@ impl<S: Read> Page<'_, S> {
         let is_known =
             |((known, of), _): &((Bytes, Collection), _)| *known == key.key && *of == collection;
         if !self.clear.as_ref().is_some_and(is_known) {
-            let clear = clear_of(self.partition.keyspace, &key.key, collection, self.store)?;
+            let clear = clear_of(self.partition.records(), &key.key, collection, self.store)?;
             self.clear = Some(((key.key.clone(), collection), clear));
         }
         let clear = self.clear.as_ref().and_then(|(_, clear)| clear.as_ref());

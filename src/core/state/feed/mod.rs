@@ -351,7 +351,7 @@ impl<S: Read> Page<'_, S> {
         from: &Bytes,
         (most, bytes_max, visits_max): (usize, usize, usize),
     ) -> Result<Option<Bytes>, StoreError> {
-        let mut first = self.partition.keyspace.0.to_be_bytes().to_vec();
+        let mut first = self.partition.records().0.to_be_bytes().to_vec();
         first.extend_from_slice(from);
         let span = partition_span(self.partition, partitions).starting_at(&first);
         let (mut visits, mut next, mut failed) = (0, None, Ok(()));

@@ -62,7 +62,7 @@ impl<S: Read> Page<'_, S> {
         }
         let (now, closed) = (self.now, self.closed);
         let view = KeyView::open(
-            self.partition.keyspace,
+            self.partition.records(),
             key,
             KeyTime { now, closed },
             self.store,
