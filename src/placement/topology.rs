@@ -129,6 +129,7 @@ impl fmt::Display for MergePolicy {
 
 /// A keyspace.
 #[derive(Clone, PartialEq, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Keyspace {
     /// Its id.
     pub id: KeyspaceId,
