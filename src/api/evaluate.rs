@@ -16,17 +16,17 @@ use super::request::RequestContext;
 
 impl<N: NodeHandle> Api<N> {
     /// The keyspace for the programs of this caller: that of its token, or else the first one for programs.
-    pub(crate) fn program_keyspace(&self, caller: &Caller) -> Result<&Keyspace, Error> {
-        let own = match caller {
-            Caller::Token(_, token) => token.keyspace.as_deref(),
-            Caller::Anybody | Caller::Stranger(_) | Caller::Admin(_) => None,
-        };
-        let mut keyspaces = self.topology.keyspaces.iter();
-        let found = keyspaces.find(|keyspace| {
+    pub(crate) fn redis_keyspace(&self, caller: &Caller) -> Option<&Keyspace> {
+        let own = caller.own_keyspace();
+        self.topology.keyspaces.iter().find(|keyspace| {
             keyspace.merge == MergePolicy::Redis && own.is_none_or(|own| own == keyspace.name)
-        });
-        found.ok_or_else(|| {
-            let message = match own {
+        })
+    }
+
+    /// The same, or why there is none.
+    pub(crate) fn program_keyspace(&self, caller: &Caller) -> Result<&Keyspace, Error> {
+        self.redis_keyspace(caller).ok_or_else(|| {
+            let message = match caller.own_keyspace() {
                 Some(own) => format!("the token is for keyspace `{own}`, which is not for Redis clients"),
                 None if !Feature::Redis.is_in(self.node.revision().level) => "the cluster has no keyspace for Redis clients, and its cluster version allows none: type `sterna upgrade finish`".to_owned(),
                 None => "the cluster has no keyspace for Redis clients: add one with merge = \"redis\" to its topology".to_owned(),
@@ -89,6 +89,13 @@ impl<N: NodeHandle> Api<N> {
 }
 
 impl Caller {
+    fn own_keyspace(&self) -> Option<&str> {
+        match self {
+            Self::Token(_, token) => token.keyspace.as_deref(),
+            Self::Anybody | Self::Stranger(_) | Self::Admin(_) => None,
+        }
+    }
+
     /// What a program may do that the node has written for this caller. It may read, because the caller does not get its replies.
     pub(crate) fn program_access(&self) -> Access {
         Access {

@@ -96,10 +96,15 @@ pub(super) async fn start(
         listener.map_err(listen_error(address))
     };
     let http_listener = listen(node.http_listen()).await?;
-    let redis = match node.redis_listen() {
-        Some(address) => Some(listen(address).await?),
-        None => None,
-    };
+    let mut redis = Vec::new();
+    for (port, address) in [
+        (redis::Port::Ordinary, node.redis_listen()),
+        (redis::Port::Cluster, node.redis_cluster_listen()),
+    ] {
+        if let Some(address) = address {
+            redis.push((port, listen(address).await?));
+        }
+    }
     let socket = resolve(node.peer_listen()).and_then(|address| {
         let udp = bind(address)?;
         match options.wan {
@@ -140,7 +145,7 @@ pub(super) async fn start(
     };
     let api = options.api(running.handle())?;
     let stop = running.servers().stopping();
-    if let Some(redis) = redis {
+    if !redis.is_empty() {
         let options = redis::Options {
             tls: options.security.as_ref().and_then(|all| all.tls.clone()),
             connections: options.connections.clone(),

@@ -1,4 +1,4 @@
-//! `KEYS`, `DBSIZE` and `INFO keyspace`. The leader does them in many short steps, so that other clients need not wait.
+//! Commands on all keys. The leaders do them in many short steps, one partition after the other, so that other clients need not wait.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_core::evaluation::{KeyCount, Reply, Step};
 use sterna_core::{Consistency, Feature, Token};
-use sterna_evaluator::is_allowed;
+use sterna_evaluator::{is_allowed, parse_integer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Api, Error, NodeHandle};
 
 use super::calls::{UNSERVED_MAX, is_passing, request};
+use super::cluster::shown_partitions;
 use super::connection::Connection;
 use super::info;
 use super::reply::error;
@@ -28,12 +29,20 @@ const INFO_COUNTED_MAX: u64 = 2_000_000;
 const INFO_TIMEOUT: Duration = Duration::from_millis(300);
 /// The most memory for the reply to `KEYS`, in bytes.
 const KEYS_BYTES_MAX: usize = 256 << 20;
+/// The bits in a cursor of `SCAN`. With several partitions, the number of one takes the upper ones.
+const CURSOR_BITS: u32 = 52;
+/// One `SCAN` looks at so many partitions.
+const SCANNED_PARTITIONS_MAX: usize = 64;
 
 /// A command on all keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum OnAllKeys {
     /// `KEYS`, with its pattern.
     Keys(Bytes),
+    /// `SCAN`, with its cursor and its options.
+    Scan(u64, Vec<Bytes>),
+    /// `RANDOMKEY`.
+    Random,
     /// `DBSIZE`.
     Count,
     /// `INFO`, with its sections.
@@ -53,6 +62,11 @@ impl OnAllKeys {
         let may = |command: &[Bytes]| is_allowed(&session.caller.command_access(), command);
         match (name, command.get(1..)?) {
             (b"keys", [pattern]) if may(command) => Some(Self::Keys(pattern.clone())),
+            (b"scan", [cursor, options @ ..]) if !session.slots.is_whole() && may(command) => {
+                let cursor = std::str::from_utf8(cursor).ok()?.parse().ok()?;
+                Some(Self::Scan(cursor, options.to_vec()))
+            }
+            (b"randomkey", []) if !session.slots.is_whole() && may(command) => Some(Self::Random),
             (b"dbsize", []) if can_count(session, api) => Some(Self::Count),
             (b"info", sections)
                 if info::is_wanted("regions", sections)
@@ -79,6 +93,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     ) -> Result<Reply, Error> {
         match command {
             OnAllKeys::Keys(pattern) => self.keys(pattern, api, close).await,
+            OnAllKeys::Scan(cursor, options) => self.scan((*cursor, options), api, close).await,
+            OnAllKeys::Random => self.random_key(api, close).await,
             OnAllKeys::Count => {
                 let database = self.session.database;
                 let own = |counts: &Counts| counts.get(&database).map_or(0, |count| count.keys);
@@ -109,7 +125,11 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             String::new()
         };
         // The keyspace is the last section.
-        let mut text = format!("txt:{}", self.server.info(sections, &regions, api));
+        let mut text = format!(
+            "txt:{}",
+            self.server
+                .info(sections, &regions, self.session.slots.port, api)
+        );
         for (database, KeyCount { keys, expiring }) in counts {
             _ = write!(
                 text,
@@ -119,47 +139,151 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Ok(Reply::Verbatim(text.into()))
     }
 
+    /// The reply of a partition to a command.
+    async fn ask(
+        &mut self,
+        (partition, command): (u16, Vec<Bytes>),
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Reply, Error> {
+        let program = self.session.program(vec![Step {
+            database: self.session.database,
+            watched: None,
+            commands: vec![command],
+        }]);
+        loop {
+            if let Some(reply) = self
+                .call((partition, program.clone()), api, close)
+                .await?
+                .pop()
+            {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// A page of the keys of a partition, with the next cursor there. Or the error for the client.
+    async fn page(
+        &mut self,
+        (partition, cursor): (u16, u64),
+        options: &[Bytes],
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Result<(u64, Vec<Reply>), Reply>, Error> {
+        let command = [&["SCAN".into(), cursor.to_string().into()], options].concat();
+        let reply = self.ask((partition, command), api, close).await?;
+        let Reply::Array(page) = reply else {
+            return Ok(Err(reply));
+        };
+        let Ok([Reply::Bulk(next), Reply::Array(found)]) = <[Reply; 2]>::try_from(page) else {
+            return Err(Error::wrong_answer());
+        };
+        let next = parse_integer(&next).ok_or_else(Error::wrong_answer)?;
+        Ok(Ok((next.cast_unsigned(), found)))
+    }
+
     async fn keys(
         &mut self,
         pattern: &Bytes,
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Reply, Error> {
-        let (mut cursor, mut keys, mut bytes) = (Bytes::from("0"), Vec::new(), 0);
-        while bytes < KEYS_BYTES_MAX {
-            let options = [
-                "MATCH".into(),
-                pattern.clone(),
-                "COUNT".into(),
-                "1000".into(),
-            ];
-            let program = self.session.program(vec![Step {
-                database: self.session.database,
-                watched: None,
-                commands: vec![[&["SCAN".into(), cursor.clone()], &options[..]].concat()],
-            }]);
-            let page = match self.call(program, api, close).await?.pop() {
-                Some(Reply::Array(page)) => page,
-                Some(error) => return Ok(error),
-                None => continue,
-            };
-            let Ok([Reply::Bulk(next), Reply::Array(found)]) = <[Reply; 2]>::try_from(page) else {
-                return Err(Error::wrong_answer());
-            };
-            bytes += found
-                .iter()
-                .map(|key| key.size() + size_of::<Reply>())
-                .sum::<usize>();
-            keys.extend(found);
-            if next == "0" {
-                return Ok(Reply::Array(keys));
+        let options = [
+            "MATCH".into(),
+            pattern.clone(),
+            "COUNT".into(),
+            "1000".into(),
+        ];
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        for partition in shown_partitions(self.session.slots, api) {
+            let mut cursor = Some(0);
+            while let Some(from) = cursor {
+                let (next, found) = match self.page((partition, from), &options, api, close).await?
+                {
+                    Ok(page) => page,
+                    Err(error) => return Ok(error),
+                };
+                bytes += found
+                    .iter()
+                    .map(|key| key.size() + size_of::<Reply>())
+                    .sum::<usize>();
+                if bytes >= KEYS_BYTES_MAX {
+                    return Ok(error("ERR the keys would take more than 256 MiB: use SCAN"));
+                }
+                keys.extend(found);
+                cursor = (next > 0).then_some(next);
             }
-            cursor = next;
         }
-        Ok(error("ERR the keys would take more than 256 MiB: use SCAN"))
+        Ok(Reply::Array(keys))
     }
 
-    /// Counts keys until that is enough, and estimates the rest.
+    /// Goes on with the next partition while a page is short, so that a small keyspace takes one call.
+    async fn scan(
+        &mut self,
+        (cursor, options): (u64, &[Bytes]),
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Reply, Error> {
+        let partition_bits = self.session.slots.count.ilog2();
+        let inner_bits = CURSOR_BITS - partition_bits;
+        let start = |partition: u16| u64::from(partition) << inner_bits;
+        let mut pairs = options.as_chunks().0.iter();
+        let count = pairs.rfind(|[name, _]| name.eq_ignore_ascii_case(b"count"));
+        let count = count.and_then(|[_, count]| usize::try_from(parse_integer(count)?).ok());
+        let mut keys = Vec::new();
+        let reply = |cursor: u64, keys| {
+            Reply::Array(vec![
+                Reply::Bulk(cursor.to_string().into()),
+                Reply::Array(keys),
+            ])
+        };
+        let partitions = shown_partitions(self.session.slots, api).into_iter();
+        let left = partitions.filter(|partition| u64::from(*partition) >= cursor >> inner_bits);
+        for (scanned, partition) in left.enumerate() {
+            if scanned == SCANNED_PARTITIONS_MAX || scanned > 0 && keys.len() >= count.unwrap_or(10)
+            {
+                return Ok(reply(start(partition), keys));
+            }
+            let first = cursor.saturating_sub(start(partition));
+            let mut from = first << partition_bits;
+            loop {
+                let (next, found) = match self.page((partition, from), options, api, close).await? {
+                    Ok(page) => page,
+                    Err(error) => return Ok(error),
+                };
+                keys.extend(found);
+                if next == 0 {
+                    break;
+                }
+                // The client's cursor is coarser, and must advance, too.
+                if next >> partition_bits > first {
+                    return Ok(reply(start(partition) + (next >> partition_bits), keys));
+                }
+                from = next;
+            }
+        }
+        Ok(reply(0, keys))
+    }
+
+    async fn random_key(
+        &mut self,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Reply, Error> {
+        let mut partitions = shown_partitions(self.session.slots, api);
+        fastrand::Rng::with_seed(api.node.now().0).shuffle(&mut partitions);
+        for partition in partitions {
+            let reply = self
+                .ask((partition, vec!["RANDOMKEY".into()]), api, close)
+                .await?;
+            if reply != Reply::Null {
+                return Ok(reply);
+            }
+        }
+        Ok(Reply::Null)
+    }
+
+    /// Counts keys until that is enough. Of the rest, it estimates each partition from a page.
     async fn count(
         &mut self,
         is_enough: impl Fn(&Counts) -> bool,
@@ -168,35 +292,43 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         let (caller, mut served_at) = (self.session.caller.clone(), Instant::now());
         let mut request = request(api, &caller, Duration::ZERO)?;
         request.consistency = Some(Consistency::Regional);
-        let (mut counts, mut from) = (Counts::new(), Token(0));
-        loop {
-            let (page, next) = match api.count_keys((0, from), &request).await {
-                Err(why) if is_passing(&why) && served_at.elapsed() < UNSERVED_MAX => {
-                    if self.pause(api).await {
-                        continue;
+        let mut all = Counts::new();
+        for partition in shown_partitions(self.session.slots, api) {
+            let (mut own, mut from) = (Counts::new(), Token(0));
+            loop {
+                let (page, next) = match api.count_keys((partition, from), &request).await {
+                    Err(why) if is_passing(&why) && served_at.elapsed() < UNSERVED_MAX => {
+                        if self.pause(api).await {
+                            continue;
+                        }
+                        return Err(why);
                     }
-                    return Err(why);
+                    page => page?,
+                };
+                served_at = Instant::now();
+                add(&mut own, &page, |count| count);
+                add(&mut all, &page, |count| count);
+                let Some(next) = next else { break };
+                if is_enough(&all) {
+                    // Tokens are spread evenly.
+                    let rest =
+                        |part| u128::from(part) * u128::from(!next.0) / u128::from(next.0.max(1));
+                    add(&mut all, &own, |part| {
+                        rest(part).try_into().unwrap_or(u64::MAX)
+                    });
+                    break;
                 }
-                page => page?,
-            };
-            served_at = Instant::now();
-            for (database, found) in page {
-                let count = counts.entry(database).or_default();
-                (count.keys, count.expiring) =
-                    (count.keys + found.keys, count.expiring + found.expiring);
+                from = next;
             }
-            let Some(next) = next else { return Ok(counts) };
-            if is_enough(&counts) {
-                // Tokens are spread evenly.
-                let estimate =
-                    |part| u64::try_from((u128::from(part) << 64) / u128::from(next.0.max(1)));
-                for count in counts.values_mut() {
-                    count.keys = estimate(count.keys).unwrap_or(u64::MAX);
-                    count.expiring = estimate(count.expiring).unwrap_or(u64::MAX);
-                }
-                return Ok(counts);
-            }
-            from = next;
         }
+        Ok(all)
+    }
+}
+
+fn add(sums: &mut Counts, more: &Counts, convert: impl Fn(u64) -> u64) {
+    for (database, more) in more {
+        let sum = sums.entry(*database).or_default();
+        sum.keys = sum.keys.saturating_add(convert(more.keys));
+        sum.expiring = sum.expiring.saturating_add(convert(more.expiring));
     }
 }

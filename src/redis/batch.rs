@@ -7,6 +7,7 @@ use sterna_core::evaluation::{Reply, Step};
 use sterna_wire::resp::encode;
 
 use super::all_keys::OnAllKeys;
+use super::division::Division;
 use super::remote::Remote;
 
 /// The most commands in a batch.
@@ -49,6 +50,8 @@ pub(super) enum Special {
 pub(super) struct Batch {
     /// For the leader of the data.
     pub(super) steps: Vec<Step>,
+    /// The first of these, if several partitions are at work on them.
+    pub(super) division: Division,
     /// Replies that need no data, with the number of steps before each.
     replies: Vec<(usize, Bytes)>,
     bytes: usize,

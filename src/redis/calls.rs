@@ -1,10 +1,11 @@
-//! Sends the programs of a connection to the leader: again and again while they wait, or while nobody serves them.
+//! Sends the programs of a connection to the leaders: again and again while they wait, or while nobody serves them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use sterna_core::evaluation::{CacheHints, ClientId, Program};
 use sterna_core::{Session as Seen, Wall, WhenBehind};
 use sterna_evaluator::{Reply, find, is_allowed};
@@ -19,6 +20,7 @@ use crate::api::{
 use super::blocking;
 use super::clients::{Blocking, ClientRecord, Unblock};
 use super::connection::Connection;
+use super::division::Division;
 use super::reply::error;
 
 /// How long a program waits for a leader. Jedis, whose timeout is the shortest, waits for two seconds. It must get an error before, or it
@@ -42,15 +44,99 @@ const OPTION_NAMES: OptionNames = OptionNames {
 };
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    /// Has the first steps of a program done that does not wait, and returns their replies.
+    /// Has the first steps of a program done that does not wait, and returns their replies. `division` keeps what the next call needs
+    /// if they are for several partitions.
+    pub(super) async fn call_any(
+        &mut self,
+        program: Program,
+        division: &mut Division,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Result<Vec<Reply>, Error> {
+        if division.is_empty() {
+            if let Some(partition) = self.session.slots.common_partition(&program.steps) {
+                return self.call((partition, program), api, close).await;
+            }
+            *division = Division::new(&program.steps, self.session.slots);
+        }
+        Ok(Box::pin(self.call_divided(&program, division, api, close)).await)
+    }
+
+    /// Sends the shares of a program to their partitions, until its first step has all replies.
+    async fn call_divided(
+        &mut self,
+        program: &Program,
+        division: &mut Division,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> Vec<Reply> {
+        // Whichever partition fails, another one may write.
+        self.has_written |= may_write(program);
+        let wait = if program.may_wait {
+            WAIT_MAX
+        } else {
+            Duration::ZERO
+        };
+        loop {
+            let (round, began) = (division.next_round(), Instant::now());
+            if round.is_empty() {
+                return division.take_replies();
+            }
+            let (scripts, caller) = (&self.server.scripts, &self.session.caller);
+            let calls = round.into_iter().map(|(partition, steps)| {
+                let mut share = Program {
+                    steps,
+                    ..program.clone()
+                };
+                let hints = self.cache_hints(&share, api);
+                async move {
+                    let added = scripts.add_steps(&mut share);
+                    let done = send((partition, &share), (wait, None, hints), caller, api).await;
+                    (
+                        partition,
+                        done.map(|replies| scripts.take_replies(added, replies)),
+                    )
+                }
+            });
+            let calls: Vec<_> = calls.collect();
+            let mut failures = Vec::new();
+            for (partition, done) in join_all(calls).await {
+                match done {
+                    Ok(replies) => division.on_replies(partition, replies),
+                    Err(why) => failures.push((partition, why)),
+                }
+            }
+            let tries_again = match failures.iter().find(|(_, why)| is_passing(why)) {
+                Some((_, why)) => self.is_patient((program, why), began, api, close).await,
+                None => {
+                    self.unserved_since = None;
+                    false
+                }
+            };
+            for (partition, mut why) in failures {
+                if is_passing(&why) && tries_again {
+                    continue;
+                }
+                if is_passing(&why) && program.may_wait {
+                    // The flush may have deleted its first pages.
+                    why.kind = ErrorKind::UnknownOutcome;
+                }
+                division.on_failure(partition, self.error_reply(&why));
+            }
+        }
+    }
+
+    /// Has the first steps of a program done by one partition, and returns their replies.
     pub(super) async fn call(
         &mut self,
-        mut program: Program,
+        (partition, mut program): (u16, Program),
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Vec<Reply>, Error> {
         let added = self.server.scripts.add_steps(&mut program);
-        let replies = self.persist(&program, Duration::ZERO, api, close).await?;
+        let replies = self
+            .persist((partition, &program), Duration::ZERO, api, close)
+            .await?;
         Ok(self.server.scripts.take_replies(added, replies))
     }
 
@@ -62,9 +148,14 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         close: &CancellationToken,
     ) -> Result<Vec<Reply>, Error> {
         program.may_wait = true;
+        if self.session.slots.count > 1 {
+            return self
+                .call_any(program, &mut Division::default(), api, close)
+                .await;
+        }
         let mut has_begun = false;
         loop {
-            match self.persist(&program, WAIT_MAX, api, close).await {
+            match self.persist((0, &program), WAIT_MAX, api, close).await {
                 Ok(none) if none.is_empty() => (has_begun, self.has_written) = (true, true),
                 Ok(reply) => return Ok(reply),
                 Err(why) if has_begun && is_passing(&why) => {
@@ -85,11 +176,17 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         close: &CancellationToken,
     ) -> Result<Vec<Reply>, Error> {
         let (began, since) = (Instant::now(), Some(api.node.now()));
+        // Its keys have one slot.
+        let partition = self
+            .session
+            .slots
+            .common_partition(&program.steps)
+            .unwrap_or(0);
         let last_ids = blocking::last_ids(&program);
         let mut replies = Vec::new();
         while let Some(left @ [_, ..]) = last_ids.get(replies.len()..) {
             let query = blocking::query(&program, left);
-            replies.append(&mut self.call(query, api, close).await?);
+            replies.append(&mut self.call((partition, query), api, close).await?);
         }
         if !last_ids.is_empty() {
             blocking::replace(&mut program, &last_ids, &replies);
@@ -104,9 +201,15 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             let wait = left.unwrap_or(WAIT_MAX).min(WAIT_MAX);
             program.may_wait = !wait.is_zero() && !close.is_cancelled();
             if !program.may_wait {
-                return send(&program, (Duration::ZERO, since, hints), &caller, api).await;
+                return send(
+                    (partition, &program),
+                    (Duration::ZERO, since, hints),
+                    &caller,
+                    api,
+                )
+                .await;
             }
-            let call = send(&program, (wait, since, hints), &caller, api);
+            let call = send((partition, &program), (wait, since, hints), &caller, api);
             tokio::pin!(call);
             let waited = loop {
                 let invalidated = self.session.invalidated_meanwhile();
@@ -159,38 +262,55 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     /// Sends a program until it is served, its client has left, or it is better to tell its client that it was not.
     async fn persist(
         &mut self,
-        program: &Program,
+        (partition, program): (u16, &Program),
         wait: Duration,
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Vec<Reply>, Error> {
         let (began, hints) = (Instant::now(), self.cache_hints(program, api));
         loop {
-            let why = match send(program, (wait, None, hints), &self.session.caller, api).await {
+            let why = match send(
+                (partition, program),
+                (wait, None, hints),
+                &self.session.caller,
+                api,
+            )
+            .await
+            {
                 Err(why) if is_passing(&why) => why,
                 done => {
                     self.unserved_since = None;
                     return done;
                 }
             };
-            self.pause(api).await;
-            self.session.identify(api);
-            // A client that has left may send its commands elsewhere, if they have no leader here. A flush goes on all the same.
-            let is_overloaded = why.kind == ErrorKind::Overloaded;
-            let patience = if self.input.has_left && !program.may_wait && !is_overloaded {
-                Duration::ZERO
-            } else if !self.may_repeat() {
-                UNSERVED_MAX
-            } else if is_overloaded {
-                OVERLOADED_MAX
-            } else {
-                Duration::ZERO
-            };
-            let since = self.unserved_since.get_or_insert(began);
-            if since.elapsed() >= patience || close.is_cancelled() {
+            if !self.is_patient((program, &why), began, api, close).await {
                 return Err(why);
             }
         }
+    }
+
+    /// Pauses after a program was not served. Returns whether to send it again.
+    async fn is_patient(
+        &mut self,
+        (program, why): (&Program, &Error),
+        began: Instant,
+        api: &Api<N>,
+        close: &CancellationToken,
+    ) -> bool {
+        self.pause(api).await;
+        self.session.identify(api);
+        // A client that has left may send its commands elsewhere, if they have no leader here. A flush goes on all the same.
+        let is_overloaded = why.kind == ErrorKind::Overloaded;
+        let patience = if self.input.has_left && !program.may_wait && !is_overloaded {
+            Duration::ZERO
+        } else if !self.may_repeat() {
+            UNSERVED_MAX
+        } else if is_overloaded {
+            OVERLOADED_MAX
+        } else {
+            Duration::ZERO
+        };
+        self.unserved_since.get_or_insert(began).elapsed() < patience && !close.is_cancelled()
     }
 
     /// Reads ahead between two attempts. Returns whether the client is known to be there.
@@ -204,13 +324,13 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
 
 /// Sends a program once. It may wait for so long, and its client has since then.
 async fn send<N: NodeHandle>(
-    program: &Program,
+    (partition, program): (u16, &Program),
     (wait, since, hints): (Duration, Option<Wall>, CacheHints),
     caller: &Caller,
     api: &Api<N>,
 ) -> Result<Vec<Reply>, Error> {
     let request = request(api, caller, wait)?;
-    let done = api.evaluate((0, program.clone()), (since, hints), &request);
+    let done = api.evaluate((partition, program.clone()), (since, hints), &request);
     done.await.map_err(|why| {
         if why.kind == ErrorKind::UnknownOutcome && !may_write(program) {
             Error::new(ErrorKind::NotYet, "nobody answered in time: read again")

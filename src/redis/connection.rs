@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, WriteHalf};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Api, Client, NodeHandle};
+use crate::api::{Api, Client, Error, NodeHandle};
 use crate::node::Subscriber;
 
 use super::batch::{Batch, Next, Special};
@@ -23,7 +23,7 @@ use super::remote::Remote;
 use super::reply::{encoded, error, error_text};
 use super::request::{COMMAND_BYTES_MAX, Parser, ProtocolError};
 use super::session::{Session, Silence};
-use super::{RedisServer, audit, own, stats};
+use super::{Port, RedisServer, audit, own, stats};
 
 /// Shorter replies are not counted.
 const REPLY_BYTES_FREE: usize = 4 << 10;
@@ -61,7 +61,11 @@ impl From<io::Error> for Gone {
 }
 
 impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a, N, S> {
-    pub(super) fn new(server: &'a RedisServer<N>, stream: S, client: Client) -> Self {
+    pub(super) fn new(
+        server: &'a RedisServer<N>,
+        stream: S,
+        (client, port): (Client, Port),
+    ) -> Self {
         let registration = server.clients.add(client.address);
         let (input, output) = tokio::io::split(stream);
         Self {
@@ -71,7 +75,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             parser: Parser::default(),
             unfinished: None,
             held: None,
-            session: Session::new(Arc::clone(&registration.record), client),
+            session: Session::new(Arc::clone(&registration.record), client, port),
             has_written: false,
             unserved_since: None,
             _registration: registration,
@@ -114,7 +118,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 continue;
             }
             if batch.is_empty() {
-                self.unserved_since = None;
+                (self.unserved_since, self.session.leaders) = (None, None);
                 if !self.next(&api, close).await? {
                     return Ok(());
                 }
@@ -272,6 +276,15 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         !self.has_written && !has_more && !self.session.is_in_transaction()
     }
 
+    /// What the client gets for a step that has failed.
+    pub(super) fn error_reply(&self, why: &Error) -> Reply {
+        if is_passing(why) && !self.may_repeat() {
+            error(format!("ERR {}", why.message))
+        } else {
+            error(error_text(why))
+        }
+    }
+
     /// Has the first steps of a batch done, and takes them and their replies out of it.
     async fn evaluate(
         &mut self,
@@ -307,18 +320,12 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             Special::Block(timeout) => self.block(program, *timeout, api, close).await,
             Special::Flush => self.flush(program, api, close).await,
             Special::Nothing | Special::Watch(_) | Special::Select(_) => {
-                self.call(program, api, close).await
+                self.call_any(program, &mut batch.division, api, close)
+                    .await
             }
         };
         self.has_written |= is_first_write && !done.as_ref().is_err_and(is_passing);
-        let mut replies = done.unwrap_or_else(|why| {
-            let text = if is_passing(&why) && !self.may_repeat() {
-                format!("ERR {}", why.message)
-            } else {
-                error_text(&why)
-            };
-            vec![error(text); steps.len()]
-        });
+        let mut replies = done.unwrap_or_else(|why| vec![self.error_reply(&why); steps.len()]);
         if let Some(tracking) = self.session.tracking.as_ref().filter(|_| is_blocking) {
             // Invalidations have overtaken its reply, so that must not be cached.
             tracking.tracker.invalidate(&batch.cached);

@@ -9,7 +9,7 @@ use crate::api::{Api, NodeHandle};
 use crate::metrics::{float, processor_time, resident_bytes};
 
 use super::own::REDIS_VERSION;
-use super::{RedisServer, address};
+use super::{Port, RedisServer, address};
 
 const SECTIONS: [&str; 11] = [
     "server",
@@ -39,15 +39,15 @@ pub(super) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
 
 impl<N: NodeHandle> RedisServer<N> {
     /// The text of these sections, or of the usual ones. `regions` has the lines that only other nodes know.
-    pub(super) fn info(&self, wanted: &[Bytes], regions: &str, api: &Api<N>) -> String {
+    pub(super) fn info(&self, wanted: &[Bytes], regions: &str, port: Port, api: &Api<N>) -> String {
         let sections = SECTIONS.iter().filter(|section| is_wanted(section, wanted));
         let texts = sections.map(|section| {
-            self.section(section, api) + if *section == "regions" { regions } else { "" }
+            self.section(section, port, api) + if *section == "regions" { regions } else { "" }
         });
         texts.collect::<Vec<_>>().join("\r\n")
     }
 
-    fn section(&self, section: &str, api: &Api<N>) -> String {
+    fn section(&self, section: &str, port: Port, api: &Api<N>) -> String {
         let name = section.get(..1).unwrap_or_default().to_ascii_uppercase();
         let mut text = format!("# {name}{}\r\n", section.get(1..).unwrap_or_default());
         let mut add = |name: &str, value: &dyn std::fmt::Display| {
@@ -59,19 +59,23 @@ impl<N: NodeHandle> RedisServer<N> {
         match section {
             "server" => {
                 let uptime = self.started.elapsed().as_secs();
-                let address = address(api);
-                let port = address.rsplit(':').next().unwrap_or_default();
+                let own = api.topology.node(api.node.node());
+                let cluster = own.and_then(|own| own.redis_cluster.as_deref());
+                let address = cluster
+                    .filter(|_| port == Port::Cluster)
+                    .unwrap_or(address(api));
+                let tcp_port = address.rsplit(':').next().unwrap_or_default();
                 add("redis_version", &REDIS_VERSION);
                 add("redis_git_sha1", &"00000000");
                 add("redis_git_dirty", &0);
-                add("redis_mode", &"standalone");
+                add("redis_mode", &port.mode());
                 add("server_name", &"sterna");
                 add("sterna_version", &env!("CARGO_PKG_VERSION"));
                 add("os", &std::env::consts::OS);
                 add("arch_bits", &usize::BITS);
                 add("process_id", &std::process::id());
                 add("run_id", &format_args!("{:040x}", api.node.node().0));
-                add("tcp_port", &port);
+                add("tcp_port", &tcp_port);
                 add("server_time_usec", &api.node.now().0);
                 add("uptime_in_seconds", &uptime);
                 add("uptime_in_days", &(uptime / 86_400));
@@ -160,7 +164,7 @@ impl<N: NodeHandle> RedisServer<N> {
                     );
                 }
             }
-            "cluster" => add("cluster_enabled", &0),
+            "cluster" => add("cluster_enabled", &u8::from(port == Port::Cluster)),
             _ => {}
         }
         text

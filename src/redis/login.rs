@@ -8,6 +8,7 @@ use crate::api::{Api, Caller, NodeHandle};
 use super::own::{REDIS_VERSION, unauthorized, wrong_count};
 use super::reply::error;
 use super::session::Session;
+use super::slots::Slots;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// Each token is longer.
@@ -98,6 +99,11 @@ impl Session {
             (Login::None | Login::Failed, _) => Err(unauthorized()),
         };
         self.caller = found.unwrap_or_else(|why| Caller::Stranger(Box::new(why)));
+        self.slots = Slots::new(
+            api.redis_keyspace(&self.caller),
+            self.slots.port,
+            self.record.id,
+        );
     }
 
     pub(super) fn hello<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
@@ -153,7 +159,7 @@ impl Session {
             (text("version"), text(REDIS_VERSION)),
             (text("proto"), Reply::Integer(i64::from(protocol))),
             (text("id"), Reply::Integer(id)),
-            (text("mode"), text("standalone")),
+            (text("mode"), text(self.slots.port.mode())),
             (text("role"), text("master")),
             (text("modules"), Reply::Array(Vec::new())),
         ])

@@ -1,7 +1,7 @@
 //! The endpoint for Redis clients.
 //!
 //! A connection takes all complete commands out of its buffer and sends them to the leader of the data as one program
-//! ([`sterna_core::evaluation`]). It reads ahead only while that waits, or while the client takes no replies.
+//! ([`sterna_core::evaluation`]), or as one for each partition. It reads ahead only while that waits, or while the client takes no replies.
 //! Commands that concern the connection or the node are done
 //! here. Everything that a client can make it hold has a limit: connections, bytes in flight, arguments, and half commands.
 
@@ -12,9 +12,11 @@ mod blocking;
 mod calls;
 mod client_command;
 mod clients;
+mod cluster;
 mod command_docs;
 mod command_info;
 mod connection;
+mod division;
 #[cfg(test)]
 mod fuzz;
 mod info;
@@ -33,6 +35,7 @@ mod request;
 mod scripts;
 mod session;
 mod settings;
+mod slots;
 mod slowlog;
 mod stats;
 mod subscribe;
@@ -45,6 +48,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::join_all;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -72,22 +76,36 @@ pub struct Options {
     pub stop_max: Duration,
 }
 
+/// The two ports of a node. They differ because nothing else shows that a client uses all nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Port {
+    /// The node stands for the whole region.
+    Ordinary,
+    /// The node is one master of a Redis Cluster.
+    Cluster,
+}
+
+impl Port {
+    /// What Redis calls a server that behaves like this.
+    fn mode(self) -> &'static str {
+        match self {
+            Self::Ordinary => "standalone",
+            Self::Cluster => "cluster",
+        }
+    }
+}
+
 /// Serves Redis clients until `stop`, then answers the last requests.
 pub(crate) async fn serve<N: NodeHandle>(
-    listener: TcpListener,
+    listeners: Vec<(Port, TcpListener)>,
     api: Api<N>,
     options: Options,
     stop: CancellationToken,
 ) {
-    let listen = ListenOptions {
-        tls: options.tls,
-        connections: options.connections,
-        metrics: Arc::clone(&api.metrics),
-        stop_max: options.stop_max,
-    };
+    let metrics = Arc::clone(&api.metrics);
     api.metrics.redis.set_commands(stats::command_names());
     let (node, clients) = (api.node.clone(), Arc::new(Clients::new(api.node.node())));
-    let server = RedisServer {
+    let server = Arc::new(RedisServer {
         current: ArcSwap::from_pointee(api),
         clients: Arc::clone(&clients),
         scripts: Scripts::default(),
@@ -95,11 +113,20 @@ pub(crate) async fn serve<N: NodeHandle>(
         slow_log: SlowLog::default(),
         started: Instant::now(),
         blocked: AtomicUsize::new(0),
-    };
+    });
     server.apply_settings(&node);
     let for_nodes = stop.run_until_cancelled(questions::answer_all(&clients, &node));
-    let for_clients = Listener::new(server, listen, stop.clone()).run(listener);
-    tokio::join!(for_clients, for_nodes);
+    let for_clients = listeners.into_iter().map(|(port, listener)| {
+        let listen = ListenOptions {
+            tls: options.tls.clone(),
+            connections: options.connections.clone(),
+            metrics: Arc::clone(&metrics),
+            stop_max: options.stop_max,
+        };
+        let server = Arc::clone(&server);
+        Listener::new(Endpoint { server, port }, listen, stop.clone()).run(listener)
+    });
+    tokio::join!(join_all(for_clients), for_nodes);
 }
 
 /// For a node without an address for Redis clients: answers the endpoints of its region until `stop`.
@@ -140,7 +167,13 @@ fn address<N: NodeHandle>(api: &Api<N>) -> &str {
     clients::listen_address(&api.topology, api.node.node())
 }
 
-impl<N: NodeHandle> Protocol for RedisServer<N> {
+/// Serves the connections to one port.
+struct Endpoint<N> {
+    server: Arc<RedisServer<N>>,
+    port: Port,
+}
+
+impl<N: NodeHandle> Protocol for Endpoint<N> {
     /// A subscriber may take its time. The connection itself ends when its replies take memory that others need.
     const STALL_MAX: Option<Duration> = None;
 
@@ -148,7 +181,9 @@ impl<N: NodeHandle> Protocol for RedisServer<N> {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        Connection::new(self, stream, client).run(close).await
+        Connection::new(&self.server, stream, (client, self.port))
+            .run(close)
+            .await
     }
 
     fn reject(&self, why: Rejection) -> Vec<u8> {

@@ -10,7 +10,7 @@ use crate::placement::{Keyspace, Topology};
 
 use super::reply::{encoded, error, text};
 use super::session::Session;
-use super::{RedisServer, command_docs};
+use super::{RedisServer, cluster, command_docs};
 
 /// The version of Redis whose commands there are. Clients decide by it what they use.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
@@ -229,13 +229,18 @@ impl Session {
             b"client" => return self.client_command(arguments, api),
             b"command" => super::command_info::command(arguments),
             b"asking" | b"cluster" | b"readonly" | b"readwrite" => {
-                error("ERR This instance has cluster support disabled")
+                cluster::command(name, arguments, self.slots, api)
             }
             b"config" => server.config(arguments, &self.caller, api),
             b"echo" => first.map_or(Reply::Null, |echo| Reply::Bulk(echo.clone())),
             b"function" => function(arguments),
             b"hello" => self.hello(arguments, api),
-            b"info" => return text(&server.info(arguments, "", api), self.protocol),
+            b"info" => {
+                return text(
+                    &server.info(arguments, "", self.slots.port, api),
+                    self.protocol,
+                );
+            }
             b"lastsave" => Reply::Integer(seconds(api)),
             b"latency" => latency(arguments),
             b"memory" => memory(arguments),

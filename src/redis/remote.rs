@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Api, Error, NodeHandle};
 
 use super::connection::Connection;
+use super::division::Division;
 use super::login::wrong_client_count;
 use super::reply::{error, error_text};
 use super::settings::{self, NOTIFICATIONS};
@@ -83,7 +84,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    /// The leader keeps the setting of notifications, and this node all others.
+    /// Each partition keeps the setting of notifications, and this node all others.
     async fn remote_config(
         &mut self,
         arguments: &[Bytes],
@@ -103,7 +104,10 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             commands: vec![command.collect()],
         }]);
         let stored = loop {
-            match self.call(program.clone(), api, close).await {
+            match self
+                .call_any(program.clone(), &mut Division::default(), api, close)
+                .await
+            {
                 Ok(mut replies) => {
                     if let Some(reply) = replies.pop() {
                         break reply;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Program, Step};
+use sterna_core::node::View;
 use sterna_core::{Feature, Session as Seen};
 use sterna_evaluator::{Reply, check};
 use tokio::time::Instant;
@@ -11,7 +12,6 @@ use tokio::time::Instant;
 use crate::api::{Api, Caller, Client, NodeHandle};
 use crate::node::Subscriber;
 
-use super::RedisServer;
 use super::all_keys::OnAllKeys;
 use super::batch::{Batch, Next, Special, size};
 use super::blocking::{Patience, patience};
@@ -21,7 +21,9 @@ use super::own::{self, Place};
 use super::remote::Remote;
 use super::reply::{encoded, error};
 use super::request::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
+use super::slots::{CROSS_SLOT, Slots};
 use super::tracking::Tracking;
+use super::{Port, RedisServer, cluster};
 
 /// The most keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
@@ -48,6 +50,9 @@ pub(super) struct Session {
     pub(super) tracking: Option<Tracking>,
     /// What its session tokens have said so far.
     pub(super) seen: Seen,
+    pub(super) slots: Slots,
+    /// Who led when the commands that have arrived together began. So either all for a slot are sent elsewhere, or none.
+    pub(super) leaders: Option<Arc<View>>,
 }
 
 /// `CLIENT REPLY`.
@@ -71,8 +76,10 @@ struct Transaction {
 }
 
 impl Session {
-    pub(super) fn new(record: Arc<ClientRecord>, client: Client) -> Self {
+    pub(super) fn new(record: Arc<ClientRecord>, client: Client, port: Port) -> Self {
         Self {
+            slots: Slots::new(None, port, record.id),
+            leaders: None,
             record,
             client,
             caller: Caller::Anybody,
@@ -90,7 +97,11 @@ impl Session {
 
     /// As after connecting.
     pub(super) fn reset(&mut self) {
-        *self = Self::new(Arc::clone(&self.record), self.client.clone());
+        *self = Self::new(
+            Arc::clone(&self.record),
+            self.client.clone(),
+            self.slots.port,
+        );
         self.record.shown().name = Bytes::new();
     }
 
@@ -131,6 +142,9 @@ impl Session {
             // Libraries send it before each read.
             _ if name == b"client" && command.get(1).is_some_and(is_caching) => Place::Any,
             _ if matches!(name, b"keys" | b"dbsize" | b"info") => Place::BeforeSteps,
+            _ if matches!(name, b"scan" | b"randomkey") && !self.slots.is_whole() => {
+                Place::BeforeSteps
+            }
             Some(own) => own.place,
             // What comes before it must not wait for its reply.
             None if patience(command) != Patience::None => Place::First,
@@ -168,6 +182,9 @@ impl Session {
         {
             batch.special = Special::OnAllKeys(on_all_keys);
             return batch.push(self.step(command));
+        }
+        if is_served && let Some(text) = self.misdirection(&command, api) {
+            return self.refuse(text, batch);
         }
         if let Some(own) = own::find(name).filter(|_| !needs_data) {
             if !own.accepts(command.len()) && name == b"exec" {
@@ -234,6 +251,23 @@ impl Session {
             }
             batch.push(self.step(command));
         }
+    }
+
+    /// The error for a command whose keys cannot be used together, or not here.
+    fn misdirection<N: NodeHandle>(&mut self, command: &[Bytes], api: &Api<N>) -> Option<Bytes> {
+        let text = if !self.slots.allows(command, self.transaction.is_some()) {
+            CROSS_SLOT.into()
+        } else if self.slots.port == Port::Cluster
+            && self.transaction.is_none()
+            && self.watched.is_empty()
+        {
+            // A transaction is forwarded instead: it cannot go on with another connection.
+            let leaders = self.leaders.get_or_insert_with(|| api.node.view());
+            cluster::moved(command, self.slots, leaders, api)?
+        } else {
+            return None;
+        };
+        check(command).is_ok().then_some(text)
     }
 
     /// Before version 3 of the protocol, a subscriber may only change its subscriptions.
@@ -323,15 +357,19 @@ impl Session {
                 self.reply(&error(text), batch);
             }
             Some(open) => {
-                if let Some(database) = open.commands.iter().rev().find_map(|one| selected(one)) {
-                    batch.special = Special::Select(database);
-                }
-                batch.postponed = open.postponed;
-                batch.push(Step {
+                let step = Step {
                     database: self.database,
                     watched: Some(watched),
                     commands: open.commands,
-                });
+                };
+                if !self.slots.allows_transaction(&step) {
+                    return self.reply(&error(CROSS_SLOT), batch);
+                }
+                if let Some(database) = step.commands.iter().rev().find_map(|one| selected(one)) {
+                    batch.special = Special::Select(database);
+                }
+                batch.postponed = open.postponed;
+                batch.push(step);
             }
         }
     }

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::super::{Options, serve};
+use super::super::{Options, Port, serve};
 use crate::api::fake::Fake;
 use crate::api::{Api, AuditLog, Connections};
 
@@ -50,7 +50,12 @@ impl Server {
             clippy::disallowed_methods,
             reason = "the test waits for the server itself, by this handle"
         )]
-        let task = tokio::spawn(serve(listener, api, options, stop.clone()));
+        let task = tokio::spawn(serve(
+            vec![(Port::Ordinary, listener)],
+            api,
+            options,
+            stop.clone(),
+        ));
         Self {
             fake,
             address,

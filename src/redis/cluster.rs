@@ -1,0 +1,222 @@
+//! What clients of Redis Cluster need: `CLUSTER`, and `MOVED`. To them, each node of the region is a master without replicas.
+
+use std::fmt::Write as _;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use sterna_core::node::View;
+use sterna_core::{NodeId, SLOTS, Slot};
+use sterna_evaluator::{Reply, keys};
+
+use crate::api::{Api, NodeHandle};
+
+use super::Port;
+use super::own::wrong_count;
+use super::reply::error;
+use super::slots::Slots;
+
+/// A node of this region with a port for cluster clients.
+struct Master<'a> {
+    id: NodeId,
+    host: &'a str,
+    port: u16,
+    is_alive: bool,
+    /// The numbers of its partitions.
+    partitions: Vec<u16>,
+}
+
+impl Master<'_> {
+    /// Its id in the form of Redis.
+    fn name(&self) -> String {
+        format!("{:040x}", self.id.0)
+    }
+
+    /// Its slots, of a keyspace with `count` partitions.
+    fn ranges(&self, count: u16) -> impl Iterator<Item = RangeInclusive<u16>> {
+        let each = SLOTS / count;
+        let runs = self.partitions.chunk_by(|one, next| one + 1 == *next);
+        runs.filter_map(move |run| Some(run.first()? * each..=run.last()? * each + (each - 1)))
+    }
+}
+
+/// The host and port at which cluster clients reach a node.
+fn address<N: NodeHandle>(node: NodeId, api: &Api<N>) -> Option<(&str, u16)> {
+    let address = api.topology.node(node)?.redis_cluster.as_ref()?;
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
+
+/// Each partition belongs to its leader. If clients cannot reach that, it belongs to any other node, which forwards their commands.
+fn masters<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<Master<'_>> {
+    let view = api.node.view();
+    let region = api.topology.region(api.own_region).into_iter();
+    let masters = region.flat_map(|region| &region.nodes).filter_map(|node| {
+        let (host, port) = address(node.id, api)?;
+        Some(Master {
+            id: node.id,
+            host,
+            port,
+            is_alive: !view.silent.contains(&node.id),
+            partitions: Vec::new(),
+        })
+    });
+    let mut masters: Vec<Master<'_>> = masters.collect();
+    let mut alive: Vec<&mut Master<'_>> = masters.iter_mut().filter(|it| it.is_alive).collect();
+    for number in 0..slots.count {
+        let leader = slots.partition(number).and_then(|it| view.leaders.get(&it));
+        let leader = alive.iter().position(|it| Some(&it.id) == leader);
+        let position = leader.unwrap_or(usize::from(number) % alive.len().max(1));
+        if let Some(master) = alive.get_mut(position) {
+            master.partitions.push(number);
+        }
+    }
+    masters
+}
+
+/// The partitions whose keys a connection lists and counts, in order. Cluster clients ask each master, and add up.
+pub(super) fn shown_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<u16> {
+    if slots.port == Port::Ordinary {
+        return (0..slots.count).collect();
+    }
+    let own = masters(slots, api)
+        .into_iter()
+        .find(|it| it.id == api.node.node());
+    own.map(|own| own.partitions).unwrap_or_default()
+}
+
+/// The error that sends a command to another node, if that certainly leads its keys.
+pub(super) fn moved<N: NodeHandle>(
+    command: &[Bytes],
+    slots: Slots,
+    view: &View,
+    api: &Api<N>,
+) -> Option<Bytes> {
+    let slot = Slot::of(keys(command).next()?);
+    let leader = view
+        .steady_leaders
+        .get(&slots.partition(slot.partition(slots.count))?)?;
+    let (host, port) = address(*leader, api)?;
+    Some(format!("MOVED {} {host}:{port}", slot.0).into())
+}
+
+/// `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`. `name` is in small letters.
+pub(super) fn command<N: NodeHandle>(
+    name: &[u8],
+    arguments: &[Bytes],
+    slots: Slots,
+    api: &Api<N>,
+) -> Reply {
+    let keyspace = slots.partition(0);
+    let is_wanted =
+        slots.port == Port::Cluster || keyspace.is_some_and(|it| it.own_place().is_some());
+    let masters = masters(slots, api);
+    if !is_wanted || masters.is_empty() {
+        return error("ERR This instance has cluster support disabled");
+    }
+    let (b"cluster", Some((subcommand, rest))) = (name, arguments.split_first()) else {
+        // Only leaders answer, and slots move with their leaders.
+        return Reply::OK;
+    };
+    let me = api.node.node();
+    let subcommand = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
+    match (subcommand.as_str(), rest) {
+        ("info", []) => info(&masters),
+        ("keyslot", [key]) => Reply::Integer(Slot::of(key).0.into()),
+        ("myid", []) => bulk(format!("{:040x}", me.0)),
+        ("nodes", []) => nodes(&masters, me, slots.count),
+        ("shards", []) => shards(&masters, slots.count),
+        ("slots", []) => slot_ranges(&masters, slots.count),
+        ("info" | "keyslot" | "myid" | "nodes" | "shards" | "slots", _) => {
+            error(wrong_count(&format!("cluster|{subcommand}")))
+        }
+        _ => error(
+            "ERR CLUSTER has only INFO, KEYSLOT, MYID, NODES, SHARDS and SLOTS here: change the nodes with `sterna topology`",
+        ),
+    }
+}
+
+fn bulk(text: impl Into<String>) -> Reply {
+    Reply::Bulk(text.into().into())
+}
+
+fn info(masters: &[Master<'_>]) -> Reply {
+    let size = masters
+        .iter()
+        .filter(|it| !it.partitions.is_empty())
+        .count();
+    let text = format!(
+        "txt:cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\ncluster_slots_pfail:0\r\n\
+         cluster_slots_fail:0\r\ncluster_known_nodes:{}\r\ncluster_size:{size}\r\ncluster_current_epoch:0\r\ncluster_my_epoch:0\r\n",
+        masters.len()
+    );
+    Reply::Verbatim(text.into())
+}
+
+fn nodes(masters: &[Master<'_>], me: NodeId, count: u16) -> Reply {
+    let mut text = String::from("txt:");
+    for master in masters {
+        let (flags, link) = match (master.id == me, master.is_alive) {
+            (true, _) => ("myself,master", "connected"),
+            (false, true) => ("master", "connected"),
+            (false, false) => ("master,fail", "disconnected"),
+        };
+        let Master { host, port, .. } = master;
+        // Writing to a string does not fail.
+        _ = write!(
+            text,
+            "{} {host}:{port}@0 {flags} - 0 0 0 {link}",
+            master.name()
+        );
+        for range in master.ranges(count) {
+            _ = write!(text, " {}-{}", range.start(), range.end());
+        }
+        text.push('\n');
+    }
+    Reply::Verbatim(text.into())
+}
+
+fn shards(masters: &[Master<'_>], count: u16) -> Reply {
+    let shard = |master: &Master<'_>| {
+        let ends = master
+            .ranges(count)
+            .flat_map(|range| [*range.start(), *range.end()]);
+        let node = Reply::Map(vec![
+            (bulk("id"), bulk(master.name())),
+            (bulk("port"), Reply::Integer(master.port.into())),
+            (bulk("ip"), bulk(master.host)),
+            (bulk("endpoint"), bulk(master.host)),
+            (bulk("role"), bulk("master")),
+            (bulk("replication-offset"), Reply::ZERO),
+            (bulk("health"), bulk("online")),
+        ]);
+        Reply::Map(vec![
+            (
+                bulk("slots"),
+                Reply::Array(ends.map(|slot| Reply::Integer(slot.into())).collect()),
+            ),
+            (bulk("nodes"), Reply::Array(vec![node])),
+        ])
+    };
+    let with_slots = masters.iter().filter(|it| !it.partitions.is_empty());
+    Reply::Array(with_slots.map(shard).collect())
+}
+
+fn slot_ranges(masters: &[Master<'_>], count: u16) -> Reply {
+    let ranges = masters
+        .iter()
+        .flat_map(|it| it.ranges(count).map(move |range| (range, it)));
+    let mut ranges: Vec<_> = ranges.collect();
+    ranges.sort_by_key(|(range, _)| *range.start());
+    let entries = ranges.into_iter().map(|(range, master)| {
+        let [first, last, port] =
+            [*range.start(), *range.end(), master.port].map(|it| Reply::Integer(it.into()));
+        let node = vec![
+            bulk(master.host),
+            port,
+            bulk(master.name()),
+            Reply::Map(Vec::new()),
+        ];
+        Reply::Array(vec![first, last, Reply::Array(node)])
+    });
+    Reply::Array(entries.collect())
+}

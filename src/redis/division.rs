@@ -1,0 +1,440 @@
+//! Divides steps among partitions, and joins the replies. The steps of each partition stay in their order.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sterna_core::evaluation::{Reply, Step};
+use sterna_evaluator::{ScriptUse, find, keys};
+
+use super::reply::error;
+use super::slots::{Divisible, Route, Slots};
+
+/// So many partitions get their steps at the same time.
+const ROUND_PARTITIONS_MAX: usize = 32;
+/// With so many bytes of replies that cannot be written yet, only the first step goes on.
+const HELD_BYTES_FULL: usize = 32 << 20;
+/// With so many, it fails.
+const HELD_BYTES_MAX: usize = 256 << 20;
+
+/// The first steps of a batch, until all their replies are taken.
+#[derive(Debug, Default)]
+pub(super) struct Division {
+    parts: BTreeMap<u16, Part>,
+    /// For each step, in order.
+    joins: VecDeque<Join>,
+    /// The size of the replies in `parts`.
+    held_bytes: usize,
+}
+
+/// The share of one partition.
+#[derive(Debug, Default)]
+struct Part {
+    /// Those without a reply.
+    steps: Arc<[Step]>,
+    replies: VecDeque<Reply>,
+}
+
+/// How the replies of partitions become that to a step or command.
+#[derive(Debug)]
+struct Join {
+    /// Each has one reply to it.
+    partitions: Vec<u16>,
+    how: How,
+    is_write: bool,
+}
+
+#[derive(Debug)]
+enum How {
+    /// The first reply counts.
+    Same,
+    Sum,
+    /// Arrays of 0 and 1: all partitions must have 1.
+    All,
+    /// Arrays of values. These are the partitions of the keys, in order.
+    Values(Vec<u16>),
+    /// Arrays with the replies to these commands.
+    Transaction(Vec<Join>),
+}
+
+impl Division {
+    /// Divides the first steps: as many as may overtake each other if they are for different partitions.
+    pub(super) fn new(steps: &[Step], slots: Slots) -> Self {
+        let mut shares: BTreeMap<u16, Vec<Step>> = BTreeMap::new();
+        let (mut joins, mut has_new_script) = (VecDeque::new(), false);
+        for step in steps {
+            let route = slots.route(step);
+            let uses = || step.commands.iter().filter_map(|it| ScriptUse::of(it));
+            let is_alone = matches!(route, Route::Anywhere | Route::Everywhere);
+            // This node must learn the text first, because the other partition does not have it.
+            let may_need_script =
+                has_new_script && uses().any(|it| matches!(it, ScriptUse::Run(_)));
+            if !joins.is_empty() && (is_alone || may_need_script) {
+                break;
+            }
+            has_new_script |=
+                uses().any(|it| matches!(it, ScriptUse::Eval(_) | ScriptUse::Load(_)));
+            joins.push_back(divide(step, route, slots, |number, share| {
+                shares.entry(number).or_default().push(share);
+            }));
+            if is_alone {
+                break;
+            }
+        }
+        let part = |steps: Vec<Step>| Part {
+            steps: steps.into(),
+            replies: VecDeque::new(),
+        };
+        Self {
+            parts: shares
+                .into_iter()
+                .map(|(number, steps)| (number, part(steps)))
+                .collect(),
+            joins,
+            held_bytes: 0,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.joins.is_empty()
+    }
+
+    /// What to send next, to which partitions. Empty if the first step has all its replies.
+    pub(super) fn next_round(&mut self) -> Vec<(u16, Arc<[Step]>)> {
+        let is_due = |number: &u16| {
+            let part = self.parts.get(number);
+            part.is_some_and(|part| part.replies.is_empty() && !part.steps.is_empty())
+        };
+        let first = self
+            .joins
+            .front()
+            .into_iter()
+            .flat_map(|join| &join.partitions);
+        let mut numbers: Vec<u16> = first.copied().filter(is_due).collect();
+        if self.held_bytes >= HELD_BYTES_MAX {
+            let too_large =
+                error("ERR the replies would take more than 256 MiB: ask for less at once");
+            for number in numbers {
+                self.on_replies(number, vec![too_large.clone()]);
+            }
+            return Vec::new();
+        }
+        let is_full = self.held_bytes >= HELD_BYTES_FULL;
+        if !numbers.is_empty() && !is_full {
+            let mut chosen: BTreeSet<u16> = numbers.iter().copied().collect();
+            let later = self.joins.iter().flat_map(|join| &join.partitions).copied();
+            numbers.extend(later.filter(|number| chosen.insert(*number) && is_due(number)));
+        }
+        let program = |number| {
+            let steps = &self.parts.get(&number)?.steps;
+            Some((
+                number,
+                if is_full {
+                    steps.get(..1)?.into()
+                } else {
+                    Arc::clone(steps)
+                },
+            ))
+        };
+        numbers
+            .into_iter()
+            .take(ROUND_PARTITIONS_MAX)
+            .filter_map(program)
+            .collect()
+    }
+
+    /// A partition has done its first steps.
+    pub(super) fn on_replies(&mut self, number: u16, replies: Vec<Reply>) {
+        if let Some(part) = self.parts.get_mut(&number) {
+            part.steps = part.steps.get(replies.len()..).unwrap_or_default().into();
+            self.held_bytes += replies.iter().map(Reply::size).sum::<usize>();
+            part.replies.extend(replies);
+        }
+    }
+
+    /// All steps that a partition has left get this error.
+    pub(super) fn on_failure(&mut self, number: u16, error: Reply) {
+        let left = self.parts.get(&number).map_or(0, |part| part.steps.len());
+        self.on_replies(number, vec![error; left]);
+    }
+
+    /// The replies to the first steps, as far as they are complete.
+    pub(super) fn take_replies(&mut self) -> Vec<Reply> {
+        let mut joined = Vec::new();
+        loop {
+            let has_reply = |number| {
+                self.parts
+                    .get(number)
+                    .is_some_and(|part| !part.replies.is_empty())
+            };
+            let is_complete = self
+                .joins
+                .front()
+                .is_some_and(|join| join.partitions.iter().all(has_reply));
+            let Some(join) = is_complete.then(|| self.joins.pop_front()).flatten() else {
+                return joined;
+            };
+            joined.push(join.reply(&mut |number| {
+                let reply = self.parts.get_mut(&number)?.replies.pop_front()?;
+                self.held_bytes -= reply.size();
+                Some(reply)
+            }));
+        }
+    }
+}
+
+/// Passes on the share of each partition in a step.
+fn divide(step: &Step, route: Route, slots: Slots, mut add: impl FnMut(u16, Step)) -> Join {
+    let partitions = match route {
+        Route::Anywhere => vec![slots.home()],
+        Route::To(number) => vec![number],
+        Route::Everywhere => (0..slots.count).collect(),
+        Route::Divided => {
+            let mut shares: BTreeMap<u16, Vec<Vec<Bytes>>> = BTreeMap::new();
+            let first = step
+                .commands
+                .iter()
+                .find_map(|command| keys(command).next());
+            let home = first.map_or(0, |key| slots.number_of(key));
+            let commands = step.commands.iter();
+            let mut joins: Vec<Join> = commands
+                .map(|it| divide_command(it, home, slots, &mut shares))
+                .collect();
+            let single = step.watched.is_none().then(|| joins.pop()).flatten();
+            let join = single.unwrap_or_else(|| Join {
+                partitions: shares.keys().copied().collect(),
+                is_write: joins.iter().any(|join| join.is_write),
+                how: How::Transaction(joins),
+            });
+            for (number, commands) in shares {
+                let (database, watched) = (step.database, step.watched.clone());
+                add(
+                    number,
+                    Step {
+                        database,
+                        watched,
+                        commands,
+                    },
+                );
+            }
+            return join;
+        }
+    };
+    partitions
+        .iter()
+        .for_each(|number| add(*number, step.clone()));
+    let command = step.commands.first().map_or(&[][..], Vec::as_slice);
+    let is_everywhere = route == Route::Everywhere;
+    let asks_for_scripts =
+        is_everywhere && matches!(ScriptUse::of(command), Some(ScriptUse::Exists(_)));
+    Join {
+        partitions,
+        how: if asks_for_scripts {
+            How::All
+        } else {
+            How::Same
+        },
+        is_write: is_everywhere && is_write(command),
+    }
+}
+
+/// Adds the shares in a command to those of the partitions. Without keys, it goes `home`.
+fn divide_command(
+    command: &[Bytes],
+    home: u16,
+    slots: Slots,
+    shares: &mut BTreeMap<u16, Vec<Vec<Bytes>>>,
+) -> Join {
+    let mut own: BTreeMap<u16, Vec<Bytes>> = BTreeMap::new();
+    let how = if let (Some(kind), [name, arguments @ ..]) = (Divisible::of(command), command) {
+        let mut order = Vec::new();
+        for some in arguments.chunks(kind.arguments()) {
+            let number = some.first().map_or(home, |key| slots.number_of(key));
+            own.entry(number)
+                .or_insert_with(|| vec![name.clone()])
+                .extend_from_slice(some);
+            order.push(number);
+        }
+        match kind {
+            Divisible::Get => How::Values(order),
+            Divisible::Set => How::Same,
+            Divisible::Count | Divisible::Delete => How::Sum,
+        }
+    } else {
+        let first = keys(command).next();
+        own.insert(
+            first.map_or(home, |key| slots.number_of(key)),
+            command.to_vec(),
+        );
+        How::Same
+    };
+    let partitions = own.keys().copied().collect();
+    for (number, share) in own {
+        shares.entry(number).or_default().push(share);
+    }
+    Join {
+        partitions,
+        how,
+        is_write: is_write(command),
+    }
+}
+
+fn is_write(command: &[Bytes]) -> bool {
+    command
+        .first()
+        .and_then(|name| find(name))
+        .is_some_and(|found| found.is_write)
+}
+
+impl Join {
+    /// `next` takes the next reply of a partition.
+    fn reply(self, next: &mut dyn FnMut(u16) -> Option<Reply>) -> Reply {
+        let wrong = || error("ERR a leader has sent a reply that does not fit the command");
+        if let [number] = self.partitions[..] {
+            return next(number).unwrap_or_else(wrong);
+        }
+        let replies = self
+            .partitions
+            .iter()
+            .map(|number| next(*number).unwrap_or_else(wrong));
+        let mut replies: Vec<Reply> = replies.collect();
+        if let Some(failure) = failure(&replies, self.is_write) {
+            return failure;
+        }
+        let mut arrays: BTreeMap<u16, std::vec::IntoIter<Reply>> = BTreeMap::new();
+        if !matches!(self.how, How::Same | How::Sum) {
+            for (number, reply) in self.partitions.into_iter().zip(replies.drain(..)) {
+                let Reply::Array(items) = reply else {
+                    return wrong();
+                };
+                arrays.insert(number, items.into_iter());
+            }
+        }
+        let mut next = |number| arrays.get_mut(&number)?.next();
+        match self.how {
+            How::Same => replies.into_iter().next().unwrap_or_else(wrong),
+            How::Sum => {
+                let count = |reply: &Reply| {
+                    if let Reply::Integer(count) = reply {
+                        *count
+                    } else {
+                        0
+                    }
+                };
+                Reply::Integer(replies.iter().map(count).sum())
+            }
+            How::All => {
+                let all = arrays
+                    .into_values()
+                    .map(Vec::from_iter)
+                    .reduce(|all, more| {
+                        let both = all.into_iter().zip(more);
+                        both.map(|(one, other)| if one == Reply::ONE { other } else { one })
+                            .collect()
+                    });
+                Reply::Array(all.unwrap_or_default())
+            }
+            How::Values(order) => Reply::Array(
+                order
+                    .into_iter()
+                    .map(|it| next(it).unwrap_or_else(wrong))
+                    .collect(),
+            ),
+            How::Transaction(joins) => {
+                Reply::Array(joins.into_iter().map(|it| it.reply(&mut next)).collect())
+            }
+        }
+    }
+}
+
+/// The error for a step of which some partitions have failed. If others have written, no client may think that nothing was done.
+fn failure(replies: &[Reply], is_write: bool) -> Option<Reply> {
+    let is_error = |reply: &&Reply| matches!(reply, Reply::Error(_));
+    let unknown = replies.iter().find(|reply| reply.is_error("UNKNOWN"));
+    let failure = unknown.or_else(|| replies.iter().find(is_error))?;
+    let is_partial = is_write && unknown.is_none() && !replies.iter().all(|reply| is_error(&reply));
+    if let (Reply::Error(text), true) = (failure, is_partial) {
+        let words = b"UNKNOWN it was done in some partitions, but not in all: ";
+        return Some(error([words, &text[..]].concat()));
+    }
+    Some(failure.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::placement::Topology;
+    use crate::redis::Port;
+
+    use super::*;
+
+    /// `a` is in the second of two partitions, `b` and `c` are in the first.
+    fn division(commands: &str) -> Division {
+        let text = "cluster = 'c'\npartitions = 1\n[[region]]\nname = 'r'\n[[region.node]]\nid = 'n'\nzone = 'z'\n\
+            http = 'localhost:1'\npeer = 'localhost:2'\n[[keyspace]]\nname = 'k'\nmerge = 'redis'\npartitions = 2";
+        let topology = Topology::parse("f", text).unwrap();
+        let step = |command: &str| Step {
+            database: 0,
+            watched: None,
+            commands: vec![
+                command
+                    .split(' ')
+                    .map(|word| word.to_owned().into())
+                    .collect(),
+            ],
+        };
+        let steps: Vec<Step> = commands.split('|').map(step).collect();
+        Division::new(
+            &steps,
+            Slots::new(topology.keyspaces.first(), Port::Ordinary, 0),
+        )
+    }
+
+    fn round(division: &mut Division) -> Vec<(u16, usize)> {
+        let round = division.next_round().into_iter();
+        round.map(|(number, steps)| (number, steps.len())).collect()
+    }
+
+    #[test]
+    fn a_partition_that_is_ahead_waits_until_its_replies_are_taken() {
+        let mut division = division("GET a|GET b|GET c|GET a");
+        assert_eq!(round(&mut division), [(1, 2), (0, 2)]);
+        division.on_replies(0, vec![Reply::ONE]);
+        assert_eq!(division.take_replies(), []);
+        assert_eq!(round(&mut division), [(1, 2)]);
+        division.on_replies(1, vec![Reply::ZERO, Reply::Null]);
+        assert_eq!(round(&mut division), []);
+        assert_eq!(division.take_replies(), [Reply::ZERO, Reply::ONE]);
+        assert_eq!(round(&mut division), [(0, 1)]);
+        division.on_replies(0, vec![Reply::OK]);
+        assert_eq!(division.take_replies(), [Reply::OK, Reply::Null]);
+        assert!(division.is_empty() && division.held_bytes == 0);
+    }
+
+    #[test]
+    fn a_write_that_is_half_done_is_unknown() {
+        for (command, first, expected) in [
+            ("MSET a 1 b 2", Reply::OK, "UNKNOWN"),
+            ("FLUSHDB", Reply::OK, "UNKNOWN"),
+            ("DEL a b", error("UNKNOWN outcome"), "UNKNOWN"),
+            ("DEL a b", error("LOADING no leader"), "LOADING"),
+            ("EXISTS a b", Reply::ONE, "LOADING"),
+        ] {
+            let mut division = division(command);
+            division.on_replies(0, vec![first]);
+            division.on_failure(1, error("LOADING no leader"));
+            assert!(division.take_replies()[0].is_error(expected), "{command}");
+        }
+    }
+
+    #[test]
+    fn replies_that_wait_have_a_limit() {
+        let large = |bytes| vec![Reply::Bulk(vec![0; bytes].into())];
+        let mut full = division("GET a|GET a|GET b");
+        full.on_replies(0, large(HELD_BYTES_FULL));
+        assert_eq!(round(&mut full), [(1, 1)]);
+        let mut over = division("MGET a b");
+        over.on_replies(0, large(HELD_BYTES_MAX));
+        assert_eq!(round(&mut over), []);
+        assert!(over.take_replies()[0].is_error("ERR"));
+    }
+}
