@@ -21,7 +21,7 @@ use super::own::{self, Place};
 use super::remote::Remote;
 use super::reply::{encoded, error};
 use super::request::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
-use super::slots::{CROSS_SLOT, Slots};
+use super::slots::{CROSS_SLOT, Slots, is_named};
 use super::tracking::Tracking;
 use super::{Port, RedisServer, cluster};
 
@@ -256,7 +256,12 @@ impl Session {
     /// The error for a command whose keys cannot be used together, or not here.
     fn misdirection<N: NodeHandle>(&mut self, command: &[Bytes], api: &Api<N>) -> Option<Bytes> {
         let text = if !self.slots.allows(command, self.transaction.is_some()) {
-            CROSS_SLOT.into()
+            let lacks_value = is_named(command, "mset") && command.len().is_multiple_of(2);
+            if lacks_value && self.slots.port == Port::Ordinary {
+                own::wrong_count("mset")
+            } else {
+                CROSS_SLOT.into()
+            }
         } else if self.slots.port == Port::Cluster
             && self.transaction.is_none()
             && self.watched.is_empty()
