@@ -50,63 +50,63 @@ services:
     <<: *node
     hostname: us-east-1
     command: [serve, --topology, /etc/sterna/topology.toml, --node, us-east-1, --data, /var/lib/sterna, --certs, /etc/sterna/certs, --emulate-links, --insecure]
-    ports: ["127.0.0.1:7101:7101", "127.0.0.1:7111:7111"]
+    ports: ["127.0.0.1:7101:7101", "127.0.0.1:7111:7111", "127.0.0.1:7161:7161"]
     volumes: [*topology, *certs, "us-east-1:/var/lib/sterna"]
 
   us-east-2:
     <<: *node
     hostname: us-east-2
     command: [serve, --topology, /etc/sterna/topology.toml, --node, us-east-2, --data, /var/lib/sterna, --certs, /etc/sterna/certs, --emulate-links, --insecure]
-    ports: ["127.0.0.1:7102:7101", "127.0.0.1:7112:7111"]
+    ports: ["127.0.0.1:7102:7101", "127.0.0.1:7112:7111", "127.0.0.1:7162:7161"]
     volumes: [*topology, *certs, "us-east-2:/var/lib/sterna"]
 
   us-east-3:
     <<: *node
     hostname: us-east-3
     command: [serve, --topology, /etc/sterna/topology.toml, --node, us-east-3, --data, /var/lib/sterna, --certs, /etc/sterna/certs, --emulate-links, --insecure]
-    ports: ["127.0.0.1:7103:7101", "127.0.0.1:7113:7111"]
+    ports: ["127.0.0.1:7103:7101", "127.0.0.1:7113:7111", "127.0.0.1:7163:7161"]
     volumes: [*topology, *certs, "us-east-3:/var/lib/sterna"]
 
   eu-west-1:
     <<: *node
     hostname: eu-west-1
     command: [serve, --topology, /etc/sterna/topology.toml, --node, eu-west-1, --data, /var/lib/sterna, --certs, /etc/sterna/certs, --emulate-links, --insecure]
-    ports: ["127.0.0.1:7201:7101", "127.0.0.1:7211:7111"]
+    ports: ["127.0.0.1:7201:7101", "127.0.0.1:7211:7111", "127.0.0.1:7261:7161"]
     volumes: [*topology, *certs, "eu-west-1:/var/lib/sterna"]
 
   eu-west-2:
     <<: *node
     hostname: eu-west-2
     command: [serve, --topology, /etc/sterna/topology.toml, --node, eu-west-2, --data, /var/lib/sterna, --certs, /etc/sterna/certs, --emulate-links, --insecure]
-    ports: ["127.0.0.1:7202:7101", "127.0.0.1:7212:7111"]
+    ports: ["127.0.0.1:7202:7101", "127.0.0.1:7212:7111", "127.0.0.1:7262:7161"]
     volumes: [*topology, *certs, "eu-west-2:/var/lib/sterna"]
 
   eu-west-3:
     <<: *node
     hostname: eu-west-3
     command: [serve, --topology, /etc/sterna/topology.toml, --node, eu-west-3, --data, /var/lib/sterna, --certs, /etc/sterna/certs, --emulate-links, --insecure]
-    ports: ["127.0.0.1:7203:7101", "127.0.0.1:7213:7111"]
+    ports: ["127.0.0.1:7203:7101", "127.0.0.1:7213:7111", "127.0.0.1:7263:7161"]
     volumes: [*topology, *certs, "eu-west-3:/var/lib/sterna"]
 
   ap-northeast-1:
     <<: *node
     hostname: ap-northeast-1
     command: [serve, --topology, /etc/sterna/topology.toml, --node, ap-northeast-1, --data, /var/lib/sterna, --certs, /etc/sterna/certs, --emulate-links, --insecure]
-    ports: ["127.0.0.1:7301:7101", "127.0.0.1:7311:7111"]
+    ports: ["127.0.0.1:7301:7101", "127.0.0.1:7311:7111", "127.0.0.1:7361:7161"]
     volumes: [*topology, *certs, "ap-northeast-1:/var/lib/sterna"]
 
   ap-northeast-2:
     <<: *node
     hostname: ap-northeast-2
     command: [serve, --topology, /etc/sterna/topology.toml, --node, ap-northeast-2, --data, /var/lib/sterna, --certs, /etc/sterna/certs, --emulate-links, --insecure]
-    ports: ["127.0.0.1:7302:7101", "127.0.0.1:7312:7111"]
+    ports: ["127.0.0.1:7302:7101", "127.0.0.1:7312:7111", "127.0.0.1:7362:7161"]
     volumes: [*topology, *certs, "ap-northeast-2:/var/lib/sterna"]
 
   ap-northeast-3:
     <<: *node
     hostname: ap-northeast-3
     command: [serve, --topology, /etc/sterna/topology.toml, --node, ap-northeast-3, --data, /var/lib/sterna, --certs, /etc/sterna/certs, --emulate-links, --insecure]
-    ports: ["127.0.0.1:7303:7101", "127.0.0.1:7313:7111"]
+    ports: ["127.0.0.1:7303:7101", "127.0.0.1:7313:7111", "127.0.0.1:7363:7161"]
     volumes: [*topology, *certs, "ap-northeast-3:/var/lib/sterna"]
 
 volumes:

@@ -35,7 +35,10 @@ impl Node {
         let topology = include_str!("../../regions/single.toml")
             .replace("127.0.0.1:7101", &http.to_string())
             .replace("127.0.0.1:7151", &peer.to_string())
-            .replace("127.0.0.1:7111", &redis.to_string());
+            .replace("127.0.0.1:7111", &redis.to_string())
+            .replace("redis_cluster = \"127.0.0.1:7161\"\n", "");
+        // Earlier releases, which are measured for comparison, do not know the options of the last keyspace.
+        let topology = topology.split("\n# A cache").next().unwrap_or_default();
         let mut node = Self {
             program: program.to_owned(),
             dir: TempDir::with_prefix("sterna-sizes-")?,

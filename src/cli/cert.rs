@@ -214,7 +214,8 @@ pub(super) fn node_subjects<'a>(
             };
             // Clients check the host that they connect to.
             let addresses = [node.http.as_str(), node.http_listen()].into_iter();
-            let addresses = addresses.chain(node.redis.as_deref());
+            let redis = node.redis.iter().chain(&node.redis_cluster);
+            let addresses = addresses.chain(redis.map(String::as_str));
             let mut hosts: BTreeSet<&str> = addresses.map(host_of).collect();
             if hosts.iter().any(|host| is_loopback(host)) {
                 hosts.insert("localhost");

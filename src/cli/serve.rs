@@ -93,8 +93,16 @@ pub struct ServeArgs {
 impl ServeArgs {
     /// Whether clients need TLS and a token: where others than this machine can reach the node.
     fn is_secure(&self, node: &placement::NodeDescriptor) -> bool {
-        let is_local = |address: &str| is_loopback(host_of(address));
-        let is_local = is_local(node.http_listen()) && node.redis_listen().is_none_or(is_local);
+        let addresses = [
+            Some(node.http_listen()),
+            node.redis_listen(),
+            node.redis_cluster_listen(),
+        ];
+        let is_local = addresses
+            .into_iter()
+            .flatten()
+            .map(host_of)
+            .all(is_loopback);
         self.secure || (!is_local && !self.insecure)
     }
 
@@ -259,4 +267,36 @@ fn open_revision(
         )?;
     }
     Ok((topology, revision))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: ServeArgs,
+    }
+
+    #[test]
+    fn any_port_for_clients_that_others_can_reach_needs_tls() {
+        let line = "serve --topology t --node n --data d --certs c";
+        let args = Line::parse_from(line.split(' ')).args;
+        let is_secure = |text: &str| {
+            let topology = Topology::parse("f", text).unwrap();
+            args.is_secure(topology.nodes().next().unwrap())
+        };
+        let local = include_str!("../../regions/single.toml");
+        assert!(!is_secure(local));
+        for name in ["http", "redis", "redis_cluster"] {
+            let start = format!("\n{name} = \"");
+            let listens = format!("\n{name}_listen = \"0.0.0.0:7000\"{start}");
+            assert!(is_secure(&local.replace(&start, &listens)), "{name}");
+            let moved = local.replace(&format!("{start}127.0.0.1"), &format!("{start}db.example"));
+            assert!(is_secure(&moved), "{name}");
+        }
+    }
 }

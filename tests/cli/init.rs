@@ -46,9 +46,9 @@ fn free_offset(host: &str) -> u16 {
     let is_free =
         |port| TcpListener::bind((host, port)).is_ok() && UdpSocket::bind((host, port)).is_ok();
     let mut offsets = std::iter::repeat_with(|| free_port() - 7101);
-    let ports: [u16; 9] = [7101, 7102, 7103, 7111, 7112, 7113, 7151, 7152, 7153];
+    let ports = [7101, 7111, 7151, 7161].map(|first: u16| [first, first + 1, first + 2]);
     offsets
-        .find(|offset| ports.iter().all(|port| is_free(port + offset)))
+        .find(|offset| ports.iter().flatten().all(|port| is_free(port + offset)))
         .unwrap()
 }
 

@@ -269,8 +269,11 @@ async fn new_nodes_take_the_level_of_nodes_of_an_earlier_release() {
 /// The old program, if it is given and serves Redis clients.
 fn old_program_with_redis() -> Option<String> {
     let program = std::env::var(OLD_PROGRAM).ok().filter(|program| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, with_redis(&topology("old", &[("eu", 1)], "", ""))).unwrap();
         let checked = Command::new(program)
-            .args(["topology", "check", "regions/single.toml"])
+            .args(["topology", "check"])
+            .arg(file.path())
             .output();
         checked.unwrap().status.success()
     });

@@ -28,7 +28,8 @@ nodeSelector: {}
 tolerations: []
 podAnnotations: {}
 
-# The services RELEASE-http and RELEASE-redis lead clients to any node that is ready.
+# The services RELEASE-http and RELEASE-redis lead clients to any node that is ready. Clients of Redis Cluster learn the
+# names of the nodes there, and then connect to port 7161 of each.
 httpService:
   type: ClusterIP
   annotations: {}
@@ -37,7 +38,7 @@ redisService:
   type: ClusterIP
   annotations: {}
   sourceRanges: []
-# A service for each node, with its name, for the nodes of other Kubernetes clusters.
+# A service for each node, with its name, for the nodes of other Kubernetes clusters, and for clients of Redis Cluster outside.
 nodeServices:
   enabled: false
   type: LoadBalancer

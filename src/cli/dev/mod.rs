@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use clap::Args;
 use sterna_client::commands::{Exit, read_topology, stop_signal};
-use sterna_core::LEVEL;
+use sterna_core::{Eviction, LEVEL};
 
 use crate::api::Connections;
 use crate::http::Playground;
 use crate::net::make_ca;
 use crate::node::{RunningNode, StartMode};
-use crate::placement::{MergePolicy, Revision, Topology};
+use crate::placement::{MergePolicy, NodeDescriptor, Revision, Topology};
 
 use super::ServerError;
 use super::cert::now;
@@ -212,18 +212,43 @@ fn greeting(topology: &Topology, data: &Path) -> String {
             option = "";
         }
     }
-    let mut keyspaces = topology.keyspaces.iter();
-    let strong = keyspaces.find(|it| it.is_strong && it.merge == MergePolicy::Redis);
-    let mut nodes = topology.nodes();
-    let address = nodes.find_map(|node| node.redis.as_ref()?.rsplit_once(':'));
-    if let Some((keyspace, (_, port))) = strong.zip(address) {
-        let (label, name) = ("a global lock", &keyspace.name);
-        let line = format!(
-            "\n  {label:<14} redis-cli -p {port} --user {name} --pass x --no-auth-warning SET lock me NX EX 30"
-        );
-        text += &line;
+    for (label, command) in redis_examples(topology) {
+        text += &format!("\n  {label:<14} {command}");
     }
     text
+}
+
+/// Commands for the Redis keyspaces that a client gets only by their names, each with a label.
+fn redis_examples(topology: &Topology) -> Vec<(&'static str, String)> {
+    let port = |address: fn(&NodeDescriptor) -> &Option<String>| {
+        let mut nodes = topology.nodes();
+        nodes.find_map(|node| Some(address(node).as_ref()?.rsplit_once(':')?.1))
+    };
+    let (ordinary, cluster) = (port(|node| &node.redis), port(|node| &node.redis_cluster));
+    let keyspaces = || (topology.keyspaces.iter()).filter(|it| it.merge == MergePolicy::Redis);
+    let strong = keyspaces().find(|it| it.is_strong);
+    let cache = keyspaces().find(|it| it.capacity.is_some_and(|it| it.eviction != Eviction::Never));
+    let examples = [
+        (
+            "a global lock",
+            strong,
+            "-p",
+            ordinary,
+            "SET lock me NX EX 30",
+        ),
+        ("a cache", cache, "-p", ordinary, "MSET a 1 b 2"),
+        ("Redis Cluster", cache, "-c -p", cluster, "GET a"),
+    ];
+    let examples = examples
+        .into_iter()
+        .filter_map(|(label, keyspace, options, port, command)| {
+            let login = format!("--user {} --pass x --no-auth-warning", keyspace?.name);
+            Some((
+                label,
+                format!("redis-cli {options} {} {login} {command}", port?),
+            ))
+        });
+    examples.collect()
 }
 
 #[cfg(test)]
@@ -241,10 +266,33 @@ mod tests {
     }
 
     #[test]
-    fn the_greeting_shows_how_to_use_the_strong_keyspace() {
+    fn the_greeting_shows_how_to_reach_each_redis_keyspace() {
         let topology = Topology::parse(DEFAULT_TOPOLOGY.0, DEFAULT_TOPOLOGY.1).unwrap();
         let text = greeting(&topology, Path::new("data"));
-        assert!(text.contains("--user strong --pass x"), "{text}");
+        for wanted in [
+            "-p 7111 --user strong --pass x",
+            "-p 7111 --user cache --pass x",
+            "-c -p 7161 --user cache --pass x",
+        ] {
+            assert!(text.contains(wanted), "{text}");
+        }
+    }
+
+    /// Scripts have chosen their offsets before there were these ports.
+    #[test]
+    fn the_ports_for_redis_cluster_rule_out_no_small_offset() {
+        let topology = Topology::parse(DEFAULT_TOPOLOGY.0, DEFAULT_TOPOLOGY.1).unwrap();
+        let port = |address: &String| address.rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
+        let others = (topology.nodes())
+            .flat_map(|node| [&node.http, &node.peer].into_iter().chain(&node.redis));
+        let others = Vec::from_iter(others.map(port));
+        let cluster = topology.nodes().flat_map(|node| &node.redis_cluster);
+        let all = Vec::from_iter(cluster.map(port).chain(others.iter().copied()));
+        for offset in (1..255).chain(265..2_000) {
+            let collides =
+                |ports: &[u16]| ports.iter().any(|port| ports.contains(&(port + offset)));
+            assert_eq!(collides(&all), collides(&others), "{offset}");
+        }
     }
 
     #[test]

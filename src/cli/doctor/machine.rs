@@ -49,8 +49,12 @@ pub(super) fn certificates(
     let mut warnings = Vec::from_iter(expiry_warning(left_s));
     let http_expires = identity.http_expires();
     warnings.extend(http_expires.and_then(|at| http_warning(at.saturating_sub(now_s))));
-    let host = host_of(&node.http);
-    if http_expires.is_none() && !identity.is_valid_for(host) {
+    // Clients of Redis Cluster cannot choose another name for the node.
+    let addresses = [&node.http].into_iter().chain(&node.redis_cluster);
+    let unnamed = addresses
+        .map(|it| host_of(it))
+        .find(|host| !identity.is_valid_for(host));
+    if let Some(host) = unnamed.filter(|_| http_expires.is_none()) {
         warnings.push(format!(
             "it does not name {host}, so clients refuse it: make a new one with `sterna cert node`"
         ));

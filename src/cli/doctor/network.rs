@@ -49,7 +49,11 @@ pub(super) fn open_port(node: &NodeDescriptor) -> (Vec<Finding>, Option<Port>) {
         Ok(port) if port.taken.is_some() => (Vec::new(), Some(port)),
         Ok(port) => {
             let addresses = [node.http_listen(), node.peer_listen()].into_iter();
-            let mut findings: Vec<Finding> = (addresses.chain(node.redis_listen()))
+            let redis = node
+                .redis_listen()
+                .into_iter()
+                .chain(node.redis_cluster_listen());
+            let mut findings: Vec<Finding> = (addresses.chain(redis))
                 .filter_map(|address| Some(fault(address, TcpListener::bind(address).err()?)))
                 .collect();
             if findings.is_empty() {
@@ -179,5 +183,28 @@ fn arrived(inbound: &Inbound, node: NodeId, probe: &Probe) -> Arrived {
         Arrived::Packets
     } else {
         Arrived::Nothing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::placement::Topology;
+
+    use super::*;
+
+    #[test]
+    fn a_port_for_redis_cluster_that_is_taken_is_a_fault() {
+        let topology = Topology::parse("f", include_str!("../../../regions/single.toml")).unwrap();
+        let mut node = topology.nodes().next().unwrap().clone();
+        let any = "127.0.0.1:0";
+        (node.http, node.peer, node.redis) = (any.to_owned(), any.to_owned(), None);
+        let other = TcpListener::bind(any).unwrap();
+        let taken = other.local_addr().unwrap().to_string();
+        node.redis_cluster = Some(taken.clone());
+        let findings = format!("{:?}", open_port(&node).0);
+        assert!(
+            findings.contains("Fault") && findings.contains(&taken),
+            "{findings}"
+        );
     }
 }

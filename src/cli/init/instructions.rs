@@ -107,6 +107,13 @@ fn start(
         if !redis.is_empty() {
             writeln!(out, "  TCP {redis} for Redis clients")?;
         }
+        let cluster = ports(nodes.iter().flat_map(|node| &node.redis_cluster));
+        if !cluster.is_empty() {
+            writeln!(
+                out,
+                "  TCP {cluster} for clients of Redis Cluster, if you use them"
+            )?;
+        }
     }
     // The unit runs one node on a host.
     let (with_unit, by_hand): (Vec<&NodeDescriptor>, Vec<_>) = nodes

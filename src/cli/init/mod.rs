@@ -47,7 +47,7 @@ pub struct InitArgs {
     /// The name of the cluster. It can never be changed
     #[arg(long, default_value = "sterna", value_name = "NAME")]
     cluster: String,
-    /// Partitions of each keyspace: at least as many as a region will have nodes. It can never be changed
+    /// Partitions of each HTTP keyspace without its own number: at least as many as a region will have nodes. It can never be changed
     #[arg(long, default_value_t = 16, value_name = "N")]
     partitions: u16,
     /// Where the new nodes listen, such as 0.0.0.0 behind NAT [default: on the host if it is an IP address, otherwise

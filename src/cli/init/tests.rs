@@ -81,6 +81,7 @@ fn a_node_gets_what_it_needs_and_no_other_key() {
     assert!(files(&dir)["hosts"].ends_with("eu-2 10.0.2.2\neu-3 10.0.2.3\n"));
     for wanted in [
         "UDP 7151 ",
+        "TCP 7161 for clients of Redis Cluster",
         "nodes/eu-2/* 'root@10.0.2.2:/etc/sterna/'",
         "sterna doctor",
     ] {
@@ -153,7 +154,7 @@ fn adding_keeps_edits_comments_and_certificates() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     init(dir, &format!("{TWO_REGIONS} --port-offset 1000")).unwrap();
-    let last = "redis = \"10.0.1.3:8111\"";
+    let last = "redis_cluster = \"10.0.1.3:8161\"";
     let edited = format!("{last} # rack 7\n# weight = 2");
     let text =
         files(dir)["topology.toml"].replace(last, &edited) + "[limits]\nmax_offset_ms = 9 # ours";
@@ -182,6 +183,42 @@ fn adding_keeps_edits_comments_and_certificates() {
     fs::write(dir.join("topology.toml"), &text).unwrap();
     let printed = init(dir, "--add --region us=10.0.1.5").unwrap();
     assert!(printed.starts_with("Added us-5 "), "{printed}");
+}
+
+#[test]
+fn new_nodes_get_a_port_for_redis_cluster_if_others_have_one() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    init(dir, "--region us=a").unwrap();
+    init(dir, "--add --region us=b").unwrap();
+    let text = files(dir)["topology.toml"].clone();
+    assert!(text.contains("redis_cluster = \"b:7161\"\n"), "{text}");
+    assert_eq!(
+        text.matches("redis_cluster_listen = \"0.0.0.0:7161\"")
+            .count(),
+        2
+    );
+
+    fs::write(
+        dir.join("topology.toml"),
+        text.replace("b:7161", "outside:7161"),
+    )
+    .unwrap();
+    init(dir, "--add").unwrap();
+    let identity = Identity::load(&dir.join("nodes/us-2/certs"), "us-2").unwrap();
+    assert!(identity.is_valid_for("outside"));
+
+    fs::write(
+        dir.join("topology.toml"),
+        text.replace("\nredis_cluster", "\n# "),
+    )
+    .unwrap();
+    init(dir, "--add --region us=c").unwrap();
+    let text = &files(dir)["topology.toml"];
+    assert!(
+        text.contains("c:7111") && !text.contains("redis_cluster"),
+        "{text}"
+    );
 }
 
 #[test]

@@ -14,7 +14,12 @@ use crate::placement::{NodeDescriptor, Topology};
 use super::hosts::RegionHosts;
 
 /// The ports of the first node on a host. Each further one takes the next that are free.
-const PORTS: [(&str, u16); 3] = [("http", 7101), ("peer", 7151), ("redis", 7111)];
+const PORTS: [(&str, u16); 4] = [
+    ("http", 7101),
+    ("peer", 7151),
+    ("redis", 7111),
+    ("redis_cluster", 7161),
+];
 
 const KEYSPACES: &str = r#"
 # Of concurrent writes, the last one wins.
@@ -45,8 +50,8 @@ pub(super) struct NewNode {
     name: String,
     zone: String,
     host: String,
-    /// In the order of [`PORTS`].
-    ports: [u16; 3],
+    /// Those of [`PORTS`], perhaps without the last.
+    ports: Vec<u16>,
     listen: Option<IpAddr>,
 }
 
@@ -121,8 +126,14 @@ impl Addressing {
         let old: Vec<&NodeDescriptor> = before.into_iter().flat_map(Topology::nodes).collect();
         let old_offset = (old.first()).map(|node| port_of(&node.http).saturating_sub(PORTS[0].1));
         let offset = self.port_offset.or(old_offset).unwrap_or(0);
-        let addresses =
-            (old.iter()).flat_map(|node| [&node.http, &node.peer].into_iter().chain(&node.redis));
+        // A cluster without that port may have a version that does not allow it.
+        let lacks_cluster_port =
+            before.is_some() && old.iter().all(|node| node.redis_cluster.is_none());
+        let port_count = PORTS.len() - usize::from(lacks_cluster_port);
+        let addresses = old.iter().flat_map(|node| {
+            let redis = node.redis.iter().chain(&node.redis_cluster);
+            [&node.http, &node.peer].into_iter().chain(redis)
+        });
         let mut taken: BTreeSet<(String, u16)> = addresses
             .map(|address| (host_of(address).to_ascii_lowercase(), port_of(address)))
             .collect();
@@ -142,8 +153,8 @@ impl Addressing {
                     .find(|name| !names.contains(name) && !was_used(name))
                     .unwrap_or_default();
                 names.insert(name.clone());
-                let ports = free_ports(&host.name, offset, &taken)?;
-                taken.extend(ports.map(|port| (host.name.clone(), port)));
+                let ports = free_ports(&host.name, (offset, port_count), &taken)?;
+                taken.extend(ports.iter().map(|port| (host.name.clone(), *port)));
                 let host_zone = (zones.entry(&host.name))
                     .or_insert_with(|| host.zone.as_ref().unwrap_or(&name).clone());
                 let default_listen = if is_loopback(&host.name) {
@@ -170,15 +181,16 @@ impl Addressing {
     }
 }
 
+/// The first `count` of [`PORTS`], with the lowest offset from `offset` on at which all are free.
 fn free_ports(
     host: &str,
-    offset: u16,
+    (offset, count): (u16, usize),
     taken: &BTreeSet<(String, u16)>,
-) -> Result<[u16; 3], ServerError> {
+) -> Result<Vec<u16>, ServerError> {
     let highest = PORTS.iter().map(|(_, port)| *port).max().unwrap_or(0);
     let is_free = |port: &u16| !taken.contains(&(host.to_owned(), *port));
     (offset..=u16::MAX - highest)
-        .map(|offset| PORTS.map(|(_, port)| port + offset))
+        .map(|offset| Vec::from_iter(PORTS.iter().take(count).map(|(_, port)| port + offset)))
         .find(|ports| ports.iter().all(is_free))
         .ok_or_else(|| {
             ServerError::usage(format!(
@@ -217,7 +229,7 @@ impl NewNode {
         table += &line("zone", &self.zone);
         let listen = self.listen.map(|ip| (ip.to_string(), "_listen"));
         for (host, suffix) in [(self.host.clone(), "")].into_iter().chain(listen) {
-            for ((key, _), port) in PORTS.iter().zip(self.ports) {
+            for ((key, _), port) in PORTS.iter().zip(&self.ports) {
                 let address = format!("{}:{port}", bracketed(&host));
                 table += &line(&format!("{key}{suffix}"), &address);
             }

@@ -24,6 +24,7 @@ mod topology;
 mod topology_change;
 mod topology_lost;
 mod topology_plan;
+mod topology_spread;
 mod transfer;
 mod upgrade;
 mod verify;

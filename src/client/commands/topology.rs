@@ -6,10 +6,13 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
-use sterna_core::{Duration, NodeId, PartitionId};
+use indicatif::HumanBytes;
+use sterna_core::{Duration, NodeId};
 use sterna_placement::{LinkShape, Placement, Region, Topology, old_names};
 
+use super::table::or_dash;
 use super::topology_change::ChangeCommand;
+use super::topology_spread::{spreads, usual_leader};
 use super::{CommandError, Exit};
 
 /// Check a topology file, or change the topology of a running cluster.
@@ -94,12 +97,17 @@ fn show(file: &Path, out: &mut dyn Write) -> Result<(), CommandError> {
     let placement = Placement::new(&topology);
     writeln!(
         out,
-        "cluster {}, {} in every keyspace",
+        "cluster {}, {} in every HTTP keyspace without its own number",
         topology.cluster,
         count(usize::from(topology.partitions), "partition")
     )?;
     writeln!(out, "\nNodes\n{}", nodes(&topology, &placement))?;
     writeln!(out, "\nKeyspaces\n{}", keyspaces(&topology))?;
+    writeln!(
+        out,
+        "\nPartitions of each node\n{}",
+        shares(&topology, &placement)
+    )?;
     if topology.regions.len() > 1 {
         writeln!(out, "\nRound-trip times in ms\n{}", round_trips(&topology))?;
     }
@@ -176,10 +184,7 @@ fn partitions_led(
     region: &Region,
     node: NodeId,
 ) -> usize {
-    let leader = |partition: PartitionId| match topology.keyspace(partition.keyspace) {
-        Some(keyspace) if keyspace.is_strong => placement.members(partition).first().copied(),
-        Some(_) | None => placement.leader(partition, region.id),
-    };
+    let leader = |partition| usual_leader(topology, placement, partition, region.id);
     let held = placement.partitions_of(node).iter();
     held.filter(|partition| leader(**partition) == Some(node))
         .count()
@@ -189,10 +194,13 @@ fn keyspaces(topology: &Topology) -> Table {
     let mut table = table([
         "keyspace",
         "merge",
+        "partitions",
         "replication",
         "consistency",
         "ttl",
         "conflicts kept",
+        "limit",
+        "eviction",
         "regions",
     ]);
     for keyspace in &topology.keyspaces {
@@ -200,19 +208,41 @@ fn keyspaces(topology: &Topology) -> Table {
         let homes: Vec<&str> = regions
             .filter_map(|id| Some(topology.region(*id)?.name.as_str()))
             .collect();
+        let strong = if keyspace.is_strong { "strong " } else { "" };
         table.add_row([
             keyspace.name.clone(),
-            keyspace.kind(),
+            format!("{strong}{}", keyspace.merge),
+            keyspace.partition_count(topology.partitions).to_string(),
             keyspace.replication.to_string(),
             keyspace.consistency.to_string(),
             keyspace.ttl.map_or_else(|| "-".to_owned(), duration),
             keyspace
                 .conflicts_kept
                 .map_or_else(|| "-".to_owned(), duration),
+            or_dash(keyspace.capacity.map(|it| HumanBytes(it.bytes_max))),
+            or_dash(keyspace.capacity.map(|it| it.eviction)),
             homes.join(" "),
         ]);
     }
-    align_right(&mut table, [2, 4, 5]);
+    align_right(&mut table, [2, 3, 5, 6, 7]);
+    table
+}
+
+/// How many partitions of each keyspace the nodes of a region store and lead. The narrower the ranges, the more even is the load.
+fn shares(topology: &Topology, placement: &Placement) -> Table {
+    let mut table = table(["keyspace", "region", "stores", "leads"]);
+    for keyspace in &topology.keyspaces {
+        let mut name = keyspace.name.clone();
+        for spread in spreads(topology, placement, keyspace) {
+            table.add_row([
+                std::mem::take(&mut name),
+                spread.region,
+                spread.replicas.to_string(),
+                spread.leaders.to_string(),
+            ]);
+        }
+    }
+    align_right(&mut table, [2, 3]);
     table
 }
 
@@ -391,7 +421,7 @@ mod tests {
     fn check_counts() {
         let path = regions_dir().join("local.toml");
         let wanted = format!(
-            "{}: ok, cluster local: 3 regions, 9 nodes, 4 keyspaces, 16 partitions\n\
+            "{}: ok, cluster local: 3 regions, 9 nodes, 5 keyspaces, 16 partitions\n\
              without us-east, keyspace strong goes on after about 2 s, and loses nothing; eu-west leads\n\
              without eu-west, keyspace strong goes on, and loses nothing; us-east still leads\n\
              without ap-northeast, keyspace strong goes on, and loses nothing; us-east still leads\n",
@@ -425,13 +455,15 @@ mod tests {
                 .count()
         };
         assert_eq!(
-            has(&["us-east-1", "127.0.0.1:7101", "127.0.0.1:7151", "34"]),
+            has(&["us-east-1", "127.0.0.1:7101", "127.0.0.1:7151", "38"]),
             1
         );
         assert_eq!(has(&["ap-northeast ┆", "152.4", "204.4"]), 1);
         assert_eq!(has(&["us-east - eu-west", "70.5", "0.01", "1000"]), 1);
         assert_eq!(has(&["default", "lww", "regional"]), 1);
         assert_eq!(has(&["│ siblings", "regional"]), 1);
+        assert_eq!(has(&["│ cache", " 4 ┆", "64.00 MiB", "allkeys-lru"]), 1);
+        assert_eq!(has(&["│ cache", "us-east", " 4 ┆", "1 to 2"]), 1);
     }
 
     #[test]

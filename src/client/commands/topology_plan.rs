@@ -7,13 +7,14 @@ use std::path::Path;
 use futures_util::future::join_all;
 use indicatif::{HumanBytes, HumanDuration};
 use serde::Serialize;
-use sterna_core::{Duration, NodeId};
+use sterna_core::{Capacity, Duration, NodeId};
 use sterna_placement::{ChangeEntry, Placement, Topology, keep_addresses};
 
 use crate::http::{Client, Error};
 
 use super::CommandError;
 use super::topology_change::{Current, user};
+use super::topology_spread::spreads;
 
 /// What a new topology changes.
 #[derive(Serialize)]
@@ -72,6 +73,7 @@ impl Plan {
         let most = copies.iter().map(|copy| copy.bytes).max().unwrap_or(0);
         let changes = before.describe_change(&next);
         let mut warnings = before.consequences(&next);
+        warnings.extend(partition_notes(&before, (&next, &placement)));
         warnings.extend(kept.into_iter().map(|node| {
             format!(
                 "{node} works, and keeps its present addresses. To move it, start it with a file that has the new ones"
@@ -147,6 +149,40 @@ impl Plan {
     }
 }
 
+/// Describes the new keyspaces with `partitions`, and the shares of nodes in such keyspaces where these change.
+fn partition_notes(before: &Topology, (next, placement): (&Topology, &Placement)) -> Vec<String> {
+    let (old_placement, mut notes) = (Placement::new(before), Vec::new());
+    for keyspace in &next.keyspaces {
+        let (name, Some(count)) = (&keyspace.name, keyspace.own_partitions) else {
+            continue;
+        };
+        let old = before.keyspace(keyspace.id);
+        if old.is_none() {
+            let limit = keyspace.capacity.map(
+                |Capacity {
+                     bytes_max,
+                     eviction,
+                 }| {
+                    format!(". It holds {}, with {eviction}", HumanBytes(bytes_max))
+                },
+            );
+            let limit = limit.unwrap_or_default();
+            notes.push(format!(
+                "keyspace {name} has partitions = {count}, which can never change{limit}"
+            ));
+        }
+        let old = old.map_or_else(Vec::new, |old| spreads(before, &old_placement, old));
+        let new = spreads(next, placement, keyspace).into_iter();
+        notes.extend(new.filter(|it| !old.contains(it)).map(|it| {
+            format!(
+                "each node of {} stores {} of the {count} partitions of {name}, and leads {}",
+                it.region, it.replicas, it.leaders
+            )
+        }));
+    }
+    notes
+}
+
 /// The average size of a replica, according to the nodes that answer.
 async fn replica_bytes(client: &Client) -> Result<u64, Error> {
     let nodes = client.status().await?.nodes;
@@ -207,6 +243,49 @@ fn undone(changes: &[String], history: &[ChangeEntry], caller: &str) -> Vec<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plan_names_the_options_of_a_cache() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../regions/one-region.toml");
+        let text = std::fs::read_to_string(path).unwrap();
+        let before = Topology::parse("f", &text).unwrap();
+        let plan = |old: &str, new: &str| {
+            let next = Topology::parse("f", &text.replace(old, new)).unwrap();
+            let notes = partition_notes(&before, (&next, &Placement::new(&next)));
+            [before.describe_change(&next), notes].concat().join("\n")
+        };
+        for (old, new, wanted) in [
+            (
+                "67108864",
+                "1000000",
+                "change keyspace cache: max_bytes 67108864 -> 1000000",
+            ),
+            (
+                "allkeys-lru",
+                "noeviction",
+                "change keyspace cache: eviction allkeys-lru -> noeviction",
+            ),
+            (
+                "= true",
+                "= false",
+                "change keyspace cache: split_transactions true -> false",
+            ),
+            (
+                ":7161",
+                ":7000",
+                "change node us-east-1: redis_cluster 127.0.0.1:7161 -> 127.0.0.1:7000",
+            ),
+            (
+                "\"cache\"",
+                "\"pages\"",
+                "create keyspace pages\ndrop keyspace cache\n\
+                 keyspace pages has partitions = 4, which can never change. It holds 64.00 MiB, with allkeys-lru\n\
+                 each node of us-east stores 4 of the 4 partitions of pages, and leads 1 to 2",
+            ),
+        ] {
+            assert_eq!(plan(old, new), wanted);
+        }
+    }
 
     #[test]
     fn only_the_last_changes_of_others_are_undone() {

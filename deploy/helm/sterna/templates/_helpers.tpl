@@ -8,7 +8,9 @@
     {{- if eq .name $.Values.region }}
       {{- range $node := .node }}
         {{- $names = append $names $node.id }}
-        {{- range $key, $port := dict "http_listen" 7101 "redis_listen" 7111 "peer_listen" 7151 }}
+        {{- $ports := dict "http_listen" 7101 "redis_listen" 7111 "peer_listen" 7151 }}
+        {{- if $node.redis_cluster }}{{ $_ := set $ports "redis_cluster_listen" 7161 }}{{ end }}
+        {{- range $key, $port := $ports }}
           {{- if not (has (get $node $key) (list (printf "0.0.0.0:%d" $port) (printf "[::]:%d" $port))) }}
             {{- fail (printf "node %s needs %s = \"0.0.0.0:%d\" in the topology, because the address of a pod changes" $node.id $key $port) }}
           {{- end }}

@@ -45,6 +45,7 @@ spec:
   ports:
     - {name: https, port: 7101}
     - {name: tls-redis, port: 7111}
+    - {name: tls-redis-cluster, port: 7161}
     - {name: peer, port: 7151, protocol: UDP}
     - {name: peer-tcp, port: 7151}
 {{- end }}

@@ -57,6 +57,7 @@ spec:
           ports:
             - {name: http, containerPort: 7101}
             - {name: redis, containerPort: 7111}
+            - {name: redis-cluster, containerPort: 7161}
             - {name: peer, containerPort: 7151, protocol: UDP}
             - {name: peer-tcp, containerPort: 7151}
           # Only readiness depends on other nodes. The first start of a new release may read the whole store: it has an hour.

@@ -39,8 +39,9 @@ fn with_free_ports(text: &str) -> Result<String, CommandError> {
             let mut text = text.to_owned();
             for (old, new) in topology.nodes().zip(moved.nodes()) {
                 let redis = old.redis.as_ref().zip(new.redis.as_ref());
+                let cluster = old.redis_cluster.as_ref().zip(new.redis_cluster.as_ref());
                 let others = [(&old.http, &new.http), (&old.peer, &new.peer)];
-                for (old, new) in others.into_iter().chain(redis) {
+                for (old, new) in others.into_iter().chain(redis).chain(cluster) {
                     text = text.replace(&format!("\"{old}\""), &format!("\"{new}\""));
                 }
             }

@@ -1,0 +1,70 @@
+//! How evenly the nodes of a region share the replicas and leaders of a keyspace.
+
+use std::fmt;
+
+use sterna_core::{NodeId, PartitionId, RegionId};
+use sterna_placement::{Keyspace, Placement, Region, Topology};
+
+/// What the nodes of one region have of a keyspace.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Spread {
+    pub(super) region: String,
+    pub(super) replicas: Extremes,
+    pub(super) leaders: Extremes,
+}
+
+/// The lowest and the highest number that a node has.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Extremes(usize, usize);
+
+impl fmt::Display for Extremes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self(least, most) if least == most => write!(f, "{most}"),
+            Self(least, most) => write!(f, "{least} to {most}"),
+        }
+    }
+}
+
+/// One for each region of a keyspace.
+pub(super) fn spreads(
+    topology: &Topology,
+    placement: &Placement,
+    keyspace: &Keyspace,
+) -> Vec<Spread> {
+    let spread = |region: &Region| {
+        let extremes = |is_counted: &dyn Fn(PartitionId, NodeId) -> bool| {
+            let counts = region.nodes.iter().map(|node| {
+                let held = placement.partitions_of(node.id).iter();
+                held.filter(|it| it.keyspace == keyspace.id && is_counted(**it, node.id))
+                    .count()
+            });
+            Extremes(counts.clone().min().unwrap_or(0), counts.max().unwrap_or(0))
+        };
+        Spread {
+            region: region.name.clone(),
+            replicas: extremes(&|_, _| true),
+            leaders: extremes(&|partition, node| {
+                usual_leader(topology, placement, partition, region.id) == Some(node)
+            }),
+        }
+    };
+    let regions = keyspace.regions.iter();
+    regions
+        .filter_map(|id| topology.region(*id))
+        .map(spread)
+        .collect()
+}
+
+/// The node that leads a partition for a region while all nodes work.
+pub(super) fn usual_leader(
+    topology: &Topology,
+    placement: &Placement,
+    partition: PartitionId,
+    region: RegionId,
+) -> Option<NodeId> {
+    match topology.keyspace(partition.keyspace) {
+        Some(keyspace) if keyspace.is_strong => placement.members(partition).first().copied(),
+        Some(_) | None => placement.leader(partition, region),
+    }
+}
