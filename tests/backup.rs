@@ -3,6 +3,9 @@
 
 #[path = "harness/command.rs"]
 mod command;
+#[expect(dead_code, reason = "other tests use the rest")]
+#[path = "move_in/data.rs"]
+mod data;
 #[path = "backup/failures.rs"]
 mod failures;
 #[path = "backup/large_values.rs"]
@@ -10,8 +13,13 @@ mod large_values;
 #[expect(dead_code, reason = "other tests use the rest")]
 #[path = "harness/lifecycle.rs"]
 mod lifecycle;
+#[path = "backup/partitions.rs"]
+mod partitions;
 #[path = "harness/process.rs"]
 mod process;
+#[expect(dead_code, reason = "other tests use the rest")]
+#[path = "move_in/server.rs"]
+mod server;
 #[path = "harness/topology.rs"]
 mod topology;
 #[path = "backup/undo.rs"]
@@ -526,6 +534,7 @@ async fn the_commands_of_the_manual_work() {
         printed += &words(&output);
     }
     assert_eq!(printed.matches("Bo").count(), 2, "{printed}");
+    assert!(printed.contains("Lisbon"), "{printed}");
     assert!(
         printed.contains("tea") && !printed.contains("poison"),
         "{printed}"

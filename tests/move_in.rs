@@ -25,7 +25,7 @@ mod wait;
 
 use std::fs;
 
-use data::{assert_same, fill};
+use data::{assert_same, fill, fill_with};
 use process::{ProcessCluster, words};
 use server::{Client, Server, programs};
 use sterna_core::evaluation::Reply;
@@ -34,6 +34,7 @@ use topology::{free_port, topology};
 const NODE: &str = "us-1";
 const KEYSPACES: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n\
     [[keyspace]]\nname = \"strong\"\nmerge = \"redis\"\nstrong = true\nregions = [\"us\"]\n";
+const PARTITIONED: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\npartitions = 4\n";
 
 /// A cluster of one node.
 struct Sterna {
@@ -43,9 +44,15 @@ struct Sterna {
 
 impl Sterna {
     async fn start() -> Self {
-        let port = free_port();
-        let address = format!("\nredis = \"127.0.0.1:{port}\"\npeer = ");
-        let text = topology("move", &[("us", 1)], "", KEYSPACES).replacen("\npeer = ", &address, 1);
+        Self::with(KEYSPACES).await
+    }
+
+    async fn with(keyspaces: &str) -> Self {
+        let (port, cluster_port) = (free_port(), free_port());
+        let address = format!(
+            "\nredis = \"127.0.0.1:{port}\"\nredis_cluster = \"127.0.0.1:{cluster_port}\"\npeer = "
+        );
+        let text = topology("move", &[("us", 1)], "", keyspaces).replacen("\npeer = ", &address, 1);
         let mut cluster = ProcessCluster::new(&text);
         cluster.start_all(&[NODE]).await;
         cluster.succeed(NODE, &["upgrade", "finish"]);
@@ -100,6 +107,42 @@ async fn a_snapshot_moves_in_and_back() {
         let again = Server::start(reader, &["--sanitize-dump-payload", "yes"], Some(&back));
         assert_same(&mut theirs, &mut again.client());
     }
+}
+
+#[tokio::test]
+async fn a_snapshot_moves_into_several_partitions_and_back() {
+    let Some(program) = programs().into_iter().next() else {
+        return;
+    };
+    let (sterna, source) = (
+        Sterna::with(PARTITIONED).await,
+        Server::start(&program, &[], None),
+    );
+    let mut theirs = source.client();
+    fill_with(&mut theirs, 200);
+    sterna.client().ok("MSET a 1 b 2 c 3");
+    sterna.run(0, &["import", &source.save(), "--flush"]);
+    sterna.run(0, &["export", "back.rdb"]);
+    let again = Server::start(&program, &[], Some(&sterna.cluster.path("back.rdb")));
+    assert_same(&mut theirs, &mut again.client());
+
+    let node = sterna.cluster.topology.node_named(NODE).unwrap();
+    let export = |code, address: &Option<String>| {
+        sterna.run(
+            code,
+            &[
+                "export",
+                "back.rdb",
+                "--redis-endpoint",
+                address.as_ref().unwrap(),
+            ],
+        )
+    };
+    export(0, &node.redis);
+    assert_has(
+        &export(2, &node.redis_cluster),
+        &["clients of Redis Cluster"],
+    );
 }
 
 #[tokio::test]

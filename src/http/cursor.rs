@@ -22,7 +22,7 @@ pub(super) fn encode(cursor: &Cursor, keyspace: KeyspaceId) -> String {
     URL_SAFE_NO_PAD.encode(form.unwrap_or_default())
 }
 
-/// `partitions` is the cluster's number of partitions.
+/// `partitions` is the keyspace's number of partitions.
 pub(super) fn decode(text: &[u8], keyspace: KeyspaceId, partitions: u16) -> Result<Cursor, Error> {
     let parse = || {
         let form = URL_SAFE_NO_PAD.decode(text).ok()?;

@@ -134,6 +134,7 @@ fn keyspaces(topology: &Topology) -> Vec<KeyspaceEntry> {
                 .collect(),
             replication: keyspace.replication.into(),
             consistency: keyspace.consistency.to_string(),
+            partitions: keyspace.own_partitions,
         })
         .collect()
 }
@@ -236,6 +237,7 @@ pub(super) fn leaders<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Resp
     });
     Ok(json(&Leaders {
         leaders: leaders.collect(),
+        by_slots: keyspace.partition(0).slots().is_some(),
     }))
 }
 

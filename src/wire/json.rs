@@ -192,6 +192,9 @@ pub struct KeyspaceEntry {
     /// Replicas in each region.
     pub replication: usize,
     pub consistency: String,
+    /// Only if it has its own number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<u16>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -256,6 +259,9 @@ pub struct PartitionDigest {
 #[derive(Serialize, Deserialize)]
 pub struct Leaders {
     pub leaders: Vec<Option<String>>,
+    /// Whether keys go to partitions by the slots of Redis Cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_slots: bool,
 }
 
 /// `POST /v1/scrub`: the state of the scrub.

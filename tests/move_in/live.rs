@@ -10,7 +10,7 @@ use sterna_core::evaluation::Reply;
 use crate::data::{assert_same, fill};
 use crate::server::{Client, Server, programs};
 use crate::wait::until;
-use crate::{NODE, Sterna, assert_has};
+use crate::{NODE, PARTITIONED, Sterna, assert_has};
 
 /// A running import. It is killed when this is dropped.
 struct Import {
@@ -105,6 +105,37 @@ async fn a_move_under_writes_loses_none() {
             assert_has(&sterna.run(2, &["import", &url]), &["has keys", "--flush"]);
         }
     }
+}
+
+#[tokio::test]
+async fn a_move_into_several_partitions_stops_only_at_a_command_over_several_slots() {
+    let Some(program) = programs().into_iter().next() else {
+        return;
+    };
+    let (sterna, source) = (
+        Sterna::with(PARTITIONED).await,
+        Server::start(&program, &[], None),
+    );
+    let mut theirs = source.client();
+    theirs.ok("XGROUP CREATE jobs workers $ MKSTREAM");
+    let mut import = Import::start(&sterna, &source.url());
+    for n in 0..30 {
+        theirs.ok(&format!(
+            "MSET a {n} b {n} c {n}|INCR b|DEL a c|MSETNX a 1 x{n} 1|SET {{u}}near {n} EX 170|RENAME {{u}}near {{u}}renamed|\
+             MULTI|INCR a|INCR b|SELECT 3|LPUSH other {n}|SELECT 0|EXEC|\
+             MULTI|HSET {{u}}h f {n}|SELECT 2|INCR {{u}}n|SELECT 0|EXEC|\
+             SELECT 5|MULTI|SET a{n} 1|FLUSHDB|SET b{n} 1|EXEC|SELECT 0|\
+             EVAL redis.call('incr','p');redis.call('incr','q') 0|SET moved{n} 1|MOVE moved{n} 4|\
+             XADD jobs * n {n}|XREADGROUP GROUP workers w COUNT 1 STREAMS jobs >"
+        ));
+    }
+    import.signal(Signal::INT);
+    assert_has(&import.end(0), &["later writes, 0 problems"]);
+    assert_same(&mut theirs, &mut sterna.client());
+
+    let mut import = Import::start(&sterna, &source.url());
+    theirs.ok("RENAME a b");
+    assert_has(&import.end(2), &["RENAME", "CROSSSLOT", "{tag}"]);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use hyper::Uri;
-use sterna_core::Token;
+use sterna_core::{SLOTS, Slot, Token};
 use sterna_wire::json;
 
 use super::connection::Connection;
@@ -23,6 +23,8 @@ pub(super) struct Leaders {
     uri: Uri,
     /// Indexes of `nodes`.
     known: ArcSwap<Vec<Option<usize>>>,
+    /// See [`json::Leaders::by_slots`].
+    by_slots: AtomicBool,
 }
 
 impl Leaders {
@@ -32,6 +34,7 @@ impl Leaders {
             nodes: region.nodes.clone(),
             uri: Uri::try_from(format!("/v1/leaders/{keyspace}")).unwrap_or_default(),
             known: ArcSwap::default(),
+            by_slots: AtomicBool::new(false),
         }
     }
 
@@ -39,7 +42,11 @@ impl Leaders {
     pub(super) fn of(&self, key: &[u8]) -> Option<usize> {
         let known = self.known.load();
         let partitions = u16::try_from(known.len()).ok()?;
-        let index = Token::of(key).partition_index(partitions);
+        let index = if self.by_slots.load(Ordering::Relaxed) && (1..=SLOTS).contains(&partitions) {
+            Slot::of(key).partition(partitions)
+        } else {
+            Token::of(key).partition_index(partitions)
+        };
         known.get(usize::from(index)).copied().flatten()
     }
 
@@ -55,6 +62,7 @@ impl Leaders {
                         .iter()
                         .position(|node| Some(node) == leader.as_ref())
                 };
+                self.by_slots.store(answer.by_slots, Ordering::Relaxed);
                 let known = answer.leaders.into_iter().map(index).collect();
                 self.known.store(Arc::new(known));
             }

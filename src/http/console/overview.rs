@@ -49,6 +49,7 @@ struct NodeEntry<'a> {
     zone: &'a str,
     http: &'a str,
     redis: Option<&'a str>,
+    redis_cluster: Option<&'a str>,
     state: &'static str,
     via: Option<&'a str>,
     report_age_ms: Option<u64>,
@@ -140,6 +141,7 @@ fn node_entry<'a>(cluster: &Cluster<'a>, node: &'a NodeDescriptor) -> NodeEntry<
         zone: &node.zone,
         http: &node.http,
         redis: node.redis.as_deref(),
+        redis_cluster: node.redis_cluster.as_deref(),
         state: match survey.report(node.id) {
             Some(report) if report.state.not_ready.is_empty() => "ready",
             Some(_) => "not_ready",

@@ -61,6 +61,9 @@ pub(super) struct Keyspace {
     pub(super) merge: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) strong: bool,
+    /// Only if it had its own number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) partitions: Option<u16>,
     /// The position in the previous backup. `None` if this one has all data of the keyspace.
     pub(super) after: Option<String>,
     /// The position at the end of this backup.

@@ -220,12 +220,17 @@ impl CreateArgs {
             name,
             merge,
             strong,
+            partitions,
             ..
         } in &status.keyspaces
         {
             let before = previous.and_then(|manifest| manifest.keyspaces.get(name));
             // It may have been dropped and created again.
-            let before = before.filter(|before| before.merge == *merge && before.strong == *strong);
+            let before = before.filter(|before| {
+                before.merge == *merge
+                    && before.strong == *strong
+                    && before.partitions == *partitions
+            });
             let after = before.map(|before| before.position.clone());
             let position = after.as_deref().unwrap_or(START);
             let feed = Feed::new((client, status), name, position, self.patience)?;
@@ -235,6 +240,7 @@ impl CreateArgs {
                 entry: Keyspace {
                     merge: merge.clone(),
                     strong: *strong,
+                    partitions: *partitions,
                     after,
                     ..Keyspace::default()
                 },

@@ -276,6 +276,9 @@ impl RestoreArgs {
                 .find(|keyspace| keyspace.name == name)
             else {
                 missing += &format!("\n[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\n");
+                if let Some(count) = chain.last().and_then(|(_, part)| part.partitions) {
+                    missing += &format!("partitions = {count}\n");
+                }
                 if chain.last().is_some_and(|(_, part)| part.strong) {
                     missing += &format!("strong = true\nregions = {:?}\n", status.region_names());
                 }

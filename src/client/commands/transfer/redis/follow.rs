@@ -18,9 +18,10 @@ use crate::commands::{CommandError, stop_signal};
 
 use super::connection::{Connection, MESSAGE_BYTES_MAX, SILENCE_MAX};
 use super::deadlines::{Change, Deadlines};
+use super::slots::is_one_slot;
 use super::source::{self, Source, temporary_file};
 use super::spool::Spool;
-use super::target::{Batch, Lane};
+use super::target::{Batch, Lane, Target};
 use super::translate::Translator;
 use super::{DATABASES, now_ms, parse, text};
 
@@ -31,6 +32,8 @@ const CURRENT_LAG: Duration = Duration::from_secs(1);
 const BEHIND_LAG: Duration = Duration::from_secs(3);
 /// A larger transaction is applied in parts, because it might exceed the limit of a write.
 const TRANSACTION_BYTES_MAX: usize = 1 << 20;
+const CROSS_SLOT_ADVICE: &str = "The keyspace has several partitions, so your application would get this error, too: give the keys of \
+    such commands a common {tag}, or use a keyspace without `partitions`\n";
 
 /// What the connection to the source shares with the [`Follower`].
 pub(super) struct Link {
@@ -192,7 +195,12 @@ impl Follower<'_> {
         for loss in losses {
             if !self.allows_losses {
                 let advice = "--partial goes on without what Sterna cannot take";
-                return Err(CommandError::Stopped(format!("{loss}\n{advice}")));
+                let cause = if loss.contains(": CROSSSLOT") {
+                    CROSS_SLOT_ADVICE
+                } else {
+                    ""
+                };
+                return Err(CommandError::Stopped(format!("{loss}\n{cause}{advice}")));
             }
             self.stream.losses += 1;
             self.say(&loss)?;
@@ -236,18 +244,21 @@ pub(super) struct WriteStream {
     /// The commands since `MULTI`, and the offset at which they began.
     transaction: Option<(Vec<Queued>, u64)>,
     deadlines: Deadlines,
+    /// See [`Target::has_slots`].
+    has_slots: bool,
     pub(super) writes: u64,
     pub(super) losses: u64,
 }
 
 impl WriteStream {
-    pub(super) fn new(offset: u64, database: u64, deadlines: Deadlines) -> Self {
+    pub(super) fn new(offset: u64, database: u64, deadlines: Deadlines, target: &Target) -> Self {
         Self {
             unread: Bytes::new(),
             offset,
             database,
             transaction: None,
             deadlines,
+            has_slots: target.has_slots(),
             writes: 0,
             losses: 0,
         }
@@ -319,14 +330,15 @@ impl WriteStream {
         let (Some((first, _)), Some((last, _))) = (commands.first(), commands.last()) else {
             return;
         };
-        let is_several = commands.len() > 1;
-        if is_several {
+        let words = commands.iter().map(|(_, command)| command.as_slice());
+        let is_atomic = commands.len() > 1 && (!self.has_slots || is_one_slot(words));
+        if is_atomic {
             batch.push(*first, &["MULTI".into()]);
         }
         for (database, command) in &commands {
             batch.push(*database, command);
         }
-        if is_several {
+        if is_atomic {
             batch.push(*last, &["EXEC".into()]);
         }
     }

@@ -201,7 +201,7 @@ impl Import<'_> {
                 link: &link,
                 source: &source,
                 lane: self.target.lane().await.map_err(incomplete(again))?,
-                stream: WriteStream::new(offset, database, deadlines),
+                stream: WriteStream::new(offset, database, deadlines, &self.target),
                 allows_losses: self.args.partial,
                 bar: ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear),
                 out: lines,

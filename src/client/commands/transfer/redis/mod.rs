@@ -9,6 +9,7 @@ mod export;
 mod follow;
 mod import;
 mod load;
+mod slots;
 mod source;
 mod spool;
 mod target;

@@ -53,6 +53,8 @@ pub(in crate::commands::transfer) struct Target {
     /// What the token's keys begin with.
     pub(super) prefix: String,
     addresses: Vec<String>,
+    /// Whether the user has chosen the address.
+    is_named: bool,
     tls: Option<Arc<ClientConfig>>,
     /// The first command of a connection.
     login: Vec<String>,
@@ -135,10 +137,16 @@ impl Target {
                 Some(address) => vec![address.clone()],
                 None => addresses(client, &status, keyspace).await?,
             },
+            is_named: endpoint.redis_endpoint.is_some(),
             login: login.into_iter().map(str::to_owned).collect(),
             tls: access.tls,
             patience,
         })
+    }
+
+    /// Whether the keyspace has several partitions, so that commands and transactions must stay within a slot.
+    pub(super) fn has_slots(&self) -> bool {
+        self.keyspace.partitions.is_some_and(|count| count > 1)
     }
 
     /// Connects to the first node that answers, beginning with the one that has this number.
@@ -149,7 +157,11 @@ impl Target {
             let open = async {
                 let mut connection = Connection::open(address, self.tls.as_ref()).await?;
                 let refusal = error_of(&connection.call(&self.login).await?);
-                refusal.map_or(Ok(connection), |text| Err(io::Error::other(text)))
+                refusal.map_or(Ok(()), |text| Err(io::Error::other(text)))?;
+                if self.is_named {
+                    self.refuse_cluster_port(&mut connection).await?;
+                }
+                io::Result::Ok(connection)
             };
             match open.await {
                 Ok(connection) => return Ok(connection),
@@ -157,6 +169,17 @@ impl Target {
             }
         }
         Err(io::Error::other(failure))
+    }
+
+    /// At the port for clients of Redis Cluster, a scan has only the keys that the node leads. An export would lack the others.
+    async fn refuse_cluster_port(&self, connection: &mut Connection) -> io::Result<()> {
+        let [a, b] = ["a", "b"].map(|end| format!("{}{end}", self.prefix));
+        let error = error_of(&connection.call(&["EXISTS", &a, &b]).await?);
+        if error.is_some_and(|text| text.starts_with("CROSSSLOT") || text.starts_with("MOVED")) {
+            let why = "it is for clients of Redis Cluster: use the node's address `redis`";
+            return Err(io::Error::other(why));
+        }
+        Ok(())
     }
 
     /// Fails at once if no node answers.

@@ -87,6 +87,8 @@ impl Translator<'_> {
             (b"SET", [key, value, options @ ..]) => self.set(key, value, options),
             (b"SETEX", [key, time, value]) => self.set(key, value, &["EX".into(), time.clone()]),
             (b"PSETEX", [key, time, value]) => self.set(key, value, &["PX".into(), time.clone()]),
+            // Unlike `MSET`, it cannot be divided among partitions. None of its keys had a deadline.
+            (b"MSETNX", pairs) => [&["MSET".into()], pairs].concat(),
             (b"EXPIRE", [key, time, ..]) => self.expire(key, "EX", time)?,
             (b"PEXPIRE", [key, time, ..]) => self.expire(key, "PX", time)?,
             (b"EXPIREAT", [key, time, ..]) => self.expire(key, "EXAT", time)?,
