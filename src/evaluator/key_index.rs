@@ -8,7 +8,9 @@ use hashlink::DefaultHashBuilder;
 use sterna_core::state::key_tokens;
 use sterna_core::{KeyspaceId, Read, StoreError, Token};
 
-/// The tokens are divided into `1 << RANGE_BITS` equal ranges.
+use crate::sizes::Share;
+
+/// The tokens are divided into `1 << RANGE_BITS` equal ranges, or the partition's [`Share`] of so many.
 const RANGE_BITS: u32 = 12;
 /// A range with more records is not listed, so that all lists together take at most 32 MiB.
 const RECORDS_MAX: usize = 512;
@@ -23,13 +25,26 @@ enum Listed {
 
 /// See the module. A range is listed when one of its keys is needed.
 #[derive(Debug, Default)]
-pub(crate) struct KeyIndex(HashMap<usize, Listed, DefaultHashBuilder>);
-
-fn range_of(token: Token) -> usize {
-    usize::try_from(token.0 >> (u64::BITS - RANGE_BITS)).unwrap_or(usize::MAX)
+pub(crate) struct KeyIndex {
+    /// By the first token of their range.
+    lists: HashMap<u64, Listed, DefaultHashBuilder>,
+    share: Share,
 }
 
 impl KeyIndex {
+    pub(crate) fn new(share: Share) -> Self {
+        Self {
+            share,
+            ..Self::default()
+        }
+    }
+
+    /// The first and the last token in the range of this one.
+    fn range_of(&self, token: Token) -> (Token, Token) {
+        let others = u64::MAX >> RANGE_BITS.saturating_sub(self.share.halvings);
+        (Token(token.0 & !others), Token(token.0 | others))
+    }
+
     /// Whether the store may have anything of a key. `unapplied` are keys that it does not have yet.
     pub(crate) fn may_have<'a>(
         &mut self,
@@ -39,21 +54,20 @@ impl KeyIndex {
         store: &dyn Read,
     ) -> Result<bool, StoreError> {
         let token = Token::of(key);
-        if let Entry::Vacant(unlisted) = self.0.entry(range_of(token)) {
-            let others = u64::MAX >> RANGE_BITS;
-            let ends = (Token(token.0 & !others), Token(token.0 | others));
-            let listed = match key_tokens(keyspace, ends, RECORDS_MAX, store)? {
+        let (first, last) = self.range_of(token);
+        if let Entry::Vacant(unlisted) = self.lists.entry(first.0) {
+            let listed = match key_tokens(keyspace, (first, last), RECORDS_MAX, store)? {
                 None => Listed::TooMany,
                 Some(mut tokens) => {
                     let unapplied = unapplied.map(|key| Token::of(key));
-                    tokens.extend(unapplied.filter(|other| range_of(*other) == range_of(token)));
+                    tokens.extend(unapplied.filter(|other| (first..=last).contains(other)));
                     tokens.sort_unstable();
                     Listed::All(tokens)
                 }
             };
             unlisted.insert(listed);
         }
-        Ok(match self.0.get(&range_of(token)) {
+        Ok(match self.lists.get(&first.0) {
             Some(Listed::All(tokens)) => tokens.binary_search(&token).is_ok(),
             Some(Listed::TooMany) | None => true,
         })
@@ -62,14 +76,15 @@ impl KeyIndex {
     /// A key was written.
     pub(crate) fn add(&mut self, key: &[u8]) {
         let token = Token::of(key);
-        if let Some(Listed::All(tokens)) = self.0.get_mut(&range_of(token))
+        let (first, _) = self.range_of(token);
+        if let Some(Listed::All(tokens)) = self.lists.get_mut(&first.0)
             && let Err(position) = tokens.binary_search(&token)
         {
             if tokens.len() < 2 * RECORDS_MAX {
                 tokens.insert(position, token);
             } else {
                 // Many of them may be deleted.
-                self.0.remove(&range_of(token));
+                self.lists.remove(&first.0);
             }
         }
     }
@@ -77,7 +92,7 @@ impl KeyIndex {
 
 #[cfg(test)]
 mod tests {
-    use sterna_core::Memory;
+    use sterna_core::{KeyspaceKind, Memory, PartitionId};
 
     use super::*;
 
@@ -98,6 +113,20 @@ mod tests {
     }
 
     #[test]
+    fn one_of_many_partitions_has_fewer_lists() {
+        for (count, lists) in [(64, 256), (4096, 4)] {
+            let (keyspace, store) = (KeyspaceId(1), Memory::default());
+            let index = *PartitionId::indexes(KeyspaceKind::Redis, count).start();
+            let mut index = KeyIndex::new(Share::of(PartitionId { keyspace, index }));
+            for key in (0_u64..4_000).map(u64::to_be_bytes) {
+                let found = index.may_have(keyspace, &key, std::iter::empty(), &store);
+                assert!(!found.unwrap());
+            }
+            assert_eq!(index.lists.len(), lists);
+        }
+    }
+
+    #[test]
     fn a_list_that_is_too_long_is_made_again() {
         let (mut index, store) = (KeyIndex::default(), Memory::default());
         let may_have = |index: &mut KeyIndex, key: &[u8]| {
@@ -105,7 +134,7 @@ mod tests {
             found.unwrap()
         };
         let keys = (0_u64..).map(u64::to_be_bytes);
-        let mut keys = keys.filter(|key| range_of(Token::of(key)) == 0);
+        let mut keys = keys.filter(|key| Token::of(key).0.leading_zeros() >= RANGE_BITS);
         let first = keys.next().unwrap();
         assert!(!may_have(&mut index, &first));
         index.add(&first);

@@ -51,6 +51,7 @@ use db::Db;
 use error::Error;
 use object::Source;
 use scripts::Scripts;
+use sizes::Share;
 use tasks::Stopped;
 
 pub use cache::Discarded;
@@ -97,6 +98,18 @@ impl Evaluator {
         Self { sizes, ..self }
     }
 
+    /// Changes the memory for keys, from the next batch on.
+    pub fn limit_cache(&mut self, bytes: usize) {
+        self.sizes = self.sizes.with_cache(bytes);
+    }
+
+    /// Gives up all that it remembers of a partition, for another thread to free. The next batch of that partition must not rely on
+    /// earlier ones: see [`Batch::changed`].
+    pub fn forget(&mut self, partition: PartitionId) -> Discarded {
+        let cache = self.caches.remove(&partition).into_iter();
+        cache.map(|cache| Box::new(cache) as _).collect()
+    }
+
     /// The memory of the keys that it remembers, in bytes.
     pub fn cached_bytes(&self) -> usize {
         self.caches.values().map(Cache::bytes).sum()
@@ -137,7 +150,8 @@ impl Evaluate for Evaluator {
         store: &dyn Read,
     ) -> Result<BatchOutcome, StoreError> {
         drop(self.take_discarded());
-        let cache = self.caches.entry(partition).or_default();
+        let cache = self.caches.entry(partition);
+        let cache = cache.or_insert_with(|| Cache::new(Share::of(partition)));
         let is_in_time = cache.advance(batch.time);
         cache.begin_batch(number, batch.applied, self.sizes);
         match batch.changed.take() {

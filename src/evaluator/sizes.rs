@@ -1,5 +1,7 @@
 //! How much the evaluator keeps in memory, and how much it does at once.
 
+use sterna_core::PartitionId;
+
 /// See the module. A record counts once more for each KiB.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sizes {
@@ -34,6 +36,11 @@ impl Sizes {
         bulk: 2,
     };
 
+    /// The memory for keys, in bytes.
+    pub fn cache_bytes(self) -> usize {
+        self.cache_bytes
+    }
+
     /// The same with this memory for keys.
     #[must_use]
     pub fn with_cache(self, cache_bytes: usize) -> Self {
@@ -47,5 +54,26 @@ impl Sizes {
 impl Default for Sizes {
     fn default() -> Self {
         Self::DEFAULT
+    }
+}
+
+/// A partition's part of the limits on what is remembered beside keys. All partitions of a keyspace together get at most four times
+/// as much as one alone. The default is all of it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Share {
+    /// How often the limits are halved.
+    pub(crate) halvings: u32,
+}
+
+impl Share {
+    pub(crate) fn of(partition: PartitionId) -> Self {
+        let count = partition.own_place().map_or(1, |(_, count)| count);
+        Self {
+            halvings: count.div_ceil(4).ilog2(),
+        }
+    }
+
+    pub(crate) fn limit(self, whole: usize) -> usize {
+        whole >> self.halvings
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use hashlink::LinkedHashMap;
 
 use crate::db::Notifier;
+use crate::sizes::Share;
 
 /// Nobody says when a client no longer watches a key. Beyond so many bytes, those that were watched first count as changed.
 const BYTES_MAX: usize = 16 << 20;
@@ -79,9 +80,9 @@ impl Watches {
     }
 
     /// What has happened so far is final.
-    pub(crate) fn commit(&mut self) {
+    pub(crate) fn commit(&mut self, share: Share) {
         self.replaced.clear();
-        while self.bytes > BYTES_MAX
+        while self.bytes > share.limit(BYTES_MAX)
             && let Some((key, _)) = self.keys.pop_front()
         {
             self.bytes -= key.len() + KEY_BYTES;

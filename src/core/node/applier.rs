@@ -44,6 +44,16 @@ pub enum StoreOp {
 }
 
 impl StoreOp {
+    /// Its partition.
+    pub fn partition(&self) -> PartitionId {
+        match self {
+            Self::Apply(partition, ..) | Self::Clear(partition) | Self::Install(partition, _) => {
+                *partition
+            }
+            Self::Sync(id) => id.partition,
+        }
+    }
+
     /// The sync that this asks for.
     pub fn sync(&self) -> Option<SyncId> {
         match self {
@@ -234,6 +244,23 @@ impl Applier {
             }
         }
         Ok(done)
+    }
+
+    /// Takes out the partitions of some tasks, so that another thread can stage these. Partitions share no stored values.
+    #[must_use]
+    pub fn split_off(&mut self, ops: &[StoreOp]) -> Self {
+        let machines = ops
+            .iter()
+            .filter_map(|op| self.machines.remove_entry(&op.partition()));
+        Self {
+            partitions: self.partitions,
+            machines: machines.collect(),
+        }
+    }
+
+    /// Takes back what was [split off](Self::split_off).
+    pub fn join(&mut self, other: Self) {
+        self.machines.extend(other.machines);
     }
 
     /// Deletes as much of a partition's data as fits into one batch. Returns whether nothing is left.

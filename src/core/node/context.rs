@@ -24,6 +24,11 @@ const FAR_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that has run for so many ticks uses the clocks of its region, even if it has heard from no other region.
 const CLOCK_UNKNOWN_TICKS: u64 = 30;
 
+/// The Raft logs of a keyspace with `partitions` have as many bytes together as so many others.
+const FULL_LOGS_MAX: u16 = 16;
+/// The least share of a partition, of Raft logs and of change logs, in bytes.
+const LOG_SHARE_BYTES_MIN: u64 = 1 << 20;
+
 /// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -48,6 +53,28 @@ pub struct NodeConfig {
     /// If a majority of a partition's disks is lost for good, it continues with the others. The last writes may be
     /// lost.
     pub recovers_without_quorum: bool,
+}
+
+impl NodeConfig {
+    /// The part of [`Self::log_bytes_max`] for a partition.
+    pub(super) fn log_bytes_of(&self, partition: PartitionId) -> u64 {
+        share(self.log_bytes_max, partition, FULL_LOGS_MAX)
+    }
+
+    /// [`Self::regions`] for a partition. Those of a keyspace with `partitions` share the limit of the change log.
+    pub(super) fn regions_of(&self, partition: PartitionId) -> Settings {
+        Settings {
+            log_bytes_max: share(self.regions.log_bytes_max, partition, 1),
+            ..self.regions.clone()
+        }
+    }
+}
+
+/// A partition's part of a limit that up to `undivided` partitions of a keyspace have in full.
+fn share(bytes: u64, partition: PartitionId, undivided: u16) -> u64 {
+    let count = partition.own_place().map_or(1, |(_, count)| count);
+    let part = bytes / u64::from(count.div_ceil(undivided));
+    part.max(LOG_SHARE_BYTES_MIN).min(bytes)
 }
 
 /// Another node in the same region, or in any region if the cluster has a strong keyspace.
@@ -136,5 +163,30 @@ impl Context {
 
     pub(super) fn may_lead(&self) -> bool {
         self.disk_space == DiskSpace::Enough && !self.is_disk_slow && !self.is_stopping
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{KeyspaceId, KeyspaceKind};
+
+    #[test]
+    fn only_the_partitions_of_a_keyspace_with_its_own_number_share_a_limit() {
+        let own = |count| *PartitionId::indexes(KeyspaceKind::Redis, count).end();
+        for (index, undivided, bytes, wanted) in [
+            (63, 1, 256 << 20, 256 << 20),
+            (PartitionId::ONLY, 1, 256 << 20, 256 << 20),
+            (own(1), 1, 256 << 20, 256 << 20),
+            (own(64), 1, 256 << 20, 4 << 20),
+            (own(4096), 1, 256 << 20, 1 << 20),
+            (own(64), 1, 600, 600),
+            (own(16), FULL_LOGS_MAX, 16 << 20, 16 << 20),
+            (own(64), FULL_LOGS_MAX, 16 << 20, 4 << 20),
+        ] {
+            let keyspace = KeyspaceId(1);
+            let found = share(bytes, PartitionId { keyspace, index }, undivided);
+            assert_eq!(found, wanted, "{index} {undivided} {bytes}");
+        }
     }
 }

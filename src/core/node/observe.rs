@@ -12,6 +12,13 @@ use crate::replicate::Moment;
 use crate::{PartitionId, RegionId, Time, Timestamp, Wall};
 
 impl Node {
+    /// Whether it leads a partition. If not, the evaluator may forget the partition: the first batch of a term relies on nothing.
+    pub fn leads(&self, partition: PartitionId) -> bool {
+        self.replicas
+            .get(&partition)
+            .is_some_and(Replica::is_leader)
+    }
+
     /// The current view.
     pub fn view(&self, present: Present) -> View {
         let me = self.context.config.layout.me;

@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::flushes::Flushes;
 use crate::key_index::KeyIndex;
 use crate::object::{Need, Object, Source};
-use crate::sizes::Sizes;
+use crate::sizes::{Share, Sizes};
 use crate::watches::Watches;
 
 use aside::Aside;
@@ -103,6 +103,7 @@ pub(crate) struct Cache {
     records_read: usize,
     aside: Aside,
     expiring: Expiring,
+    share: Share,
     index: KeyIndex,
     pub(crate) flushes: Flushes,
     pub(crate) watches: Watches,
@@ -111,6 +112,14 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
+    pub(crate) fn new(share: Share) -> Self {
+        Self {
+            share,
+            index: KeyIndex::new(share),
+            ..Self::default()
+        }
+    }
+
     /// Forgets everything.
     pub(crate) fn clear(&mut self) {
         let bytes = std::mem::take(&mut self.memory.bytes);
@@ -119,7 +128,7 @@ impl Cache {
         self.unapplied.clear();
         self.aside = Aside::default();
         self.expiring = Expiring::default();
-        self.index = KeyIndex::default();
+        self.index = KeyIndex::new(self.share);
         self.flushes = Flushes::default();
         self.watches.clear();
     }
@@ -156,7 +165,7 @@ impl Cache {
                 self.forget(key);
             }
         }
-        self.watches.commit();
+        self.watches.commit(self.share);
     }
 
     /// The keys that this and earlier batches have changed, and whose changes the store does not have yet.
@@ -315,7 +324,7 @@ impl Cache {
         self.effects_bytes = 0;
         self.aside.end_batch();
         self.flushes.commit();
-        self.watches.commit();
+        self.watches.commit(self.share);
     }
 
     /// Undoes what the current batch has changed: it will be read from the store again. Returns false if that must wait until the store

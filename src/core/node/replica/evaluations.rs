@@ -14,7 +14,7 @@ use crate::evaluation::{
 };
 use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
-use crate::node::event::{DiskSpace, Output};
+use crate::node::event::{DiskSpace, Output, Present};
 use crate::node::pace::Pace;
 use crate::node::pending::Pending;
 use crate::node::pubsub::Publication;
@@ -30,6 +30,8 @@ use super::takers::{SEND_AGAIN, Takers};
 const BATCH_BYTES_FULL: usize = 4 << 20;
 /// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
+/// The same while no key has expired or was merged, in a keyspace with `partitions`. Each batch costs a round of messages.
+const IDLE_BATCH_EVERY: Duration = Duration::from_secs(2);
 /// After so many merges, a batch of programs comes first.
 const MERGES_MAX: usize = 8;
 /// A log entry must fit into a message. The evaluator refuses programs with larger effects, so this is never reached.
@@ -217,6 +219,15 @@ impl Evaluations {
         at_end.map_or(end, |(before, _)| before)
     }
 
+    /// Whether a batch without programs would find nothing to do, and the last was not long ago.
+    fn may_rest(&self, term: Term, local: &Local<'_>, present: Present) -> bool {
+        self.partition.own_place().is_some()
+            && present.time.since(self.swept_at) < IDLE_BATCH_EVERY
+            && self.term == term
+            && self.changed.as_ref().is_some_and(Vec::is_empty)
+            && local.first_deadline.is_none_or(|at| at > present.wall)
+    }
+
     /// Begins the next batch, if there is something to do, and the evaluator knows or can read everything in the log.
     pub(super) fn begin(
         &mut self,
@@ -231,8 +242,11 @@ impl Evaluations {
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
         let has_slice =
             self.is_loading || (self.is_removing || self.is_sweeping) && self.running.is_empty();
-        let has_work =
-            !self.queue.is_empty() || is_sweep_due || has_slice || self.has_many_changes();
+        let is_resting = self.may_rest(raft.term(), local, turn.present);
+        let has_work = !self.queue.is_empty()
+            || is_sweep_due && !is_resting
+            || has_slice
+            || self.has_many_changes();
         let layout = &turn.context.config.layout;
         let pace = Pace::of(layout, self.partition);
         // Each entry of a strong partition costs many messages. So programs gather while the last one is written.

@@ -4,7 +4,7 @@ use sterna_consensus::{LogIndex, Progress, ProgressState, Raft};
 
 use crate::node::context::Context;
 use crate::node::event::DiskSpace;
-use crate::{Duration, KeyspaceId, NodeId, Time};
+use crate::{Duration, NodeId, PartitionId, Time};
 
 /// `NodeConfig::log_bytes_max` when the disk is nearly full.
 const LOG_BYTES_MAX_LOW: u64 = 1 << 20;
@@ -26,7 +26,7 @@ impl LogCompaction {
     pub(super) fn end(
         &mut self,
         now: Time,
-        (keyspace, raft): (KeyspaceId, &Raft),
+        (partition, raft): (PartitionId, &Raft),
         applied: LogIndex,
         context: &Context,
     ) -> Option<LogIndex> {
@@ -45,9 +45,9 @@ impl LogCompaction {
         let bytes_max = if is_disk_low {
             LOG_BYTES_MAX_LOW
         } else {
-            context.config.log_bytes_max
+            context.config.log_bytes_of(partition)
         };
-        let layout = &context.config.layout;
+        let (layout, keyspace) = (&context.config.layout, partition.keyspace);
         let has_many = applied - start > context.config.log_entries_max * factor;
         let is_long =
             has_many && !layout.is_strong(keyspace) || raft.log_bytes() > bytes_max * factor;

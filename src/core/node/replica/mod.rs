@@ -758,7 +758,7 @@ impl Replica {
         let applied = self.applied.state.last_applied.index;
         let end = self.log_compaction.end(
             turn.present.time,
-            (self.partition.keyspace, raft),
+            (self.partition, raft),
             applied,
             turn.context,
         );

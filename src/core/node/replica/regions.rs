@@ -66,7 +66,7 @@ impl Replica {
             raft.term(),
             others.filter(|region| *region != group),
             rules,
-            context.config.regions.clone(),
+            context.config.regions_of(self.partition),
         );
         self.replicator = Some(replicator);
         // They may have changed while this replica did not lead.

@@ -4,6 +4,7 @@
 mod away;
 mod clocks;
 mod evaluations;
+mod idle;
 mod logs;
 mod lost;
 mod pubsub;

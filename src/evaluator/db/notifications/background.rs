@@ -14,6 +14,7 @@ use super::Class;
 use crate::databases::client_key;
 use crate::db::Db;
 use crate::error::{Error, Result};
+use crate::sizes::Share;
 
 /// A batch reads at most so many deadlines.
 const DEADLINES_MAX: usize = 2_048;
@@ -61,6 +62,7 @@ impl Expiries {
         now: Wall,
         behind_at: Option<Cursor>,
         is_gone: BTreeMap<u64, bool>,
+        share: Share,
     ) {
         self.cursor = behind_at.unwrap_or(Self::after(now).cursor);
         self.unapplied.retain(|_, (_, at)| *at > now.0 / 1000);
@@ -71,7 +73,7 @@ impl Expiries {
                 self.gone.remove(&token);
             }
         }
-        while self.gone.len() > GONE_MAX {
+        while self.gone.len() > share.limit(GONE_MAX) {
             self.gone.pop_front();
         }
     }

@@ -16,6 +16,7 @@ use super::Db;
 use crate::databases::NOTIFY_SETTING;
 use crate::error::{Error, Result};
 use crate::object::Need;
+use crate::sizes::Share;
 use crate::value::{Kind as _, Text};
 
 pub(super) use background::Written;
@@ -177,14 +178,14 @@ impl Db<'_> {
             std::mem::take(&mut self.notifications),
             self.source.time.now,
         );
-        let number = self.number;
+        let (number, share) = (self.number, Share::of(self.partition));
         let notifier = self.notifier();
         notifier.classes = Some(done.classes);
         notifier.changed.clear();
         notifier.merged = done.unloaded;
         let expiries = &mut notifier.expiries;
         if done.classes.are_active() {
-            expiries.on_notified(now, done.behind_at, done.is_gone);
+            expiries.on_notified(now, done.behind_at, done.is_gone, share);
             expiries.on_written(number, written);
         } else {
             *expiries = Expiries::after(now);

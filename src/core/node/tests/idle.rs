@@ -1,0 +1,28 @@
+//! What the leader of an idle partition does, in a Redis keyspace with `partitions`.
+
+use super::*;
+use crate::KeyspaceKind;
+
+#[test]
+fn an_idle_leader_seldom_begins_a_batch() {
+    let index = *PartitionId::indexes(KeyspaceKind::Redis, 1).start();
+    let partition = PartitionId { index, ..PARTITION };
+    let mut cluster = Cluster::down(&[A]);
+    cluster.layout.level = crate::LEVEL;
+    let keyspace = cluster.layout.keyspaces.get_mut(&partition.keyspace);
+    keyspace.unwrap().replicas = BTreeMap::from([(index, BTreeMap::from([(US, vec![A])]))]);
+    cluster.start(A);
+    cluster.advance(5 * SECOND);
+    assert!(cluster.machine(A).node.leads(partition));
+    cluster.machine(A).works_aside = true;
+    let mut batches = 0;
+    for _ in 0..100 {
+        cluster.advance(100 * MILLISECOND);
+        if let Some((number, _)) = cluster.machine(A).batches.pop_front() {
+            let outcome = BatchOutcome::Evaluated(Evaluation::default());
+            cluster.input(A, Input::Evaluated(number, partition, outcome));
+            batches += 1;
+        }
+    }
+    assert!((4..=5).contains(&batches), "{batches} in ten seconds");
+}
