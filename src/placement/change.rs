@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::{Duration, NodeId, RegionId};
+use sterna_core::{Duration, Eviction, NodeId, RegionId};
 
-use super::{Keyspace, Location, Placement, Topology};
+use super::{Keyspace, Placement, Topology};
 
 /// Describes what has changed, with the old and the new values. `None` if nothing has.
 fn describe<const N: usize>(what: &str, values: [(&str, String, String); N]) -> Option<String> {
@@ -16,6 +16,10 @@ fn describe<const N: usize>(what: &str, values: [(&str, String, String); N]) -> 
     };
     let changed: Vec<String> = values.into_iter().filter_map(describe).collect();
     (!changed.is_empty()).then(|| format!("{what}: {}", changed.join(", ")))
+}
+
+fn or_none(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "none".to_owned(), |value| value.to_string())
 }
 
 impl Topology {
@@ -110,7 +114,7 @@ impl Topology {
             };
             if old.kind() != keyspace.kind() {
                 return Err(format!(
-                    "keyspace `{}` is `{}` and can never change: create another one and import the data",
+                    "keyspace `{}` is `{}` and can never change: add one with another name, and fill it with `sterna restore --as`",
                     keyspace.name,
                     old.kind()
                 ));
@@ -144,14 +148,11 @@ impl Topology {
     pub fn describe_change(&self, next: &Self) -> Vec<String> {
         let mut lines = Vec::new();
         for region in &next.regions {
-            let text = |location: Option<Location>| {
-                location.map_or_else(|| "none".to_owned(), |at| at.to_string())
-            };
             match self.region(region.id) {
                 None => lines.push(format!("add region {}", region.name)),
                 Some(old) => lines.extend(describe(
                     &format!("change region {}", region.name),
-                    [("location", text(old.location), text(region.location))],
+                    [("location", or_none(old.location), or_none(region.location))],
                 )),
             }
         }
@@ -169,6 +170,12 @@ impl Topology {
                         ("zone", old.zone.clone(), node.zone.clone()),
                         ("http", old.http.clone(), node.http.clone()),
                         ("peer", old.peer.clone(), node.peer.clone()),
+                        // Other nodes send clients there.
+                        (
+                            "redis_cluster",
+                            or_none(old.redis_cluster.as_ref()),
+                            or_none(node.redis_cluster.as_ref()),
+                        ),
                         ("weight", old.weight.to_string(), node.weight.to_string()),
                     ],
                 )),
@@ -209,6 +216,8 @@ impl Topology {
                         Some(time) => format!("{}s", time.as_secs()),
                         None => "none".to_owned(),
                     };
+                    let limit = |it: &Keyspace| or_none(it.capacity.map(|it| it.bytes_max));
+                    let eviction = |it: &Keyspace| or_none(it.capacity.map(|it| it.eviction));
                     lines.extend(describe(
                         &format!("change keyspace {name}"),
                         [
@@ -221,6 +230,13 @@ impl Topology {
                                 "consistency",
                                 old.consistency.to_string(),
                                 keyspace.consistency.to_string(),
+                            ),
+                            ("max_bytes", limit(old), limit(keyspace)),
+                            ("eviction", eviction(old), eviction(keyspace)),
+                            (
+                                "split_transactions",
+                                old.splits_transactions.to_string(),
+                                keyspace.splits_transactions.to_string(),
                             ),
                             ("time to live", seconds(old.ttl), seconds(keyspace.ttl)),
                             (
@@ -275,6 +291,20 @@ impl Topology {
                 }
             }
         }
+        for keyspace in &next.keyspaces {
+            let before = self.keyspace(keyspace.id).map(|old| old.capacity);
+            if let (Some(before), Some(after)) = (before, keyspace.capacity)
+                && after.eviction != Eviction::Never
+                && before.is_none_or(|it| {
+                    it.bytes_max > after.bytes_max || it.eviction != after.eviction
+                })
+            {
+                lines.push(format!(
+                    "if keyspace {} has more than {} bytes, keys are deleted in all regions, as soon as this is applied",
+                    keyspace.name, after.bytes_max
+                ));
+            }
+        }
         let is_new = |it: &&Keyspace| it.is_strong && self.keyspace(it.id).is_none();
         for keyspace in next.keyspaces.iter().filter(is_new) {
             let name = &keyspace.name;
@@ -297,7 +327,7 @@ impl Topology {
             let new = after.partitions_of(node.id).iter();
             (
                 node.id,
-                new.filter(|partition| !old.contains(partition)).count(),
+                new.filter(|it| old.binary_search(it).is_err()).count(),
             )
         });
         copied.filter(|(_, count)| *count > 0).collect()

@@ -4,10 +4,13 @@ mod access;
 mod addresses;
 mod change;
 mod check;
+mod even;
 mod layout;
 mod levels;
 mod location;
 mod old_names;
+#[cfg(test)]
+mod partition_tests;
 mod raw;
 mod replicas;
 mod revision;

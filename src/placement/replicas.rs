@@ -4,11 +4,14 @@
 //! For each partition, every node gets a score, and the nodes with the best scores have the replicas. The score depends only on the
 //! node's id, its weight and the partition's index. So a new or removed node moves only its own share of the data, and partitions with
 //! the same index in different keyspaces are on the same nodes.
+//!
+//! Keyspaces with their own `partitions` are placed by [`even`] instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_core::{KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 
+use super::even;
 use super::score::Score;
 use super::topology::{Keyspace, NodeDescriptor, Region, Topology};
 
@@ -39,22 +42,22 @@ impl Placement {
         let mut keyspaces: Vec<&Keyspace> = topology.keyspaces.iter().collect();
         keyspaces.sort_by_key(|keyspace| keyspace.id);
         for keyspace in keyspaces {
+            let mut even = even_replicas(keyspace, topology).into_iter();
             for index in keyspace.partitions(topology.partitions) {
                 let partition = PartitionId {
                     keyspace: keyspace.id,
                     index,
                 };
                 let ranking = match partition.kind() {
-                    _ if keyspace.own_partitions.is_some() => {
-                        partition.number() % topology.partitions
-                    }
                     KeyspaceKind::Http => index,
                     // Otherwise all such keyspaces would be on the same nodes.
                     KeyspaceKind::Redis => {
                         Token::of(keyspace.name.as_bytes()).partition_index(topology.partitions)
                     }
                 };
-                let regions = if keyspace.is_strong {
+                let regions = if let Some(regions) = even.next() {
+                    regions
+                } else if keyspace.is_strong {
                     strong_replicas(keyspace, topology, ranking)
                 } else {
                     replicas_of(keyspace, &rankings, ranking)
@@ -85,6 +88,9 @@ impl Placement {
     /// The replica in a region that should lead the partition. The replicas take turns, so that each node leads about as many
     /// partitions as the others.
     pub fn leader(&self, partition: PartitionId, region: RegionId) -> Option<NodeId> {
+        if partition.own_place().is_some() {
+            return self.replicas(partition, region).first().copied();
+        }
         let mut nodes = self.replicas(partition, region).to_vec();
         nodes.sort_unstable();
         let turn = usize::from(partition.index) + partition.keyspace.0 as usize;
@@ -134,6 +140,22 @@ impl Placement {
     pub fn nodes(&self) -> &BTreeMap<NodeId, RegionId> {
         &self.nodes
     }
+}
+
+/// The replicas of each partition of a keyspace in each of its regions. Empty unless it has its own `partitions`.
+fn even_replicas(keyspace: &Keyspace, topology: &Topology) -> Vec<Vec<(RegionId, Vec<NodeId>)>> {
+    let Some(count) = keyspace.own_partitions else {
+        return Vec::new();
+    };
+    let mut partitions = vec![Vec::new(); count.into()];
+    let regions = keyspace.regions.iter();
+    for region in regions.filter_map(|id| topology.region(*id)) {
+        let placed = even::place(region, keyspace.id, count, keyspace.replication);
+        for (regions, nodes) in partitions.iter_mut().zip(placed) {
+            regions.push((region.id, nodes));
+        }
+    }
+    partitions
 }
 
 /// The replicas of one partition of a keyspace: the best nodes of each of its regions.
