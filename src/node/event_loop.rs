@@ -166,6 +166,8 @@ impl EventLoop {
         if now.time >= self.state.last_view.next_multiple_of(VIEW_EVERY) {
             self.state.last_view = now.time;
             self.publish(now);
+            let store = &self.shared.store;
+            store.retain_evaluated(|partition| self.node.leads(partition));
         }
     }
 

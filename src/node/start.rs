@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::net::{Identity, NetConfig, Network, PeerInfo};
 use crate::placement::{Revision, Topology, layout};
-use crate::storage::{CacheSize, DataDir, Error, Store, StoreOptions, WhenDamaged, abort};
+use crate::storage::{CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, abort};
 
 use super::clock::Clock;
 use super::disk;
@@ -95,8 +95,8 @@ pub enum StartError {
     },
     /// The topology file was edited in a way that would hide the data of a keyspace.
     #[error(
-        "keyspace `{0}` has data that was stored with another value of `strong`, which can never change: undo that in the topology \
-         file. To convert the keyspace, add one with another name, and fill it with `sterna restore --as`"
+        "keyspace `{0}` has data that was stored with another value of `strong` or `partitions`, which can never change: undo that in \
+         the topology file. To convert the keyspace, add one with another name, and fill it with `sterna restore --as`"
     )]
     OtherKind(String),
     /// The data directory cannot be written.
@@ -146,6 +146,7 @@ impl RunningNode {
             own: layout.own_partitions(),
             limits: topology.limits.clone(),
             cache: options.cache,
+            cores: Cores::detect(),
             when_damaged: if options.mode == StartMode::MayStartEmpty {
                 WhenDamaged::StartEmpty
             } else if has_other_replicas(&layout) {

@@ -398,6 +398,7 @@ mod tests {
                 ..Limits::default()
             },
             cache: CacheSize::MIN,
+            cores: super::super::Cores::detect(),
             when_damaged: WhenDamaged::Refuse,
             on_failure: Arc::new(|reason| panic!("{reason}")),
         };

@@ -1,74 +1,196 @@
-//! The thread that evaluates the programs of clients. Scripts may take long, so no other work waits for it.
+//! The threads that evaluate the programs of clients. Scripts may take long, so no other work waits for them.
+//!
+//! A partition stays on one thread while the node leads it, because that thread remembers effects that the store does not have yet.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, LazyLock, mpsc};
+use std::sync::{Arc, LazyLock, Mutex, mpsc};
 
 use sterna_core::evaluation::{Batch, Evaluate as _};
 use sterna_core::node::Input;
-use sterna_core::{PartitionId, Time};
-use sterna_evaluator::{Evaluator, Sizes};
+use sterna_core::{PartitionId, StoreError, Time};
+use sterna_evaluator::{Discarded, Evaluator, Sizes};
 use tokio::time::Instant;
 
-use super::memory::CacheSize;
-use super::store::StoreState;
+use super::store::{StoreState, lock};
+use super::{CacheSize, Cores};
 
-/// Work for the [`EvaluatorThread`].
+/// Work for an [`EvaluatorThread`].
 #[derive(Debug)]
-pub(super) enum EvaluateRequest {
+enum Request {
     /// Evaluate this, and send the result with this number.
     Batch(u64, PartitionId, Box<Batch>),
+    /// Free what is remembered of a partition.
+    Forget(PartitionId),
     /// End the thread.
     Stop,
 }
 
+/// The event loop's side of the threads.
+pub(super) struct Evaluators {
+    threads: Vec<mpsc::Sender<Request>>,
+    /// The thread of each partition that has had a batch since the node leads it.
+    assigned: Mutex<BTreeMap<PartitionId, usize>>,
+    sizes: Sizes,
+    pub(super) budget: Arc<Budget>,
+}
+
+impl Evaluators {
+    /// Has no threads yet. With the variable `STERNA_TEST_LARGE_KEYS`, nearly all keys count as large; see `docs/reliability.md`.
+    pub(super) fn new(cores: Cores, cache: CacheSize) -> Self {
+        let sizes = match std::env::var_os("STERNA_TEST_LARGE_KEYS") {
+            Some(_) => Sizes::TINY,
+            None => Sizes::DEFAULT.with_cache(cache.key_bytes()),
+        };
+        Self {
+            threads: Vec::new(),
+            assigned: Mutex::default(),
+            sizes,
+            budget: Arc::new(Budget {
+                bytes_max: sizes.cache_bytes(),
+                threads: cores.evaluators(),
+                used: AtomicUsize::new(0),
+            }),
+        }
+    }
+
+    /// Returns what one more thread must run.
+    pub(super) fn add_thread(&mut self, shared: Arc<StoreState>) -> impl FnOnce() + use<> {
+        let (sender, requests) = mpsc::channel();
+        self.threads.push(sender);
+        let thread = EvaluatorThread {
+            evaluator: Evaluator::with_clock(script_clock).with_sizes(self.sizes),
+            budget: Arc::clone(&self.budget),
+            counted_bytes: 0,
+            shared,
+        };
+        move || thread.run(&requests)
+    }
+
+    /// Queues a batch. The first of a partition goes to the thread with the fewest partitions.
+    pub(super) fn evaluate(&self, number: u64, partition: PartitionId, batch: Box<Batch>) {
+        let mut assigned = lock(&self.assigned);
+        let thread = assigned.get(&partition).copied().unwrap_or_else(|| {
+            let count = |thread: &usize| assigned.values().filter(|it| *it == thread).count();
+            let thread = (0..self.threads.len()).min_by_key(count).unwrap_or(0);
+            assigned.insert(partition, thread);
+            thread
+        });
+        self.send(thread, Request::Batch(number, partition, batch));
+    }
+
+    /// Has all other partitions forgotten.
+    pub(super) fn retain(&self, leads: impl Fn(PartitionId) -> bool) {
+        let mut assigned = lock(&self.assigned);
+        for (partition, thread) in assigned.extract_if(.., |partition, _| !leads(*partition)) {
+            self.send(thread, Request::Forget(partition));
+        }
+    }
+
+    pub(super) fn stop(&self) {
+        (0..self.threads.len()).for_each(|thread| self.send(thread, Request::Stop));
+    }
+
+    fn send(&self, thread: usize, request: Request) {
+        if let Some(thread) = self.threads.get(thread) {
+            // A thread ends early only after a failure, and then the process or the node stops.
+            _ = thread.send(request);
+        }
+    }
+}
+
+/// The memory for the keys of all threads.
+pub(super) struct Budget {
+    bytes_max: usize,
+    threads: usize,
+    pub(super) used: AtomicUsize,
+}
+
+impl Budget {
+    /// What a thread may use that uses so much now: what the others leave, and at least an equal share. If it needs its share, the
+    /// others make room with their next batches.
+    fn limit(&self, own: usize) -> usize {
+        let others = self.used.load(Relaxed).saturating_sub(own);
+        let left = self.bytes_max.saturating_sub(others);
+        left.max(self.bytes_max / self.threads)
+    }
+}
+
 /// Evaluates programs on the newest snapshot.
-pub(super) struct EvaluatorThread {
-    pub(super) evaluator: Evaluator,
-    pub(super) shared: Arc<StoreState>,
+struct EvaluatorThread {
+    evaluator: Evaluator,
+    budget: Arc<Budget>,
+    /// Its part of [`Budget::used`].
+    counted_bytes: usize,
+    shared: Arc<StoreState>,
 }
 
 impl EvaluatorThread {
-    pub(super) fn run(mut self, requests: &mpsc::Receiver<EvaluateRequest>) {
+    fn run(mut self, requests: &mpsc::Receiver<Request>) {
         self.shared.watch_thread();
-        while let Ok(EvaluateRequest::Batch(number, partition, batch)) = requests.recv() {
-            let snapshot = self.shared.published.load();
-            match self
-                .evaluator
-                .evaluate(partition, number, *batch, &*snapshot)
-            {
-                Ok(evaluation) => {
-                    let expired = self.evaluator.expired_keys();
-                    self.shared.counters.expired_keys.store(expired, Relaxed);
-                    let result = Input::Evaluated(number, partition, evaluation);
-                    self.shared.send(result);
-                    self.free_discarded();
+        for request in requests {
+            match request {
+                Request::Batch(number, partition, batch) => {
+                    if let Err(error) = self.evaluate(number, partition, *batch) {
+                        return self.shared.fail(&error.into());
+                    }
+                    free(self.evaluator.take_discarded());
                 }
-                Err(error) => return self.shared.fail(&error.into()),
+                Request::Forget(partition) => free(self.evaluator.forget(partition)),
+                Request::Stop => return,
             }
+            let bytes = self.evaluator.cached_bytes();
+            let change = bytes.wrapping_sub(std::mem::replace(&mut self.counted_bytes, bytes));
+            self.budget.used.fetch_add(change, Relaxed);
         }
     }
 
-    /// Has another thread free the memory of large keys. Without one, this thread does.
-    fn free_discarded(&mut self) {
-        let discarded = self.evaluator.take_discarded();
-        if !discarded.is_empty() {
-            let thread = std::thread::Builder::new().name("sterna-free".to_owned());
-            drop(thread.spawn(move || drop(discarded)));
-        }
+    fn evaluate(
+        &mut self,
+        number: u64,
+        partition: PartitionId,
+        batch: Batch,
+    ) -> Result<(), StoreError> {
+        let (evaluator, snapshot) = (&mut self.evaluator, self.shared.published.load());
+        evaluator.limit_cache(self.budget.limit(self.counted_bytes));
+        let before = evaluator.expired_keys();
+        let outcome = evaluator.evaluate(partition, number, batch, &*snapshot)?;
+        let expired = &self.shared.counters.expired_keys;
+        expired.fetch_add(evaluator.expired_keys() - before, Relaxed);
+        self.shared
+            .send(Input::Evaluated(number, partition, outcome));
+        Ok(())
     }
 }
 
-/// The evaluator of a store. With the variable `STERNA_TEST_LARGE_KEYS`, nearly all keys count as large; see `docs/reliability.md`.
-pub(super) fn evaluator(cache: CacheSize) -> Evaluator {
-    let sizes = match std::env::var_os("STERNA_TEST_LARGE_KEYS") {
-        Some(_) => Sizes::TINY,
-        None => Sizes::DEFAULT.with_cache(cache.key_bytes()),
-    };
-    Evaluator::with_clock(script_clock).with_sizes(sizes)
+/// Has another thread free much memory. Without one, this thread does.
+fn free(discarded: Discarded) {
+    if !discarded.is_empty() {
+        let thread = std::thread::Builder::new().name("sterna-free".to_owned());
+        drop(thread.spawn(move || drop(discarded)));
+    }
 }
 
 /// The clock that limits scripts.
 fn script_clock() -> Time {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     Time(0).after(START.elapsed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_may_use_what_the_others_leave_and_at_least_its_share() {
+        for (own, others, limit) in [(0, 0, 100), (90, 0, 100), (90, 25, 75), (10, 90, 25)] {
+            let budget = Budget {
+                bytes_max: 100,
+                threads: 4,
+                used: AtomicUsize::new(own + others),
+            };
+            assert_eq!(budget.limit(own), limit);
+        }
+    }
 }

@@ -9,6 +9,7 @@
 mod buffer;
 mod checkpoint;
 mod compaction;
+mod cores;
 mod damage;
 mod engine;
 mod error;
@@ -26,17 +27,21 @@ mod release;
 mod scrub;
 mod snapshot;
 mod staged;
+mod stagers;
 mod store;
 mod supervise;
 mod tail;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod thread_tests;
 mod transfer;
 mod wal;
 mod watchdog;
 mod writer;
 
 pub use compaction::free_bytes;
+pub use cores::Cores;
 pub use error::Error;
 pub use lock::DataDir;
 pub use memory::CacheSize;

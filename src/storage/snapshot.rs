@@ -59,11 +59,13 @@ impl Published {
         self.0.load_full()
     }
 
-    /// Makes a batch visible.
-    pub(super) fn commit(&self, changes: Batch) {
+    /// Makes the parts of a batch visible, all at once.
+    pub(super) fn commit(&self, parts: Vec<Batch>) {
         let last = self.load();
         let batch = last.batch + 1;
-        last.active.write(batch, changes);
+        for changes in parts {
+            last.active.write(batch, changes);
+        }
         self.0.rcu(|last| Snapshot {
             batch,
             ..Snapshot::clone(last)
@@ -142,7 +144,7 @@ mod tests {
                 model.set(SPACE, name.clone(), value.clone());
                 batch.entry(SPACE).or_default().insert(name, value);
             }
-            published.commit(batch);
+            published.commit(vec![batch]);
             match rng.u8(..30) {
                 0 => match sealed.take() {
                     None => sealed = Some(published.seal()),

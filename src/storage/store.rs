@@ -19,16 +19,17 @@ use tokio::time::Instant;
 use super::checkpoint::{CheckpointThread, Waiting};
 use super::compaction::{COMPACTION_THREAD, CompactionThread};
 use super::damage::{DataState, STORE, mark};
-use super::evaluate::{EvaluateRequest, EvaluatorThread, evaluator};
+use super::evaluate::Evaluators;
 use super::open::StoreFiles;
 use super::reader::ReadRequest;
 use super::scrub::{Scrub, ScrubStats};
 use super::snapshot::Published;
+use super::stagers::Stagers;
 use super::supervise::watch_thread;
 use super::transfer::SnapshotTransfer;
 use super::watchdog::{Watchdog, merge_calls};
 use super::writer::{LogRequest, LogThread, WriteRequest, WriterThread};
-use super::{CacheSize, DataDir, Error, recover, release};
+use super::{CacheSize, Cores, DataDir, Error, recover, release};
 
 /// Threads that answer queries.
 const READERS: usize = 2;
@@ -72,6 +73,8 @@ pub struct StoreOptions {
     pub limits: Limits,
     /// The memory for caches.
     pub cache: CacheSize,
+    /// The cores for its threads.
+    pub cores: Cores,
     /// What to do with a damaged store.
     pub when_damaged: WhenDamaged,
     /// Called when the store fails.
@@ -134,7 +137,7 @@ pub struct Store {
     work: mpsc::Sender<WriteRequest>,
     log: mpsc::Sender<LogRequest>,
     requests: mpsc::Sender<ReadRequest>,
-    programs: mpsc::Sender<EvaluateRequest>,
+    pub(super) evaluators: Evaluators,
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// Closed when the compaction thread ends.
     compaction_ended: Mutex<mpsc::Receiver<()>>,
@@ -207,8 +210,14 @@ impl Store {
             scrub: Arc::clone(&scrub),
             shared: Arc::clone(&shared),
         };
+        let (mut stagers, mut threads) = (Stagers::new(options.cores.stage_bytes_min), Vec::new());
+        for _ in 0..options.cores.stagers() {
+            let run = stagers.add_thread(Arc::clone(&shared));
+            threads.push(spawn("sterna-stage", data, run)?);
+        }
         let writer = WriterThread {
             applier,
+            stagers,
             buffer_bytes: options.cache.buffer_bytes(),
             checkpoints,
             checkpoint_done,
@@ -226,9 +235,9 @@ impl Store {
             wal: files.wal,
             shared: Arc::clone(&shared),
         };
-        let mut threads = vec![spawn("sterna-writer", data, move || {
+        threads.push(spawn("sterna-writer", data, move || {
             writer.run(&work_receiver);
-        })?];
+        })?);
         threads.push(spawn("sterna-log", data, move || {
             log_thread.run(&log_receiver);
         })?);
@@ -242,14 +251,11 @@ impl Store {
                 shared.run_reader(&receiver);
             })?);
         }
-        let (programs, program_receiver) = mpsc::channel();
-        let evaluator = EvaluatorThread {
-            evaluator: evaluator(options.cache),
-            shared: Arc::clone(&shared),
-        };
-        threads.push(spawn("sterna-evaluate", data, move || {
-            evaluator.run(&program_receiver);
-        })?);
+        let mut evaluators = Evaluators::new(options.cores, options.cache);
+        for _ in 0..options.cores.evaluators() {
+            let run = evaluators.add_thread(Arc::clone(&shared));
+            threads.push(spawn("sterna-evaluate", data, run)?);
+        }
         let (running, compaction_ended) = mpsc::channel();
         spawn(COMPACTION_THREAD, data, move || {
             compaction.run();
@@ -265,7 +271,7 @@ impl Store {
             work,
             log,
             requests,
-            programs,
+            evaluators,
             threads: Mutex::new(threads),
             compaction_ended: Mutex::new(compaction_ended),
         })
@@ -295,8 +301,12 @@ impl Store {
 
     /// Queues a batch of programs. The result carries the same number.
     pub fn evaluate(&self, number: u64, partition: PartitionId, batch: Box<evaluation::Batch>) {
-        let request = EvaluateRequest::Batch(number, partition, batch);
-        _ = self.programs.send(request);
+        self.evaluators.evaluate(number, partition, batch);
+    }
+
+    /// Frees what the evaluators remember of the partitions that the node no longer leads.
+    pub fn retain_evaluated(&self, leads: impl Fn(PartitionId) -> bool) {
+        self.evaluators.retain(leads);
     }
 
     /// Queues reading a part of a snapshot for the replica on another node: its number, and its size in bytes.
@@ -380,7 +390,7 @@ impl Store {
         self.scrub.stop();
         _ = self.work.send(WriteRequest::Stop);
         _ = self.log.send(LogRequest::Stop);
-        _ = self.programs.send(EvaluateRequest::Stop);
+        self.evaluators.stop();
         for _ in 0..READERS {
             _ = self.requests.send(ReadRequest::Stop);
         }

@@ -25,7 +25,7 @@ use super::staged::{CHANGES_PER_STEP, StagedStore};
 use super::tail::Tail;
 use super::wal::{FILE_BYTES_FULL, Wal};
 use super::watchdog::{Watchdog, merge_calls};
-use super::{CacheSize, DataDir, Error, Store, StoreOptions, WhenDamaged, journal};
+use super::{CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, journal};
 
 proptest! {
     #[test]
@@ -154,13 +154,14 @@ fn open(data: &Path, when_damaged: WhenDamaged) -> Result<StoreFiles, Error> {
     Store::open(&DataDir::lock(data)?, &options(when_damaged))
 }
 
-fn options(when_damaged: WhenDamaged) -> StoreOptions {
+pub(super) fn options(when_damaged: WhenDamaged) -> StoreOptions {
     StoreOptions {
         node: NodeId(1),
         partitions: 16,
         own: OWN.to_vec(),
         limits: Limits::default(),
         cache: CacheSize::MIN,
+        cores: Cores::detect(),
         when_damaged,
         on_failure: Arc::new(super::abort),
     }

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::Error;
 use super::checkpoint::{Checkpoint, Waiting};
 use super::staged::{Batch, StagedStore};
+use super::stagers::Stagers;
 use super::store::StoreState;
 use super::wal::Wal;
 
@@ -40,6 +41,7 @@ pub(super) enum WriteRequest {
 /// Applies committed log entries to the write buffer, and begins checkpoints.
 pub(super) struct WriterThread {
     pub(super) applier: Applier,
+    pub(super) stagers: Stagers,
     /// The size of a full write buffer.
     pub(super) buffer_bytes: u64,
     pub(super) checkpoints: mpsc::Sender<Checkpoint>,
@@ -123,11 +125,8 @@ impl WriterThread {
     }
 
     fn write(&mut self, work: Vec<StoreOp>) -> Result<(), Error> {
-        let committed = self.shared.published.load();
-        let mut staged = StagedStore::new(&*committed, &self.shared.watchdog.writer);
-        let applied = self.applier.stage(work, &mut staged)?;
-        self.commit(staged.batch);
-        drop(committed);
+        let (parts, applied) = self.stagers.stage(&mut self.applier, work, &self.shared)?;
+        self.commit(parts);
         if !applied.is_empty() {
             self.shared.send(Input::Applied(applied));
         }
@@ -142,21 +141,26 @@ impl WriterThread {
             let committed = self.shared.published.load();
             let mut staged = StagedStore::new(&*committed, &self.shared.watchdog.writer);
             is_done = self.applier.clear(partition, &mut staged)?;
-            self.commit(staged.batch);
+            self.commit(vec![staged.batch]);
             self.make_room();
         }
         Ok(())
     }
 
-    fn commit(&mut self, batch: Batch) {
-        if batch.is_empty() {
+    fn commit(&mut self, parts: Vec<Batch>) {
+        if parts.iter().all(Batch::is_empty) {
             return;
         }
         let size = |(name, value): (&Vec<u8>, &Option<Bytes>)| {
             name.len() + value.as_ref().map_or(0, Bytes::len)
         };
-        let bytes: usize = batch.values().flatten().map(size).sum();
-        self.shared.published.commit(batch);
+        let bytes: usize = parts
+            .iter()
+            .flat_map(Batch::values)
+            .flatten()
+            .map(size)
+            .sum();
+        self.shared.published.commit(parts);
         self.shared.counters.bytes.fetch_add(bytes as u64, Relaxed);
         self.shared.counters.commits.fetch_add(1, Relaxed);
         self.checkpoint_within(CHECKPOINT_AFTER);

@@ -1,0 +1,194 @@
+//! Tests of a store with several threads that stage and evaluate.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sterna_consensus::{Entry, Payload};
+use sterna_core::evaluation::{
+    Access, Batch, BatchOutcome, CacheWork, EFFECTS_BYTES_MAX, Evaluated, Program, ProgramOutcome,
+    Reply, Step, Task,
+};
+use sterna_core::node::{Applied, Applier, Input, StoreOp, encode};
+use sterna_core::state::KeyTime;
+use sterna_core::{
+    ColumnFamily, Command, KeyspaceId, KeyspaceKind, LEVEL, Memory, Origin, PartitionId, Read,
+    RegionId, Rules, Slot, Span, Timestamp, Write, WriteOp,
+};
+use tokio::sync::mpsc::Receiver;
+use tokio::time::Instant;
+
+use super::identity::IDENTITY;
+use super::tests::options;
+use super::{Cores, DataDir, Store, StoreOptions, WhenDamaged};
+
+fn partitions() -> Vec<PartitionId> {
+    let keyspace = KeyspaceId(7);
+    let indexes = PartitionId::indexes(KeyspaceKind::Redis, 8);
+    let partitions = indexes.map(|index| PartitionId { keyspace, index });
+    partitions.collect()
+}
+
+/// Runs a test on a store with eight cores.
+fn with_store(test: impl FnOnce(&Store, &mut Receiver<Input>)) {
+    let directory = tempfile::tempdir().unwrap();
+    let data = DataDir::lock(directory.path()).unwrap();
+    let options = StoreOptions {
+        own: partitions(),
+        cores: Cores::for_tests(8),
+        ..options(WhenDamaged::Refuse)
+    };
+    let files = Store::open(&data, &options).unwrap();
+    let (applier, _) = Applier::open(options.partitions, &options.own, &files).unwrap();
+    let (events, mut received) = tokio::sync::mpsc::channel(100);
+    let store = Store::start(&data, options, files, applier, events).unwrap();
+    test(&store, &mut received);
+    store.close();
+}
+
+fn random_writes(rng: &mut fastrand::Rng, micros: u64) -> Command {
+    let write = |_| {
+        let (value, context) = (Bytes::from(rng.u64(..).to_string()), None);
+        let op = match rng.u8(..3) {
+            0 => WriteOp::Put { value, context },
+            1 => WriteOp::Delete { context },
+            _ => WriteOp::Add(1),
+        };
+        Write::new(rng.u8(..20).to_string().into(), op)
+    };
+    Command::Write {
+        clock: Timestamp { micros, logical: 0 },
+        rules: Rules {
+            has_siblings: false,
+            siblings_max: 1,
+            siblings_bytes_max: 1 << 20,
+            conflicts_kept_s: 0,
+        },
+        writes: (0..5).map(write).collect(),
+    }
+}
+
+fn contents(store: &impl Read) -> Vec<(ColumnFamily, Vec<u8>, Bytes)> {
+    let mut found = Vec::new();
+    for space in ColumnFamily::ALL {
+        let mut visit = |name: &[u8], value: &Bytes| {
+            found.extend((name != IDENTITY).then(|| (space, name.to_vec(), value.clone())));
+            ControlFlow::Continue(())
+        };
+        store.range(space, &Span::prefix(&[]), &mut visit).unwrap();
+    }
+    found
+}
+
+#[test]
+fn several_threads_stage_the_same_as_one() {
+    let seed = std::env::var("STERNA_SEED")
+        .map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
+    println!("seed {seed}");
+    let (rng, mut model) = (&mut fastrand::Rng::with_seed(seed), Memory::default());
+    let (mut serial, _) = Applier::open(16, &partitions(), &model).unwrap();
+    let mut last = BTreeMap::new();
+    let mut op = |rng: &mut fastrand::Rng| {
+        let partition = rng.choice(partitions()).unwrap();
+        let index: &mut u64 = last.entry(partition).or_default();
+        *index += 1;
+        let origin = Origin {
+            region: RegionId(1),
+            incarnation: 1,
+        };
+        let command = match *index {
+            1 => Command::StartIncarnation { origin },
+            index => random_writes(rng, index),
+        };
+        let payload = Payload::Command(encode(&command));
+        StoreOp::Apply(partition, *index, vec![Entry { term: 1, payload }])
+    };
+    let describe = |mut applied: Vec<Applied>| {
+        applied.sort_by_key(|it| it.partition);
+        format!("{applied:?}")
+    };
+    with_store(|store, events| {
+        for batch in 1..=40 {
+            let ops: Vec<StoreOp> = (0..rng.usize(1..20)).map(|_| op(rng)).collect();
+            store.submit(ops.clone());
+            let Some(Input::Applied(applied)) = events.blocking_recv() else {
+                panic!("nothing was applied");
+            };
+            let wanted = serial.stage(ops, &mut model).unwrap();
+            assert_eq!(describe(applied), describe(wanted));
+            assert_eq!(store.stats().commits, batch);
+        }
+        assert_eq!(contents(&*store.shared.published.load()), contents(&model));
+    });
+}
+
+/// A batch that increments a key. The store has none of the earlier ones.
+fn increment_batch(key: String) -> Box<Batch> {
+    let step = Step {
+        database: 0,
+        watched: None,
+        commands: vec![vec!["INCR".into(), key.into()]],
+    };
+    Box::new(Batch {
+        region: RegionId(1),
+        programs: vec![Task::commands(Program {
+            protocol: 2,
+            access: Access::default(),
+            may_wait: false,
+            steps: [step].into(),
+        })],
+        level: LEVEL,
+        time: KeyTime::default(),
+        changed: Some(Vec::new()),
+        applied: 0,
+        sweep: None,
+        is_space_low: false,
+        key_bytes_max: 100,
+        value_bytes_max: 100,
+        effects_bytes_max: EFFECTS_BYTES_MAX,
+        cache: CacheWork::default(),
+    })
+}
+
+#[test]
+fn a_partition_stays_with_its_evaluator_until_the_node_no_longer_leads_it() {
+    with_store(|store, events| {
+        let mut number = 0;
+        let mut increment = |partition: PartitionId| {
+            let mut keys = (0_u32..).map(|key| key.to_string());
+            let key = keys.find(|key| Slot::of(key.as_bytes()).partition(8) == partition.number());
+            number += 1;
+            store.evaluate(number, partition, increment_batch(key.unwrap()));
+            match events.blocking_recv() {
+                Some(Input::Evaluated(_, _, BatchOutcome::Evaluated(found))) => found.results,
+                other => panic!("{other:?}"),
+            }
+        };
+        let reply = |sum| {
+            let replies = vec![Reply::Integer(sum)];
+            [Evaluated::Done(ProgramOutcome::Replies(replies))]
+        };
+        for sum in 1..=3 {
+            for partition in partitions() {
+                assert_eq!(increment(partition), reply(sum));
+            }
+        }
+        let [kept, lost] = [0, 1].map(|number| partitions()[number]);
+        store.retain_evaluated(|partition| partition != lost);
+        assert_eq!(
+            (increment(kept), increment(lost)),
+            (reply(4).into(), reply(1).into())
+        );
+
+        let used = || store.evaluators.budget.used.load(Relaxed);
+        assert!(used() > 0);
+        store.retain_evaluated(|_| false);
+        let deadline = Instant::now() + Duration::from_mins(1);
+        while used() > 0 {
+            assert!(Instant::now() < deadline);
+            std::thread::yield_now();
+        }
+    });
+}
