@@ -8,6 +8,8 @@ mod command;
 mod lifecycle;
 #[path = "endpoint/load_balancer.rs"]
 mod load_balancer;
+#[path = "endpoint/partitioned.rs"]
+mod partitioned;
 #[path = "harness/process.rs"]
 mod process;
 #[path = "endpoint/subscribers.rs"]

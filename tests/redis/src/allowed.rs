@@ -2,6 +2,8 @@
 
 use crate::generator::Command;
 use crate::replies::Reply;
+use crate::slots::Slots;
+use crate::syntax::Syntax;
 
 pub(crate) fn is_allowed(command: &Command, ours: &Reply, theirs: &Reply) -> bool {
     let both_begin = |start| ours.starts_with(start) && theirs.starts_with(start);
@@ -11,11 +13,34 @@ pub(crate) fn is_allowed(command: &Command, ours: &Reply, theirs: &Reply) -> boo
         || both_begin("ERR string exceeds maximum allowed size")
         // If the stream of a waiting consumer is deleted, Sterna answers as Redis 8 does.
         || (ours.starts_with("NOGROUP the consumer group") && theirs.starts_with("UNBLOCKED the stream key"))
+        // A transaction has several slots, and also a command that was refused. Each server names another of the two reasons.
+        || (ours.starts_with("EXECABORT") && theirs.starts_with("CROSSSLOT"))
         || without_count(ours) == without_count(theirs)
         || (has_coordinates(command) && with_17_decimals(ours) == with_17_decimals(theirs))
         || command
             .rule
             .accepts(&without_negative_zero(ours), &without_negative_zero(theirs))
+}
+
+/// Whether a command is not sent at all, because the servers are meant to differ. See also [`Slots::lets_stray`].
+pub(crate) fn is_left_out(syntax: &Syntax, slots: Slots) -> bool {
+    // Redis Cluster has one database, and version 7.0 refuses all patterns in `SORT`. Sterna has no reason to refuse these.
+    let is_refused = ["database", "related"]
+        .iter()
+        .any(|kind| syntax.line.contains(kind));
+    // There a shard channel has a slot. Here all channels are for the whole region.
+    slots == Slots::Cluster && (is_refused || syntax.is_any_of(&["SPUBLISH"]))
+}
+
+/// Whether a command is not sent in transactions and scripts. They run in one partition, so Sterna refuses commands on all keys there.
+pub(crate) fn is_only_sent_alone(syntax: &Syntax, slots: Slots) -> bool {
+    slots != Slots::Ignored && syntax.is_any_of(&["KEYS", "SCAN", "DBSIZE", "RANDOMKEY"])
+}
+
+/// Whether the arguments of a command are never changed into wrong ones.
+pub(crate) fn stays_exact(syntax: &Syntax, slots: Slots) -> bool {
+    // If `STREAMS` is repeated, each server takes other words for keys. Both refuse the command, but only one its transaction.
+    syntax.is_exact || slots == Slots::Cluster && syntax.is_any_of(&["XREAD", "XREADGROUP"])
 }
 
 /// Sorted sets do not keep the sign of a zero: a score may be the sum of what several regions have added.

@@ -533,6 +533,15 @@ pub(crate) fn find(name: &str) -> Option<usize> {
     KINDS.iter().position(|kind| kind.name == name)
 }
 
+/// Whether an argument of this kind is a key, or a pattern from which `SORT` makes keys.
+pub(crate) fn names_key(kind: usize, argument: &[u8]) -> bool {
+    KINDS.get(kind).is_some_and(|kind| match kind.name {
+        "equal-zset" => true,
+        "related" => argument.contains(&b'*'),
+        _ => kind.rare == EVERY_KEY,
+    })
+}
+
 /// An argument of this kind.
 pub(crate) fn pick(rng: &mut Rng, kind: usize) -> Vec<u8> {
     let Some(kind) = KINDS.get(kind) else {

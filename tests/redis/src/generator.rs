@@ -2,9 +2,10 @@
 
 use fastrand::Rng;
 
-use crate::arguments;
 use crate::replies::{Quoted, Rule};
+use crate::slots::{self, Scope, Slots};
 use crate::syntax::{Group, Part, Syntax};
+use crate::{allowed, arguments};
 
 /// Connections to each server. With two, one changes keys that the other watches.
 pub(crate) const CONNECTIONS: usize = 2;
@@ -17,6 +18,13 @@ pub(crate) struct Command {
 }
 
 impl Command {
+    /// Whether it is `SCAN`.
+    pub(crate) fn is_scan(&self) -> bool {
+        self.words
+            .first()
+            .is_some_and(|name| name.eq_ignore_ascii_case(b"SCAN"))
+    }
+
     /// The command as `redis-cli` takes it, after the number of its connection.
     pub(crate) fn line(&self, connection: usize) -> String {
         let words: Vec<String> = self
@@ -72,8 +80,12 @@ impl Step {
 
 struct Generator<'a> {
     rng: Rng,
+    slots: Slots,
+    /// That of the connection which sends the next command.
+    scope: Scope,
+    /// Whether the keys of that command may have any slots.
+    may_stray: bool,
     has_transactions: bool,
-    has_protocols: bool,
     usual: Vec<&'a Syntax>,
     /// The usual ones of one section, or all of them.
     favoured: Vec<&'a Syntax>,
@@ -91,10 +103,10 @@ fn waits(syntax: &Syntax) -> bool {
 }
 
 /// Commands that wait until there is something to take.
-pub(crate) fn waiting(seed: u64, syntaxes: &[Syntax]) -> Vec<Command> {
+pub(crate) fn waiting(seed: u64, syntaxes: &[Syntax], slots: Slots) -> Vec<Command> {
     /// More than any seed needs.
     const COUNT: usize = 100;
-    let mut generator = Generator::new(seed, syntaxes);
+    let mut generator = Generator::new(seed, syntaxes, slots);
     generator.nested.retain(|syntax| waits(syntax));
     let commands = (0..COUNT).filter_map(|_| {
         let syntax = *generator.rng.choice(&generator.nested)?;
@@ -107,13 +119,14 @@ pub(crate) fn waiting(seed: u64, syntaxes: &[Syntax]) -> Vec<Command> {
 }
 
 /// The steps of a seed.
-pub(crate) fn steps(seed: u64, count: usize, syntaxes: &[Syntax]) -> Vec<Step> {
-    let mut generator = Generator::new(seed, syntaxes);
+pub(crate) fn steps(seed: u64, count: usize, syntaxes: &[Syntax], slots: Slots) -> Vec<Step> {
+    let mut generator = Generator::new(seed, syntaxes, slots);
     let mut steps = Vec::with_capacity(count);
-    let mut is_queueing = [false; CONNECTIONS];
+    let mut scopes = [Scope::NEW; CONNECTIONS];
+    let has_protocols = syntaxes.iter().any(|syntax| syntax.is_any_of(&["HELLO"]));
     // Some connections use version 3 of the protocol from the start.
     for connection in 0..CONNECTIONS {
-        if generator.has_protocols && generator.rng.u8(..3) == 0 {
+        if has_protocols && generator.rng.u8(..3) == 0 {
             let words = vec![b"HELLO".to_vec(), b"3".to_vec()];
             let rule = Rule::Success;
             steps.push(Step {
@@ -130,31 +143,34 @@ pub(crate) fn steps(seed: u64, count: usize, syntaxes: &[Syntax]) -> Vec<Step> {
             if steps.len() >= count {
                 return steps;
             }
-            let Some(is_queueing) = is_queueing.get_mut(connection) else {
+            let Some(scope) = scopes.get_mut(connection) else {
                 return steps;
             };
-            let commands = generator.step(*is_queueing);
-            for command in &commands {
-                match command.words.as_slice() {
-                    [name] if name.eq_ignore_ascii_case(b"MULTI") => *is_queueing = true,
-                    [name] if [&b"EXEC"[..], b"DISCARD"].contains(&&*name.to_ascii_uppercase()) => {
-                        *is_queueing = false;
-                    }
-                    _ => {}
-                }
+            if slots != Slots::Ignored {
+                scope.change_tag(&mut generator.rng);
             }
+            generator.scope = *scope;
+            let commands = generator.step();
+            for command in &commands {
+                scope.on_command(&command.words);
+            }
+            // The other partitions are scanned before anything changes.
+            let is_last = slots != Slots::Ignored && commands.iter().any(Command::is_scan);
             steps.push(Step {
                 connection,
                 pipeline,
                 commands,
             });
+            if is_last {
+                break;
+            }
         }
     }
     steps
 }
 
 impl<'a> Generator<'a> {
-    fn new(seed: u64, syntaxes: &'a [Syntax]) -> Self {
+    fn new(seed: u64, syntaxes: &'a [Syntax], slots: Slots) -> Self {
         let (nested, others): (Vec<_>, Vec<_>) =
             syntaxes.iter().partition(|syntax| syntax.is_nested);
         let (rare, usual): (Vec<_>, Vec<_>) = others.into_iter().partition(|syntax| syntax.is_rare);
@@ -164,12 +180,9 @@ impl<'a> Generator<'a> {
             .collect();
         let is_plain = |syntax: &&&Syntax| {
             syntax.rule != Rule::Pop
-                && !syntax
-                    .parts
-                    .iter()
-                    .any(|part| matches!(part, Part::Command))
+                && !syntax.has_command()
+                && !allowed::is_only_sent_alone(syntax, slots)
         };
-        let has = |name: &str| syntaxes.iter().any(|syntax| syntax.name() == [name]);
         let mut sections: Vec<&str> = usual.iter().map(|syntax| syntax.section).collect();
         sections.dedup();
         let turn = usize::try_from(seed / 2).unwrap_or_default();
@@ -178,9 +191,11 @@ impl<'a> Generator<'a> {
             |syntax: &&Syntax| seed.is_multiple_of(2) || section == Some(&syntax.section);
         Self {
             rng: Rng::with_seed(seed),
+            slots,
+            scope: Scope::NEW,
+            may_stray: slots == Slots::Ignored,
             favoured: usual.iter().copied().filter(is_favoured).collect(),
-            has_transactions: has("MULTI"),
-            has_protocols: has("HELLO"),
+            has_transactions: syntaxes.iter().any(|syntax| syntax.is_any_of(&["MULTI"])),
             plain: usual
                 .iter()
                 .filter(is_plain)
@@ -193,7 +208,8 @@ impl<'a> Generator<'a> {
         }
     }
 
-    fn step(&mut self, is_queueing: bool) -> Vec<Command> {
+    fn step(&mut self) -> Vec<Command> {
+        let is_queueing = self.scope.is_queueing;
         let plain = |words: Vec<Vec<u8>>| {
             vec![Command {
                 words,
@@ -206,7 +222,17 @@ impl<'a> Generator<'a> {
             (false, 0..4) if self.has_transactions => return plain(vec![b"MULTI".to_vec()]),
             (false, 4..6) if self.has_transactions => {
                 let key = arguments::find("key").unwrap_or_default();
-                return plain(vec![b"WATCH".to_vec(), arguments::pick(&mut self.rng, key)]);
+                self.may_stray = false;
+                return plain(vec![b"WATCH".to_vec(), self.argument(key)]);
+            }
+            (false, 6..14) if self.slots == Slots::Cluster => {
+                let [one, other] = [(); 2].map(|()| slots::odd_key(&mut self.rng));
+                let commands = [
+                    vec![b"CLUSTER".to_vec(), b"KEYSLOT".to_vec(), one.clone()],
+                    vec![b"WATCH".to_vec(), one, other],
+                    vec![b"UNWATCH".to_vec()],
+                ];
+                return commands.into_iter().flat_map(plain).collect();
             }
             _ => {}
         }
@@ -223,6 +249,10 @@ impl<'a> Generator<'a> {
         if is_queueing && syntax.name() == ["EVALSHA"] {
             return Vec::new();
         }
+        if is_queueing && allowed::is_only_sent_alone(syntax, self.slots) {
+            return Vec::new();
+        }
+        self.may_stray = self.slots.lets_stray(syntax, self.scope);
         let command = self.command(syntax);
         let key = command.words.get(1).cloned();
         let is_pop = command.rule == Rule::Pop;
@@ -240,7 +270,8 @@ impl<'a> Generator<'a> {
         };
         let is_small = self.rng.u8(..8) == 0;
         self.write(&syntax.parts, is_small, &mut command);
-        if !syntax.is_exact && self.rng.u8(..25) == 0 {
+        // Any word may become a key.
+        if !allowed::stays_exact(syntax, self.slots) && self.may_stray && self.rng.u8(..25) == 0 {
             self.damage(&mut command.words);
         }
         command
@@ -253,11 +284,14 @@ impl<'a> Generator<'a> {
                     command.words.push(word.to_ascii_lowercase().into_bytes());
                 }
                 Part::Word(word) => command.words.push(word.clone().into_bytes()),
-                Part::Argument(kind) => {
-                    let argument = arguments::pick(&mut self.rng, *kind);
-                    command.words.push(argument);
-                }
+                Part::Argument(kind) => command.words.push(self.argument(*kind)),
                 Part::Command => {
+                    // A script names a key of the slot that it uses.
+                    if self.slots != Slots::Ignored
+                        && command.words.pop_if(|count| count == b"0").is_some()
+                    {
+                        command.words.extend([b"1".to_vec(), self.scope.tag.into()]);
+                    }
                     if let Some(&syntax) = self.rng.choice(&self.plain) {
                         let inner = self.command(syntax);
                         command.words.extend(inner.words);
@@ -267,6 +301,22 @@ impl<'a> Generator<'a> {
                 Part::Group(group) => self.write_group(group, is_small, command),
             }
         }
+    }
+
+    fn argument(&mut self, kind: usize) -> Vec<u8> {
+        let mut argument = arguments::pick(&mut self.rng, kind);
+        if self.slots != Slots::Ignored && arguments::names_key(kind, &argument) {
+            // Redis Cluster refuses a whole transaction for one stray key.
+            let rarity = if self.slots == Slots::Cluster { 8 } else { 2 };
+            let strays = self.may_stray && self.rng.u8(..rarity) == 0;
+            let ending = if strays {
+                slots::stray(&mut self.rng)
+            } else {
+                self.scope.tag
+            };
+            argument.extend(ending.bytes());
+        }
+        argument
     }
 
     fn write_group(&mut self, group: &Group, is_small: bool, command: &mut Command) {

@@ -11,6 +11,7 @@ mod notifications;
 mod replies;
 mod server;
 mod session;
+mod slots;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ pub use contents::Contents;
 use generator::Step;
 pub use server::RedisServer;
 pub use session::Servers;
+pub use slots::Slots;
 use syntax::Syntax;
 
 /// Commands for each seed. The servers are empty before.
@@ -38,6 +40,7 @@ const STEPS_WHILE_WAITING: usize = 100;
 pub struct Comparison {
     servers: Servers,
     syntaxes: Vec<Syntax>,
+    slots: Slots,
     /// Commands that the server to test does not have.
     pub unknown: Vec<String>,
 }
@@ -99,8 +102,17 @@ impl Comparison {
         Ok(Self {
             servers,
             syntaxes,
+            slots: Slots::Ignored,
             unknown,
         })
+    }
+
+    /// Draws keys and commands for servers with hash slots.
+    #[must_use]
+    pub fn with_slots(mut self, slots: Slots) -> Self {
+        self.syntaxes
+            .retain(|syntax| !allowed::is_left_out(syntax, slots));
+        Self { slots, ..self }
     }
 
     /// Compares what depends on time: expiry, and commands that wait. It takes a few seconds.
@@ -123,8 +135,8 @@ impl Comparison {
 
     /// Sends commands of a seed while other connections wait for changes.
     pub fn run_waiting(&self, seed: u64) -> io::Result<Option<Mismatch>> {
-        let steps = generator::steps(seed, STEPS_WHILE_WAITING, &self.syntaxes);
-        let waits = generator::waiting(seed, &self.syntaxes);
+        let steps = generator::steps(seed, STEPS_WHILE_WAITING, &self.syntaxes, self.slots);
+        let waits = generator::waiting(seed, &self.syntaxes, self.slots);
         let mut commands = Vec::new();
         let difference = session::patiently(|| {
             commands.clear();
@@ -140,13 +152,13 @@ impl Comparison {
 
     /// Sends the commands of a seed, at most so many, to empty servers.
     pub fn run(&self, seed: u64, commands: usize) -> io::Result<Option<Mismatch>> {
-        let steps = generator::steps(seed, commands, &self.syntaxes);
+        let steps = generator::steps(seed, commands, &self.syntaxes, self.slots);
         self.run_steps(seed, steps, &mut || {})
     }
 
     /// As [`Self::run`], but also compares all keyspace notifications, in their order.
     pub fn run_notified(&self, seed: u64, commands: usize) -> io::Result<Option<Mismatch>> {
-        let mut steps = generator::steps(seed, commands, &self.syntaxes);
+        let mut steps = generator::steps(seed, commands, &self.syntaxes, self.slots);
         steps.insert(0, Step::LISTEN);
         self.run_steps(seed, steps, &mut || {})
     }
@@ -159,7 +171,7 @@ impl Comparison {
         commands: usize,
         restart: &mut dyn FnMut(),
     ) -> io::Result<Option<Mismatch>> {
-        let mut steps = generator::steps(seed, commands, &self.syntaxes);
+        let mut steps = generator::steps(seed, commands, &self.syntaxes, self.slots);
         let at = fastrand::Rng::with_seed(seed).usize(steps.len() / 4..=steps.len());
         steps.insert(at, Step::RESTART);
         self.run_steps(seed, steps, restart)

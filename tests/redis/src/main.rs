@@ -4,7 +4,7 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::Parser;
-use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, Servers};
+use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, Servers, Slots};
 
 /// Sends the same random commands to two servers, and compares their replies. All data of both servers is deleted. At
 /// the first difference it prints the shortest sequence of commands that shows it. Exit codes: 0 no difference, 1 a
@@ -23,6 +23,9 @@ struct Arguments {
     /// the redis-server.
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["timed", "waiting"])]
     second_region: Option<String>,
+    /// What the two servers are.
+    #[arg(long, value_enum, default_value_t = Slots::Ignored, conflicts_with_all = ["timed", "notifications"])]
+    slots: Slots,
     /// How many commands to send.
     #[arg(long, default_value_t = 100_000)]
     commands: usize,
@@ -53,7 +56,7 @@ fn run(arguments: Arguments) -> io::Result<ExitCode> {
         theirs: arguments.theirs,
         second_region: arguments.second_region,
     };
-    let comparison = Comparison::new(servers, &arguments.without)?;
+    let comparison = Comparison::new(servers, &arguments.without)?.with_slots(arguments.slots);
     if !comparison.unknown.is_empty() {
         println!("unknown, not compared: {}", comparison.unknown.join(", "));
     }

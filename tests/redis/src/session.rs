@@ -78,7 +78,7 @@ impl Pair {
     /// done later.
     pub(crate) fn receive(&mut self, command: &Command) -> io::Result<Option<(String, String)>> {
         let theirs = self.theirs.receive()?;
-        let ours = match self.ours.receive() {
+        let ours = match self.receive_ours(command) {
             Ok(ours) => ours,
             Err(error) => return Ok(Some((format!("no reply: {error}"), theirs.to_string()))),
         };
@@ -122,6 +122,30 @@ impl Pair {
         }
         self.ours.drain();
         Ok(Some((ours.to_string(), theirs.to_string())))
+    }
+
+    /// The next reply of the server to test. If `SCAN` ends a pipeline, it goes on through all partitions, and joins the pages.
+    fn receive_ours(&mut self, command: &Command) -> io::Result<Reply> {
+        let (mut reply, mut earlier) = (self.ours.receive()?, Vec::new());
+        while command.is_scan()
+            && self.ours.missing == 0
+            && let Reply::Many { items, .. } = &mut reply
+            && let [
+                Reply::One { text: cursor, .. },
+                Reply::Many { items: keys, .. },
+            ] = items.as_mut_slice()
+        {
+            keys.append(&mut earlier);
+            if cursor == b"0" {
+                break;
+            }
+            earlier = std::mem::take(keys);
+            let mut words = command.words.clone();
+            words.splice(1..2, [cursor.clone()]);
+            self.ours.send([words.as_slice()].into_iter())?;
+            reply = self.ours.receive()?;
+        }
+        Ok(reply)
     }
 }
 
@@ -276,7 +300,10 @@ pub(crate) fn shrink(
             let end = (start + size).min(steps.len());
             let mut fewer = steps.clone();
             fewer.drain(start..end);
-            match run(servers, &fewer, restart)? {
+            // Without its `EXEC`, a transaction gets the keys of other slots. That is another difference.
+            let crosses = |one: &Difference| one.ours.contains("CROSSSLOT");
+            let found = run(servers, &fewer, restart)?;
+            match found.filter(|found| crosses(found) == crosses(&difference)) {
                 Some(found) => {
                     fewer.truncate(found.step + 1);
                     (steps, difference, is_shorter) = (fewer, found, true);

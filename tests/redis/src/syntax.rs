@@ -60,6 +60,15 @@ impl Syntax {
         let is_container = matches!(self.parts.first(), Some(Part::Word(word)) if CONTAINERS.contains(&word.as_str()));
         words.take(if is_container { 2 } else { 1 }).collect()
     }
+
+    pub(crate) fn is_any_of(&self, names: &[&str]) -> bool {
+        names.iter().any(|name| self.name() == [*name])
+    }
+
+    /// Whether another command is a part of it.
+    pub(crate) fn has_command(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, Part::Command))
+    }
 }
 
 /// All commands. An error names the line that cannot be read.
