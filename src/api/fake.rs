@@ -258,6 +258,8 @@ impl NodeHandle for Arc<Fake> {
             complete_until: BTreeMap::from([(partition, Wall(1_764_000_000_123_456))]),
         };
         Arc::new(View {
+            live_bytes: BTreeMap::new(),
+            evicted: BTreeMap::new(),
             lowest_level: None,
             partitions: 8,
             with_leader: 7,

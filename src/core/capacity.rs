@@ -3,6 +3,19 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
+use crate::Duration;
+
+/// The options that make a cache of a Redis keyspace with `partitions`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CacheOptions {
+    /// The limit of the whole keyspace. Each partition has an equal share.
+    pub capacity: Option<Capacity>,
+    /// The time to live of a key that is created or overwritten without one.
+    pub ttl: Option<Duration>,
+}
+
 /// The limit of a keyspace, or of one of its partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Capacity {
@@ -13,14 +26,33 @@ pub struct Capacity {
 }
 
 /// Which keys are deleted when a keyspace is full. If there are none, writes are refused.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Eviction {
     /// None.
+    #[default]
     Never,
     /// Those that no region has used lately.
     AllKeys,
     /// The same, if they have a time to live.
     Volatile,
+}
+
+impl Eviction {
+    /// Why a write is refused when a keyspace with this policy is full, and what to do.
+    pub fn refusal(self) -> &'static str {
+        match self {
+            Self::Never => {
+                "the keyspace has reached `max_bytes`: delete keys, raise the limit, or set `eviction = \"allkeys-lru\"` in the topology"
+            }
+            Self::AllKeys => {
+                "the keyspace has reached `max_bytes`, and no key can be evicted: raise the limit in the topology"
+            }
+            Self::Volatile => {
+                "the keyspace has reached `max_bytes`, and only keys that expire may be evicted: delete keys, use EXPIRE, raise the \
+                 limit, or set `eviction = \"allkeys-lru\"` in the topology"
+            }
+        }
+    }
 }
 
 impl fmt::Display for Eviction {

@@ -29,7 +29,7 @@ mod tests;
 mod time;
 
 pub use addition::{Added, Addition, Extra};
-pub use capacity::{Capacity, Eviction};
+pub use capacity::{CacheOptions, Capacity, Eviction};
 pub use causality::{Coverage, Dot, Origin, VersionVector};
 pub use digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode, Tree};
 pub use ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};

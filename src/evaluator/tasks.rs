@@ -58,6 +58,7 @@ pub(crate) fn evaluate(
     if let Some(sweepable) = &batch.sweep {
         db.sweep(sweepable).map_err(stop)?;
     }
+    db.evict(&batch.cache.victims).map_err(stop)?;
     // The first program gets its reply, and so does one that was stopped, however long that took.
     let last_stopped = stopped.last_key_value().map_or(0, |(index, _)| *index);
     let not_stopped = Stopped::default();
@@ -70,6 +71,7 @@ pub(crate) fn evaluate(
         if has_many_effects(db) || number > last_stopped && run.has_run_long(db) {
             break;
         }
+        db.measure_room();
         let result = match task {
             Task::Commands { program, .. } => run.first_steps(db, program)?,
             Task::Level6(program) => run.all_steps(db, program)?,
@@ -118,6 +120,7 @@ impl Run<'_> {
             if is_full || db.has_left_removals() || has_run_long() {
                 break;
             }
+            db.measure_room();
             match self.step(db, index, step, db.changes())? {
                 Ok(reply) => {
                     bytes += reply.size();

@@ -1,8 +1,11 @@
 //! What the Redis endpoint counts, for `INFO` and `/metrics`.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use sterna_core::KeyspaceId;
 
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 24;
@@ -18,8 +21,16 @@ pub(crate) struct RedisStats {
     /// Reads that found something.
     pub(crate) hits: Count,
     pub(crate) misses: Count,
+    lookups: Mutex<BTreeMap<KeyspaceId, Lookups>>,
     pub(crate) input_bytes: Count,
     pub(crate) output_bytes: Count,
+}
+
+/// How many keys the reads in a keyspace have found, and not found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Lookups {
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
 }
 
 /// The counters of one command.
@@ -39,6 +50,13 @@ impl Count {
 
     pub(crate) fn get(&self) -> u64 {
         self.0.load(Relaxed)
+    }
+}
+
+impl Lookups {
+    pub(crate) fn add(&mut self, more: Self) {
+        self.hits = self.hits.saturating_add(more.hits);
+        self.misses = self.misses.saturating_add(more.misses);
     }
 }
 
@@ -66,6 +84,22 @@ impl RedisStats {
         all.filter(|(_, counters)| counters.calls.get() > 0)
             .map(|(name, counters)| (*name, counters))
             .collect()
+    }
+
+    /// Counts reads.
+    pub(crate) fn on_lookups(&self, keyspace: KeyspaceId, more: Lookups) {
+        self.hits.inc_by(more.hits);
+        self.misses.inc_by(more.misses);
+        self.lock().entry(keyspace).or_default().add(more);
+    }
+
+    /// Those in one keyspace.
+    pub(crate) fn lookups(&self, keyspace: KeyspaceId) -> Lookups {
+        self.lock().get(&keyspace).copied().unwrap_or_default()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyspaceId, Lookups>> {
+        self.lookups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The sum of a counter over all commands.

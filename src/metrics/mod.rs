@@ -4,6 +4,7 @@
 //! copied into a new registry at each scrape.
 
 mod busiest;
+mod cache;
 mod commands;
 mod traffic;
 
@@ -22,7 +23,8 @@ use sterna_core::{NodeId, RegionId};
 use tokio::time::Instant;
 
 pub(crate) use busiest::BusiestKeys;
-pub(crate) use commands::RedisStats;
+pub(crate) use cache::CacheStats;
+pub(crate) use commands::{Lookups, RedisStats};
 pub(crate) use traffic::Traffic;
 
 /// Upper bounds of the latency buckets in seconds. The last is the longest timeout.
@@ -197,6 +199,7 @@ impl Metrics {
         scrape.regions(data);
         scrape.peers(data);
         scrape.keyspaces(data);
+        scrape.caches(data, &self.redis);
         scrape.redis(&self.redis);
         for (name, help, value) in &data.stats.values {
             scrape.count(&format!("sterna_{name}"), help, &[], *value);
@@ -348,6 +351,43 @@ impl Scrape {
             let help =
                 "Estimate of the bytes in the partitions that this node leads, before compression.";
             self.count("sterna_keyspace_bytes", help, &labels, size.bytes);
+        }
+    }
+
+    fn caches(&self, data: &ScrapeData<'_>, stats: &RedisStats) {
+        for keyspace in &data.topology.keyspaces {
+            let Some(cache) = CacheStats::of(keyspace, (data.node, data.view), stats) else {
+                continue;
+            };
+            let labels = [("keyspace", keyspace.name.as_str())];
+            if let Some(capacity) = keyspace.capacity {
+                let help = "The limit of the keyspace in each region.";
+                self.count("sterna_cache_max_bytes", help, &labels, capacity.bytes_max);
+            }
+            for (name, help, value) in [
+                (
+                    "sterna_cache_bytes",
+                    "Bytes of live data in the partitions that this node leads.",
+                    cache.led_bytes,
+                ),
+                (
+                    "sterna_cache_evicted_keys_total",
+                    "Keys that this node has evicted.",
+                    cache.evicted,
+                ),
+                (
+                    "sterna_cache_hits_total",
+                    "Reads of this node's Redis clients that found something.",
+                    cache.lookups.hits,
+                ),
+                (
+                    "sterna_cache_misses_total",
+                    "Reads of this node's Redis clients that found nothing.",
+                    cache.lookups.misses,
+                ),
+            ] {
+                self.count(name, help, &labels, value);
+            }
         }
     }
 

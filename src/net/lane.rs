@@ -72,6 +72,10 @@ impl Lane {
                     Self::Changes
                 }
                 RegionMessage::DigestRequest(_) | RegionMessage::DigestResponse(_) => Self::Bulk,
+                // Clients may wait for the eviction, so it must not wait behind changes.
+                RegionMessage::IdleRequest { .. } | RegionMessage::IdleResponse { .. } => {
+                    Self::Requests
+                }
             },
             Message::FetchSnapshot { .. } | Message::Snapshot { .. } => Self::Bulk,
             Message::Published(_) | Message::Subscribers(_) | Message::Inquiry(_) => {

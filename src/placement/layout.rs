@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_core::node::{Keyspace, Layout, METADATA, RequestLimits};
-use sterna_core::{Consistency, Duration, NodeId, PartitionId, RegionId, Rules, Token};
+use sterna_core::{
+    CacheOptions, Consistency, Duration, NodeId, PartitionId, RegionId, Rules, Token,
+};
 
 use super::topology;
 use super::{MergePolicy, Placement, Topology};
@@ -82,6 +84,13 @@ fn keyspace(
             .map(|id| keyspace.origin(*id))
             .collect(),
         joining: keyspace.joining.iter().copied().collect(),
+        cache: CacheOptions {
+            capacity: keyspace.capacity,
+            // HTTP writes to other keyspaces carry their own time.
+            ttl: keyspace
+                .ttl
+                .filter(|_| keyspace.merge == MergePolicy::Redis),
+        },
     }
 }
 
@@ -104,5 +113,6 @@ fn metadata(topology: &Topology) -> Keyspace {
         replicas: replicas.collect(),
         closing: BTreeSet::new(),
         joining: BTreeSet::new(),
+        cache: CacheOptions::default(),
     }
 }

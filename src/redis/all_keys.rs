@@ -127,8 +127,12 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         // The keyspace is the last section.
         let mut text = format!(
             "txt:{}",
-            self.server
-                .info(sections, &regions, self.session.slots.port, api)
+            self.server.info(
+                sections,
+                &regions,
+                (&self.session.caller, self.session.slots.port),
+                api
+            )
         );
         for (database, KeyCount { keys, expiring }) in counts {
             _ = write!(

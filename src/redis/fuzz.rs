@@ -195,6 +195,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         applied: 0,
         sweep: None,
         is_space_low: false,
+        cache: sterna_core::evaluation::CacheWork::default(),
         key_bytes_max: 1000,
         value_bytes_max: 1000,
         effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use crate::api::{Api, NodeHandle};
-use crate::metrics::{float, processor_time, resident_bytes};
+use crate::api::{Api, Caller, NodeHandle};
+use crate::metrics::{CacheStats, float, processor_time, resident_bytes};
 
 use super::own::REDIS_VERSION;
 use super::{Port, RedisServer, address};
@@ -39,15 +39,22 @@ pub(super) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
 
 impl<N: NodeHandle> RedisServer<N> {
     /// The text of these sections, or of the usual ones. `regions` has the lines that only other nodes know.
-    pub(super) fn info(&self, wanted: &[Bytes], regions: &str, port: Port, api: &Api<N>) -> String {
+    pub(super) fn info(
+        &self,
+        wanted: &[Bytes],
+        regions: &str,
+        (caller, port): (&Caller, Port),
+        api: &Api<N>,
+    ) -> String {
         let sections = SECTIONS.iter().filter(|section| is_wanted(section, wanted));
         let texts = sections.map(|section| {
-            self.section(section, port, api) + if *section == "regions" { regions } else { "" }
+            self.section(section, (caller, port), api)
+                + if *section == "regions" { regions } else { "" }
         });
         texts.collect::<Vec<_>>().join("\r\n")
     }
 
-    fn section(&self, section: &str, port: Port, api: &Api<N>) -> String {
+    fn section(&self, section: &str, (caller, port): (&Caller, Port), api: &Api<N>) -> String {
         let name = section.get(..1).unwrap_or_default().to_ascii_uppercase();
         let mut text = format!("# {name}{}\r\n", section.get(1..).unwrap_or_default());
         let mut add = |name: &str, value: &dyn std::fmt::Display| {
@@ -56,6 +63,8 @@ impl<N: NodeHandle> RedisServer<N> {
         };
         let redis = &api.metrics.redis;
         let stored = |name| api.node.stats().value(name).unwrap_or(0);
+        let keyspace = api.program_keyspace(caller).ok();
+        let cache = || CacheStats::of(keyspace?, (api.node.node(), &api.node.view()), redis);
         match section {
             "server" => {
                 let uptime = self.started.elapsed().as_secs();
@@ -89,16 +98,25 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("tracking_clients", &api.node.trackers().counts().clients);
             }
             "memory" => {
-                let used = resident_bytes().unwrap_or(0);
+                let resident = resident_bytes().unwrap_or(0);
+                let capacity = keyspace.and_then(|keyspace| keyspace.capacity);
+                let live = cache().and_then(|cache| cache.all_bytes);
+                // Tools compare it with `maxmemory`.
+                let used = capacity.map_or(resident, |_| live.unwrap_or(0));
+                let limit = capacity.map_or(0, |capacity| capacity.bytes_max);
+                let policy = capacity.map(|it| it.eviction).unwrap_or_default();
                 add("used_memory", &used);
                 add("used_memory_human", &human(used));
-                add("used_memory_rss", &used);
-                add("used_memory_rss_human", &human(used));
+                add("used_memory_rss", &resident);
+                add("used_memory_rss_human", &human(resident));
                 add("used_memory_peak", &used);
                 add("used_memory_peak_human", &human(used));
-                add("maxmemory", &0);
-                add("maxmemory_human", &"0B");
-                add("maxmemory_policy", &"noeviction");
+                if let Some(live) = live {
+                    add("used_memory_dataset", &live);
+                }
+                add("maxmemory", &limit);
+                add("maxmemory_human", &human(limit));
+                add("maxmemory_policy", &policy);
                 add("mem_fragmentation_ratio", &"1.00");
                 add("mem_allocator", &"mimalloc");
                 add("lazyfree_pending_objects", &0);
@@ -128,9 +146,13 @@ impl<N: NodeHandle> RedisServer<N> {
                     &api.metrics.connections_refused.get(),
                 );
                 add("expired_keys", &stored("expired_keys_total"));
-                add("evicted_keys", &0);
-                add("keyspace_hits", &redis.hits.get());
-                add("keyspace_misses", &redis.misses.get());
+                let (evicted, hits, misses) = match cache() {
+                    Some(cache) => (cache.evicted, cache.lookups.hits, cache.lookups.misses),
+                    None => (0, redis.hits.get(), redis.misses.get()),
+                };
+                add("evicted_keys", &evicted);
+                add("keyspace_hits", &hits);
+                add("keyspace_misses", &misses);
                 let tracked = api.node.trackers().counts();
                 add("tracking_total_keys", &tracked.keys);
                 add("tracking_total_items", &tracked.items);

@@ -237,7 +237,7 @@ impl Session {
             b"hello" => self.hello(arguments, api),
             b"info" => {
                 return text(
-                    &server.info(arguments, "", self.slots.port, api),
+                    &server.info(arguments, "", (&self.caller, self.slots.port), api),
                     self.protocol,
                 );
             }

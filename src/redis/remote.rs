@@ -93,7 +93,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     ) -> Result<Reply, Error> {
         let flags = settings::new_value(NOTIFICATIONS, arguments);
         if flags.is_some()
-            && let Err(reply) = settings::changes(arguments, &self.session.caller)
+            && let Err(reply) = settings::changes(arguments, &self.session.caller, api)
         {
             return Ok(reply);
         }

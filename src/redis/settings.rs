@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use sterna_core::glob;
+use sterna_core::{Capacity, Eviction, glob};
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, Need, NodeHandle};
@@ -87,8 +87,10 @@ impl<N: NodeHandle> RedisServer<N> {
             return error(wrong_count("config"));
         };
         match (subcommand.to_ascii_lowercase().as_slice(), rest) {
-            (b"get", patterns) if !patterns.is_empty() => self.settings.get(patterns),
-            (b"set", _) => match changes(arguments, caller) {
+            (b"get", patterns) if !patterns.is_empty() => {
+                self.settings.get(patterns, capacity(caller, api))
+            }
+            (b"set", _) => match changes(arguments, caller, api) {
                 Ok(changes) => {
                     self.settings.lock().extend(changes);
                     self.apply_settings(&api.node);
@@ -126,11 +128,15 @@ impl Settings {
         set.or_else(first).unwrap_or(0)
     }
 
-    fn get(&self, patterns: &[Bytes]) -> Reply {
+    fn get(&self, patterns: &[Bytes], capacity: Capacity) -> Reply {
         let set = self.lock();
         let found = parameters().filter(|(name, _)| matches_any(patterns, name));
         let pairs = found.map(|(name, (parameter, first))| {
-            let value = set.get(parameter).cloned();
+            let value = match parameter {
+                "maxmemory" => Some(capacity.bytes_max.to_string().into()),
+                "maxmemory-policy" => Some(capacity.eviction.to_string().into()),
+                _ => set.get(parameter).cloned(),
+            };
             let value = value.unwrap_or(Bytes::from_static(first.as_bytes()));
             let name = Bytes::from_static(name.as_bytes());
             (Reply::Bulk(name), Reply::Bulk(value))
@@ -156,9 +162,10 @@ pub(super) fn new_value<'a>(name: &str, arguments: &'a [Bytes]) -> Option<&'a By
 }
 
 /// Checks the arguments of `CONFIG` that begin with `SET`, and returns the parameters with their new values.
-pub(super) fn changes(
+pub(super) fn changes<N: NodeHandle>(
     arguments: &[Bytes],
     caller: &Caller,
+    api: &Api<N>,
 ) -> Result<Vec<(&'static str, Bytes)>, Reply> {
     let needs = |need| {
         let checked = caller.check(need, None);
@@ -181,7 +188,7 @@ pub(super) fn changes(
         if known == TRACKED_KEYS_MAX {
             needs(Need::Admin)?;
         }
-        if let Some(why) = refusal(known, value) {
+        if let Some(why) = refusal(known, value, capacity(caller, api)) {
             return Err(error(format!(
                 "ERR CONFIG SET failed (possibly related to argument '{known}') - {why}"
             )));
@@ -189,6 +196,15 @@ pub(super) fn changes(
         changes.push((known, Bytes::copy_from_slice(value)));
     }
     Ok(changes)
+}
+
+/// The limit of the caller's keyspace. As in Redis, 0 stands for none.
+fn capacity<N: NodeHandle>(caller: &Caller, api: &Api<N>) -> Capacity {
+    let keyspace = api.program_keyspace(caller).ok();
+    keyspace.and_then(|it| it.capacity).unwrap_or(Capacity {
+        bytes_max: 0,
+        eviction: Eviction::Never,
+    })
 }
 
 fn matches_any(patterns: &[Bytes], name: &str) -> bool {
@@ -207,13 +223,19 @@ fn parameters() -> impl Iterator<Item = (&'static str, (&'static str, &'static s
 }
 
 /// Why a parameter cannot have this value.
-fn refusal(name: &str, value: &[u8]) -> Option<&'static str> {
+fn refusal(name: &str, value: &[u8], capacity: Capacity) -> Option<&'static str> {
+    let is_limit = || match capacity.bytes_max {
+        0 => !value.iter().any(|digit| (b'1'..=b'9').contains(digit)),
+        bytes => value == bytes.to_string().as_bytes(),
+    };
     match name {
-        "maxmemory" if value.iter().any(|digit| (b'1'..=b'9').contains(digit)) => {
-            Some("data is on disk, and nothing is evicted: use EXPIRE")
+        "maxmemory" if !is_limit() => {
+            Some("set `max_bytes` in the topology, for a keyspace with `partitions`")
         }
-        "maxmemory-policy" if !value.eq_ignore_ascii_case(b"noeviction") => {
-            Some("nothing is evicted: use EXPIRE")
+        "maxmemory-policy"
+            if !value.eq_ignore_ascii_case(capacity.eviction.to_string().as_bytes()) =>
+        {
+            Some("set `eviction` in the topology, for a keyspace with `partitions` and `max_bytes`")
         }
         "appendonly" if !value.eq_ignore_ascii_case(b"yes") => {
             Some("each write is on disk when it is acknowledged")

@@ -7,7 +7,7 @@ use sterna_core::KeyspaceId;
 use sterna_core::evaluation::Step;
 use sterna_evaluator::{Reply, commands, find, keys, stored_key};
 
-use crate::metrics::{Metrics, RedisStats};
+use crate::metrics::{Lookups, Metrics, RedisStats};
 
 use super::own::OWN;
 
@@ -70,10 +70,9 @@ pub(super) fn on_replies(
             (hits, misses) = (hits + found, misses + wanted.saturating_sub(found));
         }
     }
-    for (counter, count) in [(&stats.hits, hits), (&stats.misses, misses)] {
-        if count > 0 {
-            counter.inc_by(count as u64);
-        }
+    if let Some(keyspace) = keyspace.filter(|_| hits + misses > 0) {
+        let (hits, misses) = (hits as u64, misses as u64);
+        stats.on_lookups(keyspace, Lookups { hits, misses });
     }
 }
 

@@ -55,6 +55,13 @@ describe("a development cluster", () => {
     await cluster.stop();
   });
 
+  scenario("a cache shows its size against its limit", async () => {
+    await cluster.run("put", "--keyspace", "cache", "page", "x".repeat(9932));
+    await show(page, "Keyspaces");
+    await sees("allkeys-lru", page.locator(".facts div", { hasText: "Eviction" }));
+    await sees("50 %", page.getByRole("group", { name: "Use of cache" }).getByRole("row", { name: "moon" }));
+  });
+
   scenario("regions race for a lock in a strong keyspace, which shows its leader and its costs", async () => {
     await show(page, "Keyspaces");
     await sees("us-east", page.locator(".facts div", { hasText: "Led from" }));

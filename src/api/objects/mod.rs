@@ -202,6 +202,10 @@ impl<N: NodeHandle> Api<N> {
         match error {
             KeyError::Denied(denied) => self.error(&Outcome::Denied(denied), request),
             KeyError::DiskFull => self.error(&Outcome::Unavailable(Unavailable::DiskFull), request),
+            KeyError::Full(eviction) => {
+                let message = format!("nothing was written: {}", eviction.refusal());
+                Error::new(ErrorKind::Unavailable, message)
+            }
             KeyError::WrongType(key_type) => wrong_type(key_type),
             KeyError::NoInteger => Error::new(
                 ErrorKind::WrongType,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{KeyQuery, KeyType};
-use crate::{Condition, Data, Denied, Duration, Etag, ReadWhat, Token, WriteOp};
+use crate::{Condition, Data, Denied, Duration, Etag, Eviction, ReadWhat, Token, WriteOp};
 
 /// A request about the first database, unless it says otherwise. The client's access must have been checked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -76,4 +76,6 @@ pub enum KeyError {
     TooLarge(String),
     /// It has no meaning in such a keyspace.
     Invalid,
+    /// The keyspace has reached its limit, and this policy finds nothing to evict.
+    Full(Eviction),
 }

@@ -3,6 +3,7 @@
 //! The leader of a partition has them evaluated one after another, and proposes what they change as one log entry. So the log does not
 //! depend on the commands, and this crate does not know them.
 
+mod cache;
 mod key_request;
 mod reply;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{KeyTime, Sweepable};
 use crate::{Duration, NodeId, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
 
+pub use cache::{CacheReport, CacheWork, Room};
 pub use key_request::{KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite};
 pub use reply::Reply;
 
@@ -179,6 +181,8 @@ pub struct Batch {
     pub value_bytes_max: usize,
     /// A step with larger effects is refused, in bytes. At most [`EFFECTS_BYTES_MAX`].
     pub effects_bytes_max: usize,
+    /// The limit of the keyspace, and what follows from it.
+    pub cache: CacheWork,
 }
 
 /// What the evaluator has done with a [`Batch`].
@@ -227,6 +231,8 @@ pub struct Evaluation {
     pub is_sweeping: bool,
     /// Whether deferred programs may find what they need now.
     pub retries_deferred: bool,
+    /// What the leader needs to keep the limit of the keyspace.
+    pub cache: CacheReport,
 }
 
 /// The result of a program.

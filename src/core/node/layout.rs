@@ -6,7 +6,7 @@ use sterna_consensus::ReplicaId;
 
 use crate::request::{Consistency, Operation, Request};
 use crate::state::Rules;
-use crate::{Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Token};
+use crate::{CacheOptions, Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Token};
 
 /// The cluster as one node sees it.
 #[derive(Clone, PartialEq, Debug)]
@@ -46,6 +46,8 @@ pub struct Keyspace {
     pub closing: BTreeSet<RegionId>,
     /// Regions that have just got the keyspace. They serve no clients before they have heard from another region.
     pub joining: BTreeSet<RegionId>,
+    /// Its limit and its default time to live, if it is a Redis keyspace with `partitions`.
+    pub cache: CacheOptions,
 }
 
 /// Limits of requests.
@@ -183,6 +185,16 @@ impl Layout {
     pub(super) fn is_joining(&self, partition: PartitionId) -> bool {
         let keyspace = self.keyspaces.get(&partition.keyspace);
         keyspace.is_some_and(|keyspace| keyspace.joining.contains(&self.group(partition)))
+    }
+
+    /// The options of a partition's keyspace, with the partition's share of the limit.
+    pub(super) fn cache(&self, partition: PartitionId) -> CacheOptions {
+        let keyspace = self.keyspaces.get(&partition.keyspace);
+        let mut options = keyspace.map(|it| it.cache).unwrap_or_default();
+        if let Some(capacity) = &mut options.capacity {
+            capacity.bytes_max /= u64::from(partition.place(self.partitions).1);
+        }
+        options
     }
 
     /// The consistency level of a request.

@@ -9,6 +9,7 @@ use crate::node::layout::METADATA;
 use crate::node::replica::Replica;
 use crate::node::view::View;
 use crate::replicate::Moment;
+use crate::state::LiveSize;
 use crate::{PartitionId, RegionId, Time, Timestamp, Wall};
 
 impl Node {
@@ -61,6 +62,10 @@ impl Node {
             let is_complete = leader.is_some() && replica.can_serve_reads(&self.context);
             if is_complete && replica.partition().keyspace == METADATA {
                 view.metadata_version = Some(replica.applied().state.last_applied.index);
+            }
+            if is_complete && LiveSize::is_kept(replica.partition()) {
+                let live = replica.applied().state.live;
+                view.live_bytes.insert(replica.partition(), live.bytes);
             }
             view.with_leader += usize::from(is_complete && is_counted(&replica));
             let mut members = layout.members(replica.partition()).iter();

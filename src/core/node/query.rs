@@ -7,7 +7,10 @@ use bytes::Bytes;
 use crate::compare::{DigestData, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredPage, ExpiredQuery};
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
-use crate::state::{self, ChangePage, Deadline, FeedExpiry, KeyTime, PageQuery, State, Sweepable};
+use crate::state::{
+    self, CandidatesPage, CandidatesQuery, ChangePage, Deadline, FeedExpiry, KeyTime, PageQuery,
+    State, Sweepable,
+};
 use crate::store::{Read, StoreError};
 use crate::{KeyspaceId, Part, PartitionId, VersionVector, Wall};
 
@@ -29,6 +32,8 @@ pub enum Query {
     Compare(DigestRequest),
     /// Expired values that take space.
     Expired(ExpiredQuery),
+    /// Redis keys that could be evicted.
+    Candidates(CandidatesQuery),
     /// Redis keys that expire, in order.
     Deadlines {
         /// When they do.
@@ -68,6 +73,8 @@ pub enum QueryAnswer {
     Compare(DigestResponse),
     /// Expired values.
     Expired(ExpiredPage),
+    /// Redis keys that could be evicted.
+    Candidates(CandidatesPage),
     /// Redis keys that expire.
     Deadlines(Vec<Deadline>),
     /// The store cannot be read.
@@ -94,6 +101,9 @@ pub fn answer(
         }
         Query::Expired(query) => {
             state::expired_values(partition, query, store).map(QueryAnswer::Expired)
+        }
+        Query::Candidates(query) => {
+            state::candidates(partition, &query, store).map(QueryAnswer::Candidates)
         }
         Query::Deadlines {
             between,

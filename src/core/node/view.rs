@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::settled::SettledReport;
-use crate::{Duration, NodeId, PartitionId, RegionId, Wall};
+use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
 
 /// What a node knows about its partitions and other regions.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -36,6 +36,10 @@ pub struct View {
     pub regions: BTreeMap<RegionId, RegionView>,
     /// Versions of this region that lost to concurrent ones, by the winning region.
     pub lost: BTreeMap<RegionId, u64>,
+    /// The bytes of live data in the complete replicas here, if their keyspace is for Redis clients and has `partitions`.
+    pub live_bytes: BTreeMap<PartitionId, u64>,
+    /// The keys that this node has evicted since its start.
+    pub evicted: BTreeMap<KeyspaceId, u64>,
 }
 
 impl View {

@@ -20,7 +20,9 @@ use serde::{Deserialize, Serialize};
 use crate::compare::{Comparison, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredQuery, ExpiredValues};
 use crate::state::{ChangePage, Command, PageQuery, Rules, State, SweepProgress};
-use crate::{Coverage, Dot, Duration, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::{
+    Coverage, Dot, Duration, Origin, RegionId, Time, Timestamp, Token, VersionVector, Wall,
+};
 
 use garbage::{GarbageCollectionCandidate, Sweeps};
 use send::SendWindow;
@@ -139,6 +141,20 @@ pub enum RegionMessage {
     DigestRequest(DigestRequest),
     /// Its answer.
     DigestResponse(DigestResponse),
+    /// The sender is about to evict some of the keys with these tokens. When did clients last use them there? Since level 7.
+    IdleRequest {
+        /// The sender's number for the request.
+        id: u64,
+        /// The tokens, in the order in which the sender has read them.
+        tokens: Vec<Token>,
+    },
+    /// Its answer. Since level 7.
+    IdleResponse {
+        /// The receiver's number for the request.
+        id: u64,
+        /// For each token, the milliseconds since its last use. The greatest number if none is known.
+        idle_ms: Vec<u32>,
+    },
 }
 
 /// Something that the leader's node has to do.

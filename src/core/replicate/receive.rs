@@ -107,6 +107,8 @@ impl Replicator {
                     self.end_comparison();
                 }
             }
+            // These are about evictions, and change no data.
+            RegionMessage::IdleRequest { .. } | RegionMessage::IdleResponse { .. } => {}
         }
     }
 
@@ -166,9 +168,11 @@ fn latest_timestamp(message: &RegionMessage) -> u64 {
             DigestData::Records(records) => (records.as_slice(), &answer.coverage),
             DigestData::Children(_) | DigestData::Leaves(_) => (&[][..], &answer.coverage),
         },
-        RegionMessage::Status(_) | RegionMessage::Trimmed(_) | RegionMessage::DigestRequest(_) => {
-            return 0;
-        }
+        RegionMessage::Status(_)
+        | RegionMessage::Trimmed(_)
+        | RegionMessage::DigestRequest(_)
+        | RegionMessage::IdleRequest { .. }
+        | RegionMessage::IdleResponse { .. } => return 0,
     };
     let mut latest = sender.collected_at.micros;
     for record in records.iter().filter_map(|(_, record)| record.as_ref()) {

@@ -3,6 +3,7 @@
 //! [`StateMachine::apply`] is a pure function of the state and the command: no clock, no randomness, no configuration.
 //! So replicas that have applied the same log have equal state.
 
+mod candidates;
 mod collect;
 mod command;
 mod estimate;
@@ -15,6 +16,7 @@ mod key_names;
 mod key_update;
 mod key_view;
 mod list;
+mod live;
 mod merge;
 mod names;
 mod read;
@@ -45,8 +47,10 @@ use crate::{
 
 use garbage::GarbageIndexes;
 use key_names::stored_expiry;
+use live::{live_bytes, stored_live_bytes};
 use sweep::{SweptMembers, sweep_cost};
 
+pub use candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
 pub use collect::expired_values;
 pub use command::{ChangePage, Command, Reply, Rules};
 pub use estimate::{Size, estimate_size};
@@ -60,6 +64,7 @@ pub use key_view::{
     group_record,
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
+pub use live::LiveSize;
 pub use merge::{LeafRecords, PageQuery, leaf_records, read_record};
 pub use read::{
     FieldValue, LiveValue, MembersPage, Value, counter, fields, members, part, size, value,
@@ -86,6 +91,9 @@ pub struct State {
     pub logs: BTreeMap<Origin, ChangeLog>,
     /// For other regions: all their changes with timestamps up to this one are here.
     pub complete_until: BTreeMap<RegionId, Timestamp>,
+    /// The size of the live data. It is stored apart, and only where it [is kept](LiveSize::is_kept).
+    #[serde(skip)]
+    pub live: LiveSize,
 }
 
 impl State {
@@ -94,7 +102,8 @@ impl State {
         let state = load(store, ColumnFamily::Meta, &names::state(partition))?;
         let state = state.unwrap_or_else(Self::empty);
         check_level(state.level)?;
-        Ok(state)
+        let live = LiveSize::load(partition, store)?;
+        Ok(Self { live, ..state })
     }
 
     /// The state of a partition without data.
@@ -274,6 +283,9 @@ impl StateMachine {
             names::state(self.partition),
             &self.state,
         );
+        if !self.changed_leaves.is_empty() {
+            self.state.live.save(self.partition, store);
+        }
         for leaf in std::mem::take(&mut self.changed_leaves) {
             let sum = self.digest.leaf(leaf);
             let name = names::leaf(self.partition, leaf);
@@ -293,7 +305,7 @@ impl StateMachine {
         )
     }
 
-    /// Replaces a record, and updates the digest and the list of garbage. Returns whether it changed.
+    /// Replaces a record, and updates the digest, the size and the list of garbage. Returns whether it changed.
     fn replace(
         &mut self,
         key: &RecordKey,
@@ -304,17 +316,16 @@ impl StateMachine {
         let name = key.stored(self.partition.records());
         let before = store.get(ColumnFamily::Records, &name)?;
         let after = record.map(|record| encode_value(ColumnFamily::Records, &name, record));
-        let garbage_at = record.and_then(|record| record.garbage_at(written));
-        Ok(self.replace_stored(key, name, (before, after), garbage_at, store))
+        Ok(self.replace_stored(key, name, (before, after), (record, written), store))
     }
 
-    /// Like [`StateMachine::replace`], for an encoded record.
+    /// Like [`StateMachine::replace`], for a record that is encoded as `after`.
     fn replace_stored(
         &mut self,
         key: &RecordKey,
         name: Vec<u8>,
         (before, after): (Option<Bytes>, Option<Bytes>),
-        garbage_at: Option<Wall>,
+        (record, written): (Option<&Record>, Wall),
         store: &mut impl Store,
     ) -> bool {
         if before == after {
@@ -325,6 +336,13 @@ impl StateMachine {
         self.digest
             .add(leaf, hash(&after).wrapping_sub(hash(&before)));
         self.changed_leaves.insert(leaf);
+        if LiveSize::is_kept(self.partition) {
+            let stored = before.as_ref();
+            self.state.live.replace(
+                stored.map_or(0, |stored| stored_live_bytes(key, &name, stored)),
+                record.map_or(0, |record| live_bytes(key, record)),
+            );
+        }
         self.progress.written += sweep_cost(&key.part, after.as_ref().map_or(0, Bytes::len));
         if key.part == Part::Expiry {
             if let Some(at) = stored_expiry(&name, before.as_ref()) {
@@ -336,7 +354,7 @@ impl StateMachine {
                 self.garbage.deadlines.add(entry, store);
             }
         }
-        if let Some(at) = garbage_at {
+        if let Some(at) = record.and_then(|record| record.garbage_at(written)) {
             let entry = names::garbage(self.partition, at, &name);
             self.garbage.records.add(entry, store);
         }
@@ -389,7 +407,7 @@ pub(crate) fn spans(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamil
     spans
 }
 
-/// Verifies the checksums and the digest of a partition, of `partitions` in its keyspace. Calls `on_bytes` with the
+/// Verifies the checksums, the digest and the size of a partition, of `partitions` in its keyspace. Calls `on_bytes` with the
 /// number of bytes read; it may stop the audit.
 pub fn audit(
     partition: PartitionId,
@@ -399,6 +417,7 @@ pub fn audit(
 ) -> Result<(), StoreError> {
     let (_, count) = partition.range(partitions);
     let mut sums = Tree::new();
+    let mut live = LiveSize::default();
     let mut damaged = None;
     let mut is_over = false;
     for (space, span) in spans(partition, partitions) {
@@ -410,6 +429,9 @@ pub fn audit(
             if let (ColumnFamily::Records, Some(key)) = (space, RecordKey::of_stored(name)) {
                 let leaf = Token::of(&key.key).leaf_index(count, DIGEST_LEAVES);
                 sums.add(leaf, hash(name, stored));
+                if LiveSize::is_kept(partition) {
+                    live.replace(0, stored_live_bytes(&key, name, stored));
+                }
             }
             let flow = on_bytes(name.len() + stored.len());
             is_over |= flow.is_break();
@@ -423,7 +445,7 @@ pub fn audit(
         }
     }
     let machine = StateMachine::open(partition, partitions, store)?;
-    if sums.root() == machine.digest().root() {
+    if sums.root() == machine.digest().root() && live == machine.state().live {
         return Ok(());
     }
     // A record is missing, or is an old version.

@@ -12,6 +12,7 @@ const CLEARED: u8 = b'C';
 const IDEMPOTENCY: u8 = b'I';
 const IDEMPOTENCY_EXPIRES: u8 = b'E';
 const DEADLINE: u8 = b'D';
+const LIVE_SIZE: u8 = b'S';
 /// In [`ColumnFamily::Logs`](crate::ColumnFamily::Logs).
 const CHANGE: u8 = b'c';
 
@@ -26,6 +27,11 @@ fn tagged(tag: u8, partition: PartitionId) -> Vec<u8> {
 /// The [`State`](super::State).
 pub(super) fn state(partition: PartitionId) -> Vec<u8> {
     tagged(STATE, partition)
+}
+
+/// The [`LiveSize`](super::LiveSize).
+pub(super) fn live_size(partition: PartitionId) -> Vec<u8> {
+    tagged(LIVE_SIZE, partition)
 }
 
 /// The hash of a leaf of the digest.
@@ -162,6 +168,7 @@ pub(super) fn all_meta(partition: PartitionId) -> impl Iterator<Item = Span> {
         IDEMPOTENCY,
         IDEMPOTENCY_EXPIRES,
         DEADLINE,
+        LIVE_SIZE,
         STATE,
     ];
     tags.into_iter()

@@ -379,7 +379,7 @@ impl StateMachine {
             let after = encode_value(ColumnFamily::Records, &name, &record);
             change.etag = Some(etag_of(&after));
             let before_and_after = (stored, Some(after));
-            if self.replace_stored(&key, name, before_and_after, record.garbage_at(now), store) {
+            if self.replace_stored(&key, name, before_and_after, (Some(&record), now), store) {
                 change.changed_keys.push(key);
             }
         }

@@ -261,6 +261,11 @@ impl Cache {
         }
     }
 
+    /// The object of a key that the current command has changed.
+    pub(crate) fn changed_object(&mut self, key: &Bytes) -> Option<&mut Object> {
+        self.entries.get_mut(key).map(|entry| &mut entry.object)
+    }
+
     /// Ends a command that may have changed an object.
     pub(crate) fn settle(&mut self, key: &Bytes) {
         let Some(entry) = self.entries.get_mut(key) else {
@@ -424,6 +429,7 @@ mod tests {
             applied: 0,
             sweep: None,
             is_space_low: false,
+            cache: sterna_core::evaluation::CacheWork::default(),
             key_bytes_max: 100,
             value_bytes_max: 100,
             effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

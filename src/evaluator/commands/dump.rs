@@ -61,7 +61,7 @@ fn put_stream(info: &Reply, out: &mut Vec<u8>) -> Option<u64> {
     writer.finish(info, out)
 }
 
-/// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`. The last two have no effect, as nothing is evicted.
+/// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`. The last two have no effect.
 fn restore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     let mut ttl = arguments;

@@ -21,10 +21,7 @@ const TEXTS: &[(&str, &[(&str, &str)])] = &[
                 "ENCODING <key>",
                 "Names the form in which Redis would keep the value.",
             ),
-            (
-                "FREQ <key>",
-                "Fails: nothing is evicted, so uses are not counted.",
-            ),
+            ("FREQ <key>", "Fails: uses are not counted."),
             ("IDLETIME <key>", "Returns 0 if the key exists."),
             ("REFCOUNT <key>", "Returns 1 if the key exists."),
         ],

@@ -268,12 +268,21 @@ pub(crate) fn known(command: &[Bytes]) -> Result<&'static Command> {
 }
 
 /// Checks whether the client may call a command now, and with these keys, as far as that does not depend on the data.
-fn admit(db: &Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
+fn admit(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
     permissions::check(&db.access, found, command)?;
     if found.effect == Effect::Write && db.is_space_low {
         return Err(Error::refused(
             "OOM the disk of the leader is nearly full: delete something, or add disk space",
         ));
+    }
+    if found.effect == Effect::Write
+        && let Some(eviction) = db.await_room()?
+    {
+        // Programs know the beginning.
+        return Err(Error::refused(format!(
+            "OOM command not allowed when used memory > 'maxmemory': {}",
+            eviction.refusal()
+        )));
     }
     if found.keys == Keys::Keyspace && db.slots.is_some() && db.waiting == Waiting::Never {
         return Err(Error::refused(
@@ -309,6 +318,7 @@ fn run(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<Reply> {
         // They are parts of what the client has sent, and what is remembered of them must not keep all of that in memory.
         copies.extend(arguments.iter().map(|part| Bytes::copy_from_slice(part)));
         arguments = &copies;
+        db.estimate_parts(arguments);
     }
     db.needs_room = found.effect == Effect::Write;
     let run = |db: &mut Db<'_>| (found.run)(db, Arguments::new(arguments));

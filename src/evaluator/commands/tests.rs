@@ -131,6 +131,7 @@ fn batch(access: &Access, steps: Vec<Step>) -> Batch {
         applied: 0,
         sweep: None,
         is_space_low: false,
+        cache: sterna_core::evaluation::CacheWork::default(),
         key_bytes_max: BYTES_MAX,
         value_bytes_max: BYTES_MAX,
         effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

@@ -45,10 +45,10 @@ pub(crate) fn transaction(
     }
     // To undo commands is dear, so most refusals are found first.
     for command in commands {
-        if let Ok(found) = known(command)
-            && let Err(Error::Refused(text)) = admit(db, found, command)
-        {
-            return Err(Error::Refused(aborted(&text)));
+        match known(command).and_then(|found| admit(db, found, command)) {
+            Err(Error::Refused(text)) => return Err(Error::Refused(aborted(&text))),
+            Err(Error::Deferred) => return Err(Error::Deferred),
+            Ok(()) | Err(_) => {}
         }
     }
     scripts::check_known(db, commands)?;

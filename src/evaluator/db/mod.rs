@@ -1,6 +1,7 @@
 //! What commands read and change: the databases of a partition, while a batch is evaluated.
 
 mod all_keys;
+mod capacity;
 mod groups;
 mod limits;
 mod notifications;
@@ -23,6 +24,7 @@ use crate::scripts::Scripts;
 use crate::value::{Kind, Text, Value, removal_bytes};
 
 pub(crate) use all_keys::Databases;
+use capacity::Capacity;
 pub(crate) use notifications::{Class, Classes, Notifier};
 use notifications::{Notifications, Written};
 
@@ -64,6 +66,7 @@ pub(crate) struct Db<'a> {
     shard_published: Vec<(Bytes, Bytes)>,
     published_bytes: usize,
     notifications: Notifications,
+    capacity: Capacity,
     database: u8,
     /// The slots of the keys that the current command may use, if the keyspace has several partitions.
     pub(crate) slots: Option<Range<u16>>,
@@ -107,6 +110,7 @@ impl<'a> Db<'a> {
             published: Vec::new(),
             shard_published: Vec::new(),
             notifications: Notifications::default(),
+            capacity: Capacity::new(&batch.cache, batch.time.now.0 / 1000),
             database: 0,
             slots: partition.slots(),
             access: Access::default(),
@@ -176,13 +180,16 @@ impl<'a> Db<'a> {
 
     fn object(&mut self, key: &Bytes, need: Need) -> Result<&mut Object> {
         self.check_key(key)?;
-        self.cache.object(&self.stored(key), need, &self.source)
+        let stored = self.stored(key);
+        self.capacity.on_used(&stored);
+        self.cache.object(&stored, need, &self.source)
     }
 
     /// The object of a key that the current command changes.
     fn object_mut(&mut self, key: &Bytes, need: Need) -> Result<&mut Object> {
         self.check_key(key)?;
         let stored = self.stored(key);
+        self.capacity.on_used(&stored);
         let object = self.cache.object(&stored, need, &self.source)?;
         self.touched.push(stored);
         self.changes += 1;
@@ -267,6 +274,7 @@ impl<'a> Db<'a> {
         names: impl IntoIterator<Item = &'n Bytes>,
     ) -> Result<&mut K> {
         let (needs_room, store) = (self.needs_room, self.source.store);
+        self.on_created_if_absent(key, need)?;
         let object = self.object_mut(key, need)?;
         of_type::<K>(object)?;
         if needs_room && !object.may_grow() {
@@ -339,6 +347,7 @@ impl<'a> Db<'a> {
     pub(crate) fn replace(&mut self, key: &Bytes, value: Value) -> Result<()> {
         self.check_effects(value.written())?;
         self.object_mut(key, Need::HEAD)?.replace(value);
+        self.on_created(key);
         Ok(())
     }
 
@@ -347,11 +356,15 @@ impl<'a> Db<'a> {
         self.check_length(text.len())?;
         let object = self.object_mut(key, Need::HEAD)?;
         let expires = object.expires().filter(|_| keeps_expiry);
+        let is_created = !keeps_expiry || object.value().is_none();
         let value = object.value_or(KeyType::String);
         if let Some(string) = Text::of_mut(value) {
             string.set(text);
         }
         object.set_expires(expires);
+        if is_created {
+            self.on_created(key);
+        }
         Ok(())
     }
 
@@ -420,6 +433,7 @@ impl<'a> Db<'a> {
 
     /// Ends a command: notes what it has changed.
     pub(crate) fn settle(&mut self) {
+        self.expire_created();
         for key in self.touched.drain(..) {
             self.cache.settle(&key);
         }
@@ -434,6 +448,7 @@ impl<'a> Db<'a> {
 
     /// Ends the batch.
     pub(crate) fn finish(mut self, results: Vec<Evaluated>) -> Evaluation {
+        let cache = self.take_cache_report();
         let mut writes = std::mem::take(&mut self.swept);
         let swept = writes.iter().map(|write| write.key.clone()).collect();
         let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
@@ -465,6 +480,7 @@ impl<'a> Db<'a> {
             removed: self.cache.take_removed(),
             is_sweeping: self.cache.is_sweeping(),
             retries_deferred: self.cache.take_retry(),
+            cache,
         }
     }
 }

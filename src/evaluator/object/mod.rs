@@ -101,6 +101,19 @@ impl Object {
         is_there
     }
 
+    /// Deletes the key, also what has expired of it, at this time in milliseconds since 1970. Returns whether it existed.
+    ///
+    /// The expiry of a deleted key stays until its deadline, so that what other regions add meanwhile expires. That may be far ahead, and
+    /// nothing limits the space of such records. So it is brought forward.
+    pub(crate) fn evict(&mut self, now: u64) -> bool {
+        let is_there = self.value().is_some();
+        if self.expires().is_some() {
+            self.set_expires(Some(now + 1));
+        }
+        self.replace_by_nothing();
+        is_there
+    }
+
     /// Deletes everything that the store has of the key, whatever was read of it.
     pub(crate) fn delete_unread(&mut self) {
         let is_current = self.unread.is_none() && self.stale.is_empty();

@@ -20,6 +20,11 @@ pub(super) fn write(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
     if db.needs_room && db.is_space_low {
         return Err(KeyError::DiskFull.into());
     }
+    if db.needs_room
+        && let Some(eviction) = db.await_room()?
+    {
+        return Err(KeyError::Full(eviction).into());
+    }
     if let Some(condition) = write.condition {
         check(db, key, condition)?;
     }

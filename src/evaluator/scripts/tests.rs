@@ -43,6 +43,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
         applied: 0,
         sweep: None,
         is_space_low: false,
+        cache: sterna_core::evaluation::CacheWork::default(),
         key_bytes_max: 1000,
         value_bytes_max: 1 << 26,
         effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

@@ -14,11 +14,12 @@ use tokio::time::Instant;
 use crate::api::{Api, Caller, Need, NodeHandle, region_name};
 use crate::http::http_api::HttpApi;
 use crate::http::json::json;
+use crate::metrics::{CacheStats, Lookups};
 use crate::placement::{Keyspace, MergePolicy};
 
 use super::cluster::Cluster;
 use super::questions::{Question, ask};
-use super::recorder::rounded;
+use super::recorder::{millis, rounded};
 use super::strong::StrongRegion;
 use super::survey::{self, ANSWER_TIMEOUT, CURRENT_FOR};
 
@@ -37,6 +38,8 @@ pub(super) struct KeyspaceReport {
     size: Option<(u64, u64)>,
     /// Of its own clients.
     busiest: Vec<BusyKey>,
+    #[serde(default)]
+    cache: Option<CacheStats>,
 }
 
 /// The last answers to [`Question::Keyspaces`].
@@ -71,10 +74,22 @@ struct KeyspaceEntry<'a> {
     partitions: u16,
     keys: Option<u64>,
     bytes: Option<u64>,
+    max_bytes: Option<u64>,
+    eviction: Option<String>,
+    ttl_ms: Option<u64>,
     regions: Vec<RegionEntry<'a>>,
     /// Empty unless it is strong.
     strong_regions: Vec<StrongRegion>,
     busiest: Vec<BusyKey>,
+}
+
+/// The figures of a Redis keyspace with `partitions` in a region. The counters are sums over the nodes that answer.
+#[derive(Default, Serialize)]
+struct CacheEntry {
+    live_bytes: Option<u64>,
+    #[serde(flatten)]
+    lookups: Lookups,
+    evicted_keys: u64,
 }
 
 #[derive(Serialize)]
@@ -82,6 +97,7 @@ struct RegionEntry<'a> {
     name: &'a str,
     keys: Option<u64>,
     bytes: Option<u64>,
+    cache: Option<CacheEntry>,
     partitions: Vec<PartitionEntry<'a>>,
 }
 
@@ -96,7 +112,8 @@ struct PartitionEntry<'a> {
 pub(super) async fn report<N: NodeHandle>(api: &Api<N>) -> Vec<KeyspaceReport> {
     let sizes = api.node.keyspace_sizes().await;
     let (view, me) = (api.node.view(), api.node.node());
-    let of_keyspace = |id: KeyspaceId| {
+    let of_keyspace = |keyspace: &Keyspace| {
+        let id = keyspace.id;
         let led = view
             .leaders
             .iter()
@@ -116,13 +133,10 @@ pub(super) async fn report<N: NodeHandle>(api: &Api<N>) -> Vec<KeyspaceReport> {
             leading: led.map(|(partition, _)| partition.index).collect(),
             size: sizes.get(&id).map(|size| (size.keys, size.bytes)),
             busiest: busiest.collect(),
+            cache: CacheStats::of(keyspace, (me, &view), &api.metrics.redis),
         }
     };
-    api.topology
-        .keyspaces
-        .iter()
-        .map(|keyspace| of_keyspace(keyspace.id))
-        .collect()
+    api.topology.keyspaces.iter().map(of_keyspace).collect()
 }
 
 pub(in crate::http) async fn show<N: NodeHandle>(http: &HttpApi<N>, caller: &Caller) -> Response {
@@ -178,6 +192,17 @@ async fn strong_regions<N: NodeHandle>(
         .collect()
 }
 
+impl CacheEntry {
+    /// The leader of a strong partition may be in another region, whose counters do not belong here.
+    fn add(&mut self, stats: CacheStats, is_in_region: bool) {
+        self.live_bytes = Some(self.live_bytes.unwrap_or(0).saturating_add(stats.led_bytes));
+        if is_in_region {
+            self.lookups.add(stats.lookups);
+            self.evicted_keys = self.evicted_keys.saturating_add(stats.evicted);
+        }
+    }
+}
+
 impl KeyspaceSurvey {
     fn entry<'a, N: NodeHandle>(
         &self,
@@ -194,7 +219,7 @@ impl KeyspaceSurvey {
         let mut regions: Vec<RegionEntry<'a>> = regions.collect();
         if !may_read(b"") {
             for region in &mut regions {
-                (region.keys, region.bytes) = (None, None);
+                (region.keys, region.bytes, region.cache) = (None, None, None);
             }
         }
         let mut rates: BTreeMap<_, f64> = BTreeMap::new();
@@ -231,6 +256,9 @@ impl KeyspaceSurvey {
             partitions: keyspace.partition_count(http.api.topology.partitions),
             keys: regions.iter().filter_map(|region| region.keys).max(),
             bytes: regions.iter().filter_map(|region| region.bytes).max(),
+            max_bytes: keyspace.capacity.map(|it| it.bytes_max),
+            eviction: keyspace.capacity.map(|it| it.eviction.to_string()),
+            ttl_ms: keyspace.ttl.map(millis),
             regions,
             strong_regions: Vec::new(),
             busiest: busiest.collect(),
@@ -252,6 +280,13 @@ impl KeyspaceSurvey {
             .flat_map(|region| &region.nodes);
         let reports = nodes.filter_map(|node| Some((node.id, self.report(node.id, keyspace)?)));
         let (mut leaders, mut size) = (BTreeMap::new(), Some((0_u64, 0_u64)));
+        let mut cache: Option<CacheEntry> = None;
+        for (node, report) in reports.clone() {
+            if let Some(stats) = report.cache {
+                let is_here = topology.region_of(node).is_some_and(|it| it.id == region);
+                cache.get_or_insert_default().add(stats, is_here);
+            }
+        }
         for (node, report) in reports.filter(|(_, report)| !report.leading.is_empty()) {
             leaders.extend(report.leading.iter().map(|index| (*index, node)));
             size = size
@@ -277,10 +312,14 @@ impl KeyspaceSurvey {
         let partitions: Vec<PartitionEntry<'a>> = partitions.collect();
         // The sum of some partitions would look like a loss of keys.
         let size = size.filter(|_| leaders.len() == partitions.len());
+        if let Some(cache) = cache.as_mut().filter(|_| leaders.len() < partitions.len()) {
+            cache.live_bytes = None;
+        }
         RegionEntry {
             name: region_name(topology, region),
             keys: size.map(|(keys, _)| keys),
             bytes: size.map(|(_, bytes)| bytes),
+            cache,
             partitions,
         }
     }

@@ -10,7 +10,7 @@ use std::iter::repeat;
 use sterna_consensus::{LogIndex, PendingRead, Position, Raft, ReadState, Term};
 
 use crate::evaluation::{
-    Batch, BatchOutcome, COMMAND_MICROS_MAX, Evaluated, Evaluation, ProgramOutcome,
+    Batch, BatchOutcome, COMMAND_MICROS_MAX, CacheWork, Evaluated, Evaluation, ProgramOutcome, Room,
 };
 use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
@@ -24,6 +24,7 @@ use crate::request::{Outcome, Unavailable, Write, WriteOp};
 use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
 use crate::{Duration, PartitionId, RecordKey, Time, Wall};
 
+use super::evictions::Evictions;
 use super::takers::{SEND_AGAIN, Takers};
 
 /// A batch of this size, in bytes, gets no further programs.
@@ -55,6 +56,8 @@ struct Running {
     position: Option<Position>,
     /// Whether it may remove a slice of what an earlier batch has left.
     has_slice: bool,
+    /// Whether it evicts keys.
+    has_victims: bool,
 }
 
 impl Running {
@@ -87,7 +90,10 @@ impl Running {
         let writes = self.evaluation.iter().flat_map(|it| &it.writes);
         let keys = writes.filter(|it| !is_swept(it)).map(|write| &write.key);
         let writer = hints.next().and_then(|hints| hints.unless);
-        Changed::of(keys, writer.filter(|_| !self.has_slice))
+        Changed::of(
+            keys,
+            writer.filter(|_| !self.has_slice && !self.has_victims),
+        )
     }
 }
 
@@ -109,8 +115,10 @@ pub(super) struct Evaluations {
     /// In order. Only the last one may still be evaluated.
     running: VecDeque<Running>,
     takers: Takers,
-    /// They need keys that the evaluator loads or trims aside.
+    /// They need keys that the evaluator loads or trims aside, or room.
     deferred: Vec<Pending>,
+    /// Whether some of these need room.
+    awaits_room: bool,
     removing: Vec<Removing>,
     /// See [`Evaluation`].
     is_loading: bool,
@@ -144,6 +152,7 @@ impl Evaluations {
             running: VecDeque::new(),
             takers: Takers::default(),
             deferred: Vec::new(),
+            awaits_room: false,
             removing: Vec::new(),
             is_loading: false,
             is_removing: false,
@@ -173,6 +182,17 @@ impl Evaluations {
     fn is_evaluating(&self) -> bool {
         let last = self.running.back();
         last.is_some_and(|running| running.evaluation.is_none())
+    }
+
+    /// Whether evictions are in a batch that is not applied yet.
+    pub(super) fn is_evicting(&self) -> bool {
+        self.running.iter().any(|running| running.has_victims)
+    }
+
+    /// About so many bytes have clients written that are not applied yet.
+    fn unapplied_bytes(&self) -> usize {
+        let evaluations = self.running.iter().flat_map(|it| &it.evaluation);
+        evaluations.map(|it| it.cache.written_bytes).sum()
     }
 
     /// Whether changes of other regions must wait: effects are not in the log yet, or a batch has waited for many of them.
@@ -233,12 +253,17 @@ impl Evaluations {
         &mut self,
         raft: &mut Raft,
         local: &Local<'_>,
-        replicator: &Replicator,
+        (replicator, evictions): (&Replicator, &mut Evictions),
         turn: &mut Turn<'_>,
     ) {
         let applied = local.state;
         let now = turn.present.time;
         self.queue.extend(self.takers.take_due(now));
+        let room = evictions.room(self.unapplied_bytes());
+        if room != Room::Bytes(0) && std::mem::take(&mut self.awaits_room) {
+            let deferred = std::mem::take(&mut self.deferred);
+            self.requeue(deferred.into_iter());
+        }
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
         let has_slice =
             self.is_loading || (self.is_removing || self.is_sweeping) && self.running.is_empty();
@@ -246,6 +271,7 @@ impl Evaluations {
         let has_work = !self.queue.is_empty()
             || is_sweep_due && !is_resting
             || has_slice
+            || evictions.has_victims()
             || self.has_many_changes();
         let layout = &turn.context.config.layout;
         let pace = Pace::of(layout, self.partition);
@@ -286,6 +312,13 @@ impl Evaluations {
         let changed = self.changed.take().filter(|_| is_cache_valid);
         (self.changed, self.term) = (Some(Vec::new()), raft.term());
         let sweep_until = self.sweep_limit.map_or(time.now, |it| it.min(time.now));
+        let options = layout.cache(self.partition);
+        let cache = CacheWork {
+            ttl: options.ttl,
+            room,
+            eviction: options.capacity.map(|it| it.eviction).unwrap_or_default(),
+            victims: evictions.take_victims(),
+        };
         let batch = Batch {
             region: layout.group(self.partition),
             programs: programs
@@ -303,6 +336,7 @@ impl Evaluations {
             key_bytes_max: layout.limits.key_bytes_max,
             value_bytes_max: layout.limits.value_bytes_max,
             effects_bytes_max: pace.effects_bytes_max,
+            cache,
         };
         let number = turn.services.next_number();
         if batch.changed.is_none() {
@@ -316,6 +350,7 @@ impl Evaluations {
             evaluation: None,
             position: None,
             has_slice: self.is_removing,
+            has_victims: !batch.cache.victims.is_empty(),
         });
         let output = Output::Evaluate(number, self.partition, Box::new(batch));
         turn.services.outputs.push(output);
@@ -376,6 +411,7 @@ impl Evaluations {
         }
         (self.is_loading, self.is_removing) = (evaluation.is_loading, evaluation.is_removing);
         self.is_sweeping = evaluation.is_sweeping;
+        self.awaits_room |= evaluation.cache.awaits_room;
         let retried = evaluation.retries_deferred.then_some(&mut self.deferred);
         let retried = retried.map(std::mem::take).unwrap_or_default();
         // Those that were not evaluated need not wait for the effects of the others.
@@ -461,6 +497,10 @@ impl Evaluations {
         let Some(evaluation) = running.evaluation else {
             return;
         };
+        if evaluation.cache.evicted > 0 {
+            let evicted = &mut turn.services.view.evicted;
+            *evicted.entry(self.partition.keyspace).or_default() += evaluation.cache.evicted;
+        }
         for (result, program) in evaluation.results.into_iter().zip(running.programs) {
             let Some(program) = program else { continue };
             match result {

@@ -1,9 +1,12 @@
 //! One partition on one node: its Raft replica, and the client requests that wait for it.
 
+mod capacity;
 mod disk_order;
 mod evaluations;
+mod evictions;
 mod expiries;
 mod invalidations;
+mod last_uses;
 mod leadership;
 mod leaving;
 mod level;
@@ -42,6 +45,7 @@ use crate::{KeyspaceKind, NodeId, PartitionId, RegionId, Time, Timestamp, Versio
 
 use disk_order::{AfterSync, DiskOrder};
 use evaluations::Evaluations;
+use evictions::Evictions;
 use expiries::Expiries;
 use leadership::Handover;
 #[cfg(test)]
@@ -100,6 +104,7 @@ pub(super) struct Replica {
     writes: Writes,
     reads: Reads,
     evaluations: Evaluations,
+    evictions: Evictions,
     /// Exists while this replica leads in that term, and clients cache keys.
     expiries: Option<(Term, Expiries)>,
     region_waits: RegionWaits,
@@ -135,6 +140,7 @@ impl Replica {
             writes: Writes::default(),
             reads: Reads::default(),
             evaluations: Evaluations::new(partition),
+            evictions: Evictions::default(),
             expiries: None,
             region_waits: RegionWaits::new(partition),
             queries: Queries::new(partition),
@@ -649,16 +655,24 @@ impl Replica {
             return;
         }
         self.serve_trackers(turn);
-        if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
+        if let (Some(raft), Some(_)) = (&self.raft, &self.replicator) {
             self.evaluations
                 .answer_confirmed(raft, &self.applied.state, turn);
+        }
+        self.keep_capacity(turn);
+        if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
+            let others = (replicator, &mut self.evictions);
             self.evaluations
-                .begin(raft, &self.applied.local(), replicator, turn);
+                .begin(raft, &self.applied.local(), others, turn);
         }
     }
 
     /// The evaluator has finished a batch.
     pub(super) fn on_evaluated(&mut self, number: u64, found: BatchOutcome, turn: &mut Turn<'_>) {
+        if let BatchOutcome::Evaluated(evaluation) = &found {
+            self.evictions
+                .on_used(turn.present.time, &evaluation.cache.used);
+        }
         let rules = self.rules(turn.context);
         if let (Some(raft), Some(rules)) = (&mut self.raft, rules) {
             self.evaluations
@@ -666,9 +680,10 @@ impl Replica {
         }
     }
 
-    /// Whether a command would change data that is being evaluated, or the rules for it.
+    /// Whether a command would change data that is being evaluated, or the rules for it. Merges also wait for evictions that are far behind.
     pub(super) fn must_wait(&self, command: &Command) -> bool {
-        self.evaluations.must_merges_wait()
+        let is_overfull = self.evictions.must_merges_wait(self.applied.state.live);
+        (self.evaluations.must_merges_wait() || is_overfull)
             && matches!(
                 command,
                 Command::Merge { .. } | Command::Repair { .. } | Command::Raise { .. }

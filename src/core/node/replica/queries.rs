@@ -18,6 +18,7 @@ pub(super) enum QueryPurpose {
     Expired,
     /// The keys that have expired up to this time, for clients that cache them.
     Deadlines(Wall),
+    Candidates,
 }
 
 /// See the module.

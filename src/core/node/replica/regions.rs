@@ -155,6 +155,21 @@ impl Replica {
         if replicas.contains(&from) && self.region_leaders.insert(region, from) != Some(from) {
             replicator.on_new_leader(region);
         }
+        match message {
+            RegionMessage::IdleRequest { id, tokens } => {
+                let idle_ms = self.evictions.on_request(turn.present.time, &tokens);
+                let response = RegionMessage::IdleResponse { id, idle_ms };
+                return self.send_to_region(region, response, turn);
+            }
+            RegionMessage::IdleResponse { id, idle_ms } => {
+                return self.evictions.on_response(region, id, &idle_ms);
+            }
+            RegionMessage::Status(_)
+            | RegionMessage::Page(_)
+            | RegionMessage::Trimmed(_)
+            | RegionMessage::DigestRequest(_)
+            | RegionMessage::DigestResponse(_) => {}
+        }
         let moment = moment(turn);
         let mut effects = Vec::new();
         replicator.on_message(moment, region, message, &self.applied.state, &mut effects);
@@ -207,7 +222,12 @@ impl Replica {
         }
     }
 
-    fn send_to_region(&self, region: RegionId, message: RegionMessage, turn: &mut Turn<'_>) {
+    pub(super) fn send_to_region(
+        &self,
+        region: RegionId,
+        message: RegionMessage,
+        turn: &mut Turn<'_>,
+    ) {
         if let RegionMessage::Page(page) = &message {
             turn.services.unacknowledged += page.size();
         }
@@ -299,6 +319,10 @@ impl Replica {
                 self.on_deadlines(end, Some(&page), turn);
             }
             (QueryPurpose::Deadlines(end), _, _) => self.on_deadlines(end, None, turn),
+            (QueryPurpose::Candidates, QueryAnswer::Candidates(page), _) => {
+                self.evictions.on_page(page);
+            }
+            (QueryPurpose::Candidates, _, _) => self.evictions.on_page_failed(turn.present.time),
             // The replica no longer leads, or its data is damaged.
             (
                 QueryPurpose::SendPage(..)

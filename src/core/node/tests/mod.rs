@@ -133,6 +133,7 @@ impl Cluster {
             replicas: BTreeMap::from([(0, BTreeMap::from([(US, nodes.to_vec())]))]),
             closing: BTreeSet::new(),
             joining: BTreeSet::new(),
+            cache: crate::CacheOptions::default(),
         };
         let layout = Layout {
             epoch: 0,

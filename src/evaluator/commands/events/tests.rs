@@ -91,6 +91,7 @@ impl Region {
                 stable: self.machine.state().coverage.applied.clone(),
             }),
             is_space_low: false,
+            cache: sterna_core::evaluation::CacheWork::default(),
             key_bytes_max: 1 << 13,
             value_bytes_max: 100,
             effects_bytes_max: EFFECTS_BYTES_MAX,

@@ -13,6 +13,7 @@ pub(crate) enum Class {
     Hash = b'h',
     SortedSet = b'z',
     Expired = b'x',
+    Evicted = b'e',
     Stream = b't',
     New = b'n',
     Miss = b'm',

@@ -1,9 +1,11 @@
 //! Tests the evaluator together with the state machine.
 #![cfg(test)]
 
+mod eviction;
 mod garbage;
 mod large;
 mod manual;
+mod nodes;
 mod nothing_lost;
 mod random;
 mod region;

@@ -6,9 +6,10 @@
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::evaluation::{Program, Task};
+use sterna_core::state::LiveSize;
 use sterna_evaluator::Sizes;
 
-use crate::region::{Region, Regions, pipeline, program_of, transaction, words};
+use crate::region::{Region, Regions, SIZED, pipeline, program_of, transaction, words};
 
 /// `K` stands for a key, which mostly has the type of the command, `M` for a member, and `N` for a small number.
 const COMMANDS: [(&str, &[&str]); 5] = [
@@ -218,8 +219,60 @@ fn run(seed: u64) {
     }
 }
 
+/// Two regions write keys of all types, and merge. No tombstone is ever collected.
+fn run_with_size(seed: u64) {
+    println!("seed {seed}");
+    let mut rng = Rng::with_seed(seed);
+    let mut regions = Regions::of(SIZED, Sizes::DEFAULT);
+    for _ in 0..300 {
+        regions.now += 1_000;
+        let Regions { a, b, now } = &mut regions;
+        let (region, other) = if rng.bool() { (a, &*b) } else { (b, &*a) };
+        match rng.u8(..30) {
+            0..3 => region.merge(other),
+            3 => region.sweep_cleared(),
+            4 => drop(region.evaluate(*now, Vec::new(), true)),
+            5 => drop(region.run(*now, &format!("PFADD s1 {}", rng.u8(..)))),
+            6 => drop(region.run(*now, "INCRBYFLOAT h1 0.5")),
+            _ => drop(region.finish(*now, &draw(&mut rng, &[0, 1, 2, 3, 4]))),
+        }
+        region.audited_size();
+    }
+    let sizes = |regions: &mut Regions| {
+        regions.a.merge(&regions.b);
+        regions.b.merge(&regions.a);
+        [&mut regions.a, &mut regions.b].map(|region| {
+            region.sweep_cleared();
+            region.copy().audited_size()
+        })
+    };
+    let [a, b] = sizes(&mut regions);
+    assert_eq!(a, b);
+    // Expired keys go, too.
+    regions.now += 1_000_000;
+    regions.a.evaluate(regions.now, Vec::new(), true);
+    regions.a.run(regions.now, "FLUSHALL");
+    assert_eq!(sizes(&mut regions), [LiveSize::default(); 2]);
+    regions.b.run(regions.now, "SET key value EX 100");
+    regions.b.run(regions.now, "HSET hash field value");
+    let expected = LiveSize {
+        bytes: (64 + 3 + 5) + (64 + 4 + 5 + 5),
+        records: 2,
+    };
+    assert_eq!(sizes(&mut regions), [expected; 2]);
+}
+
 #[test]
 fn large_keys_behave_like_small_ones() {
+    with_seeds(run);
+}
+
+#[test]
+fn the_kept_size_is_that_of_the_live_records() {
+    with_seeds(run_with_size);
+}
+
+fn with_seeds(run: fn(u64)) {
     let number = |name| {
         std::env::var(name)
             .ok()

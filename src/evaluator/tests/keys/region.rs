@@ -1,6 +1,7 @@
 //! Regions with one replica each, in memory.
 
 use std::cell::Cell;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use sterna_consensus::Position;
@@ -8,7 +9,7 @@ use sterna_core::evaluation::{
     Access, Batch, BatchOutcome, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome,
     Step, Task,
 };
-use sterna_core::state::{KeyTime, Sweepable, feed};
+use sterna_core::state::{KeyTime, LiveSize, Sweepable, audit, feed};
 use sterna_core::{
     ColumnFamily, Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId, LEVEL,
     Memory, Origin, PageQuery, PartitionId, Read, RecordKey, RegionId, Reply, Rules, Span,
@@ -22,7 +23,12 @@ const PARTITION: PartitionId = PartitionId {
     keyspace: KeyspaceId(1),
     index: PartitionId::ONLY,
 };
-const RULES: Rules = Rules {
+/// That of a keyspace with `partitions = 1`, which keeps its size.
+pub(crate) const SIZED: PartitionId = PartitionId {
+    index: 0x8001,
+    ..PARTITION
+};
+pub(crate) const RULES: Rules = Rules {
     has_siblings: false,
     siblings_max: 1,
     siblings_bytes_max: 1 << 20,
@@ -48,6 +54,7 @@ impl Read for Counting<'_> {
 
 /// A region with one replica.
 pub(crate) struct Region {
+    partition: PartitionId,
     origin: Origin,
     store: Memory,
     machine: StateMachine,
@@ -67,11 +74,15 @@ pub(crate) struct Region {
 
 impl Region {
     pub(crate) fn new(name: &str, sizes: Sizes) -> Self {
+        Self::of(PARTITION, name, sizes)
+    }
+
+    fn of(partition: PartitionId, name: &str, sizes: Sizes) -> Self {
         let origin = Origin {
             region: RegionId::of(name),
             incarnation: 1,
         };
-        let mut region = Self::open(origin, Memory::default(), sizes);
+        let mut region = Self::open(partition, origin, Memory::default(), sizes);
         region.apply(&Command::StartIncarnation { origin });
         let all = REGIONS.map(|name| (RegionId::of(name), 1));
         region.apply(&Command::Incarnations(all.into()));
@@ -79,9 +90,10 @@ impl Region {
         region
     }
 
-    fn open(origin: Origin, store: Memory, sizes: Sizes) -> Self {
-        let machine = StateMachine::open(PARTITION, 1, &store).unwrap();
+    fn open(partition: PartitionId, origin: Origin, store: Memory, sizes: Sizes) -> Self {
+        let machine = StateMachine::open(partition, 1, &store).unwrap();
         Self {
+            partition,
             origin,
             index: machine.state().last_applied.index,
             machine,
@@ -97,7 +109,12 @@ impl Region {
 
     /// A region with the same data, the usual sizes, and nothing in memory.
     pub(crate) fn copy(&self) -> Self {
-        Self::open(self.origin, self.store.clone(), Sizes::DEFAULT)
+        Self::open(
+            self.partition,
+            self.origin,
+            self.store.clone(),
+            Sizes::DEFAULT,
+        )
     }
 
     /// A new region to which the change feed of this one was written.
@@ -110,7 +127,7 @@ impl Region {
             visits_max: 10_000,
         };
         let answer = feed(
-            PARTITION,
+            self.partition,
             1,
             (query, FeedExpiry::Key),
             Wall(now),
@@ -138,13 +155,30 @@ impl Region {
             after: state.coverage.applied.get(other.origin) - 1,
             bytes_max: usize::MAX,
         };
-        let page = state.page(PARTITION, query, &other.store).unwrap().unwrap();
+        let page = state
+            .page(self.partition, query, &other.store)
+            .unwrap()
+            .unwrap();
         self.apply(&Command::Repair {
             records: page.records,
             sender: page.sender,
             rules: RULES,
         });
         self.restart();
+    }
+
+    /// The size that the partition keeps. The audit counts all records again, and compares.
+    pub(crate) fn audited_size(&self) -> LiveSize {
+        let go_on = &mut |_| ControlFlow::Continue(());
+        audit(self.partition, 1, &self.store, go_on).unwrap();
+        self.machine.state().live
+    }
+
+    /// Deletes the members of cleared collections. Tombstones stay, as while a region is away.
+    pub(crate) fn sweep_cleared(&mut self) {
+        while self.machine.garbage_at() == Some(Wall(0)) {
+            self.apply(&Command::Sweep);
+        }
     }
 
     /// The evaluator forgets everything.
@@ -191,6 +225,7 @@ impl Region {
                 stable: self.machine.state().coverage.applied.clone(),
             }),
             is_space_low: false,
+            cache: sterna_core::evaluation::CacheWork::default(),
             key_bytes_max: 100,
             value_bytes_max: 2 << 20,
             effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
@@ -199,7 +234,7 @@ impl Region {
         let store = Counting(store, &self.reads);
         let outcome = self
             .evaluator
-            .evaluate(PARTITION, self.batches, batch, &store);
+            .evaluate(self.partition, self.batches, batch, &store);
         let BatchOutcome::Evaluated(mut evaluation) = outcome.unwrap() else {
             assert!(self.lagging.take().is_some(), "postponed without a reason");
             return self.evaluate(now, programs, sweep);
@@ -272,7 +307,10 @@ impl Region {
             after: self.machine.state().coverage.applied.get(other.origin),
             bytes_max: usize::MAX,
         };
-        let page = other.machine.state().page(PARTITION, query, &other.store);
+        let page = other
+            .machine
+            .state()
+            .page(self.partition, query, &other.store);
         let page = page.unwrap().unwrap();
         let merged = self.apply(&Command::Merge { page, rules: RULES });
         let Reply::Merged { changed, .. } = merged else {
@@ -352,9 +390,13 @@ pub(crate) struct Regions {
 
 impl Regions {
     pub(crate) fn new(sizes: Sizes) -> Self {
+        Self::of(PARTITION, sizes)
+    }
+
+    pub(crate) fn of(partition: PartitionId, sizes: Sizes) -> Self {
         Self {
-            a: Region::new(REGIONS[0], sizes),
-            b: Region::new(REGIONS[1], sizes),
+            a: Region::of(partition, REGIONS[0], sizes),
+            b: Region::of(partition, REGIONS[1], sizes),
             now: 1_000_000_000_000,
         }
     }

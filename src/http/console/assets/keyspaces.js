@@ -2,13 +2,14 @@
 
 import { asText, percentEncoded } from "./bytes.js";
 import { h } from "./dom.js";
-import { bytes, count, duration, rate } from "./format.js";
+import { UNKNOWN, bytes, count, duration, rate } from "./format.js";
 import { keysAddress } from "./keys.js";
 import { watchKeyspaces } from "./live.js";
 import { progress } from "./progress.js";
 import { badge, card, heading, pending, regionLink, table } from "./widgets.js";
 
 /** @import { Cluster, Context, Keyspace, Partition } from "./types.js" */
+/** @import { Figure } from "./format.js" */
 
 const POLICIES = { lww: "Last writer wins", siblings: "Keeps siblings", redis: "Redis types" };
 const LOSSES = {
@@ -37,6 +38,8 @@ function keyspaceCard(keyspace, cluster) {
     ["Partitions", keyspace.partitions],
     ["Keys, about", count(keyspace.keys)],
     ["Size, about", bytes(keyspace.bytes)],
+    ...(keyspace.eviction === null ? [] : [["Limit", bytes(keyspace.max_bytes)], ["Eviction", keyspace.eviction]]),
+    ...(keyspace.ttl_ms === null ? [] : [["Default time to live", duration(keyspace.ttl_ms)]]),
   ];
   const rows = keyspace.regions.map((region) => [regionLink(region.name), count(region.keys), bytes(region.bytes), placement(region.partitions)]);
   const legend = h("ul.legend", null, h("li", null, h("span.cell.leader"), "leader"), h("li", null, h("span.cell.follower"), "follower"));
@@ -45,8 +48,23 @@ function keyspaceCard(keyspace, cluster) {
     h("a", { href: keysAddress({ keyspace: keyspace.name }), "aria-label": `Browse keys of ${keyspace.name}` }, "Browse keys"),
     h("dl.facts", null, facts.map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value)))),
     h("div.keyspace", null, h("div", null, table(`Regions of ${keyspace.name}`, ["Region", ">Keys", ">Size", "Partitions"], rows), legend), busiest(keyspace)),
+    keyspace.regions.some(({ cache }) => cache) && h("div.costs", null, use(keyspace)),
     keyspace.strong && h("div.costs", null, costs(keyspace, cluster)),
   );
+}
+
+/** @param {Keyspace} keyspace one for Redis clients, with partitions of its own */
+function use({ name, regions, max_bytes }) {
+  const percent = (/** @type {Figure} */ part, /** @type {Figure} */ whole) => (typeof part === "number" && whole ? `${Math.round((100 * part) / whole)} %` : UNKNOWN);
+  const rows = regions.map(({ name: region, cache }) => [
+    regionLink(region),
+    bytes(cache?.live_bytes),
+    percent(cache?.live_bytes, max_bytes),
+    count(cache && cache.hits + cache.misses),
+    percent(cache?.hits, cache && cache.hits + cache.misses),
+    count(cache?.evicted_keys),
+  ]);
+  return table(`Use of ${name} since the nodes started`, ["Region", ">Live data", ">Of the limit", ">Reads", ">Hits", ">Evicted keys"], rows);
 }
 
 /**

@@ -73,6 +73,8 @@
  * @typedef {{at_ms: number[], regions: RegionHistory[]}} History
  *
  * @typedef {{index: number, leader: string | null, replicas: string[]}} Partition
+ * @typedef {{live_bytes: Figure, hits: number, misses: number, evicted_keys: number}} CacheFigures
+ *
  * @typedef {object} Keyspace
  * @property {string} name
  * @property {"lww" | "siblings" | "redis"} merge
@@ -83,7 +85,10 @@
  * @property {number} partitions
  * @property {Figure} keys
  * @property {Figure} bytes
- * @property {{name: string, keys: Figure, bytes: Figure, partitions: Partition[]}[]} regions
+ * @property {Figure} max_bytes
+ * @property {string | null} eviction
+ * @property {Figure} ttl_ms
+ * @property {{name: string, keys: Figure, bytes: Figure, cache: CacheFigures | null, partitions: Partition[]}[]} regions
  * @property {{key: Bytes, database?: number, requests_per_second: number}[]} busiest
  *
  * @typedef {{key: Bytes, type: string}} ListedKey

@@ -31,6 +31,7 @@ pub(super) fn batch(region: RegionId, time: KeyTime) -> Batch {
         applied: 0,
         sweep: None,
         is_space_low: false,
+        cache: sterna_core::evaluation::CacheWork::default(),
         key_bytes_max: 100,
         value_bytes_max: 20_000,
         effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

@@ -1,0 +1,43 @@
+//! What the leader and its evaluator tell each other about a keyspace with a limit or a default time to live.
+
+use bytes::Bytes;
+
+use crate::{Duration, Eviction, Token};
+
+/// The part of a [`Batch`](super::Batch) for a cache. The default asks for nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CacheWork {
+    /// The time to live of a key that is created or overwritten without one.
+    pub ttl: Option<Duration>,
+    /// How much clients may write.
+    pub room: Room,
+    /// Which keys may be evicted.
+    pub eviction: Eviction,
+    /// Evict these keys first.
+    pub victims: Vec<Bytes>,
+}
+
+/// How much a batch may add to a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Room {
+    /// There is no limit.
+    #[default]
+    Unlimited,
+    /// When it has written so many bytes, further steps that need room are deferred.
+    Bytes(usize),
+    /// They are refused.
+    Full,
+}
+
+/// The part of an [`Evaluation`](super::Evaluation) for a cache.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CacheReport {
+    /// The tokens of the keys that clients have used, if keys may be evicted.
+    pub used: Vec<Token>,
+    /// How many of the victims existed.
+    pub evicted: u64,
+    /// About so many bytes have clients written.
+    pub written_bytes: usize,
+    /// Whether a program was deferred for lack of [`Room`].
+    pub awaits_room: bool,
+}

@@ -1,0 +1,62 @@
+//! Keeps a partition within its share of `max_bytes`. [`Evictions`] decides, this carries it out.
+
+use crate::node::query::Query;
+use crate::node::services::Turn;
+use crate::replicate::RegionMessage;
+use crate::state::KeyTime;
+use crate::{Feature, RegionId, Wall};
+
+use super::Replica;
+use super::evictions::{Action, Evictions, Situation};
+use super::queries::QueryPurpose;
+
+impl Replica {
+    /// Goes on with the eviction. It must precede each evaluation.
+    pub(super) fn keep_capacity(&mut self, turn: &mut Turn<'_>) {
+        let (layout, state) = (&turn.context.config.layout, &self.applied.state);
+        // A region that is about to lose the keyspace must write nothing more, and a new one has no clients yet.
+        let may_write = Feature::Partitions.is_in(state.level)
+            && !layout.is_closing(self.partition)
+            && !self.readiness.is_new();
+        let capacity = layout.cache(self.partition).capacity.filter(|_| may_write);
+        let (Some(capacity), Some(replicator)) = (capacity, &self.replicator) else {
+            self.evictions = Evictions::default();
+            return;
+        };
+        let now = turn.present.time;
+        let regions = replicator.regions().copied();
+        let reachable: Vec<RegionId> = regions
+            .filter(|region| replicator.is_reachable(now, *region))
+            .collect();
+        // The regions take the partitions in turn.
+        let own = layout.group(self.partition);
+        let rank = reachable.iter().filter(|region| **region < own).count();
+        let is_responsible = usize::from(self.partition.number()) % (reachable.len() + 1) == rank;
+        let max_offset = layout.limits.max_offset;
+        let situation = Situation {
+            now,
+            time: KeyTime::new(turn.timestamp(), state, max_offset),
+            capacity,
+            live: state.live,
+            // Only cleared collections are due without a collection.
+            is_clearing: self.applied.garbage_at == Some(Wall(0)),
+            has_deadlines: self.applied.first_deadline.is_some(),
+            is_evicting: self.evaluations.is_evicting(),
+            reachable: &reachable,
+            is_responsible,
+        };
+        match self.evictions.advance(&situation) {
+            Some(Action::Read(query)) => {
+                let query = Query::Candidates(query);
+                self.queries.send(QueryPurpose::Candidates, query, turn);
+            }
+            Some(Action::Ask(id, tokens)) => {
+                for region in reachable {
+                    let tokens = tokens.clone();
+                    self.send_to_region(region, RegionMessage::IdleRequest { id, tokens }, turn);
+                }
+            }
+            None => {}
+        }
+    }
+}

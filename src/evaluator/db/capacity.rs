@@ -1,0 +1,149 @@
+//! What a cache needs: evictions, the room for writes, the keys that clients use, and the default time to live.
+
+use bytes::Bytes;
+use sterna_core::evaluation::{CacheReport, CacheWork, Room};
+use sterna_core::state::LiveSize;
+use sterna_core::{Duration, Eviction, Token};
+
+use super::{Class, Db};
+use crate::databases::client_key;
+use crate::error::{Error, Result};
+use crate::object::Need;
+
+/// The state of a batch.
+#[derive(Debug)]
+pub(super) struct Capacity {
+    room: Room,
+    eviction: Eviction,
+    /// When a key expires that gets no time of its own, in milliseconds since 1970.
+    default_deadline: Option<u64>,
+    /// The stored keys that the current command has created or overwritten, if there is such a default.
+    created: Vec<Bytes>,
+    /// The size of the evictions in the log, in bytes.
+    eviction_bytes: usize,
+    /// What the written parts of collections count in the partition beyond their size in the log, in bytes.
+    part_bytes: usize,
+    /// Whether the room was used up when the current step began. A step that has begun may write any amount, or it might never end.
+    is_used_up: bool,
+    report: CacheReport,
+}
+
+impl Capacity {
+    /// For a batch at this time, in milliseconds since 1970.
+    pub(super) fn new(work: &CacheWork, now: u64) -> Self {
+        let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        Self {
+            room: work.room,
+            eviction: work.eviction,
+            default_deadline: work.ttl.map(|ttl| now.saturating_add(millis(ttl))),
+            created: Vec::new(),
+            eviction_bytes: 0,
+            part_bytes: 0,
+            is_used_up: false,
+            report: CacheReport::default(),
+        }
+    }
+
+    /// A client uses a stored key.
+    pub(super) fn on_used(&mut self, key: &[u8]) {
+        if self.eviction != Eviction::Never {
+            let (token, used) = (Token::of(key), &mut self.report.used);
+            if used.last() != Some(&token) {
+                used.push(token);
+            }
+        }
+    }
+}
+
+impl Db<'_> {
+    /// Deletes these stored keys. Must be called before any program has changed something.
+    pub(crate) fn evict(&mut self, victims: &[Bytes]) -> Result<()> {
+        for key in victims {
+            let object = match self.cache.object(key, Need::HEAD, &self.source) {
+                Ok(object) => Some(object),
+                Err(error @ Error::Store(_)) => return Err(error),
+                Err(_is_being_loaded) => None,
+            };
+            let any = self.capacity.eviction == Eviction::AllKeys;
+            let object = object.filter(|it| any || it.value().is_none() || it.expires().is_some());
+            let Some(object) = object else {
+                // The next round must choose another one.
+                self.capacity.on_used(key);
+                continue;
+            };
+            if object.evict(self.now) {
+                self.capacity.report.evicted += 1;
+                let (database, key) = client_key(key);
+                self.notify(Class::Evicted, "evicted", (database, &key));
+            }
+            self.touch(key.clone());
+        }
+        self.settle();
+        self.capacity.eviction_bytes = self.cache.effects_bytes();
+        Ok(())
+    }
+
+    /// Begins a command, a transaction or a request, which has room or not as a whole.
+    pub(crate) fn measure_room(&mut self) {
+        let written = self.written_bytes();
+        self.capacity.is_used_up =
+            matches!(self.capacity.room, Room::Bytes(room) if written >= room);
+    }
+
+    /// Defers a write until there is room. Returns the policy if none can be made.
+    pub(crate) fn await_room(&mut self) -> Result<Option<Eviction>> {
+        let capacity = &mut self.capacity;
+        if capacity.is_used_up {
+            capacity.report.awaits_room = true;
+            return Err(Error::Deferred);
+        }
+        Ok((capacity.room == Room::Full).then_some(capacity.eviction))
+    }
+
+    /// A command that needs room has these arguments. The log has the key once, but each part counts with it. Most take two arguments.
+    pub(crate) fn estimate_parts(&mut self, arguments: &[Bytes]) {
+        if let Some((key, rest)) = arguments.split_first() {
+            self.capacity.part_bytes += rest.len() / 2 * (key.len() + LiveSize::RECORD_BYTES);
+        }
+    }
+
+    /// The current command creates or overwrites a key.
+    pub(super) fn on_created(&mut self, key: &Bytes) {
+        if self.capacity.default_deadline.is_some() {
+            self.capacity.created.push(self.stored(key));
+        }
+    }
+
+    /// The same if the key does not exist.
+    pub(super) fn on_created_if_absent(&mut self, key: &Bytes, need: Need) -> Result<()> {
+        if self.capacity.default_deadline.is_some() && self.object(key, need)?.value().is_none() {
+            self.on_created(key);
+        }
+        Ok(())
+    }
+
+    /// Ends a command: those of its new keys that it has given no time to live get the default.
+    pub(super) fn expire_created(&mut self) {
+        for key in self.capacity.created.drain(..) {
+            if let Some(object) = self.cache.changed_object(&key)
+                && object.value().is_some()
+                && object.expires().is_none()
+            {
+                object.set_expires(self.capacity.default_deadline);
+            }
+        }
+    }
+
+    /// Ends the batch.
+    pub(super) fn take_cache_report(&mut self) -> CacheReport {
+        CacheReport {
+            written_bytes: self.written_bytes(),
+            ..std::mem::take(&mut self.capacity.report)
+        }
+    }
+
+    fn written_bytes(&self) -> usize {
+        let all = self.cache.effects_bytes();
+        all.saturating_sub(self.capacity.eviction_bytes) + self.capacity.part_bytes
+    }
+}

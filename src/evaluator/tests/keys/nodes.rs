@@ -1,0 +1,343 @@
+//! Regions with one node each, in memory. They have one Redis keyspace with `partitions = 1`, and everything but the disk is real.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::ControlFlow;
+
+use sterna_consensus::Config;
+use sterna_core::evaluation::{Evaluate as _, Program, ProgramOutcome, Reply, Task};
+use sterna_core::node::{
+    Applier, DiskId, Input, Invalidation, Keyspace, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout,
+    Message, Node, NodeConfig, Output, Present, Publication, RequestId, RequestLimits, StoreOp,
+    UNAPPLIED_BYTES_MAX, answer,
+};
+use sterna_core::replicate::Settings;
+use sterna_core::state::audit;
+use sterna_core::{
+    CacheOptions, ColumnFamily, Consistency, Duration, LEVEL, Memory, NodeId, Operation, Outcome,
+    Read as _, RegionId, Request, Session, Span, Time, Wall, WhenBehind,
+};
+use sterna_evaluator::Evaluator;
+use sterna_wire::resp::encode_all;
+
+use crate::region::{RULES, SIZED, program, program_of, shown};
+
+/// Time passes in steps of so many microseconds.
+const STEP: u64 = 5_000;
+/// A message takes so many microseconds.
+const DELAY: u64 = 40_000;
+
+struct Machine {
+    node: Node,
+    applier: Applier,
+    evaluator: Evaluator,
+    store: Memory,
+}
+
+/// A client that waits for replies.
+struct Call {
+    program: Program,
+    replies: Vec<Reply>,
+}
+
+/// See the module. A region and its node have the same number, from 0.
+pub(crate) struct Nodes {
+    now: u64,
+    layout: Layout,
+    machines: BTreeMap<u32, Machine>,
+    /// With the time of arrival, the sender and the receiver.
+    messages: VecDeque<(u64, u32, u32, Message)>,
+    inputs: VecDeque<(u32, Input)>,
+    calls: BTreeMap<RequestId, Call>,
+    last_call: u64,
+    /// No message reaches or leaves this region.
+    pub(crate) cut_off: Option<u32>,
+    /// The greatest size that any region has had.
+    pub(crate) peak_bytes: u64,
+    pub(crate) published: Vec<Publication>,
+    pub(crate) invalidations: Vec<Invalidation>,
+}
+
+impl Nodes {
+    pub(crate) fn new(regions: u32, cache: CacheOptions) -> Self {
+        let replicas = (0..regions).map(|id| (RegionId(id), vec![NodeId(id)]));
+        Self::with_replicas(regions, replicas.collect(), cache)
+    }
+
+    /// Three regions with a strong keyspace.
+    pub(crate) fn strong(cache: CacheOptions) -> Self {
+        let replicas = [(RegionId::ALL, (0..3).map(NodeId).collect())];
+        Self::with_replicas(3, replicas.into(), cache)
+    }
+
+    fn with_replicas(
+        regions: u32,
+        replicas: BTreeMap<RegionId, Vec<NodeId>>,
+        cache: CacheOptions,
+    ) -> Self {
+        let keyspace = Keyspace {
+            rules: RULES,
+            consistency: Consistency::Regional,
+            replicas: BTreeMap::from([(SIZED.index, replicas)]),
+            closing: BTreeSet::new(),
+            joining: BTreeSet::new(),
+            cache,
+        };
+        let layout = Layout {
+            epoch: 0,
+            level: LEVEL,
+            me: NodeId(0),
+            region: RegionId(0),
+            nodes: (0..regions).map(|id| (NodeId(id), RegionId(id))).collect(),
+            partitions: 1,
+            keyspaces: BTreeMap::from([(SIZED.keyspace, keyspace)]),
+            limits: RequestLimits {
+                key_bytes_max: 100,
+                value_bytes_max: 1 << 20,
+                parts_max: 100,
+                requests_max: 100,
+                operation_window: Duration::from_mins(10),
+                max_offset: Duration::from_millis(500),
+                copy_bytes_per_second: 1 << 30,
+            },
+        };
+        let mut nodes = Self {
+            now: 1_000_000_000_000,
+            layout,
+            machines: BTreeMap::new(),
+            messages: VecDeque::new(),
+            inputs: VecDeque::new(),
+            calls: BTreeMap::new(),
+            last_call: 0,
+            cut_off: None,
+            peak_bytes: 0,
+            published: Vec::new(),
+            invalidations: Vec::new(),
+        };
+        (0..regions).for_each(|region| nodes.start(region, Memory::default()));
+        nodes.advance(Duration::from_secs(10));
+        nodes
+    }
+
+    fn present(&self) -> Present {
+        Present {
+            time: Time(self.now),
+            wall: Wall(self.now),
+        }
+    }
+
+    fn layout_of(&self, region: u32) -> Layout {
+        Layout {
+            me: NodeId(region),
+            region: RegionId(region),
+            ..self.layout.clone()
+        }
+    }
+
+    fn start(&mut self, region: u32, store: Memory) {
+        let config = NodeConfig {
+            layout: self.layout_of(region),
+            disk: DiskId(region + 1),
+            consensus: Config::default(),
+            regions: Settings::default(),
+            log_entries_max: LOG_ENTRIES_MAX,
+            log_bytes_max: LOG_BYTES_MAX,
+            unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
+            lost: BTreeSet::new(),
+            recovers_without_quorum: false,
+        };
+        let (node, applier) = Node::open(self.present(), config, &store).unwrap();
+        let machine = Machine {
+            node,
+            applier,
+            evaluator: Evaluator::default(),
+            store,
+        };
+        self.machines.insert(region, machine);
+    }
+
+    pub(crate) fn restart(&mut self, region: u32) {
+        let machine = self.machines.remove(&region).unwrap();
+        self.start(region, machine.store);
+    }
+
+    /// Changes the options of the running keyspace.
+    pub(crate) fn configure(&mut self, cache: CacheOptions) {
+        self.layout.epoch += 1;
+        let keyspace = self.layout.keyspaces.get_mut(&SIZED.keyspace);
+        keyspace.unwrap().cache = cache;
+        for region in self.regions() {
+            self.input(region, Input::Layout(Box::new(self.layout_of(region))));
+        }
+    }
+
+    pub(crate) fn regions(&self) -> Vec<u32> {
+        self.machines.keys().copied().collect()
+    }
+
+    pub(crate) fn bytes(&self, region: u32) -> u64 {
+        let applied = self.machines[&region].node.applied(SIZED);
+        applied.unwrap().state.live.bytes
+    }
+
+    pub(crate) fn evicted(&self, region: u32) -> u64 {
+        let view = self.machines[&region].node.view(self.present());
+        view.evicted.values().sum()
+    }
+
+    /// Passes an event to a node, and does all that follows at once.
+    pub(crate) fn input(&mut self, region: u32, input: Input) {
+        self.inputs.push_back((region, input));
+        let present = self.present();
+        while let Some((region, input)) = self.inputs.pop_front() {
+            let node = &mut self.machines.get_mut(&region).unwrap().node;
+            node.step(present, input);
+            for output in node.flush(present) {
+                let inputs = self.carry_out(region, output);
+                self.inputs
+                    .extend(inputs.into_iter().map(|it| (region, it)));
+            }
+            self.peak_bytes = self.peak_bytes.max(self.bytes(region));
+        }
+    }
+
+    fn carry_out(&mut self, region: u32, output: Output) -> Vec<Input> {
+        let machine = self.machines.get_mut(&region).unwrap();
+        match output {
+            Output::WriteLog(partition, write) => {
+                let synced = Input::LogSynced(vec![(partition, write.id)]);
+                machine.store.write_log(partition, write);
+                return vec![synced];
+            }
+            Output::Store(op) => {
+                let syncs = StoreOp::sync(&op).into_iter().collect();
+                let applied = machine.applier.stage(vec![op], &mut machine.store);
+                return vec![Input::Applied(applied.unwrap()), Input::StoreSynced(syncs)];
+            }
+            Output::Query(number, partition, query) => {
+                let found = answer(partition, 1, query, &machine.store);
+                return vec![Input::Answered(number, partition, found)];
+            }
+            Output::Evaluate(number, partition, batch) => {
+                let outcome =
+                    (machine.evaluator).evaluate(partition, number, *batch, &machine.store);
+                return vec![Input::Evaluated(number, partition, outcome.unwrap())];
+            }
+            Output::Reply(id, Outcome::Evaluated(ProgramOutcome::Replies(replies))) => {
+                self.calls.get_mut(&id).unwrap().replies.extend(replies);
+                return self.request(id).into_iter().collect();
+            }
+            Output::Send(to, message) => {
+                self.messages
+                    .push_back((self.now + DELAY, region, to.0, message));
+            }
+            Output::Publish(publication) => self.published.push(publication),
+            Output::Invalidate(_, invalidation) => self.invalidations.push(invalidation),
+            Output::Report(_) => {}
+            Output::Reply(..) | Output::ReadSnapshot(..) => panic!("{output:?}"),
+        }
+        Vec::new()
+    }
+
+    /// The request for the steps of a call that have no reply yet.
+    fn request(&self, id: RequestId) -> Option<Input> {
+        let call = &self.calls[&id];
+        let rest = &call.program.steps[call.replies.len()..];
+        let task = Task::commands(program_of(rest.iter().cloned()));
+        let request = Request {
+            region: None,
+            keyspace: SIZED.keyspace,
+            operation: Operation::Task(0, Box::new(task)),
+            consistency: None,
+            session: Session::default(),
+            fresh_as_of: None,
+            wait: Duration::ZERO,
+            when_behind: WhenBehind::Refuse,
+        };
+        (!rest.is_empty()).then(|| Input::Request {
+            id,
+            request: Box::new(request),
+            deadline: Time(self.now).after(Duration::from_secs(10)),
+        })
+    }
+
+    fn step(&mut self) {
+        self.now += STEP;
+        while self
+            .messages
+            .front()
+            .is_some_and(|(at, ..)| *at <= self.now)
+        {
+            let (_, from, to, message) = self.messages.pop_front().unwrap();
+            if self.cut_off.is_none_or(|cut| cut != from && cut != to) {
+                self.input(to, Input::Message(NodeId(from), message));
+            }
+        }
+        if self.now.is_multiple_of(100_000) {
+            for region in self.regions() {
+                self.input(region, Input::Tick);
+            }
+        }
+    }
+
+    pub(crate) fn advance(&mut self, time: Duration) {
+        let until = Time(self.now).after(time);
+        while self.now < until.0 {
+            self.step();
+        }
+    }
+
+    /// Sends programs to their regions at the same time. Returns all replies, after one step of time or more.
+    pub(crate) fn call_all(&mut self, programs: Vec<(u32, Program)>) -> Vec<Vec<Reply>> {
+        for (region, program) in programs {
+            self.last_call += 1;
+            let id = RequestId(self.last_call);
+            let call = Call {
+                program,
+                replies: Vec::new(),
+            };
+            self.calls.insert(id, call);
+            if let Some(request) = self.request(id) {
+                self.input(region, request);
+            }
+        }
+        self.step();
+        while (self.calls.values()).any(|call| call.replies.len() < call.program.steps.len()) {
+            self.step();
+        }
+        let calls = std::mem::take(&mut self.calls).into_values();
+        calls.map(|call| call.replies).collect()
+    }
+
+    /// The reply to a command as the manual has it.
+    pub(crate) fn run(&mut self, region: u32, command: &str) -> String {
+        let replies = self.call_all(vec![(region, program(0, command))]);
+        shown(command, &encode_all(&replies[0], 2))
+    }
+
+    /// Waits until all regions have everything, and checks that they are equal. Returns their size.
+    pub(crate) fn settle(&mut self) -> u64 {
+        self.cut_off = None;
+        self.advance(Duration::from_secs(20));
+        let states = self.machines.values().map(|machine| {
+            audit(SIZED, 1, &machine.store, &mut |_| ControlFlow::Continue(())).unwrap();
+            let applied = machine.node.applied(SIZED).unwrap();
+            (applied.root, applied.state.live.bytes)
+        });
+        let states: BTreeSet<_> = states.collect();
+        assert_eq!(states.len(), 1, "{states:?}");
+        self.bytes(0)
+    }
+
+    /// How many records a region stores, also tombstones.
+    pub(crate) fn stored_records(&self, region: u32) -> usize {
+        let (mut count, store) = (0, &self.machines[&region].store);
+        let mut visit = |_: &[u8], _: &bytes::Bytes| {
+            count += 1;
+            ControlFlow::Continue(())
+        };
+        store
+            .range(ColumnFamily::Records, &Span::prefix(&[]), &mut visit)
+            .unwrap();
+        count
+    }
+}
