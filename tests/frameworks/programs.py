@@ -19,7 +19,7 @@ ENVIRONMENT = {
 
 
 def names(kind):
-    """The frameworks that have a program of this kind: `test`, `kill` or `regions`."""
+    """The frameworks that have a program of this kind: `test`, `kill`, `regions` or `cluster`."""
     return sorted(path.stem.removesuffix(f"_{kind}") for path in HERE.glob(f"*/*_{kind}.*"))
 
 
@@ -40,6 +40,9 @@ def install(name, kind):
         return ["ruby", path]
     if path.suffix == ".java":
         return ["java", "--class-path", install_java(path.with_name("pom.xml")), path]
+    if kind != "test":
+        run("Go", ["go", "build", "-o", INSTALLED / path.stem, path.name], cwd=path.parent)
+        return [INSTALLED / path.stem]
     binary = INSTALLED / "go.test"
     run("Go", ["go", "test", "-c", "-o", binary, "."], cwd=path.parent)
     return [binary, "-test.run", f"^Test{name.title().replace('_', '')}$"]

@@ -31,6 +31,14 @@ assert cache.touch("a", 60) and not cache.touch("missing")
 cache.delete_many(["a", "b"])
 assert cache.delete("d") and not cache.delete("d")
 assert not cache.has_key("a")
+# With several partitions, each has some of these keys.
+many = {f"page:{number}": number for number in range(200)}
+assert cache.set_many(many, timeout=60) == []
+within_a_second(lambda: other.get_many([*many, "missing"]), many)
+cache.delete_many(list(many)[:150])
+assert cache.get_many(many) == dict(list(many.items())[150:])
+cache.set_many({f"brief:{number}": number for number in range(50)}, timeout=1)
+wait_until(lambda: not cache.get_many([f"brief:{number}" for number in range(50)]), seconds=3)
 cache.set("short", 1, timeout=1)
 wait_until(lambda: cache.get("short") is None, seconds=3)
 
@@ -44,4 +52,4 @@ session.flush()
 assert not session.exists(session.session_key or "none")
 
 cache.clear()
-assert cache.get("user") is None
+assert cache.get("user") is None and not cache.get_many(many)
