@@ -12,10 +12,10 @@ use sterna_core::{
 };
 
 use crate::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
-use crate::layout::{KEYSPACE, PROGRAMS, partitions};
-use crate::programs;
+use crate::layout::{CACHE, KEYSPACE, PROGRAMS, partition_count, partitions_of};
 use crate::simulation::{BEGIN, MILLISECOND, SECOND, Simulation};
 use crate::strong::{self, Strong};
+use crate::{cache, programs};
 
 /// A request that has not been answered yet.
 struct Pending {
@@ -106,16 +106,14 @@ impl Simulation {
         if self.strong.is_some() && self.rng.u8(0..16) == 0 {
             return self.send_to(id, request_id, (KEYSPACE, strong::take_lock()), None);
         }
-        if self.rng.u8(0..4) == 0 {
-            let program = programs::draw(&mut self.rng, request_id.0);
-            let operation = if request_id.0.is_multiple_of(8) {
-                Operation::FeedWithKeyExpiry(everything(Bytes::new()))
-            } else if Feature::Tasks.is_in(self.layout.level) && self.rng.u8(0..4) > 0 {
-                Operation::Task(0, Box::new(Task::commands(program)))
-            } else {
-                Operation::Evaluate(Box::new(program))
-            };
-            return self.send_to(id, request_id, (PROGRAMS.keyspace, operation), None);
+        if self.layout.keyspaces.contains_key(&CACHE) && self.rng.u8(0..3) == 0 {
+            let operation = cache::draw(&mut self.rng, partition_count(&self.layout, CACHE));
+            return self.send_to(id, request_id, (CACHE, operation), None);
+        }
+        let count = partition_count(&self.layout, PROGRAMS);
+        if self.rng.u8(0..4) < if count > 1 { 2 } else { 1 } {
+            let operation = self.draw_for_programs(request_id, count);
+            return self.send_to(id, request_id, (PROGRAMS, operation), None);
         }
         let put = WriteOp::Put {
             value: Bytes::from(request_id.0.to_string()),
@@ -148,7 +146,7 @@ impl Simulation {
         let operation = match op {
             // Some counters are read with a listing of all keys that begin like theirs.
             Err(ReadWhat::Counter) if request_id.0.is_multiple_of(4) => Operation::ListKeys {
-                index: Token::of(&key).partition_index(self.layout.partitions),
+                index: self.partition_number(&key),
                 query: KeyQuery {
                     listed: Listed::Counters,
                     prefix: key,
@@ -160,7 +158,7 @@ impl Simulation {
             },
             // Others are found in the change feed.
             Err(ReadWhat::Counter) if request_id.0 % 4 == 1 => Operation::Feed {
-                index: Token::of(&key).partition_index(self.layout.partitions),
+                index: self.partition_number(&key),
                 query: everything(key),
             },
             Err(what) => Operation::Read { key, what },
@@ -170,6 +168,27 @@ impl Simulation {
             })),
         };
         self.send_to(id, request_id, (KEYSPACE, operation), precondition)
+    }
+
+    /// A program or a read of the feed, for one of `count` partitions.
+    fn draw_for_programs(&mut self, request_id: RequestId, count: u16) -> Operation {
+        let number = if count > 1 { self.rng.u16(..count) } else { 0 };
+        let program = programs::draw(&mut self.rng, request_id.0, &programs::keys(number, count));
+        if request_id.0.is_multiple_of(8) {
+            match number {
+                0 => Operation::FeedWithKeyExpiry(everything(Bytes::new())),
+                _ => Operation::SlotFeed(number, everything(Bytes::new())),
+            }
+        } else if count > 1 || Feature::Tasks.is_in(self.layout.level) && self.rng.u8(0..4) > 0 {
+            Operation::Task(number, Box::new(Task::commands(program)))
+        } else {
+            Operation::Evaluate(Box::new(program))
+        }
+    }
+
+    /// The number of the partition with a value or counter.
+    fn partition_number(&self, key: &Bytes) -> u16 {
+        Token::of(key).partition_index(partition_count(&self.layout, KEYSPACE))
     }
 
     fn send_to(
@@ -256,7 +275,12 @@ impl Simulation {
             ended: self.now,
         };
         let history = &mut self.clients.history;
+        let number = programs::partition(operation);
         let name = match (operation, outcome) {
+            // A cache this small has room for one write at a time. If each eviction crosses regions, it falls behind its clients.
+            _ if pending.request.keyspace == CACHE => {
+                cache::check(outcome, pending.must_succeed && self.strong.is_none())?
+            }
             (Operation::WriteWithTtl(..), Outcome::Written(written)) => {
                 let strong = self.strong.iter_mut();
                 strong.for_each(|strong| strong.on_locked(written.timestamp, span));
@@ -314,8 +338,17 @@ impl Simulation {
                 Outcome::Evaluated(reply),
             ) => {
                 let value = programs::value(reply)?;
-                history.on_add(span, &programs::KEY, programs::delta(program), Some(value))?;
-                "evaluated"
+                history.on_add(
+                    span,
+                    &programs::name(number),
+                    programs::delta(program),
+                    Some(value),
+                )?;
+                if number == 0 {
+                    "evaluated"
+                } else {
+                    "evaluated in further partitions"
+                }
             }
             (
                 program @ (Operation::Evaluate(_) | Operation::Task(..)),
@@ -329,7 +362,7 @@ impl Simulation {
                 } else {
                     0
                 };
-                history.on_add(span, &programs::KEY, delta, None)?;
+                history.on_add(span, &programs::name(number), delta, None)?;
                 "not evaluated"
             }
             // A region that is leaving refuses writes, a new one answers `NotYet` until it has its data.
@@ -389,10 +422,12 @@ impl Simulation {
                 "read"
             }
             (
-                Operation::FeedWithKeyExpiry(_),
+                Operation::FeedWithKeyExpiry(_) | Operation::SlotFeed(..),
                 Outcome::Read(Data::Feed(FeedAnswer::Page(page)), _),
             ) => {
-                history.on_add(span, &programs::KEY, 0, Some(programs::fed_value(page)?))?;
+                let keys = programs::keys(number, partition_count(&self.layout, PROGRAMS));
+                let value = programs::fed_value(page, &keys)?;
+                history.on_add(span, &programs::name(number), 0, Some(value))?;
                 "read"
             }
             // The node's clock is far behind.
@@ -424,8 +459,8 @@ impl Simulation {
     /// Checks the whole history, and the final values of the counters.
     pub(crate) fn check_history(&self) -> SimResult {
         for key in keys() {
-            let index = Token::of(&key).partition_index(self.layout.partitions);
-            let partition = partitions(&self.layout).find(|one| one.index == index);
+            let mut all = partitions_of(&self.layout, KEYSPACE).into_iter();
+            let partition = all.nth(self.partition_number(&key).into());
             let holder = partition
                 .and_then(|partition| self.holder(partition))
                 .ok_or("no replica has the key")?;
@@ -433,14 +468,20 @@ impl Simulation {
             let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
             self.clients.history.check_counter(&key, value)?;
         }
-        let holder = self
-            .holder(PROGRAMS)
-            .ok_or("no replica evaluates programs")?;
-        for key in programs::KEYS.map(Bytes::from) {
-            let stored = &holder.disk;
-            let value = sterna_core::state::counter(PROGRAMS.keyspace, &key, Part::Counter, stored);
-            let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
-            self.clients.history.check_counter(&programs::KEY, value)?;
+        for partition in partitions_of(&self.layout, PROGRAMS) {
+            let holder = self
+                .holder(partition)
+                .ok_or("no replica evaluates programs")?;
+            let (number, count) = partition.place(self.layout.partitions);
+            for key in programs::keys(number, count).map(Bytes::from) {
+                let stored = &holder.disk;
+                let value =
+                    sterna_core::state::counter(partition.records(), &key, Part::Counter, stored);
+                let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
+                self.clients
+                    .history
+                    .check_counter(&programs::name(number), value)?;
+            }
         }
         self.strong.iter().try_for_each(Strong::check_locks)?;
         self.clients.history.check_values()

@@ -4,17 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 use sterna_core::node::{Keyspace, Layout, RequestLimits};
-use sterna_core::{Consistency, Duration, KeyspaceId, NodeId, PartitionId, RegionId, Rules};
-
-pub(crate) const KEYSPACE: KeyspaceId = KeyspaceId(1);
-/// Its only partition evaluates programs.
-pub(crate) const PROGRAMS: PartitionId = PartitionId {
-    keyspace: KeyspaceId(2),
-    index: PartitionId::ONLY,
+use sterna_core::{
+    CacheOptions, Consistency, Duration, KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId,
+    Rules,
 };
 
+use crate::cache;
+
+pub(crate) const KEYSPACE: KeyspaceId = KeyspaceId(1);
+/// It evaluates programs. With several partitions, it also stores records under the next ids.
+pub(crate) const PROGRAMS: KeyspaceId = KeyspaceId(2);
+/// It has a limit. Half of the layouts with own partitions have it.
+pub(crate) const CACHE: KeyspaceId = KeyspaceId(50);
+
 /// Draws one to five regions. More regions have fewer nodes, to limit the duration of a run.
-pub(crate) fn draw_layout(rng: &mut Rng) -> Layout {
+pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
     let regions = rng.u32(1..=5);
     let sizes: &[u32] = match regions {
         1 => &[1, 3, 3, 4, 5],
@@ -30,21 +34,28 @@ pub(crate) fn draw_layout(rng: &mut Rng) -> Layout {
     }
     let partitions = if regions < 4 { rng.u16(1..=3) } else { 1 };
     let copies = if rng.bool() { 3 } else { 5 };
-    let replicas = (0..partitions).map(|index| {
+    let (of_values, of_programs) = if has_own_partitions {
+        let most = if regions < 4 { 2 } else { 1 };
+        (
+            PartitionId::indexes(KeyspaceKind::Http, 1 << rng.u8(0..=most)),
+            PartitionId::indexes(KeyspaceKind::Redis, 1 << rng.u8(1..=most)),
+        )
+    } else {
+        (0..=partitions - 1, PartitionId::ONLY..=PartitionId::ONLY)
+    };
+    let place = |(number, index): (usize, u16)| {
         let mut replicas: BTreeMap<RegionId, Vec<NodeId>> = BTreeMap::new();
         for (&node, &region) in &nodes {
             replicas.entry(region).or_default().push(node);
         }
         for own in replicas.values_mut() {
-            let shift = usize::from(index) % own.len();
+            let shift = number % own.len();
             own.rotate_left(shift);
             // An odd number, because an even one tolerates no more failures.
             own.truncate(copies.min((own.len() - 1) | 1));
         }
         (index, replicas)
-    });
-    let replicas: BTreeMap<u16, _> = replicas.collect();
-    let first = replicas.get(&0).cloned().unwrap_or_default();
+    };
     let keyspace = Keyspace {
         rules: Rules {
             has_siblings: false,
@@ -53,14 +64,26 @@ pub(crate) fn draw_layout(rng: &mut Rng) -> Layout {
             conflicts_kept_s: 0,
         },
         consistency: Consistency::Regional,
-        replicas,
+        replicas: of_values.enumerate().map(place).collect(),
         closing: BTreeSet::new(),
         joining: BTreeSet::new(),
+        cache: CacheOptions::default(),
     };
     let programs = Keyspace {
-        replicas: BTreeMap::from([(PROGRAMS.index, first)]),
+        replicas: of_programs.enumerate().map(place).collect(),
         ..keyspace.clone()
     };
+    let cache = (has_own_partitions && rng.bool()).then(|| {
+        let count = rng.u16(1..=2);
+        let indexes = PartitionId::indexes(KeyspaceKind::Redis, count);
+        let cache = Keyspace {
+            replicas: indexes.enumerate().map(place).collect(),
+            cache: cache::options(count),
+            ..keyspace.clone()
+        };
+        (CACHE, cache)
+    });
+    let usual = [(KEYSPACE, keyspace), (PROGRAMS, programs)];
     Layout {
         epoch: 0,
         level: 1,
@@ -68,7 +91,7 @@ pub(crate) fn draw_layout(rng: &mut Rng) -> Layout {
         me: NodeId(1),
         region: RegionId(1),
         partitions,
-        keyspaces: BTreeMap::from([(KEYSPACE, keyspace), (PROGRAMS.keyspace, programs)]),
+        keyspaces: usual.into_iter().chain(cache).collect(),
         limits: RequestLimits {
             key_bytes_max: 100,
             value_bytes_max: 1_000,
@@ -82,11 +105,24 @@ pub(crate) fn draw_layout(rng: &mut Rng) -> Layout {
     }
 }
 
+/// The partitions that clients use.
 pub(crate) fn partitions(layout: &Layout) -> impl Iterator<Item = PartitionId> + use<> {
-    let indexes = 0..layout.partitions;
-    let of_values = indexes.map(|index| PartitionId {
-        keyspace: KEYSPACE,
-        index,
-    });
-    of_values.chain([PROGRAMS])
+    let all = [KEYSPACE, PROGRAMS, CACHE].map(|keyspace| partitions_of(layout, keyspace));
+    all.into_iter().flatten()
+}
+
+/// The partitions of a keyspace, by their numbers.
+pub(crate) fn partitions_of(layout: &Layout, keyspace: KeyspaceId) -> Vec<PartitionId> {
+    let placed = layout.keyspaces.get(&keyspace).into_iter();
+    let indexes = placed.flat_map(|placed| placed.replicas.keys());
+    indexes
+        .map(|&index| PartitionId { keyspace, index })
+        .collect()
+}
+
+/// How many partitions a keyspace has.
+pub(crate) fn partition_count(layout: &Layout, keyspace: KeyspaceId) -> u16 {
+    let placed = layout.keyspaces.get(&keyspace);
+    let count = placed.and_then(|placed| u16::try_from(placed.replicas.len()).ok());
+    count.unwrap_or(1)
 }

@@ -1,5 +1,7 @@
 //! A simulator of whole clusters. `--help` says more.
 
+mod cache;
+mod claims;
 mod clients;
 mod faults;
 mod history;
@@ -25,7 +27,7 @@ use simulation::Seed;
 /// When all faults have ended, every request must succeed, and all replicas of all regions must become equal.
 ///
 /// In every sixth seed the keyspaces are strong. Then what clients see must be linearizable over all regions, also if a
-/// region never returns.
+/// region never returns. In every fourth seed they have their own numbers of partitions, and Redis keys go by slots.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -39,6 +41,9 @@ struct Arguments {
     /// Make the keyspaces of all seeds strong.
     #[arg(long)]
     strong: bool,
+    /// Give the keyspaces of all seeds their own numbers of partitions.
+    #[arg(long)]
+    partitions: bool,
     /// Print every event. Use it with one seed.
     #[arg(long)]
     trace: bool,
@@ -57,6 +62,7 @@ fn main() -> ExitCode {
         seeds,
         from,
         strong,
+        partitions,
         trace,
         record,
         without_rules,
@@ -67,7 +73,11 @@ fn main() -> ExitCode {
     let (mut failed, mut all) = (0, BTreeMap::new());
     let mut recorded = record.then(BTreeMap::new);
     for seed in from..from + seeds {
-        match simulation::run_seed(Seed::new(seed, strong), trace, &mut recorded) {
+        let mut drawn = Seed::new(seed, strong);
+        if partitions {
+            drawn = drawn.with_own_partitions();
+        }
+        match simulation::run_seed(drawn, trace, &mut recorded) {
             Ok(outcomes) => {
                 for (what, count) in outcomes {
                     *all.entry(what).or_insert(0) += count;
@@ -104,7 +114,7 @@ mod tests {
         let usual = (0..40)
             .chain([133, 139, 1163])
             .map(|seed| Seed::new(seed, false));
-        for seed in usual.chain((100..130).map(|seed| Seed::new(seed, true))) {
+        for seed in usual.chain((100..140).map(|seed| Seed::new(seed, true))) {
             match simulation::run_seed(seed, false, &mut None) {
                 Ok(counts) => {
                     for (what, count) in counts {
@@ -122,6 +132,9 @@ mod tests {
             "crashes of a region",
             "cut links",
             "denied",
+            "evaluated in further partitions",
+            "evicted",
+            "followed claims",
             "frozen processes",
             "full disks",
             "hanging disks",

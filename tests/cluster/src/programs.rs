@@ -1,24 +1,40 @@
 //! Programs that add to two keys, or read both, as a transaction or a script. Whoever reads them must always find equal values, also
-//! in other regions.
+//! in other regions. Each partition has two such keys.
 
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::evaluation::{Access, Program, ProgramOutcome, Step};
-use sterna_core::{FeedPage, Operation, Shown};
+use sterna_core::{FeedPage, Operation, Shown, Slot};
 use sterna_wire::resp::encode_all;
 
 use crate::history::DELTA_BITS;
 
-/// The two keys.
-pub(crate) const KEYS: [&str; 2] = ["left", "right"];
-/// The name of their value in the history.
-pub(crate) const KEY: Bytes = Bytes::from_static(b"left and right");
-
 const SCRIPT: &str =
     "return {redis.call('INCRBY', KEYS[1], ARGV[1]), redis.call('INCRBY', KEYS[2], ARGV[1])}";
 
+/// The two keys of a partition, of `count` partitions.
+pub(crate) fn keys(number: u16, count: u16) -> [String; 2] {
+    let is_there = |tag: &u8| Slot::of(&[*tag]).partition(count) == number;
+    let tag = (b'a'..=b'z').find(is_there).map_or('?', char::from);
+    ["left", "right"].map(|name| format!("{{{tag}}}{name}"))
+}
+
+/// The name of their value in the history.
+pub(crate) fn name(number: u16) -> Bytes {
+    format!("left and right of partition {number}").into()
+}
+
+/// The number of the partition that a program or a reader of the feed asks.
+pub(crate) fn partition(operation: &Operation) -> u16 {
+    if let Operation::Task(number, _) | Operation::SlotFeed(number, _) = operation {
+        *number
+    } else {
+        0
+    }
+}
+
 /// Draws a program.
-pub(crate) fn draw(rng: &mut Rng, request: u64) -> Program {
+pub(crate) fn draw(rng: &mut Rng, request: u64, keys: &[String; 2]) -> Program {
     let delta: i64 = if rng.bool() {
         1 << (request % DELTA_BITS as u64)
     } else {
@@ -28,13 +44,15 @@ pub(crate) fn draw(rng: &mut Rng, request: u64) -> Program {
         let words = words.iter();
         words.map(|word| Bytes::from((*word).to_owned())).collect()
     };
-    let [left, right] = KEYS;
+    let [left, right] = keys;
     let number = delta.to_string();
     let is_script = rng.bool();
     let commands = if is_script {
         vec![command(&["EVAL", SCRIPT, "2", left, right, &number])]
     } else {
-        KEYS.map(|key| command(&["INCRBY", key, &number])).into()
+        [left, right]
+            .map(|key| command(&["INCRBY", key, &number]))
+            .into()
     };
     Program {
         protocol: 2,
@@ -61,7 +79,7 @@ pub(crate) fn delta(operation: &Operation) -> i64 {
 }
 
 /// The replies in RESP.
-fn text(outcome: &ProgramOutcome) -> String {
+pub(crate) fn text(outcome: &ProgramOutcome) -> String {
     let bytes = match outcome {
         ProgramOutcome::Resp(bytes) => bytes.clone(),
         ProgramOutcome::Replies(replies) => encode_all(replies, 2),
@@ -82,8 +100,12 @@ pub(crate) fn value(reply: &ProgramOutcome) -> Result<i128, String> {
     }
 }
 
-/// The value that both keys have in the change feed.
-pub(crate) fn fed_value(page: &FeedPage) -> Result<i128, String> {
+/// The value that both keys have in the change feed. It must have no keys of other partitions.
+pub(crate) fn fed_value(page: &FeedPage, keys: &[String; 2]) -> Result<i128, String> {
+    let is_own = |found: &Bytes| keys.iter().any(|key| key == found);
+    if let Some((record, _)) = page.items.iter().find(|(record, _)| !is_own(&record.key)) {
+        return Err(format!("the feed of {keys:?} has {record:?}"));
+    }
     match page.items.as_slice() {
         [] => Ok(0),
         [(_, left @ Shown::Object { added, .. }), (_, right)] if left == right => {

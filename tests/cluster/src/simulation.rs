@@ -85,12 +85,25 @@ pub(crate) type Recorded = BTreeMap<Vec<u8>, String>;
 pub(crate) struct Seed {
     number: u64,
     is_strong: bool,
+    /// The keyspaces have the option `partitions`.
+    has_own_partitions: bool,
 }
 
 impl Seed {
     pub(crate) fn new(number: u64, is_strong: bool) -> Self {
-        let is_strong = is_strong || first_level(number) == LEVEL;
-        Self { number, is_strong }
+        Self {
+            number,
+            is_strong: is_strong || first_level(number) == LEVEL,
+            // Every fourth seed. A third of them is strong.
+            has_own_partitions: matches!(number % 12, 3 | 4 | 10),
+        }
+    }
+
+    pub(crate) fn with_own_partitions(self) -> Self {
+        Self {
+            has_own_partitions: true,
+            ..self
+        }
     }
 }
 
@@ -113,6 +126,7 @@ pub(crate) fn run_seed(
     simulation.run(SECOND)?;
     simulation.clients.stop();
     simulation.wait_until_equal()?;
+    simulation.wait_for_true_claims()?;
     *recorded = simulation.recorded;
     Ok(simulation.counts)
 }
@@ -131,8 +145,12 @@ impl Simulation {
     fn new(seed: Seed, is_traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed.number);
         let mut layout = Layout {
-            level: first_level(seed.number),
-            ..draw_layout(&mut rng)
+            level: if seed.has_own_partitions {
+                LEVEL
+            } else {
+                first_level(seed.number)
+            },
+            ..draw_layout(&mut rng, seed.has_own_partitions)
         };
         let strong = seed.is_strong.then(|| Strong::draw(&mut layout, &mut rng));
         let machines = layout.nodes.iter().map(|(&id, &region)| {
@@ -766,7 +784,8 @@ impl Simulation {
         if has_changed {
             self.input(id, Input::DiskSlow(is_slow))?;
         }
-        self.input(id, Input::Tick)
+        self.input(id, Input::Tick)?;
+        self.follow_claims(id)
     }
 
     /// Waits until all requests are answered and all replicas of all regions are equal.
@@ -774,10 +793,14 @@ impl Simulation {
         for _ in 0..600 {
             self.run(100 * MILLISECOND)?;
             let is_quiet = self.clients.are_answered() && self.regions.are_complete();
-            if is_quiet && self.is_equal() {
+            if is_quiet && self.is_equal() && self.is_within_limit() {
+                self.count_evictions();
                 self.audit()?;
                 return self.check_history();
             }
+        }
+        if !self.is_within_limit() {
+            return Err("the cache stays above its limit".to_owned());
         }
         Err(format!("the regions still differ: {}", self.describe()))
     }

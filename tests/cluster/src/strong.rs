@@ -16,7 +16,7 @@ use crate::machine::{Disk, Machine, Process};
 use crate::simulation::{MILLISECOND, SECOND, Simulation};
 
 /// An ordinary keyspace without clients. Like that of the topology, it tells the regions each other's time.
-const REGIONAL: KeyspaceId = KeyspaceId(3);
+const REGIONAL: KeyspaceId = KeyspaceId(100);
 /// The longest time that a message takes between two regions.
 const DELAY_MAX: u64 = 200 * MILLISECOND;
 const LOCK_TTL: u64 = 5 * SECOND;
@@ -83,7 +83,8 @@ impl Strong {
             *regions = BTreeMap::from([(RegionId::ALL, members.copied().collect())]);
         }
         layout.keyspaces.extend(regional.map(|mut keyspace| {
-            keyspace.replicas.retain(|index, _| *index == 0);
+            let first = keyspace.replicas.pop_first();
+            keyspace.replicas = first.map(|(_, regions)| (0, regions)).into_iter().collect();
             (REGIONAL, keyspace)
         }));
         let longest = rng.choice([DELAY_MAX / 10, DELAY_MAX]).unwrap_or(DELAY_MAX);
