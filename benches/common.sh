@@ -10,8 +10,8 @@ if [ ! -x "$sterna" ]; then
 fi
 # The load would go to that cluster.
 unset STERNA_ENDPOINT
-if (: </dev/tcp/127.0.0.1/7101) 2>/dev/null; then
-    echo "port 7101 is in use: stop the cluster that runs there" >&2
+if (: </dev/tcp/127.0.0.1/${http_port:=7101}) 2>/dev/null; then
+    echo "port $http_port is in use: stop the cluster that runs there" >&2
     exit 2
 fi
 dir=$(mktemp -d)
