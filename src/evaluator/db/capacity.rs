@@ -142,7 +142,11 @@ impl Db<'_> {
         }
     }
 
+    /// Without a limit, nothing counts.
     fn written_bytes(&self) -> usize {
+        if self.capacity.room == Room::Unlimited {
+            return 0;
+        }
         let all = self.cache.effects_bytes();
         all.saturating_sub(self.capacity.eviction_bytes) + self.capacity.part_bytes
     }
