@@ -192,3 +192,22 @@ async fn a_cache_keeps_its_limit_and_what_any_region_uses_and_takes_new_options(
     assert!((900..=1_000).contains(&ttl), "{ttl}");
     cluster.succeed(NODES[0], &["verify"]);
 }
+
+#[tokio::test]
+async fn large_writes_neither_empty_a_full_cache_nor_hang() {
+    let (_cluster, addresses) = start().await;
+    let mut us = Client::new(&addresses[0]);
+    (0..1_000)
+        .step_by(50)
+        .for_each(|first| us.fill(first..first + 50));
+
+    // A key that can never fit goes alone.
+    us.call(&format!("SETRANGE large {LIMIT} x"));
+    until("it is evicted", async || us.call("EXISTS large") == "0").await;
+    assert!(us.info("used_memory") >= LIMIT * 80 / 100);
+    // These scripts lack room when they have changed something already.
+    let script = "redis.call('DEL', KEYS[1]) return redis.call('SETRANGE', KEYS[1], 30000, 'x')";
+    for key in 0..10 {
+        assert_eq!(us.call(&format!("EVAL \"{script}\" 1 {{a}}{key}")), "30001");
+    }
+}

@@ -206,6 +206,10 @@ async fn ordinary_clients_use_all_partitions_in_all_regions() {
             "OK|OK|QUEUED|CROSSSLOT|OK|QUEUED|QUEUED|CROSSSLOT|1 2",
         ),
         (
+            "MULTI|SET b 5|SET a 5|DBSIZE|EXEC|MGET a b",
+            "OK|QUEUED|QUEUED|QUEUED|CROSSSLOT|1 2",
+        ),
+        (
             "AUTH whole x|MSETNX a 1 b 2|CLUSTER SLOTS|AUTH slots x|CLUSTER KEYSLOT foo",
             "OK|1|ERR|OK|12182",
         ),
@@ -300,6 +304,9 @@ async fn cluster_clients_are_sent_to_the_leaders() {
             client.call("MGET a b|MULTI|SET a 1|EXEC|READONLY"),
             "CROSSSLOT|OK|QUEUED|OK|OK"
         );
+        let replies = client.call("SET a 1|MULTI|INCR a|EXEC");
+        let is_moved = replies.matches("MOVED").count() == 2 && replies.ends_with("EXECABORT");
+        assert!(is_moved || replies == "OK|OK|QUEUED|2", "{replies}");
         assert!(client.call("INFO cluster").contains("cluster_enabled:1"));
     }
     assert_eq!(ordinary.call("DEL a"), "1");

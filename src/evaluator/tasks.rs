@@ -176,6 +176,8 @@ impl Run<'_> {
             return Ok(Ok(Reply::Error(text.clone())));
         }
         if *deferred_at == Some(index) {
+            // If it lacked room, the leader must learn that: what the first attempt has noted is gone.
+            _ = db.await_room();
             return Ok(Err(Evaluated::Deferred));
         }
         let changes = db.changes();

@@ -236,7 +236,8 @@ impl Revision {
         let next = Topology::parse(file, &text)?;
         if next.level() > self.level {
             return Err(ChangeError::Impossible(format!(
-                "{file} needs cluster version {} (Redis clients need 4, strong keyspaces, values above 4 MiB and locations need 7), but the cluster version is {}, so that \
+                "{file} needs cluster version {} (Redis clients need 4; strong keyspaces, `partitions` of a keyspace, `redis_cluster`, \
+                 values above 4 MiB and locations need 7), but the cluster version is {}, so that \
                  nodes of earlier releases can take part: type `sterna upgrade finish` first",
                 next.level(),
                 self.level

@@ -78,7 +78,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             Duration::ZERO
         };
         loop {
-            let (round, began) = (division.next_round(), Instant::now());
+            let (round, began) = (division.next_round(&api.budget), Instant::now());
             if round.is_empty() {
                 return division.take_replies();
             }

@@ -118,7 +118,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 continue;
             }
             if batch.is_empty() {
-                (self.unserved_since, self.session.leaders) = (None, None);
+                self.unserved_since = None;
+                (self.session.leaders, self.session.has_moved) = (None, false);
                 if !self.next(&api, close).await? {
                     return Ok(());
                 }

@@ -6,15 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Step};
 use sterna_evaluator::{ScriptUse, find, keys};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::api::Budget;
 
 use super::reply::error;
 use super::slots::{Divisible, Route, Slots};
 
 /// So many partitions get their steps at the same time.
 const ROUND_PARTITIONS_MAX: usize = 32;
-/// With so many bytes of replies that cannot be written yet, only the first step goes on.
+/// With so many bytes of replies that cannot be written yet, or if the node has less memory left, only the first step goes on.
 const HELD_BYTES_FULL: usize = 32 << 20;
-/// With so many, it fails.
+/// With so many, it fails if it is divided.
 const HELD_BYTES_MAX: usize = 256 << 20;
 
 /// The first steps of a batch, until all their replies are taken.
@@ -25,6 +28,8 @@ pub(super) struct Division {
     joins: VecDeque<Join>,
     /// The size of the replies in `parts`.
     held_bytes: usize,
+    /// Counts them in the memory of the node.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The share of one partition.
@@ -92,6 +97,7 @@ impl Division {
                 .collect(),
             joins,
             held_bytes: 0,
+            permit: None,
         }
     }
 
@@ -100,7 +106,9 @@ impl Division {
     }
 
     /// What to send next, to which partitions. Empty if the first step has all its replies.
-    pub(super) fn next_round(&mut self) -> Vec<(u16, Arc<[Step]>)> {
+    pub(super) fn next_round(&mut self, budget: &Budget) -> Vec<(u16, Arc<[Step]>)> {
+        self.permit = None;
+        self.permit = budget.reserve(self.held_bytes).ok();
         let is_due = |number: &u16| {
             let part = self.parts.get(number);
             part.is_some_and(|part| part.replies.is_empty() && !part.steps.is_empty())
@@ -111,7 +119,8 @@ impl Division {
             .into_iter()
             .flat_map(|join| &join.partitions);
         let mut numbers: Vec<u16> = first.copied().filter(is_due).collect();
-        if self.held_bytes >= HELD_BYTES_MAX {
+        let is_divided = self.joins.front().is_some_and(|it| it.partitions.len() > 1);
+        if self.held_bytes >= HELD_BYTES_MAX && is_divided {
             let too_large =
                 error("ERR the replies would take more than 256 MiB: ask for less at once");
             for number in numbers {
@@ -119,7 +128,7 @@ impl Division {
             }
             return Vec::new();
         }
-        let is_full = self.held_bytes >= HELD_BYTES_FULL;
+        let is_full = self.held_bytes >= HELD_BYTES_FULL || budget.check(HELD_BYTES_FULL).is_err();
         if !numbers.is_empty() && !is_full {
             let mut chosen: BTreeSet<u16> = numbers.iter().copied().collect();
             let later = self.joins.iter().flat_map(|join| &join.partitions).copied();
@@ -172,6 +181,7 @@ impl Division {
                 .front()
                 .is_some_and(|join| join.partitions.iter().all(has_reply));
             let Some(join) = is_complete.then(|| self.joins.pop_front()).flatten() else {
+                self.permit.take_if(|_| self.held_bytes == 0);
                 return joined;
             };
             joined.push(join.reply(&mut |number| {
@@ -390,7 +400,7 @@ mod tests {
     }
 
     fn round(division: &mut Division) -> Vec<(u16, usize)> {
-        let round = division.next_round().into_iter();
+        let round = division.next_round(&Budget::new(1 << 30)).into_iter();
         round.map(|(number, steps)| (number, steps.len())).collect()
     }
 
@@ -432,6 +442,10 @@ mod tests {
         let mut full = division("GET a|GET a|GET b");
         full.on_replies(0, large(HELD_BYTES_FULL));
         assert_eq!(round(&mut full), [(1, 1)]);
+        let (mut pipeline, small) = (division("GET a|GET a|GET b"), Budget::new(1 << 20));
+        pipeline.on_replies(0, large(1 << 19));
+        assert_eq!(pipeline.next_round(&small)[0].1.len(), 1);
+        assert!(small.used() >= 1 << 19);
         let mut over = division("MGET a b");
         over.on_replies(0, large(HELD_BYTES_MAX));
         assert_eq!(round(&mut over), []);

@@ -53,6 +53,8 @@ pub(super) struct Session {
     pub(super) slots: Slots,
     /// Who led when the commands that have arrived together began. So either all for a slot are sent elsewhere, or none.
     pub(super) leaders: Option<Arc<View>>,
+    /// Whether one of these commands was sent elsewhere.
+    pub(super) has_moved: bool,
 }
 
 /// `CLIENT REPLY`.
@@ -80,6 +82,7 @@ impl Session {
         Self {
             slots: Slots::new(None, port, record.id),
             leaders: None,
+            has_moved: false,
             record,
             client,
             caller: Caller::Anybody,
@@ -255,6 +258,8 @@ impl Session {
 
     /// The error for a command whose keys cannot be used together, or not here.
     fn misdirection<N: NodeHandle>(&mut self, command: &[Bytes], api: &Api<N>) -> Option<Bytes> {
+        // A transaction cannot go on with another connection, so it is forwarded. But it must not overtake what was sent elsewhere.
+        let may_move = self.has_moved || self.transaction.is_none() && self.watched.is_empty();
         let text = if !self.slots.allows(command, self.transaction.is_some()) {
             let lacks_value = is_named(command, "mset") && command.len().is_multiple_of(2);
             if lacks_value && self.slots.port == Port::Ordinary {
@@ -262,13 +267,11 @@ impl Session {
             } else {
                 CROSS_SLOT.into()
             }
-        } else if self.slots.port == Port::Cluster
-            && self.transaction.is_none()
-            && self.watched.is_empty()
-        {
-            // A transaction is forwarded instead: it cannot go on with another connection.
+        } else if self.slots.port == Port::Cluster && may_move {
             let leaders = self.leaders.get_or_insert_with(|| api.node.view());
-            cluster::moved(command, self.slots, leaders, api)?
+            let text = cluster::moved(command, self.slots, leaders, api)?;
+            self.has_moved = true;
+            text
         } else {
             return None;
         };

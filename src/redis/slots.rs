@@ -14,6 +14,17 @@ use super::Port;
 /// The error of Redis Cluster. Libraries compare all of it.
 pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
+/// A transaction with one of these is not divided: they concern the commands after them, or a leader refuses it as a whole.
+const JOINT: [&str; 7] = [
+    "select",
+    "dbsize",
+    "flushall",
+    "flushdb",
+    "keys",
+    "randomkey",
+    "scan",
+];
+
 /// How the keyspace of a connection is divided.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slots {
@@ -85,9 +96,9 @@ impl Slots {
 
     /// The same for a transaction whose commands are allowed.
     pub(super) fn allows_transaction(self, step: &Step) -> bool {
-        // These concern the commands after them, too.
-        let is_joint =
-            |command: &Vec<Bytes>| ScriptUse::of(command).is_some() || is_named(command, "select");
+        let is_joint = |command: &Vec<Bytes>| {
+            ScriptUse::of(command).is_some() || JOINT.iter().any(|name| is_named(command, name))
+        };
         let may_divide = || {
             self.splits_transactions
                 && step.watched.iter().all(Vec::is_empty)

@@ -6,10 +6,7 @@ use std::collections::BTreeMap;
 
 use sterna_consensus::Term;
 
-use crate::node::Node;
-use crate::node::event::Output;
-use crate::node::message::Message;
-use crate::{Duration, Feature, KeyspaceKind, NodeId, PartitionId, Time};
+use crate::{Duration, NodeId, PartitionId, Time};
 
 /// A claim ends so long after it was last made.
 const VALID_FOR: Duration = Duration::from_millis(700);
@@ -36,7 +33,12 @@ pub(super) struct Claims(BTreeMap<PartitionId, Claim>);
 
 impl Claims {
     /// Notes a claim. Returns false if a later leader is known.
-    fn add(&mut self, now: Time, node: NodeId, (partition, term): (PartitionId, Term)) -> bool {
+    pub(super) fn add(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        (partition, term): (PartitionId, Term),
+    ) -> bool {
         let known = self.0.get(&partition).filter(|known| known.is_valid(now));
         if known.is_some_and(|known| known.term > term) {
             return false;
@@ -52,39 +54,20 @@ impl Claims {
         true
     }
 
+    /// This node leads these partitions. What their former leaders have claimed must not count again when it steps down.
+    pub(super) fn forget_ended(&mut self, now: Time, led: &[(PartitionId, Term)]) {
+        self.0.retain(|_, claim| claim.is_valid(now));
+        for (partition, _) in led {
+            self.0.remove(partition);
+        }
+    }
+
     /// The leaders to which clients may be sent.
     pub(super) fn steady(&self, now: Time) -> impl Iterator<Item = (PartitionId, NodeId)> {
         let steady = self.0.iter().filter(move |(_, claim)| {
             claim.is_valid(now) && claim.last_at.since(claim.first_at) >= STEADY_AFTER
         });
         steady.map(|(partition, claim)| (*partition, claim.node))
-    }
-}
-
-impl Node {
-    /// Tells the neighbours what this node leads.
-    pub(super) fn send_claims(&mut self, now: Time) {
-        self.claims.0.retain(|_, claim| claim.is_valid(now));
-        let layout = &self.context.config.layout;
-        let led = self.replicas.iter().filter_map(|(partition, replica)| {
-            let raft = replica.raft().filter(|raft| raft.is_leader())?;
-            (partition.kind() == KeyspaceKind::Redis).then(|| (*partition, raft.term()))
-        });
-        let led: Vec<_> = led.collect();
-        if Feature::Partitions.is_in(layout.level) && !led.is_empty() {
-            let send = |node| Output::Send(node, Message::Leading(led.clone()));
-            self.services.outputs.extend(layout.neighbours().map(send));
-        }
-    }
-
-    pub(super) fn on_claims(&mut self, now: Time, from: NodeId, led: Vec<(PartitionId, Term)>) {
-        let layout = &self.context.config.layout;
-        for (partition, term) in led {
-            if layout.regions(partition).is_some() && self.claims.add(now, from, (partition, term))
-            {
-                self.leaders.insert((layout.region, partition), from);
-            }
-        }
     }
 }
 
@@ -114,5 +97,7 @@ mod tests {
         // The former leader has not noticed.
         assert_eq!(claim(800, 1, 5), None);
         assert_eq!(claim(1300, 2, 6), Some(2));
+        claims.forget_ended(at(1400), &[(PARTITION, 7)]);
+        assert_eq!(claims.steady(at(1400)).next(), None);
     }
 }

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sterna_consensus::Term;
+
 use crate::node::Node;
 use crate::node::context::Neighbour;
 use crate::node::event::{Output, Present, Report};
@@ -11,7 +13,7 @@ use crate::node::message::Message;
 use crate::node::replica::Replica;
 use crate::node::services::Turn;
 use crate::replicate::{RegionMessage, Status};
-use crate::{NodeId, PartitionId, RegionId, Time, Wall};
+use crate::{Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
 
 impl Node {
     pub(super) fn send_hello(&mut self, now: Time) {
@@ -48,6 +50,31 @@ impl Node {
             leaderless: partitions(Replica::cannot_serve),
             may_lead: self.context.may_lead(),
             wall: self.context.clock.node(now, config.layout.me),
+        }
+    }
+
+    /// Tells the neighbours what this node leads.
+    pub(super) fn send_claims(&mut self, now: Time) {
+        let layout = &self.context.config.layout;
+        let led = self.replicas.iter().filter_map(|(partition, replica)| {
+            let raft = replica.raft().filter(|raft| raft.is_leader())?;
+            (partition.kind() == KeyspaceKind::Redis).then(|| (*partition, raft.term()))
+        });
+        let led: Vec<_> = led.collect();
+        self.claims.forget_ended(now, &led);
+        if Feature::Partitions.is_in(layout.level) && !led.is_empty() {
+            let send = |node| Output::Send(node, Message::Leading(led.clone()));
+            self.services.outputs.extend(layout.neighbours().map(send));
+        }
+    }
+
+    pub(super) fn on_claims(&mut self, now: Time, from: NodeId, led: Vec<(PartitionId, Term)>) {
+        let layout = &self.context.config.layout;
+        for (partition, term) in led {
+            if layout.regions(partition).is_some() && self.claims.add(now, from, (partition, term))
+            {
+                self.leaders.insert((layout.region, partition), from);
+            }
         }
     }
 

@@ -311,7 +311,9 @@ impl Evictions {
                 .min(used)
                 .min(written.try_into().unwrap_or(u32::MAX));
         }
-        candidates.sort_by_key(|(candidate, idle_ms)| Reverse((candidate.has_expired, *idle_ms)));
+        // A key that can never fit must not displace the others first.
+        let must_go = |it: &Candidate| it.has_expired || it.bytes > at.capacity.bytes_max;
+        candidates.sort_by_key(|(candidate, idle_ms)| Reverse((must_go(candidate), *idle_ms)));
         let most = candidates.len().div_ceil(KEYS_PER_VICTIM);
         let (mut victims, mut freed) = (Vec::new(), 0);
         for (candidate, _) in candidates {
