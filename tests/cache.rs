@@ -36,6 +36,7 @@ impl Client {
     fn new(address: &str) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_nodelay(true).unwrap();
         Self(BufReader::new(stream))
     }
 
@@ -184,7 +185,7 @@ async fn a_cache_keeps_its_limit_and_what_any_region_uses_and_takes_new_options(
     })
     .await;
     let refusal = words(&cluster.run(NODES[0], &["put", "--keyspace", "cache", "new", "value"]));
-    assert!(refusal.contains("has reached `max_bytes`"), "{refusal}");
+    assert!(refusal.contains("its share of `max_bytes`"), "{refusal}");
     assert_eq!(us.found(0..50), 50);
     assert_eq!(us.call("FLUSHALL"), "OK");
     assert_eq!(us.call("SET new value"), "OK");

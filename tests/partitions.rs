@@ -217,6 +217,26 @@ async fn ordinary_clients_use_all_partitions_in_all_regions() {
         assert_eq!(us.call(commands), expected, "{commands}");
     }
 
+    let token = [
+        "token",
+        "create",
+        "--name",
+        "t",
+        "--write",
+        "--read",
+        "--prefix",
+        "a",
+        "--keyspace",
+        "slots",
+    ];
+    let token = String::from_utf8(cluster.run("us-1", &token).stdout).unwrap();
+    let mut limited = Client::ordinary(&cluster, "us-1");
+    until("the token works", async || {
+        limited.call(&format!("AUTH t {}", token.trim())) == "OK"
+    })
+    .await;
+    assert_eq!(limited.call("MSET a 1 b 2|EXISTS a"), "NOPERM|0");
+
     // Leaders answer such a pipeline in parts.
     let large = ["a", "b", "c"].map(|key| format!("SETRANGE {key} 700000 {key}"));
     us.call(&large.join("|"));

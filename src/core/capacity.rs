@@ -42,13 +42,13 @@ impl Eviction {
     pub fn refusal(self) -> &'static str {
         match self {
             Self::Never => {
-                "the keyspace has reached `max_bytes`: delete keys, raise the limit, or set `eviction = \"allkeys-lru\"` in the topology"
+                "the partition has reached its share of `max_bytes`: delete keys, raise the limit, or set `eviction = \"allkeys-lru\"` in the topology"
             }
             Self::AllKeys => {
-                "the keyspace has reached `max_bytes`, and no key can be evicted: raise the limit in the topology"
+                "the partition has reached its share of `max_bytes`, and no key can be evicted: raise the limit in the topology"
             }
             Self::Volatile => {
-                "the keyspace has reached `max_bytes`, and only keys that expire may be evicted: delete keys, use EXPIRE, raise the \
+                "the partition has reached its share of `max_bytes`, and only keys that expire may be evicted: delete keys, use EXPIRE, raise the \
                  limit, or set `eviction = \"allkeys-lru\"` in the topology"
             }
         }

@@ -114,9 +114,10 @@ impl Topology {
             };
             if old.kind() != keyspace.kind() {
                 return Err(format!(
-                    "keyspace `{}` is `{}` and can never change: add one with another name, and fill it with `sterna restore --as`",
+                    "keyspace `{}` is `{}` and can never change to `{}`: add one with another name, and fill it with `sterna restore --as`",
                     keyspace.name,
-                    old.kind()
+                    old.kind(),
+                    keyspace.kind()
                 ));
             }
             if !keyspace
@@ -290,6 +291,17 @@ impl Topology {
                     ));
                 }
             }
+        }
+        let [before, after] = [self, next].map(|topology| {
+            let mut keyspaces = topology.keyspaces.iter();
+            Some(&keyspaces.find(|it| it.merge == MergePolicy::Redis)?.name)
+        });
+        if let (Some(before), Some(after)) = (before, after)
+            && before != after
+        {
+            lines.push(format!(
+                "Redis clients that name no keyspace get {after} instead of {before}: it is the first one for them in the file"
+            ));
         }
         for keyspace in &next.keyspaces {
             let before = self.keyspace(keyspace.id).map(|old| old.capacity);

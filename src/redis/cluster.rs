@@ -130,7 +130,7 @@ pub(super) fn command<N: NodeHandle>(
             error(wrong_count(&format!("cluster|{subcommand}")))
         }
         _ => error(
-            "ERR CLUSTER has only INFO, KEYSLOT, MYID, NODES, SHARDS and SLOTS here: change the nodes with `sterna topology`",
+            "ERR CLUSTER has only INFO, KEYSLOT, MYID, NODES, SHARDS and SLOTS here: list keys with SCAN, and change nodes with `sterna topology`",
         ),
     }
 }

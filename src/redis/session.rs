@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::{Program, Step};
 use sterna_core::node::View;
 use sterna_core::{Feature, Session as Seen};
-use sterna_evaluator::{Reply, check};
+use sterna_evaluator::{Reply, check, keys};
 use tokio::time::Instant;
 
 use crate::api::{Api, Caller, Client, NodeHandle};
@@ -267,6 +267,11 @@ impl Session {
             } else {
                 CROSS_SLOT.into()
             }
+        } else if self.slots.count > 1
+            && keys(command).any(|key| self.caller.check_key(key).is_err())
+        {
+            // Only the leader of that key would refuse its share.
+            "NOPERM this token may not use this key".into()
         } else if self.slots.port == Port::Cluster && may_move {
             let leaders = self.leaders.get_or_insert_with(|| api.node.view());
             let text = cluster::moved(command, self.slots, leaders, api)?;

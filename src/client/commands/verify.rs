@@ -234,6 +234,8 @@ impl Partition {
         if has_changed {
             self.changed_at = Some(now);
         }
+        // Those that were equal say nothing about one that answers only now.
+        self.is_equal &= roots.keys().all(|node| self.replicas.contains_key(node));
         for (node, root) in roots {
             let replica = self.replicas.entry(node).or_default();
             if replica.roots.back() == Some(&root) {
@@ -441,6 +443,18 @@ mod tests {
     fn replicas_are_equal_if_they_have_shown_the_same_digest_at_different_times() {
         let comparison = observe((10..14).map(|step| [step, step - 1, step - 3]));
         assert_eq!(comparison.exit(), Exit::Success);
+    }
+
+    #[test]
+    fn a_replica_that_answers_late_is_compared() {
+        let (now, shown) = (Instant::now(), |node: &str, root: &str| {
+            (node.into(), root.into())
+        });
+        let mut partition = Partition::new(now);
+        partition.update(now, [shown("a", "1")].into());
+        assert!(partition.is_equal);
+        partition.update(now, [shown("a", "1"), shown("b", "2")].into());
+        assert!(!partition.is_equal);
     }
 
     #[test]

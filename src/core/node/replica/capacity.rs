@@ -19,7 +19,10 @@ impl Replica {
             && !layout.is_closing(self.partition)
             && !self.readiness.is_new();
         let capacity = layout.cache(self.partition).capacity.filter(|_| may_write);
-        let (Some(capacity), Some(replicator)) = (capacity, &self.replicator) else {
+        // A new leader sees earlier sizes until it has applied the log.
+        let replicator = self.replicator.as_ref();
+        let replicator = replicator.filter(|it| it.term() == state.last_applied.term);
+        let (Some(capacity), Some(replicator)) = (capacity, replicator) else {
             self.evictions = Evictions::default();
             return;
         };

@@ -9,7 +9,7 @@
 //! | 100 | the responsible region evicts, down to 99 |
 //! | 102 | every region does |
 //! | 104 | clients wait for room |
-//! | 107 | merges wait, too, and no answer is awaited |
+//! | 107 | merges wait, too |
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -158,7 +158,7 @@ impl Situation<'_> {
         self.live.bytes > share(self.capacity, percent)
     }
 
-    /// The bytes to free. Without answers, only as many as it takes to let clients write again.
+    /// The bytes to free. Far above the limit, all regions evict at once, so each frees only what lets clients write again.
     fn excess(&self) -> u64 {
         let target = if self.is_above(URGENT_PERCENT) {
             HELP_PERCENT
@@ -288,13 +288,13 @@ impl Evictions {
         request
     }
 
-    /// Chooses the victims, unless answers are worth waiting for.
+    /// Chooses the victims when the answers are there. The size cannot grow much meanwhile, because writes and merges wait.
     fn wait(&mut self, mut question: Question, at: &Situation<'_>) {
         question.awaited.retain(|it| at.reachable.contains(it));
         if at.now.since(question.asked_at) >= ANSWER_TIMEOUT {
             self.late.append(&mut question.awaited);
         }
-        self.phase = if question.awaited.is_empty() || at.is_above(URGENT_PERCENT) {
+        self.phase = if question.awaited.is_empty() {
             Phase::Deleting(self.choose(question.candidates, at), at.live.bytes)
         } else {
             Phase::Asking(question)

@@ -136,6 +136,21 @@ fn keys_that_only_another_region_reads_stay() {
     assert_eq!(nodes.found(2, 100..KEYS), 0);
 }
 
+#[test]
+fn they_also_stay_far_above_the_limit() {
+    for reader in 0..3 {
+        let mut nodes = Nodes::new(3, limit(2 * LIMIT, Eviction::AllKeys));
+        nodes.flood(&[0], 0..50, set);
+        nodes.advance(Duration::from_secs(1));
+        nodes.flood(&[0], 50..KEYS * 3 / 2, set);
+        nodes.advance(Duration::from_secs(1));
+        assert_eq!(nodes.found(reader, 0..50), 50);
+        nodes.configure(limit(LIMIT, Eviction::AllKeys));
+        assert!(nodes.settle() <= LIMIT);
+        assert_eq!(nodes.found(reader, 0..50), 50, "read in region {reader}");
+    }
+}
+
 /// Clients read keys with Zipf's distribution, half of them only in their region, and write those that are missing.
 #[test]
 fn hits_are_as_many_as_with_an_exact_lru() {
