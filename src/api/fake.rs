@@ -8,7 +8,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Evaluate as _;
 use sterna_core::node::{
     self, Applier, DiskId, Input, Node as Rules, NodeConfig, Output, Present, Publication,
-    RegionView, RequestId, SettledReport, StoreOp, Topic, TopicKind, View,
+    RegionView, RequestId, SettledReport, Stages, StoreOp, Topic, TopicKind, View,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::Size;
@@ -105,6 +105,7 @@ impl MemoryNode {
         let request = Input::Request {
             id,
             request: Box::new(request),
+            arrived: self.time,
             deadline,
         };
         let mut inputs = VecDeque::from([request]);
@@ -274,6 +275,7 @@ impl NodeHandle for Arc<Fake> {
             leaders: BTreeMap::from([(partition, NodeId::of("eu-1"))]),
             steady_leaders: BTreeMap::new(),
             metadata_version: Some(3),
+            stages: Stages::default(),
             requests: 1,
             regions: BTreeMap::from([(RegionId::of("eu"), eu)]),
             lost: BTreeMap::new(),

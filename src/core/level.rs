@@ -75,6 +75,8 @@ pub enum Feature {
     Tracking,
     /// Keyspaces with their own `partitions`, and with it their limits. Also the port for cluster clients.
     Partitions,
+    /// The answer to a forwarded write says how long its stages took.
+    StageTimes,
 }
 
 impl Feature {
@@ -102,7 +104,8 @@ impl Feature {
             | Self::Fractions
             | Self::Notifications
             | Self::Tracking
-            | Self::Partitions => 7,
+            | Self::Partitions
+            | Self::StageTimes => 7,
         }
     }
 

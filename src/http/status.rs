@@ -11,11 +11,11 @@ use crate::net::NetStats;
 use crate::placement::Topology;
 use sterna_core::node::METADATA;
 use sterna_core::{KeyspaceId, LEVEL, NodeId, PartitionId, RegionId};
-use sterna_wire::Utc;
 use sterna_wire::json::{
     Digests, KeyspaceEntry, Leaders, Limits, NodeEntry, PartitionDigest, PeerEntry,
     RegionPartition, RegionState, Regions, Replication, ScrubState, Status,
 };
+use sterna_wire::{StageTotals, Utc};
 
 use super::json::{json, with_type};
 use super::path::decode_name;
@@ -102,6 +102,7 @@ pub(super) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
             .collect(),
         sent_bytes: bytes(|peer| peer.sent_bytes),
         received_bytes: bytes(|peer| peer.received_bytes),
+        stages: StageTotals::of(&view.stages),
     })
 }
 

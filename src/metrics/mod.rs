@@ -6,6 +6,7 @@
 mod busiest;
 mod cache;
 mod commands;
+mod stages;
 mod traffic;
 
 use std::collections::BTreeMap;
@@ -209,6 +210,7 @@ impl Metrics {
             // It stops at a family that it cannot write.
             _ = TextEncoder::new().encode(&registry.gather(), &mut text);
         }
+        _ = TextEncoder::new().encode(&[stages::family(&data.view.stages)], &mut text);
         text
     }
 }

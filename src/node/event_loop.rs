@@ -234,6 +234,7 @@ impl EventLoop {
         let input = Input::Request {
             id,
             request: Box::new(call.request),
+            arrived: call.started_at,
             deadline: call.deadline,
         };
         self.node.step(now, input);

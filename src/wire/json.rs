@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::Blob;
+use crate::{Blob, StageTotals};
 
 /// Every response that is an error.
 #[derive(Serialize, Deserialize)]
@@ -144,6 +144,9 @@ pub struct Status {
     pub sent_bytes: BTreeMap<String, u64>,
     #[serde(default)]
     pub received_bytes: BTreeMap<String, u64>,
+    /// Where the time of writes has gone since the start.
+    #[serde(default)]
+    pub stages: StageTotals,
 }
 
 impl Status {

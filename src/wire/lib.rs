@@ -6,11 +6,13 @@ pub mod json;
 pub mod line;
 pub mod rdb;
 pub mod resp;
+mod stages;
 mod time;
 
 use ring::digest::{SHA256, digest};
 
 pub use blob::Blob;
+pub use stages::StageTotals;
 pub use time::{InvalidTime, Utc, millis, parse_timestamp};
 
 /// The hash of a token's text, as it is stored.

@@ -3,11 +3,15 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
+
+use sterna_core::node::Stage;
+use tokio::time::Instant;
 
 use super::process::{ProcessCluster, words};
 use super::topology::topology;
 use super::wait::until;
-use super::{SIBLINGS, dev};
+use super::{SIBLINGS, dev, dev_command};
 
 /// Sends a request to a node, and returns the response with its headers.
 fn request(cluster: &ProcessCluster, node: &str, line: &str, body: &str) -> String {
@@ -54,6 +58,57 @@ async fn a_region_with_wrong_clocks_is_named_and_its_changes_still_arrive() {
     put("while they are wrong");
     set_clock(0);
     put("after");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stages_of_writes_add_up_to_their_latency_and_show_the_delay_of_a_link() {
+    const WRITES: u32 = 40;
+    let nodes = ["us-1", "us-2", "us-3", "eu-1"];
+    let text = topology("stages", &[("us", 3), ("eu", 1)], "", "");
+    let mut cluster = ProcessCluster::new(&text.replace("rtt_ms = 4", "rtt_ms = 400"));
+    cluster.spawn("dev", dev_command(&cluster));
+    cluster.ready_all(&nodes).await;
+    let stages = async |node| cluster.client(node).status().await.unwrap().stages;
+    let client = cluster.client("us-1");
+    let mut seen = Duration::ZERO;
+    for number in 0..WRITES {
+        let began = Instant::now();
+        let key = number.to_string();
+        let written = client.put("default", key.as_bytes(), "v".into()).await;
+        written.unwrap();
+        seen += began.elapsed();
+    }
+    let metric = |name: &str| -> f64 {
+        let metrics = request(&cluster, "us-1", "GET /metrics", "");
+        let line = metrics.lines().find_map(|line| line.strip_prefix(name));
+        line.unwrap().trim().parse().unwrap()
+    };
+    until("the client's node has counted all writes", async || {
+        metric("sterna_write_stage_seconds_count{stage=\"syncing\"}") >= f64::from(WRITES)
+    })
+    .await;
+    let sum = |stage: Stage| {
+        let name = stage.name();
+        metric(&format!(
+            "sterna_write_stage_seconds_sum{{stage=\"{name}\"}}"
+        ))
+    };
+    let local = Stage::ALL.into_iter().filter(|it| it.is_before_reply());
+    let local: f64 = local.map(sum).sum();
+    let served = metric("sterna_request_seconds_sum{op=\"put\",outcome=\"ok\"}");
+    println!("stages {local} s, requests {served} s, client {seen:?}");
+    assert!(local <= seen.as_secs_f64() && local >= served / 2.0);
+    assert!(sum(Stage::Forwarding) > 0.0 && sum(Stage::Syncing) > 0.0);
+
+    until("the other region has merged changes", async || {
+        stages("eu-1").await.mean(Stage::Merging).is_some()
+    })
+    .await;
+    let far = stages("eu-1").await;
+    let crossing = far.mean(Stage::Crossing).unwrap();
+    println!("{far:?}");
+    // A round trip would be too long.
+    assert!((150..400).contains(&crossing.as_millis()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -91,6 +91,23 @@ describe("a development cluster", () => {
     await show(page, "Overview");
   });
 
+  scenario("the stages of a write show the link on the overview, and only the way to the reply for a region", async () => {
+    const stage = (name) => page.getByRole("list", { name: "Stages" }).getByRole("listitem").filter({ hasText: name });
+    const shows = (what, check) =>
+      until(what, async () => {
+        await cluster.post("/v1/dev/redis/us-east", { command: "INCR timed" });
+        return check();
+      });
+    const crossing = await shows("a change has crossed a link", async () => /crossing ([\d.]+) ms/.exec((await stage("crossing").allInnerTexts())[0])[1]);
+    assert.ok(Number(crossing) >= 9, "half of the round trip");
+    await page.locator(".stage-bar").getByTitle(/^crossing/).waitFor();
+    await isAccessible();
+    await show(page, "Regions");
+    await shows("the region has evaluated a write", () => stage("evaluating").count());
+    assert.equal(await stage("crossing").count(), 0);
+    await show(page, "Overview");
+  });
+
   scenario("a key differs during a cut, and agrees after it", async () => {
     await sees("All is well");
     await isAccessible();

@@ -39,6 +39,8 @@ pub enum Input {
         id: RequestId,
         /// The request.
         request: Box<Request>,
+        /// When it reached this node.
+        arrived: Time,
         /// When to give up.
         deadline: Time,
     },

@@ -10,6 +10,7 @@ use crate::node::applier::SnapshotItem;
 use crate::node::changed_keys::TrackingMessage;
 use crate::node::layout::DiskId;
 use crate::node::pubsub::{Publication, Topic};
+use crate::node::stages::WriteTimes;
 use crate::replicate::RegionMessage;
 use crate::request::{Outcome, Request};
 use crate::{NodeId, PartitionId, RegionId, Timestamp, Wall};
@@ -169,4 +170,6 @@ pub enum Answer {
     /// The node that got the request does not lead. Contains the leader, if it is known. The request had no effect, so
     /// it can be retried.
     NotLeader(Option<NodeId>),
+    /// The outcome of a write, and how long its stages took. Since level 7.
+    Timed(Outcome, WriteTimes),
 }

@@ -25,6 +25,7 @@ mod requests;
 mod routing;
 mod services;
 mod settled;
+mod stages;
 #[cfg(test)]
 mod tests;
 mod tracking;
@@ -51,6 +52,7 @@ pub use message::{Answer, ConsensusMessages, Inquiry, InquiryBody, LevelReport, 
 pub use pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
+pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
 pub use view::{RegionView, View};
 
 use claims::Claims;
@@ -147,10 +149,12 @@ impl Node {
             Input::Request {
                 id,
                 request,
+                arrived,
                 deadline,
             } => {
                 let region = request.region.unwrap_or(self.context.config.layout.region);
-                let pending = Pending::new(ReplyTo::Client(id), *request, deadline, region);
+                let pending =
+                    Pending::new(ReplyTo::Client(id), *request, arrived..deadline, region);
                 self.on_request(present, pending);
             }
             Input::Connected(peer) => self.on_connected(present.time, peer),
@@ -449,7 +453,7 @@ impl Node {
                 let deadline = present.time.after(Duration::from_micros(timeout_micros));
                 let region = self.context.config.layout.region;
                 let reply_to = ReplyTo::Node(from, id);
-                let mut pending = Pending::new(reply_to, *request, deadline, region);
+                let mut pending = Pending::new(reply_to, *request, present.time..deadline, region);
                 pending.may_forward = may_forward;
                 self.on_request(present, pending);
             }

@@ -1,8 +1,12 @@
 //! A client's request that has not been answered yet.
 
+use std::ops::Range;
+
 use crate::evaluation::{CacheHints, KeyRequest, Program, ProgramOutcome, Task};
 use crate::node::event::{Output, RequestId};
+use crate::node::layout::METADATA;
 use crate::node::message::{Answer, Message};
+use crate::node::stages::{EntryTimes, WriteTimes};
 use crate::request::{Operation, Outcome, Request, Unavailable, Write};
 use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
@@ -22,6 +26,8 @@ pub(super) enum ReplyTo {
 pub(super) struct Pending {
     pub(super) reply_to: ReplyTo,
     pub(super) request: Request,
+    /// When it reached this node.
+    pub(super) arrived: Time,
     pub(super) deadline: Time,
     /// The region that has to carry it out. For a strong keyspace it is always this node's, wherever the leader is.
     pub(super) region: RegionId,
@@ -30,16 +36,18 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    /// `life` lasts from its arrival to its deadline.
     pub(super) fn new(
         reply_to: ReplyTo,
         request: Request,
-        deadline: Time,
+        life: Range<Time>,
         region: RegionId,
     ) -> Self {
         Self {
             reply_to,
             request,
-            deadline,
+            arrived: life.start,
+            deadline: life.end,
             region,
             may_forward: true,
         }
@@ -144,6 +152,12 @@ impl Pending {
         self.send(Answer::Done(outcome), outputs);
     }
 
+    /// Its stages, if it is a client's write, and is answered now, after a log entry with these times.
+    pub(super) fn times(&self, entry: Option<EntryTimes>, now: Time) -> Option<WriteTimes> {
+        let entry = entry.filter(|_| self.is_write() && self.request.keyspace != METADATA)?;
+        Some(entry.of_write(self.arrived, now))
+    }
+
     pub(super) fn fail(self, reason: Unavailable, outputs: &mut Vec<Output>) {
         self.reply(Outcome::Unavailable(reason), outputs);
     }
@@ -166,7 +180,9 @@ impl Pending {
         outputs.push(match (self.reply_to, answer) {
             // `Replica::on_region_version_vector` has taken the answer. After a failure, the waiting request times out.
             (ReplyTo::IncomingWait(..), _) => return,
-            (ReplyTo::Client(id), Answer::Done(outcome)) => Output::Reply(id, outcome),
+            (ReplyTo::Client(id), Answer::Done(outcome) | Answer::Timed(outcome, _)) => {
+                Output::Reply(id, outcome)
+            }
             (ReplyTo::Client(id), Answer::NotLeader(_)) => {
                 Output::Reply(id, Outcome::Unavailable(Unavailable::NoLeader))
             }

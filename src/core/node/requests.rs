@@ -15,7 +15,8 @@ const ANSWER_GRACE: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Requests {
     last_id: u64,
-    forwarded: BTreeMap<u64, (NodeId, Pending)>,
+    /// To whom, and when.
+    forwarded: BTreeMap<u64, (NodeId, Time, Pending)>,
     /// They wait until a leader is known.
     parked: Vec<Pending>,
     /// The number of the last request that each node has forwarded to this one.
@@ -53,7 +54,7 @@ impl Requests {
             timeout_micros: u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX),
             request: Box::new(pending.request.clone()),
         };
-        self.forwarded.insert(self.last_id, (to, pending));
+        self.forwarded.insert(self.last_id, (to, now, pending));
         Output::Send(to, message)
     }
 
@@ -63,16 +64,18 @@ impl Requests {
         choices.get(next).copied()
     }
 
-    /// Takes back a forwarded request that was answered.
-    pub(super) fn take(&mut self, id: u64) -> Option<Pending> {
-        self.forwarded.remove(&id).map(|(_, pending)| pending)
+    /// Takes back a forwarded request that was answered, with the time at which it left.
+    pub(super) fn take(&mut self, id: u64) -> Option<(Time, Pending)> {
+        self.forwarded
+            .remove(&id)
+            .map(|(_, at, pending)| (at, pending))
     }
 
     /// Takes back the requests after number `last` that were forwarded to a node.
     pub(super) fn take_after(&mut self, node: NodeId, last: u64) -> Vec<Pending> {
         let later = (Bound::Excluded(last), Bound::Unbounded);
-        let later = self.forwarded.extract_if(later, |_, (to, _)| *to == node);
-        later.map(|(_, (_, pending))| pending).collect()
+        let later = self.forwarded.extract_if(later, |_, (to, ..)| *to == node);
+        later.map(|(_, (.., pending))| pending).collect()
     }
 
     /// Takes back the forwarded requests whose answers are late. A node that is alive says itself when it gives up.
@@ -94,8 +97,8 @@ impl Requests {
         };
         let forwarded = self
             .forwarded
-            .extract_if(.., |_, (to, one)| is_late(*to, one));
-        forwarded.map(|(_, (_, pending))| pending).collect()
+            .extract_if(.., |_, (to, _, one)| is_late(*to, one));
+        forwarded.map(|(_, (.., pending))| pending).collect()
     }
 
     pub(super) fn park(&mut self, pending: Pending) {

@@ -216,7 +216,7 @@ impl Node {
     }
 
     pub(super) fn on_response(&mut self, present: Present, from: NodeId, id: u64, answer: Answer) {
-        let Some(pending) = self.requests.take(id) else {
+        let Some((forwarded, pending)) = self.requests.take(id) else {
             return;
         };
         let partition = self.context.config.layout.partition_of(&pending.request);
@@ -231,6 +231,11 @@ impl Node {
                     replica.on_region_version_vector(wait, pending.region, applied);
                 }
                 pending.reply(outcome, &mut self.services.outputs);
+            }
+            Answer::Timed(outcome, times) => {
+                let times = times.with_forwarding(pending.arrived, forwarded, present.time);
+                let turn = &mut Turn::new(present, &self.context, &mut self.services);
+                turn.reply_timed(pending, outcome, times);
             }
             // Nothing was appended, so it is safe to try again.
             Answer::NotLeader(leader) => {

@@ -10,12 +10,14 @@ use crate::node::context::Context;
 use crate::node::event::{Output, Present, Report};
 use crate::node::layout::Layout;
 use crate::node::merges::Merges;
-use crate::node::message::Message;
-use crate::node::pending::Pending;
+use crate::node::message::{Answer, Message};
+use crate::node::pending::{Pending, ReplyTo};
 use crate::node::settled::SettledReport;
+use crate::node::stages::{EntryTimes, WriteTimes};
 use crate::node::tracking::{Surroundings, Tracking};
 use crate::node::view::View;
-use crate::{Duration, NodeId, PartitionId, Time, Timestamp};
+use crate::request::Outcome;
+use crate::{Duration, Feature, NodeId, PartitionId, Time, Timestamp};
 
 /// The most partitions whose members a node changes at the same time, in its region. Strong ones have as many places of their own,
 /// because they may take much longer.
@@ -32,7 +34,7 @@ pub(super) struct Services {
     pub(super) merges: Merges,
     pub(super) settled: SettledReport,
     pub(super) tracking: Tracking,
-    /// Counts what merges have changed.
+    /// Counts what merges have changed, and the stages of writes.
     pub(super) view: View,
     /// Bytes of changes that were sent to other regions. What they have acknowledged is subtracted at each tick.
     pub(super) unacknowledged: usize,
@@ -152,6 +154,29 @@ impl<'a> Turn<'a> {
 
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
         self.services.outputs.push(Output::Send(to, message));
+    }
+
+    /// Answers a request on the leader, after a log entry with these times, if there was one.
+    pub(super) fn reply_after(
+        &mut self,
+        pending: Pending,
+        outcome: Outcome,
+        entry: Option<EntryTimes>,
+    ) {
+        match pending.times(entry, self.present.time) {
+            Some(times) => self.reply_timed(pending, outcome, times),
+            None => pending.reply(outcome, &mut self.services.outputs),
+        }
+    }
+
+    /// Answers a write. The node of its client counts its stages, if that can be told.
+    pub(super) fn reply_timed(&mut self, pending: Pending, outcome: Outcome, times: WriteTimes) {
+        let may_tell = Feature::StageTimes.is_in(self.context.config.layout.level);
+        if may_tell && matches!(pending.reply_to, ReplyTo::Node(..)) {
+            return pending.send(Answer::Timed(outcome, times), &mut self.services.outputs);
+        }
+        self.services.view.stages.record_write(times);
+        pending.reply(outcome, &mut self.services.outputs);
     }
 
     /// Reports a change in a partition that this node leads to the nodes whose clients cache keys.

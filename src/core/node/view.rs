@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::settled::SettledReport;
+use crate::node::stages::Stages;
 use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
 
 /// What a node knows about its partitions and other regions.
@@ -40,6 +41,8 @@ pub struct View {
     pub live_bytes: BTreeMap<PartitionId, u64>,
     /// The keys that this node has evicted since its start.
     pub evicted: BTreeMap<KeyspaceId, u64>,
+    /// Where the time of writes has gone.
+    pub stages: Stages,
 }
 
 impl View {

@@ -23,6 +23,12 @@ impl Replicator {
         self.peers.get(&region)?.status.as_ref()
     }
 
+    /// How long the last status of a region was on its way, if both clocks are right.
+    pub fn delay(&self, region: RegionId) -> Option<Duration> {
+        let peer = self.peers.get(&region)?;
+        peer.status.as_ref().map(|_| peer.delay)
+    }
+
     /// Whether a region is reachable, or this leader is too new to know.
     pub fn may_be_reachable(&self, now: Time, region: RegionId) -> bool {
         let peer = self.peers.get(&region);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use serde::Serialize;
+use sterna_wire::StageTotals;
 
 use crate::api::NodeHandle;
 use crate::http::http_api::HttpApi;
@@ -40,6 +41,7 @@ struct RegionEntry<'a> {
     requests_per_second: Option<f64>,
     errors_per_second: Option<f64>,
     lag_ms: Option<u64>,
+    stages: StageTotals,
     nodes: Vec<NodeEntry<'a>>,
 }
 
@@ -116,6 +118,10 @@ fn region_entry<'a>(cluster: &Cluster<'a>, region: &'a Region) -> RegionEntry<'a
     let rate = |of: fn(&Traffic) -> u64| traffic.as_ref().map(of).map(per_second);
     let others = survey.reports(region).flat_map(|report| &report.regions);
     let others = others.filter(|other| cluster.topology.region(other.region).is_some());
+    let mut stages = StageTotals::default();
+    for report in survey.reports(region) {
+        stages.add(&report.stages);
+    }
     RegionEntry {
         name: &region.name,
         location: region.place().map(|at| [at.latitude, at.longitude]),
@@ -123,6 +129,7 @@ fn region_entry<'a>(cluster: &Cluster<'a>, region: &'a Region) -> RegionEntry<'a
         requests_per_second: rate(|traffic| traffic.requests),
         errors_per_second: rate(|traffic| traffic.errors),
         lag_ms: others.filter_map(|other| other.lag_ms).max(),
+        stages,
         nodes: region
             .nodes
             .iter()

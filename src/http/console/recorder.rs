@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use sterna_core::{Duration, NodeId, RegionId};
+use sterna_wire::StageTotals;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, NodeHandle};
@@ -42,6 +43,8 @@ pub(super) struct Recorded {
     pub(super) samples: Samples,
     /// Bytes that were sent to each region in the last step.
     pub(super) sent: BTreeMap<RegionId, u64>,
+    /// The stages of writes since the start, at the ends of the last three steps.
+    pub(super) stages: [StageTotals; 3],
     /// The counts since the start, at the end of the last step.
     totals: Sample,
     sent_totals: BTreeMap<NodeId, u64>,
@@ -100,6 +103,8 @@ impl Recorder {
             conflicts: totals.conflicts.saturating_sub(before.conflicts),
             ..totals
         });
+        let [_, second, third] = std::mem::take(&mut recorded.stages);
+        recorded.stages = [second, third, StageTotals::of(&view.stages)];
         recorded.sent.clear();
         for peer in peers {
             let before = recorded.sent_totals.insert(peer.peer, peer.sent_bytes);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sterna_core::{KeyspaceId, LEVEL, NodeId, RegionId};
+use sterna_wire::StageTotals;
 
 use crate::api::NodeHandle;
 use crate::http::http_api::HttpApi;
@@ -27,6 +28,9 @@ pub(super) struct Report {
     /// The strong partitions that it leads.
     #[serde(default)]
     pub(super) strong_leading: Vec<(KeyspaceId, u16)>,
+    /// The stages of writes in the last 10 to 15 seconds.
+    #[serde(default)]
+    pub(super) stages: StageTotals,
 }
 
 /// The part of a report that `GET /v1/cluster` shows as it is.
@@ -96,6 +100,7 @@ impl Report {
             **leader == api.node.node() && keyspace.is_some_and(|it| it.is_strong)
         });
         let recorded = http.settings.recorder.lock();
+        let [earlier_stages, ..] = &recorded.stages;
         Self {
             state,
             warnings: warnings
@@ -112,6 +117,7 @@ impl Report {
             regions: regions.collect(),
             sent: recorded.sent.clone().into_iter().collect(),
             samples: recorded.samples.after(after_ms).cloned().collect(),
+            stages: StageTotals::of(&view.stages).since(earlier_stages),
             strong_leading: strong_leading
                 .map(|(it, _)| (it.keyspace, it.index))
                 .collect(),

@@ -237,6 +237,7 @@ impl Simulation {
             Input::Request {
                 id: request_id,
                 request: Box::new(request),
+                arrived: Time(self.now - BEGIN),
                 deadline,
             },
         )

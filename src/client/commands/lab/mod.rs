@@ -5,6 +5,7 @@ mod page;
 mod processes;
 mod result;
 mod sampler;
+mod stages;
 mod trends;
 
 use std::collections::BTreeMap;
@@ -268,6 +269,7 @@ async fn run(
         conflicts: conflicts(&topology, &client).await,
         written_bytes: 0,
         trends: Vec::new(),
+        stages: sampler.stages,
         machine,
     };
     for (plan, mut report) in plans.iter().zip(reports) {
@@ -410,6 +412,9 @@ fn summary(results: &Results, out: &mut dyn Write) -> Result<(), CommandError> {
     let headers = ["region", "kind", ">ops/s", ">p50 ms", ">p99 ms", ">errors"];
     writeln!(out)?;
     write(out, &headers, rows)?;
+    if let Some(line) = stages::largest(&results.stages) {
+        writeln!(out, "\non average, {line}")?;
+    }
     if !results.trends.is_empty() {
         let number = |value: Option<f64>| value.map_or("-".to_owned(), |it| format!("{it:.1}"));
         let rows = results.trends.iter().map(|trend| {

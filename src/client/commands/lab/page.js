@@ -134,6 +134,65 @@ if (runs.some(run => run.trends.length)) {
     [runName(index) + trend.what, trend.early ?? "–", trend.late ?? "–", trend.is_level ? "yes" : "no"])));
 }
 
+// Each stage has a number, so that the bars do not depend on colour. A client waits for the first six.
+const STAGES = [
+  ["waiting", "for its turn, behind other work", "#d5d9df"],
+  ["forwarding", "to the leader and back", "#f3e97a"],
+  ["evaluating", "Redis commands", "#e6b3d2"],
+  ["syncing", "the leader's disk", "#f5b94f"],
+  ["committing", "until a majority has it on disk", "#f2a07b"],
+  ["applying", "to the leader's store", "#7fd6b8"],
+  ["sending", "until it leaves for another region", "#c9bdf2"],
+  ["crossing", "the link", "#8ccbf0"],
+  ["merging", "until the other region shows it", "#c3e08a"],
+].map(([name, meaning, colour], index) => ({ name, meaning, colour, number: index + 1 }));
+const BEFORE_REPLY = STAGES.slice(0, 6);
+
+// In milliseconds. Null if no write has passed the stage.
+const meanOf = (points, stage) => {
+  const sum = field => points.reduce((sum, point) => sum + (point.totals[stage.name]?.[field] ?? 0), 0);
+  return sum("count") ? sum("micros") / sum("count") / 1e3 : null;
+};
+
+const stageBar = (title, points, stages) => {
+  const parts = stages.map(stage => ({ ...stage, ms: meanOf(points, stage) })).filter(part => part.ms > 0);
+  if (!parts.length) return;
+  const total = parts.reduce((sum, part) => sum + part.ms, 0);
+  add(add(main, "p", `${title}: `), "b", `${short(total)} ms`);
+  const bar = add(main, "div", undefined, "stage-bar");
+  for (const { name, number, colour, ms } of parts) {
+    const part = add(bar, "div");
+    part.title = `${name}: ${short(ms)} ms`;
+    Object.assign(part.style, { flexGrow: 100 * ms / total, background: colour });
+    add(part, "b", number);
+    add(part, "span", ` ${name}`);
+  }
+};
+
+if (runs.some(run => run.stages.length)) {
+  section("Where the time of a write goes", "Means, as the nodes have measured them: without the way between client and node.");
+  runs.forEach((run, index) => stageBar(`${runName(index)}Until the reply`, run.stages, BEFORE_REPLY));
+  runs.forEach((run, index) => {
+    if (run.stages.some(point => point.totals.merging)) stageBar(`${runName(index)}Until another region has it`, run.stages, STAGES);
+  });
+  const columns = runs.flatMap((run, index) => [
+    [`${runName(index)}all`, run.stages],
+    ...(run.regions.length > 1 ? run.regions : []).map(region => [runName(index) + region, run.stages.filter(point => point.region === region)]),
+  ]);
+  table(["ms, by the region in which it is counted", ...columns.map(([name]) => name)], STAGES.map(stage =>
+    [`${stage.number} ${stage.name}: ${stage.meaning}`, ...columns.map(([, points]) => meanOf(points, stage) ?? "–")]));
+  for (const [title, stages] of [["before the reply", BEFORE_REPLY], ["between regions", STAGES.slice(BEFORE_REPLY.length)]]) {
+    const lines = byName(stages, (run, stage) => {
+      const seconds = [];
+      run.stages.forEach(point => (seconds[point.second] ??= []).push(point));
+      return seconds.map((points, second) => [second, meanOf(points, stage)]).filter(([, ms]) => ms > 0);
+    }, stage => `${stage.number} ${stage.name}`).filter(line => line.points.length);
+    if (!lines.length) continue;
+    section(`Stages ${title}`, "Milliseconds; mean of each second.");
+    plot(lines, { unit: "ms", isLog: true, hasEvents: true });
+  }
+}
+
 // A kind is `write`, or `strong write` for the keyspace `strong`.
 const keyspaceOf = kind => kind.includes(" ") ? kind.split(" ")[0] : "default";
 const keyspaces = unique(kinds.map(keyspaceOf));

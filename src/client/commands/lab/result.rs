@@ -1,6 +1,7 @@
 //! The results of an experiment, as they are stored. `docs/benchmarks.md` describes them.
 
 use serde::{Deserialize, Serialize};
+use sterna_wire::StageTotals;
 
 use crate::bench::{LagLine, Line, Point};
 
@@ -42,6 +43,9 @@ pub(super) struct Results {
     /// Empty unless the experiment asks for them.
     #[serde(default)]
     pub(super) trends: Vec<Trend>,
+    /// Empty in the files of earlier releases.
+    #[serde(default)]
+    pub(super) stages: Vec<StagePoint>,
 }
 
 /// Whether a quantity stays level.
@@ -82,6 +86,14 @@ pub(super) struct LinkPoint {
     pub(super) from: String,
     pub(super) to: String,
     pub(super) bytes: u64,
+}
+
+/// The stages of writes that the nodes of a region have counted in a second.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct StagePoint {
+    pub(super) second: u64,
+    pub(super) region: String,
+    pub(super) totals: StageTotals,
 }
 
 /// What a node has used in a second.

@@ -1,4 +1,4 @@
-//! Measures what the cluster uses: processors, memory and disk of each node, and bytes on the links.
+//! Measures what the cluster uses: processors, memory and disk of each node, bytes on the links, and the time of writes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use futures_util::future::join_all;
 use sterna_core::Duration;
 use sterna_placement::{Region, Topology};
+use sterna_wire::StageTotals;
 use sterna_wire::json::Status;
 
 use crate::http::Client;
 
-use super::result::{LinkPoint, Machine, NodePoint, RoundTrip};
+use super::result::{LinkPoint, Machine, NodePoint, RoundTrip, StagePoint};
 
 /// Clock ticks per second in `/proc`.
 const TICKS: f64 = 100.0;
@@ -74,10 +75,13 @@ pub(super) struct Sampler {
     data: PathBuf,
     usage: BTreeMap<String, Usage>,
     sent: BTreeMap<(String, String), u64>,
+    /// The last answer of each process.
+    stage_totals: BTreeMap<u32, StageTotals>,
     began: (f64, f64),
     generator: Usage,
     pub(super) nodes: Vec<NodePoint>,
     pub(super) links: Vec<LinkPoint>,
+    pub(super) stages: Vec<StagePoint>,
 }
 
 fn region_of<'a>(topology: &'a Topology, node: &str) -> Option<&'a Region> {
@@ -92,10 +96,12 @@ impl Sampler {
             data,
             usage: BTreeMap::new(),
             sent: BTreeMap::new(),
+            stage_totals: BTreeMap::new(),
             began: machine_time(),
             generator: Usage::of("self"),
             nodes: Vec::new(),
             links: Vec::new(),
+            stages: Vec::new(),
         }
     }
 
@@ -127,7 +133,9 @@ impl Sampler {
             }
         }
         let mut bytes: BTreeMap<(String, String), u64> = BTreeMap::new();
-        for status in self.statuses().await {
+        let statuses = self.statuses().await;
+        self.sample_stages(second, &statuses, processes);
+        for status in statuses {
             for (peer, sent) in &status.sent_bytes {
                 let region = region_of(&self.topology, peer);
                 let Some(region) = region.filter(|region| region.name != status.region) else {
@@ -148,6 +156,30 @@ impl Sampler {
             });
             self.links.extend(points);
         }
+    }
+
+    /// The first answer of a process only sets its beginning.
+    fn sample_stages(
+        &mut self,
+        second: u64,
+        statuses: &[Status],
+        processes: &BTreeMap<String, u32>,
+    ) {
+        let mut regions: BTreeMap<&String, StageTotals> = BTreeMap::new();
+        for status in statuses {
+            if let Some(process) = processes.get(&status.node)
+                && let Some(before) = self.stage_totals.insert(*process, status.stages.clone())
+            {
+                let added = status.stages.clone().since(&before);
+                regions.entry(&status.region).or_default().add(&added);
+            }
+        }
+        let points = regions.into_iter().map(|(region, totals)| StagePoint {
+            second,
+            region: region.clone(),
+            totals,
+        });
+        self.stages.extend(points);
     }
 
     /// The round-trip times that the nodes have measured: the shortest between two regions.

@@ -19,6 +19,7 @@ use crate::node::pace::Pace;
 use crate::node::pending::Pending;
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
+use crate::node::stages::EntryTimes;
 use crate::replicate::{Local, Replicator};
 use crate::request::{Outcome, Unavailable, Write, WriteOp};
 use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
@@ -58,6 +59,7 @@ struct Running {
     has_slice: bool,
     /// Whether it evicts keys.
     has_victims: bool,
+    times: EntryTimes,
 }
 
 impl Running {
@@ -351,6 +353,7 @@ impl Evaluations {
             position: None,
             has_slice: self.is_removing,
             has_victims: !batch.cache.victims.is_empty(),
+            times: EntryTimes::begin(now),
         });
         let output = Output::Evaluate(number, self.partition, Box::new(batch));
         turn.services.outputs.push(output);
@@ -402,6 +405,7 @@ impl Evaluations {
                 return self.take_back_running();
             };
             running.position = Some(position);
+            running.times.on_proposed(turn.present.time);
             self.last = Some(position);
         }
         for (result, program) in evaluation.results.iter().zip(&mut running.programs) {
@@ -419,6 +423,15 @@ impl Evaluations {
         let left = running.programs.split_off(done).into_iter().flatten();
         running.evaluation = Some(evaluation);
         self.requeue(retried.into_iter().chain(left));
+    }
+
+    /// Notes which effects are synced or committed by now.
+    pub(super) fn follow_log(&mut self, raft: &Raft, now: Time) {
+        for running in &mut self.running {
+            if let Some(position) = running.position {
+                running.times.follow_log(position.index, raft, now);
+            }
+        }
     }
 
     /// Puts programs before those in the queue.
@@ -501,6 +514,7 @@ impl Evaluations {
             let evicted = &mut turn.services.view.evicted;
             *evicted.entry(self.partition.keyspace).or_default() += evaluation.cache.evicted;
         }
+        let times = running.position.map(|_| running.times);
         for (result, program) in evaluation.results.into_iter().zip(running.programs) {
             let Some(program) = program else { continue };
             match result {
@@ -508,7 +522,7 @@ impl Evaluations {
                     if let ProgramOutcome::Key(_, latest) = &mut outcome {
                         latest.clone_from(&state.coverage.latest);
                     }
-                    program.reply(Outcome::Evaluated(outcome), &mut turn.services.outputs);
+                    turn.reply_after(program, Outcome::Evaluated(outcome), times);
                 }
                 Evaluated::Removing(outcome) => self.removing.push(Removing {
                     program,

@@ -1,6 +1,7 @@
 //! One partition on one node: its Raft replica, and the client requests that wait for it.
 
 mod capacity;
+mod change_times;
 mod disk_order;
 mod evaluations;
 mod evictions;
@@ -43,6 +44,7 @@ use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavaila
 use crate::state::{Command, Rules, State};
 use crate::{KeyspaceKind, NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
+use change_times::ChangeTimes;
 use disk_order::{AfterSync, DiskOrder};
 use evaluations::Evaluations;
 use evictions::Evictions;
@@ -98,6 +100,7 @@ pub(super) struct Replica {
     snapshot_fetch: Option<SnapshotFetch>,
     /// Exists while this replica leads.
     replicator: Option<Replicator>,
+    change_times: ChangeTimes,
     /// The last known leader in each other region.
     region_leaders: BTreeMap<RegionId, NodeId>,
     readiness: Readiness,
@@ -135,6 +138,7 @@ impl Replica {
             handover: Handover::default(),
             snapshot_fetch: None,
             replicator: None,
+            change_times: ChangeTimes::default(),
             region_leaders: BTreeMap::new(),
             readiness: Readiness::new(turn.context.config.layout.is_joining(partition)),
             writes: Writes::default(),
@@ -548,6 +552,8 @@ impl Replica {
         let Some(raft) = &mut self.raft else {
             return Vec::new();
         };
+        self.writes.follow_log(raft, turn.present.time);
+        self.evaluations.follow_log(raft, turn.present.time);
         let ready = raft.take_ready();
         if let Some(write) = ready.persist {
             self.disk.write_log(write);
@@ -634,7 +640,7 @@ impl Replica {
             return false;
         };
         let pace = Pace::of(&turn.context.config.layout, self.partition);
-        self.writes.propose(raft, rules, pace, || turn.timestamp())
+        self.writes.propose(raft, rules, pace, turn)
     }
 
     /// If this replica no longer leads: takes back the requests that had no effect, for another leader.
@@ -736,10 +742,14 @@ impl Replica {
                     && turn.context.config.layout.consistency(&pending.request)
                         == Consistency::AllRegions
                 {
+                    // The later stages show how long it waits for the other regions.
+                    if let Some(times) = pending.times(writes.times, turn.present.time) {
+                        turn.services.view.stages.record_write(times);
+                    }
                     let needed = changes_of(&written, &applied.state);
                     self.reply_when_replicated(needed, outcome, pending, turn);
                 } else {
-                    pending.reply(outcome, &mut turn.services.outputs);
+                    turn.reply_after(pending, outcome, writes.times);
                 }
             }
             self.invalidate_merged(&reply, turn);

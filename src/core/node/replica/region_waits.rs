@@ -116,7 +116,8 @@ impl RegionWaits {
                 when_behind: WhenBehind::Refuse,
             };
             let reply_to = ReplyTo::IncomingWait(self.partition, self.last_id);
-            to_route.push(Pending::new(reply_to, question, pending.deadline, region));
+            let life = present.time..pending.deadline;
+            to_route.push(Pending::new(reply_to, question, life, region));
         }
         self.incoming.push(IncomingWait {
             id: self.last_id,

@@ -18,6 +18,7 @@ use crate::state::{Command, Reply};
 use crate::{KeyspaceKind, NodeId, RegionId, Time, Timestamp, VersionVector};
 
 use super::Replica;
+use super::change_times::ChangeTimes;
 use super::queries::QueryPurpose;
 
 fn moment(turn: &mut Turn<'_>) -> Moment {
@@ -69,6 +70,7 @@ impl Replica {
             context.config.regions_of(self.partition),
         );
         self.replicator = Some(replicator);
+        self.change_times = ChangeTimes::default();
         // They may have changed while this replica did not lead.
         self.region_leaders.clear();
         self.update_readiness(present.time, context);
@@ -130,6 +132,9 @@ impl Replica {
             return;
         };
         let moment = moment(turn);
+        let (state, stages) = (&self.applied.state, &mut turn.services.view.stages);
+        self.change_times
+            .on_state(moment.time, state, replicator.regions(), stages);
         if self.evaluations.is_overdue(moment.median) {
             return;
         }
@@ -171,6 +176,11 @@ impl Replica {
             | RegionMessage::DigestResponse(_) => {}
         }
         let moment = moment(turn);
+        if let (RegionMessage::Page(page), Some(delay)) = (&message, replicator.delay(region)) {
+            let (state, stages) = (&self.applied.state, &mut turn.services.view.stages);
+            self.change_times
+                .on_arrived(moment.time, (page, delay), state, stages);
+        }
         let mut effects = Vec::new();
         replicator.on_message(moment, region, message, &self.applied.state, &mut effects);
         self.carry_out(effects, turn);
@@ -223,13 +233,16 @@ impl Replica {
     }
 
     pub(super) fn send_to_region(
-        &self,
+        &mut self,
         region: RegionId,
         message: RegionMessage,
         turn: &mut Turn<'_>,
     ) {
         if let RegionMessage::Page(page) = &message {
             turn.services.unacknowledged += page.size();
+            let stages = &mut turn.services.view.stages;
+            self.change_times
+                .on_sent(turn.present.time, region, page, stages);
         }
         let layout = &turn.context.config.layout;
         let replicas = layout.replicas(self.partition, region);

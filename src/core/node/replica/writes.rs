@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 use sterna_consensus::{LogIndex, Position, Raft, Term};
 
+use crate::Time;
 use crate::node::applier::encode;
 use crate::node::event::Output;
 use crate::node::pace::Pace;
 use crate::node::pending::Pending;
+use crate::node::services::Turn;
+use crate::node::stages::EntryTimes;
 use crate::request::{Denied, Written};
 use crate::state::{Command, Reply, Rules};
-use crate::{Time, Timestamp};
 
 /// The most writes in one log entry.
 const BATCH_MAX: usize = 512;
@@ -20,15 +22,24 @@ const BATCH_MAX: usize = 512;
 pub(super) struct Writes {
     /// They wait to be proposed.
     queue: VecDeque<Pending>,
-    /// Proposed writes, by the index and term of their log entry. One index may occur in several terms. A write that
-    /// has timed out leaves `None`.
-    proposed: BTreeMap<(LogIndex, Term), Vec<Option<Pending>>>,
+    /// Proposed writes, by the index and term of their log entry. One index may occur in several terms.
+    proposed: BTreeMap<(LogIndex, Term), Proposed>,
+}
+
+/// The writes of one log entry.
+#[derive(Debug)]
+struct Proposed {
+    /// A write that has timed out leaves `None`.
+    writes: Vec<Option<Pending>>,
+    times: EntryTimes,
 }
 
 /// Writes whose log index is applied.
 #[derive(Debug, Default)]
 pub(super) struct AppliedWrites {
     pub(super) done: Vec<(Pending, Result<Written, Denied>)>,
+    /// The times of the entry of `done`.
+    pub(super) times: Option<EntryTimes>,
     /// Their entries were replaced in the log, so they had no effect.
     pub(super) replaced: Vec<Pending>,
 }
@@ -48,7 +59,8 @@ impl Writes {
     }
 
     pub(super) fn are_unanswered(&self) -> bool {
-        self.are_queued() || self.proposed.values().flatten().any(Option::is_some)
+        let mut proposed = self.proposed.values().flat_map(|entry| &entry.writes);
+        self.are_queued() || proposed.any(Option::is_some)
     }
 
     /// Whether writes of this term are in the log after an entry.
@@ -63,7 +75,7 @@ impl Writes {
         raft: &mut Raft,
         rules: Rules,
         pace: &Pace,
-        mut clock: impl FnMut() -> Timestamp,
+        turn: &mut Turn<'_>,
     ) -> bool {
         let mut has_proposed = false;
         while !self.queue.is_empty() {
@@ -75,7 +87,7 @@ impl Writes {
             };
             let count = self.queue.iter().take(BATCH_MAX).take_while(fits).count();
             let batch = self.queue.iter().take(count);
-            let clock = clock();
+            let clock = turn.timestamp();
             let command = Command::Write {
                 clock,
                 rules,
@@ -86,22 +98,33 @@ impl Writes {
                 break;
             };
             has_proposed = true;
-            let batch = self.queue.drain(..count).map(Some);
-            self.proposed.insert((index, term), batch.collect());
+            let writes = self.queue.drain(..count).map(Some).collect();
+            let times = EntryTimes::begin(turn.present.time);
+            self.proposed
+                .insert((index, term), Proposed { writes, times });
         }
         has_proposed
+    }
+
+    /// Notes which entries are synced or committed by now.
+    pub(super) fn follow_log(&mut self, raft: &Raft, now: Time) {
+        for ((index, _), entry) in &mut self.proposed {
+            entry.times.follow_log(*index, raft, now);
+        }
     }
 
     /// A log entry was applied.
     pub(super) fn on_applied(&mut self, position: Position, reply: &Reply) -> AppliedWrites {
         let mut applied = AppliedWrites::default();
         let later = self.proposed.split_off(&(position.index + 1, 0));
-        for ((index, term), writes) in std::mem::replace(&mut self.proposed, later) {
+        for ((index, term), entry) in std::mem::replace(&mut self.proposed, later) {
+            let Proposed { writes, times } = entry;
             match reply {
                 Reply::Written(results) if position == (Position { term, index }) => {
                     let results = writes.into_iter().zip(results);
                     let done = results.filter_map(|(pending, result)| Some((pending?, *result)));
                     applied.done.extend(done);
+                    applied.times = Some(times);
                 }
                 // Another entry was committed at this index.
                 Reply::Written(_)
@@ -122,7 +145,7 @@ impl Writes {
     /// Takes back those that were not proposed and whose deadline has passed, and answers the proposed ones.
     pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) -> Vec<Pending> {
         let is_late = |pending: &Pending| pending.deadline <= now;
-        for pending in self.proposed.values_mut().flatten() {
+        for pending in self.proposed.values_mut().flat_map(|it| &mut it.writes) {
             // It may still be committed, here or under another leader.
             if let Some(late) = pending.take_if(|pending| is_late(pending)) {
                 late.reply_unknown(outputs);
@@ -137,7 +160,7 @@ impl Writes {
     /// Nobody will know whether the proposed writes had an effect.
     pub(super) fn forget_proposed(&mut self, outputs: &mut Vec<Output>) {
         let proposed = std::mem::take(&mut self.proposed);
-        for pending in proposed.into_values().flatten().flatten() {
+        for pending in proposed.into_values().flat_map(|it| it.writes).flatten() {
             pending.reply_unknown(outputs);
         }
     }

@@ -17,7 +17,7 @@ const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
 const FAILED: Outcome = Outcome::Unavailable(Unavailable::NoLeader);
 
 /// Starts nodes with a keyspace for programs. The first of each region leads.
-fn start(us: &[NodeId], eu: &[NodeId]) -> Cluster {
+pub(super) fn start(us: &[NodeId], eu: &[NodeId]) -> Cluster {
     let mut cluster = Cluster::down(us);
     cluster.layout.level = crate::LEVEL;
     cluster.layout.nodes.extend(eu.iter().map(|id| (*id, EU)));
@@ -46,7 +46,7 @@ fn program() -> Program {
 }
 
 /// So many programs have only read.
-fn reads(count: usize) -> Evaluation {
+pub(super) fn reads(count: usize) -> Evaluation {
     Evaluation {
         results: vec![Evaluated::Done(REPLY); count],
         ..Evaluation::default()
@@ -54,7 +54,7 @@ fn reads(count: usize) -> Evaluation {
 }
 
 /// So many programs have each added 1 to the counter.
-fn adds(count: usize) -> Evaluation {
+pub(super) fn adds(count: usize) -> Evaluation {
     Evaluation {
         writes: vec![Write::new(KEY, WriteOp::Add(1)); count],
         ..reads(count)
@@ -62,7 +62,7 @@ fn adds(count: usize) -> Evaluation {
 }
 
 impl Cluster {
-    fn send_program(&mut self, id: NodeId) -> RequestId {
+    pub(super) fn send_program(&mut self, id: NodeId) -> RequestId {
         self.request(id, Operation::Evaluate(Box::new(program())))
     }
 
@@ -94,7 +94,7 @@ impl Cluster {
         batch
     }
 
-    fn evaluate(&mut self, id: NodeId, evaluation: Evaluation) -> Batch {
+    pub(super) fn evaluate(&mut self, id: NodeId, evaluation: Evaluation) -> Batch {
         self.end_batch(id, BatchOutcome::Evaluated(evaluation))
     }
 

@@ -13,6 +13,7 @@ mod region_clocks;
 mod regions;
 mod requests;
 mod snapshots;
+mod stages;
 mod stops;
 mod strong;
 
@@ -392,6 +393,7 @@ impl Cluster {
         let input = Input::Request {
             id: name,
             request: Box::new(request),
+            arrived: Time(self.now),
             deadline: Time(self.now + self.timeout),
         };
         self.input(id, input);

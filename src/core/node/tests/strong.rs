@@ -280,6 +280,7 @@ fn other_writes_do_not_wait_for_other_regions() {
         Input::Request {
             id,
             request: Box::new(request),
+            arrived: Time(cluster.now),
             deadline,
         },
     );

@@ -256,6 +256,7 @@ impl Nodes {
         (!rest.is_empty()).then(|| Input::Request {
             id,
             request: Box::new(request),
+            arrived: Time(self.now),
             deadline: Time(self.now).after(Duration::from_secs(10)),
         })
     }

@@ -1,4 +1,4 @@
-// The overview: figures, the map, what is wrong, the history of every region, and all lags.
+// The overview: figures, the map, what is wrong, the history of every region, the stages of writes, and all lags.
 
 import { hasPlayground } from "./controls.js";
 import { h } from "./dom.js";
@@ -8,6 +8,7 @@ import { lagTone, linkHealth } from "./link-health.js";
 import { mapCard } from "./map-card.js";
 import { isCrowded } from "./map.js";
 import { progress } from "./progress.js";
+import { writeStages } from "./stages.js";
 import { card, findingList, heading, icon, isAlarming, readyNodes, scrolling, stats } from "./widgets.js";
 
 /** @import { Cluster, Context } from "./types.js" */
@@ -24,6 +25,7 @@ export function overview({ cluster, access, isStale }) {
     // A crowded map cannot show all lags.
     isCrowded(cluster) && lags(cluster),
     allHistories(cluster),
+    writeStages(cluster.regions),
     hasLinks && !isCrowded(cluster) && lags(cluster),
   ];
 }

@@ -1,8 +1,9 @@
-// One region: its nodes and its history.
+// One region: its nodes, the stages of its writes, and its history.
 
 import { h } from "./dom.js";
 import { UNKNOWN, bytes, count, duration, rate, relative, sum } from "./format.js";
 import { regionHistory } from "./history.js";
+import { writeStages } from "./stages.js";
 import { REGION_STATES, badge, card, findingList, heading, icon, readyNodes, stats, table } from "./widgets.js";
 
 /** @import { ClusterNode, Context } from "./types.js" */
@@ -42,6 +43,7 @@ export function region({ cluster, path }) {
     ]),
     findings.length > 0 && card("Needs attention", null, findingList(findings)),
     card("Nodes", null, table(`Nodes of ${name}`, COLUMNS, shown.nodes.map((node) => nodeRow(node, cluster.at_ms)))),
+    writeStages([shown]),
     regionHistory(name),
   ];
 }

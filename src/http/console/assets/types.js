@@ -33,6 +33,7 @@
  * @property {Figure} requests_per_second
  * @property {Figure} errors_per_second
  * @property {Figure} lag_ms
+ * @property {Record<string, {count: number, micros: number} | undefined>} stages
  * @property {ClusterNode[]} nodes
  *
  * @typedef {object} ClusterNode

@@ -1,0 +1,57 @@
+//! The stages of writes in JSON, in a form that can be subtracted over time and added over nodes.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use sterna_core::Duration;
+use sterna_core::node::{Stage, Stages};
+
+/// The stages that any write has passed, by name.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct StageTotals(BTreeMap<String, Total>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Total {
+    count: u64,
+    micros: u64,
+}
+
+impl StageTotals {
+    /// The totals of a node since its start.
+    pub fn of(stages: &Stages) -> Self {
+        let passed = stages.iter().filter(|(_, it)| it.count > 0);
+        let totals = passed.map(|(stage, it)| {
+            let (count, micros) = (it.count, it.micros);
+            (stage.name().to_owned(), Total { count, micros })
+        });
+        Self(totals.collect())
+    }
+
+    /// What a node has added since an earlier state.
+    #[must_use]
+    pub fn since(mut self, earlier: &Self) -> Self {
+        self.combine(earlier, u64::saturating_sub);
+        self.0.retain(|_, total| total.count > 0);
+        self
+    }
+
+    /// Adds those of another node, or of another time.
+    pub fn add(&mut self, other: &Self) {
+        self.combine(other, u64::saturating_add);
+    }
+
+    /// The mean time in a stage. `None` if no write has passed it.
+    pub fn mean(&self, stage: Stage) -> Option<Duration> {
+        let total = self.0.get(stage.name())?;
+        let micros = total.micros.checked_div(total.count)?;
+        Some(Duration::from_micros(micros))
+    }
+
+    fn combine(&mut self, other: &Self, combine: fn(u64, u64) -> u64) {
+        for (name, other) in &other.0 {
+            let own = self.0.entry(name.clone()).or_default();
+            own.count = combine(own.count, other.count);
+            own.micros = combine(own.micros, other.micros);
+        }
+    }
+}
