@@ -374,7 +374,7 @@ impl Evaluations {
         if raft.term() != self.term {
             return self.take_back_running();
         }
-        let evaluation = match outcome {
+        let mut evaluation = match outcome {
             BatchOutcome::Evaluated(evaluation) => evaluation,
             BatchOutcome::Outdated => return self.take_back_running(),
             BatchOutcome::Postponed => {
@@ -391,9 +391,12 @@ impl Evaluations {
             let command = Command::Write {
                 clock: turn.timestamp(),
                 rules,
-                writes: evaluation.writes.clone(),
+                writes: std::mem::take(&mut evaluation.writes),
             };
             let entry = encode(&command);
+            if let Command::Write { writes, .. } = command {
+                evaluation.writes = writes;
+            }
             if entry.len() > ENTRY_BYTES_MAX {
                 for program in running.programs.iter_mut().filter_map(Option::take) {
                     program.fail(Unavailable::Overloaded, &mut turn.services.outputs);
