@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use sterna_core::{Duration, Eviction, NodeId, RegionId};
 
-use super::{Keyspace, Placement, Topology};
+use super::{Keyspace, MergePolicy, Placement, Topology};
 
 /// Describes what has changed, with the old and the new values. `None` if nothing has.
 fn describe<const N: usize>(what: &str, values: [(&str, String, String); N]) -> Option<String> {
