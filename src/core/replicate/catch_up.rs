@@ -3,9 +3,9 @@
 use crate::{Duration, Time};
 
 /// What has gathered in an outage is sent in this part of its time.
-const SPEED_UP: u32 = 10;
+const SPEED_UP: u32 = 7;
 /// But it is held back for this long at most. A larger backlog goes as fast as the other region merges it.
-const SPREAD_MAX: Duration = Duration::from_secs(6);
+const SPREAD_MAX: Duration = Duration::from_secs(8);
 
 /// The time after a region has returned.
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,10 +40,10 @@ mod tests {
         let at = |seconds| Time(0).after(Duration::from_secs(seconds));
         let held = |outage| {
             let catch_up = CatchUp::new(at(100), Duration::from_secs(outage));
-            [100, 101, 103, 106, 200].map(|now| catch_up.held_back(at(now), 600))
+            [100, 101, 104, 108, 200].map(|now| catch_up.held_back(at(now), 600))
         };
-        assert_eq!(held(20), [600, 300, 0, 0, 0]);
-        assert_eq!(held(86_400), [600, 500, 300, 0, 0]);
+        assert_eq!(held(14), [600, 300, 0, 0, 0]);
+        assert_eq!(held(86_400), [600, 525, 300, 0, 0]);
         assert_eq!(CatchUp::default().held_back(at(0), 600), 0);
     }
 }
