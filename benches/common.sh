@@ -46,8 +46,9 @@ start_sterna() {
     await "$sterna" upgrade finish
 }
 
+# Starts redis-server, or another such program.
 start_redis() {
-    redis-server --bind 127.0.0.1 --port 6399 --dir "$(mktemp -d -p "$dir")" --save '' --appendonly yes --appendfsync always >/dev/null &
+    "${1:-redis-server}" --bind 127.0.0.1 --port 6399 --dir "$(mktemp -d -p "$dir")" --save '' --appendonly yes --appendfsync always >/dev/null &
     await redis-cli -p 6399 ping
 }
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Fills one node with values of 100 bytes. Measures it with 100,000 and 10,000,000 keys, and a backup and restore of 1,000,000.
 # Takes about ten minutes and 10 GB of disk space.
-# Usage: benches/growth.sh
+# Usage: benches/growth.sh [rounds of backups]
 source "$(dirname "$0")/common.sh"
 
 keys=0
@@ -34,7 +34,7 @@ process=$(jobs -p)
 fill 100000
 measure
 fill 1000000
-for _ in 1 2 3 4 5; do
+for _ in $(seq "${1:-5}"); do
     light_load "as usual"
     "$sterna" backup "$dir/backups" --full &
     light_load "during a backup"
@@ -43,5 +43,7 @@ done
 fill 10000000
 measure
 stop
-start_sterna 1
-time "$sterna" restore "$dir/backups"
+if [ -d "$dir/backups" ]; then
+    start_sterna 1
+    time "$sterna" restore "$dir/backups"
+fi

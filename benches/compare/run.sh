@@ -7,6 +7,7 @@
 source "$(dirname "$0")/../common.sh"
 
 rounds=${1:-3}
+seconds=5
 (cd benches/compare/etcd && go build -o "$dir/etcd" .)
 
 # Runs a load, and adds the processor time that the servers need meanwhile.
@@ -28,6 +29,13 @@ processor_time() {
     echo $sum
 }
 
+# Prints requests a second, and their median and 99th percentile. The arguments are clients, a command, and more options.
+redis_load() {
+    redis-benchmark -t "$2" -d 1024 -r 100000 -n $(($1 * 1000 + 3000)) -c "$1" --csv "${@:3}" | tail -n 1 |
+        awk -F '","|"' '{ printf "%d/s, p50 %s ms, p99 %s ms\n", $3, $6, $8 }'
+}
+
+{ cat regions/one-region.toml && printf '[[keyspace]]\nname = "slots"\nmerge = "redis"\npartitions = 4\n'; } >"$dir/slots.toml"
 cluster=$(for n in 1 2 3; do printf 'e%s=http://127.0.0.1:2%s80,' $n $n; done)
 endpoints=127.0.0.1:2179,127.0.0.1:2279,127.0.0.1:2379
 for round in $(seq "$rounds"); do
@@ -39,6 +47,14 @@ for round in $(seq "$rounds"); do
         done
         stop
     done
+    start_sterna 3
+    "$sterna" topology apply "$dir/slots.toml" >/dev/null
+    # Until the leaders are where they belong.
+    sleep 5
+    for command in set get; do
+        echo "sterna --cluster, 64 clients, $command: $(redis_load 64 $command --cluster -p 7161 --user slots -a any)"
+    done
+    stop
     for n in 1 2 3; do
         "$dir/etcd" serve --name e$n --data-dir "$dir/$round/etcd-$n" --initial-cluster "${cluster%,}" --log-level error \
             --listen-peer-urls http://127.0.0.1:2${n}80 --initial-advertise-peer-urls http://127.0.0.1:2${n}80 \
@@ -54,9 +70,7 @@ for round in $(seq "$rounds"); do
     start_redis
     for clients in 1 64; do
         for command in set get; do
-            result=$(redis-benchmark -p 6399 -t $command -d 1024 -r 100000 -n $((clients * 3000)) -c $clients --csv)
-            echo "$result" | tail -n 1 | awk -F '","|"' -v clients=$clients \
-                '{ printf "redis, %s clients, %s: %d/s, p50 %s ms, p99 %s ms\n", clients, $2, $3, $6, $8 }'
+            echo "redis, $clients clients, $command: $(redis_load $clients $command -p 6399)"
         done
     done
     stop
