@@ -7,7 +7,6 @@
 //! A sends these changes without waiting for acknowledgements, up to a window.
 
 mod anti_entropy;
-mod catch_up;
 mod garbage;
 mod lag;
 mod receive;
@@ -25,7 +24,6 @@ use crate::{
     Coverage, Dot, Duration, Origin, RegionId, Time, Timestamp, Token, VersionVector, Wall,
 };
 
-use catch_up::CatchUp;
 use garbage::{GarbageCollectionCandidate, Sweeps};
 use send::SendWindow;
 use trim::KeptChanges;
@@ -185,8 +183,6 @@ struct Peer {
     delay: Duration,
     /// All changes that the region had made by this time have been applied here.
     as_of: Wall,
-    /// What follows its last outage.
-    catch_up: CatchUp,
     /// The changes in flight to this region, by origin.
     windows: BTreeMap<Origin, SendWindow>,
     /// Messages with timestamps too far ahead of this region's clock, and those behind them, except statuses. Each with

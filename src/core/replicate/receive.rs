@@ -4,7 +4,6 @@ use crate::compare::DigestData;
 use crate::state::{ChangePage, Command, State};
 use crate::{Duration, Origin, RegionId, Time};
 
-use super::catch_up::CatchUp;
 use super::{Effect, Moment, RegionMessage, Replicator, micros};
 
 impl Replicator {
@@ -24,12 +23,7 @@ impl Replicator {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
-        let silence = present
-            .time
-            .since(std::mem::replace(&mut peer.heard_at, present.time));
-        if silence >= self.settings.silence_max {
-            peer.catch_up = CatchUp::new(present.time, silence);
-        }
+        peer.heard_at = present.time;
         let latest = latest_timestamp(&message);
         if latest > too_far {
             // The clocks there are or were wrong. The sender repeats pages, and a new comparison begins later.

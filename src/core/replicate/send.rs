@@ -16,8 +16,6 @@ pub(super) struct SendWindow {
     pub(super) pages: Vec<(u64, usize)>,
     /// The change after this one is in no page. To find out that it is too large takes long, so it is not read again.
     unsendable_after: Option<u64>,
-    /// How many changes the region lacked when it was first heard, or had returned.
-    backlog: u64,
     /// A page is being read.
     is_reading: bool,
     /// When a page was last acknowledged.
@@ -188,10 +186,7 @@ impl Replicator {
         for origin in status.wants.iter().copied().chain(unknown) {
             let applied = status.coverage.applied.get(origin);
             let last = state.coverage.applied.get(origin);
-            let window = peer.windows.entry(origin).or_insert_with(|| SendWindow {
-                backlog: last.saturating_sub(applied),
-                ..SendWindow::default()
-            });
+            let window = peer.windows.entry(origin).or_default();
             // Without an acknowledgement for a while, the pages were lost.
             let is_lost = !window.pages.is_empty()
                 && now.since(window.progress_at) > self.settings.silence_max / 2;
@@ -203,8 +198,7 @@ impl Replicator {
                 window.upto = applied;
                 window.progress_at = now;
             }
-            let due = last.saturating_sub(peer.catch_up.held_back(now, window.backlog));
-            if due > window.upto && !window.is_reading && window.pages.len() < pages_max {
+            if last > window.upto && !window.is_reading && window.pages.len() < pages_max {
                 if window.unsendable_after == Some(window.upto) {
                     effects.push(Effect::Send(to, trimmed(origin, window.upto)));
                     continue;
