@@ -109,7 +109,7 @@ async fn tools_find_what_they_ask_for() {
         ("CLIENT HELP", "|+UNBLOCK id [TIMEOUT|ERROR]|"),
         ("CONFIG HELP more", "for 'config|help' command"),
         (
-            "COMMAND LIST FILTERBY PATTERN CL*HELP",
+            "COMMAND LIST FILTERBY PATTERN CLI*HELP",
             "*1|$11|client|help|",
         ),
         ("COMMAND LIST FILTERBY ACLCAT hyperloglog", "*3|$5|pfadd|"),

@@ -28,8 +28,9 @@ impl Replica {
         };
         let now = turn.present.time;
         let regions = replicator.regions().copied();
+        // After an election or a change of the layout, no region has been heard yet.
         let reachable: Vec<RegionId> = regions
-            .filter(|region| replicator.is_reachable(now, *region))
+            .filter(|region| replicator.may_be_reachable(now, *region))
             .collect();
         // The regions take the partitions in turn.
         let own = layout.group(self.partition);

@@ -138,7 +138,12 @@ impl Nodes {
             layout: self.layout_of(region),
             disk: DiskId(region + 1),
             consensus: Config::default(),
-            regions: Settings::default(),
+            // What is merged at once must be small beside the limits of these tests, as it is beside real ones.
+            regions: Settings {
+                page_bytes_max: 16 << 10,
+                merge_window: 16 << 10,
+                ..Settings::default()
+            },
             log_entries_max: LOG_ENTRIES_MAX,
             log_bytes_max: LOG_BYTES_MAX,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
