@@ -704,6 +704,8 @@ impl Simulation {
             transfers: BTreeMap::new(),
         });
         self.trace(|| format!("{} starts", id.0));
+        // A new connection ends the old one. Otherwise a late `Goodbye` would disown requests that the new process has got.
+        self.lose_messages_from(id);
         self.schedule(self.now, id, Event::Tick);
         self.learn_layout(id);
         for peer in self.nodes().into_iter().filter(|peer| *peer != id) {
@@ -737,10 +739,14 @@ impl Simulation {
     /// Kills a process. Its last messages are lost.
     pub(crate) fn crash(&mut self, id: NodeId) -> SimResult {
         self.trace(|| format!("{} crashes", id.0));
+        self.lose_messages_from(id);
+        self.end(id)
+    }
+
+    fn lose_messages_from(&mut self, id: NodeId) {
         self.queue.retain(
             |_, (_, event)| !matches!(event, Event::Input(Input::Message(from, _)) if *from == id),
         );
-        self.end(id)
     }
 
     /// Ends a process. Its disk loses what was not synced.
