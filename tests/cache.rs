@@ -205,7 +205,9 @@ async fn large_writes_neither_empty_a_full_cache_nor_hang() {
     // A key that can never fit goes alone.
     us.call(&format!("SETRANGE large {LIMIT} x"));
     until("it is evicted", async || us.call("EXISTS large") == "0").await;
-    assert!(us.info("used_memory") >= LIMIT * 80 / 100);
+    // `INFO` shows the size of a moment ago.
+    let left = us.found(0..1_000);
+    assert!(left >= 800, "{left}");
     // These scripts lack room when they have changed something already.
     let script = "redis.call('DEL', KEYS[1]) return redis.call('SETRANGE', KEYS[1], 30000, 'x')";
     for key in 0..10 {
