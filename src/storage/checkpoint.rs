@@ -2,10 +2,10 @@
 //! state machines begin with the last checkpoint, and apply the following entries of their Raft logs again.
 
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use fjall::Slice;
+use flume::RecvTimeoutError;
 use sterna_core::node::{Input, SyncId};
 use sterna_core::{ColumnFamily, Span};
 use tokio::time::Instant;
@@ -26,7 +26,7 @@ const UNUSED_NAME: &[u8] = &[0];
 pub(super) struct Waiting {
     pub(super) syncs: Vec<SyncId>,
     /// They also want all memtables flushed, and get an answer when the engine has begun.
-    pub(super) flushes: Vec<mpsc::Sender<()>>,
+    pub(super) flushes: Vec<flume::Sender<()>>,
 }
 
 /// Work for the [`CheckpointThread`].
@@ -41,13 +41,13 @@ pub(super) struct CheckpointThread {
     pub(super) engine: Engine,
     pub(super) identity: StoreIdent,
     /// Gets a message at the start, and after each checkpoint.
-    pub(super) done: mpsc::Sender<()>,
+    pub(super) done: flume::Sender<()>,
     pub(super) shared: Arc<StoreState>,
 }
 
 impl CheckpointThread {
     /// Runs until the writer has ended.
-    pub(super) fn run(mut self, queue: &mpsc::Receiver<Checkpoint>) {
+    pub(super) fn run(mut self, queue: &flume::Receiver<Checkpoint>) {
         self.shared.watch_thread();
         _ = self.done.send(());
         loop {

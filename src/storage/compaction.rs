@@ -7,7 +7,7 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, TryLockError, mpsc};
+use std::sync::{Arc, Mutex, TryLockError};
 
 use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, Database, Keyspace};
@@ -209,8 +209,8 @@ pub(super) struct CompactionThread {
     pub(super) tables: Tables,
     /// For each column family, the changes that the last merge has left because there was too much to merge.
     pub(super) left: [u64; 3],
-    pub(super) writer: mpsc::Sender<WriteRequest>,
-    pub(super) log: mpsc::Sender<LogRequest>,
+    pub(super) writer: flume::Sender<WriteRequest>,
+    pub(super) log: flume::Sender<LogRequest>,
     pub(super) scrub: Arc<Scrub>,
     pub(super) shared: Arc<StoreState>,
 }
@@ -320,7 +320,7 @@ impl CompactionThread {
     /// Has the writer flush all memtables, and waits until they are tables. This also deletes the tables that were merged and
     /// that no snapshot uses.
     fn flush(&self) -> ControlFlow<()> {
-        let (done, flushed) = mpsc::channel();
+        let (done, flushed) = flume::unbounded();
         _ = self.writer.send(WriteRequest::Flush(done));
         if flushed.recv().is_err() {
             // The writer has ended.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, LazyLock, Mutex, mpsc};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use sterna_core::evaluation::{Batch, Evaluate as _};
 use sterna_core::node::Input;
@@ -29,7 +29,7 @@ enum Request {
 
 /// The event loop's side of the threads.
 pub(super) struct Evaluators {
-    threads: Vec<mpsc::Sender<Request>>,
+    threads: Vec<flume::Sender<Request>>,
     /// The thread of each partition that has had a batch since the node leads it.
     assigned: Mutex<BTreeMap<PartitionId, usize>>,
     sizes: Sizes,
@@ -57,7 +57,7 @@ impl Evaluators {
 
     /// Returns what one more thread must run.
     pub(super) fn add_thread(&mut self, shared: Arc<StoreState>) -> impl FnOnce() + use<> {
-        let (sender, requests) = mpsc::channel();
+        let (sender, requests) = flume::unbounded();
         self.threads.push(sender);
         let thread = EvaluatorThread {
             evaluator: Evaluator::with_clock(script_clock).with_sizes(self.sizes),
@@ -127,7 +127,7 @@ struct EvaluatorThread {
 }
 
 impl EvaluatorThread {
-    fn run(mut self, requests: &mpsc::Receiver<Request>) {
+    fn run(mut self, requests: &flume::Receiver<Request>) {
         self.shared.watch_thread();
         for request in requests {
             match request {

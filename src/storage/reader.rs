@@ -1,12 +1,11 @@
 //! The threads that answer queries.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, mpsc};
 
 use sterna_core::node::{self, Input, Query, QueryAnswer};
 use sterna_core::{NodeId, PartitionId};
 
-use super::store::{StoreState, lock};
+use super::store::StoreState;
 
 /// Work for a reader thread.
 #[derive(Debug)]
@@ -19,14 +18,13 @@ pub(super) enum ReadRequest {
 }
 
 impl StoreState {
-    pub(super) fn run_reader(&self, requests: &Mutex<mpsc::Receiver<ReadRequest>>) {
+    pub(super) fn run_reader(&self, requests: &flume::Receiver<ReadRequest>) {
         self.watch_thread();
-        loop {
-            let request = lock(requests).recv();
+        for request in requests {
             match request {
-                Ok(ReadRequest::Stop) | Err(_) => return,
-                Ok(ReadRequest::Queries(queries)) => self.answer(queries),
-                Ok(ReadRequest::SnapshotPart(partition, to, part)) => {
+                ReadRequest::Stop => return,
+                ReadRequest::Queries(queries) => self.answer(queries),
+                ReadRequest::SnapshotPart(partition, to, part) => {
                     match self.next_part(partition, to, part) {
                         Ok(Some(event)) => self.send(event),
                         Ok(None) => {}

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use sterna_consensus::{Entry, Payload};
 use sterna_core::node::{Applied, Applier, StoreOp};
@@ -30,7 +30,7 @@ struct Done {
 
 /// The writer's side of the threads that help it.
 pub(super) struct Stagers {
-    threads: Vec<(mpsc::Sender<Job>, mpsc::Receiver<Done>)>,
+    threads: Vec<(flume::Sender<Job>, flume::Receiver<Done>)>,
     /// Each thread that takes part in a batch has about so many bytes of it, or more.
     bytes_min: usize,
 }
@@ -46,7 +46,7 @@ impl Stagers {
 
     /// Returns what one more thread must run. It ends when the writer does.
     pub(super) fn add_thread(&mut self, shared: Arc<StoreState>) -> impl FnOnce() + use<> {
-        let ((jobs, job_receiver), (done, results)) = (mpsc::channel(), mpsc::channel());
+        let ((jobs, job_receiver), (done, results)) = (flume::unbounded(), flume::unbounded());
         self.threads.push((jobs, results));
         move || {
             shared.watch_thread();

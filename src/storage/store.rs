@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -134,13 +134,13 @@ pub(super) struct StoreState {
 pub struct Store {
     pub(super) shared: Arc<StoreState>,
     scrub: Arc<Scrub>,
-    work: mpsc::Sender<WriteRequest>,
-    log: mpsc::Sender<LogRequest>,
-    requests: mpsc::Sender<ReadRequest>,
+    work: flume::Sender<WriteRequest>,
+    log: flume::Sender<LogRequest>,
+    requests: flume::Sender<ReadRequest>,
     pub(super) evaluators: Evaluators,
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// Closed when the compaction thread ends.
-    compaction_ended: Mutex<mpsc::Receiver<()>>,
+    compaction_ended: flume::Receiver<()>,
 }
 
 impl std::fmt::Debug for Store {
@@ -196,11 +196,11 @@ impl Store {
             on_failure: options.on_failure,
             limits: options.limits,
         });
-        let (work, work_receiver) = mpsc::channel();
-        let (requests, request_receiver) = mpsc::channel();
-        let (checkpoints, checkpoint_receiver) = mpsc::channel();
-        let (done, checkpoint_done) = mpsc::channel();
-        let (log, log_receiver) = mpsc::channel();
+        let (work, work_receiver) = flume::unbounded();
+        let (requests, request_receiver) = flume::unbounded();
+        let (checkpoints, checkpoint_receiver) = flume::unbounded();
+        let (done, checkpoint_done) = flume::unbounded();
+        let (log, log_receiver) = flume::unbounded();
         let scrub = Arc::new(Scrub::default());
         let compaction = CompactionThread {
             tables: files.engine.tables(),
@@ -244,9 +244,8 @@ impl Store {
         threads.push(spawn("sterna-checkpoint", data, move || {
             checkpoint_thread.run(&checkpoint_receiver);
         })?);
-        let request_receiver = Arc::new(Mutex::new(request_receiver));
         for _ in 0..READERS {
-            let (shared, receiver) = (Arc::clone(&shared), Arc::clone(&request_receiver));
+            let (shared, receiver) = (Arc::clone(&shared), request_receiver.clone());
             threads.push(spawn("sterna-reader", data, move || {
                 shared.run_reader(&receiver);
             })?);
@@ -256,7 +255,7 @@ impl Store {
             let run = evaluators.add_thread(Arc::clone(&shared));
             threads.push(spawn("sterna-evaluate", data, run)?);
         }
-        let (running, compaction_ended) = mpsc::channel();
+        let (running, compaction_ended) = flume::unbounded();
         spawn(COMPACTION_THREAD, data, move || {
             compaction.run();
             drop(running);
@@ -273,7 +272,7 @@ impl Store {
             requests,
             evaluators,
             threads: Mutex::new(threads),
-            compaction_ended: Mutex::new(compaction_ended),
+            compaction_ended,
         })
     }
 
@@ -383,7 +382,7 @@ impl Store {
             _ = thread.join();
         }
         // A merge cannot be interrupted, but the process may end before it.
-        _ = lock(&self.compaction_ended).recv_timeout(MERGE_WAIT_MAX);
+        _ = self.compaction_ended.recv_timeout(MERGE_WAIT_MAX);
     }
 
     fn stop_threads(&self) {

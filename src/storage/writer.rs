@@ -4,10 +4,10 @@
 use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flume::RecvTimeoutError;
 use sterna_consensus::Persist;
 use sterna_core::PartitionId;
 use sterna_core::node::{Applier, Input, StoreOp};
@@ -33,7 +33,7 @@ pub(super) enum WriteRequest {
     /// Write this.
     Ops(Vec<StoreOp>),
     /// Flush all memtables, and answer when the engine has begun.
-    Flush(mpsc::Sender<()>),
+    Flush(flume::Sender<()>),
     /// Complete the queued work, and end the thread.
     Stop,
 }
@@ -44,9 +44,9 @@ pub(super) struct WriterThread {
     pub(super) stagers: Stagers,
     /// The size of a full write buffer.
     pub(super) buffer_bytes: u64,
-    pub(super) checkpoints: mpsc::Sender<Checkpoint>,
+    pub(super) checkpoints: flume::Sender<Checkpoint>,
     /// Has a message while no checkpoint runs.
-    pub(super) checkpoint_done: mpsc::Receiver<()>,
+    pub(super) checkpoint_done: flume::Receiver<()>,
     /// When the next checkpoint is due. `None` if there is no need for one.
     pub(super) checkpoint_at: Option<Instant>,
     pub(super) waiting: Waiting,
@@ -54,7 +54,7 @@ pub(super) struct WriterThread {
 }
 
 impl WriterThread {
-    pub(super) fn run(mut self, queue: &mpsc::Receiver<WriteRequest>) {
+    pub(super) fn run(mut self, queue: &flume::Receiver<WriteRequest>) {
         self.shared.watch_thread();
         let mut is_stopping = false;
         while !is_stopping {
@@ -84,7 +84,7 @@ impl WriterThread {
     }
 
     /// Waits for a request. Meanwhile, begins the checkpoint that is due.
-    fn next(&mut self, queue: &mpsc::Receiver<WriteRequest>) -> WriteRequest {
+    fn next(&mut self, queue: &flume::Receiver<WriteRequest>) -> WriteRequest {
         while let Some(due) = self.checkpoint_at {
             let left = due.saturating_duration_since(Instant::now());
             if left.is_zero() && self.checkpoint_done.try_recv().is_ok() {
@@ -217,7 +217,7 @@ pub(super) struct LogThread {
 }
 
 impl LogThread {
-    pub(super) fn run(mut self, queue: &mpsc::Receiver<LogRequest>) {
+    pub(super) fn run(mut self, queue: &flume::Receiver<LogRequest>) {
         self.shared.watch_thread();
         let mut is_stopping = false;
         while !is_stopping && let Ok(first) = queue.recv() {
