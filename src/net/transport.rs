@@ -66,7 +66,8 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW))
         .send_window(u64::from(CONNECTION_WINDOW))
         .max_idle_timeout(IdleTimeout::try_from(idle_timeout).ok())
-        .keep_alive_interval(Some(idle_timeout / KEEP_ALIVES_PER_IDLE));
+        .keep_alive_interval(Some(idle_timeout / KEEP_ALIVES_PER_IDLE))
+        .ack_frequency_config(Some(rare_acknowledgements()));
     let mut discovery = MtuDiscoveryConfig::default();
     match distance {
         Distance::SameMachine => {
@@ -74,7 +75,6 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
                 .initial_mtu(REGION_DATAGRAM_MAX)
                 .initial_rtt(Duration::from_millis(20))
                 .mtu_discovery_config(None)
-                .ack_frequency_config(region_acknowledgements())
                 .congestion_controller_factory(cubic());
         }
         Distance::SameRegion => {
@@ -82,7 +82,6 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
             config
                 .initial_rtt(Duration::from_millis(20))
                 .mtu_discovery_config(Some(discovery))
-                .ack_frequency_config(region_acknowledgements())
                 .congestion_controller_factory(cubic());
         }
         Distance::Remote => {
@@ -95,12 +94,12 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
     config
 }
 
-/// Within a region, most datagrams are soon followed by one in the other direction, which can carry the acknowledgement.
-fn region_acknowledgements() -> Option<AckFrequencyConfig> {
+/// Most datagrams are soon followed by one in the other direction, which can carry the acknowledgement. That waits for at most 25 ms,
+/// and not at all after a loss.
+fn rare_acknowledgements() -> AckFrequencyConfig {
     let mut config = AckFrequencyConfig::default();
     config.ack_eliciting_threshold(VarInt::from_u32(10));
-    config.max_ack_delay(Some(Duration::from_millis(5)));
-    Some(config)
+    config
 }
 
 fn cubic() -> Arc<CubicConfig> {
