@@ -1,7 +1,8 @@
 //! Replication lag as clients see it: how long it takes until an `eventual` read in another region finds a write.
 //!
 //! Each sample has a key of its own that only its region writes. Watchers in the other regions sleep until shortly before
-//! the write can arrive, and then read continuously. So the measured lag is too long by at most one read.
+//! the write can arrive, and then read continuously. So the measured lag is too long by at most one read. For a late write they
+//! pause between reads, because their load would make a slow cluster slower.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,9 +29,9 @@ const SAMPLES_MAX: usize = 100_000;
 /// Samples that wait for a watcher. Further ones are skipped.
 const QUEUE_MAX: usize = 16;
 /// Reading starts this long before the write can arrive.
-const EARLY: Duration = Duration::from_millis(5);
-/// If a write is later than this, watchers pause between reads for a hundredth of the delay.
-const CONTINUOUS: Duration = Duration::from_millis(100);
+const EARLY: Duration = Duration::from_millis(1);
+/// If a write is later than this, watchers pause between reads for a tenth of the delay.
+const CONTINUOUS: Duration = Duration::from_millis(10);
 /// Watchers give up after this time.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The time that a node has for a read.
@@ -228,7 +229,7 @@ async fn find(connection: &mut Connection, sample: &Sample, one_way: Duration) -
         if let Some(pause) = connection.pause() {
             tokio::time::sleep(pause).await;
         } else if late > CONTINUOUS {
-            tokio::time::sleep(late / 100).await;
+            tokio::time::sleep(late / 10).await;
         }
     }
 }
