@@ -28,6 +28,8 @@ use crate::{Duration, PartitionId, RecordKey, Time, Wall};
 use super::evictions::Evictions;
 use super::takers::{SEND_AGAIN, Takers};
 
+/// The most programs in a batch.
+const BATCH_PROGRAMS_MAX: usize = 256;
 /// A batch of this size, in bytes, gets no further programs.
 const BATCH_BYTES_FULL: usize = 4 << 20;
 /// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
@@ -250,6 +252,20 @@ impl Evaluations {
             && local.first_deadline.is_none_or(|at| at > present.wall)
     }
 
+    /// How many of the queued programs a batch would take, whatever their size, and their steps.
+    fn next_batch(&self, pace: &Pace) -> (usize, usize) {
+        let (mut count, mut steps) = (0, 0);
+        for pending in self.queue.iter().take(BATCH_PROGRAMS_MAX) {
+            if steps >= pace.batch_steps_full {
+                break;
+            }
+            let program = pending.request.operation.program();
+            count += 1;
+            steps += program.map_or(1, |program| program.steps.len());
+        }
+        (count, steps)
+    }
+
     /// Begins the next batch, if there is something to do, and the evaluator knows or can read everything in the log.
     pub(super) fn begin(
         &mut self,
@@ -277,10 +293,7 @@ impl Evaluations {
             || self.has_many_changes();
         let layout = &turn.context.config.layout;
         let pace = Pace::of(layout, self.partition);
-        // Each entry of a strong partition costs many messages. So programs gather while the last one is written.
-        let is_writing =
-            layout.is_strong(self.partition.keyspace) && raft.durable_index() < raft.last().index;
-        let is_busy = self.is_evaluating() || is_writing || self.running.len() >= pace.running_max;
+        let is_busy = self.is_evaluating() || self.running.len() >= pace.running_max;
         let is_cache_valid = self.changed.is_some() && self.term == raft.term();
         let last = self.without_cleanups(raft.last());
         let store_has_log =
@@ -291,6 +304,12 @@ impl Evaluations {
         if is_busy || !has_work || !is_current {
             return;
         }
+        let (mut count, steps) = self.next_batch(pace);
+        // Each entry costs messages and a sync on every follower. So programs gather while the last one is written.
+        let is_writing = raft.durable_index() < last.index && raft.followers().next().is_some();
+        if is_writing && steps < pace.batch_steps_full {
+            return;
+        }
         let Ok(read) = raft.read() else { return };
         let mut bytes = 0;
         let fits = |program: &&Pending| {
@@ -298,8 +317,7 @@ impl Evaluations {
             bytes += program.size();
             fits
         };
-        let queued = self.queue.iter().take(pace.batch_max);
-        let mut count = queued.take_while(fits).count();
+        count = self.queue.iter().take(count).take_while(fits).count();
         let is_alone = |program: &Pending| program.cache_hints().unless.is_some();
         if let Some(alone) = self.queue.iter().take(count).position(is_alone) {
             count = alone.max(1);

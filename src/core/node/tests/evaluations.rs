@@ -185,6 +185,27 @@ fn a_program_that_has_read_unapplied_effects_is_answered_after_them() {
 }
 
 #[test]
+fn programs_gather_while_an_entry_for_followers_is_written() {
+    for (nodes, queued, begins_at_once) in [
+        (&[A, B, C][..], 255, false),
+        (&[A, B, C], 256, true),
+        (&[A], 1, true),
+    ] {
+        let mut cluster = start(nodes, &[]);
+        cluster.machine(A).is_hung = true;
+        cluster.send_program(A);
+        cluster.evaluate(A, adds(1));
+        for _ in 0..queued {
+            cluster.send_program(A);
+        }
+        assert_eq!(cluster.machine(A).batches.len(), begins_at_once.into());
+        cluster.machine(A).is_hung = false;
+        cluster.advance(10 * MILLISECOND);
+        assert_eq!(cluster.evaluate(A, reads(1)).programs.len(), queued);
+    }
+}
+
+#[test]
 fn programs_that_were_not_evaluated_begin_the_next_batch() {
     let mut cluster = start(&[A], &[]);
     let requests = [(); 3].map(|()| cluster.send_program(A));
