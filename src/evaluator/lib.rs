@@ -7,6 +7,7 @@
 //! loads a slice of that key.
 
 mod arguments;
+mod by_name;
 mod cache;
 mod catalog;
 mod commands;
@@ -54,6 +55,7 @@ use scripts::Scripts;
 use sizes::Share;
 use tasks::Stopped;
 
+pub use by_name::ByName;
 pub use cache::Discarded;
 pub use catalog::{Blocks, CommandInfo, check, commands, database, find, is_allowed, keys};
 pub use databases::{DATABASES, client_key, stored_key};

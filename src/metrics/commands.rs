@@ -1,14 +1,12 @@
 //! What the Redis endpoint counts, for `INFO` and `/metrics`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use sterna_core::KeyspaceId;
-
-/// No command has a longer name.
-const NAME_BYTES_MAX: usize = 24;
+use sterna_evaluator::ByName;
 
 /// A number that only grows. Counting takes no lock.
 #[derive(Debug, Default)]
@@ -17,7 +15,7 @@ pub(crate) struct Count(AtomicU64);
 /// The counters of all Redis connections of a node.
 #[derive(Debug, Default)]
 pub(crate) struct RedisStats {
-    commands: OnceLock<HashMap<&'static str, CommandCounters>>,
+    commands: OnceLock<ByName<CommandCounters>>,
     /// Reads that found something.
     pub(crate) hits: Count,
     pub(crate) misses: Count,
@@ -71,16 +69,12 @@ impl RedisStats {
 
     /// The counters of a command, by its name in small or capital letters.
     pub(crate) fn command(&self, name: &[u8]) -> Option<&CommandCounters> {
-        let mut buffer = [0; NAME_BYTES_MAX];
-        let lower = buffer.get_mut(..name.len())?;
-        lower.copy_from_slice(name);
-        lower.make_ascii_lowercase();
-        self.commands.get()?.get(str::from_utf8(lower).ok()?)
+        self.commands.get()?.get(name)
     }
 
     /// The commands that were called, by name.
     pub(crate) fn used_commands(&self) -> BTreeMap<&'static str, &CommandCounters> {
-        let all = self.commands.get().into_iter().flatten();
+        let all = self.commands.get().into_iter().flat_map(ByName::iter);
         all.filter(|(_, counters)| counters.calls.get() > 0)
             .map(|(name, counters)| (*name, counters))
             .collect()

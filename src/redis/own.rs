@@ -1,9 +1,10 @@
 //! The commands that the endpoint does itself: they concern the connection or the node, not the data.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_evaluator::{Reply, parse_integer};
+use sterna_evaluator::{ByName, Reply, parse_integer};
 
 use crate::api::{Api, Error, ErrorKind, NodeHandle};
 use crate::placement::{Keyspace, Topology};
@@ -141,22 +142,17 @@ pub(super) const WHILE_SUBSCRIBED: [&str; 9] = [
     "unsubscribe",
 ];
 
-/// The command with this name, in small letters.
+/// The command with this name, in small or capital letters.
 pub(super) fn find(name: &[u8]) -> Option<&'static Own> {
-    let found = OWN.binary_search_by(|own| own.name.as_bytes().cmp(name));
-    OWN.get(found.ok()?)
+    static BY_NAME: LazyLock<ByName<&Own>> =
+        LazyLock::new(|| OWN.iter().map(|own| (own.name, own)).collect());
+    BY_NAME.get(name).copied()
 }
 
 /// The name of any command that there is, in small letters.
 pub(super) fn known_name(name: &[u8]) -> Option<&'static str> {
     let found = sterna_evaluator::find(name).map(|found| found.name);
-    found.or_else(|| {
-        Some(
-            OWN.iter()
-                .find(|own| name.eq_ignore_ascii_case(own.name.as_bytes()))?
-                .name,
-        )
-    })
+    found.or_else(|| Some(find(name)?.name))
 }
 
 impl Own {

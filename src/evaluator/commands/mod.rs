@@ -36,12 +36,13 @@ mod subcommands;
 mod tests;
 mod transactions;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
+use crate::ByName;
 use crate::arguments::Arguments;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
@@ -180,11 +181,8 @@ pub enum Blocks {
 /// The error for an unknown command repeats so many bytes of its name, and about as many of its arguments.
 const UNKNOWN_BYTES_MAX: usize = 128;
 
-/// The longest name of a command, in bytes.
-const NAME_BYTES_MAX: usize = 24;
-
 /// All commands by name.
-static COMMANDS: LazyLock<HashMap<&'static [u8], &'static Command>> = LazyLock::new(|| {
+static COMMANDS: LazyLock<ByName<&'static Command>> = LazyLock::new(|| {
     let groups = [
         bitfield::COMMANDS,
         bits::COMMANDS,
@@ -215,23 +213,18 @@ static COMMANDS: LazyLock<HashMap<&'static [u8], &'static Command>> = LazyLock::
         transactions::COMMANDS,
     ];
     let all = groups.into_iter().flatten();
-    all.map(|command| (command.name.as_bytes(), command))
-        .collect()
+    all.map(|command| (command.name, command)).collect()
 });
 
 /// All commands, by name.
 pub(crate) fn all() -> impl Iterator<Item = &'static Command> {
-    let sorted: BTreeMap<_, _> = COMMANDS.iter().collect();
-    sorted.into_values().copied()
+    let sorted: BTreeMap<_, _> = COMMANDS.iter().copied().collect();
+    sorted.into_values()
 }
 
 /// The command with this name, in small or capital letters.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
-    let mut buffer = [0; NAME_BYTES_MAX];
-    let lower = buffer.get_mut(..name.len())?;
-    lower.copy_from_slice(name);
-    lower.make_ascii_lowercase();
-    COMMANDS.get(&*lower).copied()
+    COMMANDS.get(name).copied()
 }
 
 /// Finds a command, and checks whether it may be called with so many arguments. `command` begins with its name.
