@@ -65,6 +65,7 @@ impl NodeConfig {
     pub(super) fn regions_of(&self, partition: PartitionId) -> Settings {
         Settings {
             log_bytes_max: share(self.regions.log_bytes_max, partition, 1),
+            place: partition.place(self.layout.partitions),
             ..self.regions.clone()
         }
     }

@@ -7,6 +7,7 @@
 //! A sends these changes without waiting for acknowledgements, up to a window.
 
 mod anti_entropy;
+mod catch_up;
 mod garbage;
 mod lag;
 mod receive;
@@ -62,6 +63,10 @@ pub struct Settings {
     /// The greatest allowed difference between clocks. A change that is more than half of it ahead of this region's
     /// clock waits until it no longer is.
     pub max_offset: Duration,
+    /// The partition's number, and how many its keyspace has.
+    pub place: (u16, u16),
+    /// After an outage, fewer changes than these do not wait for their partition's turn.
+    pub backlog_min: u64,
 }
 
 impl Default for Settings {
@@ -78,6 +83,8 @@ impl Default for Settings {
             changes_kept: Duration::ZERO,
             compare_every: Duration::from_secs(10),
             max_offset: Duration::from_millis(500),
+            place: (0, 1),
+            backlog_min: 64,
         }
     }
 }
@@ -183,6 +190,8 @@ struct Peer {
     delay: Duration,
     /// All changes that the region had made by this time have been applied here.
     as_of: Wall,
+    /// When it is this partition's [turn](catch_up) after the last outage.
+    turn_at: Time,
     /// The changes in flight to this region, by origin.
     windows: BTreeMap<Origin, SendWindow>,
     /// Messages with timestamps too far ahead of this region's clock, and those behind them, except statuses. Each with

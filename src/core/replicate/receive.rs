@@ -23,6 +23,9 @@ impl Replicator {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
+        if present.time.since(peer.heard_at) >= self.settings.silence_max {
+            peer.on_return(present.time, self.settings.place);
+        }
         peer.heard_at = present.time;
         let latest = latest_timestamp(&message);
         if latest > too_far {

@@ -186,6 +186,9 @@ impl Replicator {
         for origin in status.wants.iter().copied().chain(unknown) {
             let applied = status.coverage.applied.get(origin);
             let last = state.coverage.applied.get(origin);
+            if now < peer.turn_at && last.saturating_sub(applied) >= self.settings.backlog_min {
+                continue;
+            }
             let window = peer.windows.entry(origin).or_default();
             // Without an acknowledgement for a while, the pages were lost.
             let is_lost = !window.pages.is_empty()

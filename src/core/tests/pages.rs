@@ -68,6 +68,28 @@ fn a_region_that_catches_up_gets_a_window_at_a_time() {
     assert_eq!(cluster.state(EU).coverage.applied.get(origin(US)), 100);
 }
 
+#[test]
+fn after_an_outage_a_partition_with_many_changes_waits_for_its_turn() {
+    for (outage, writes, turn) in [(40, 100, 2), (600, 100, 3), (600, 10, 0)] {
+        let mut cluster = Cluster::new(&[US, EU], LWW);
+        cluster.settings.place = (2, 4);
+        cluster.elect(US);
+        cluster.run(1);
+        cluster.cut(US, EU);
+        cluster.cut(EU, US);
+        cluster.run(outage);
+        for _ in 0..writes {
+            cluster.write(US, "k", put("v"));
+        }
+        cluster.heal(US, EU);
+        cluster.heal(EU, US);
+        cluster.run(turn);
+        assert!(!cluster.has_converged(), "{outage} s, {writes} writes");
+        cluster.run(2);
+        assert!(cluster.has_converged(), "{outage} s, {writes} writes");
+    }
+}
+
 /// A region does not merge changes with timestamps too far ahead, because its next writes would get even greater ones.
 #[test]
 fn a_change_from_a_fast_clock_waits() {

@@ -661,6 +661,7 @@ impl Simulation {
                 page_bytes_max: 1_000,
                 send_window: 2_000,
                 merge_window: 1_000,
+                backlog_min: 2,
                 ..Settings::default()
             },
             log_entries_max: self.faults.log_entries_max,

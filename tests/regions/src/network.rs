@@ -64,6 +64,8 @@ pub(crate) fn settings() -> Settings {
         page_bytes_max: 60,
         pages_in_flight_max: 3,
         compare_every: Duration::from_secs(3),
+        place: (1, 2),
+        backlog_min: 2,
         ..Settings::default()
     }
 }

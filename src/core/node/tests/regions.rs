@@ -31,6 +31,31 @@ fn a_region_that_catches_up_still_serves_its_clients() {
     assert!(cluster.value(D, "large-8").is_some());
 }
 
+#[test]
+fn a_write_for_all_regions_does_not_wait_for_the_turn_of_its_partition() {
+    let mut cluster = Cluster::down(&[A]);
+    cluster.layout.nodes.insert(D, EU);
+    cluster.layout.partitions = 2;
+    let regions = BTreeMap::from([(US, vec![A]), (EU, vec![D])]);
+    let keyspace = cluster.layout.keyspaces.get_mut(&PARTITION.keyspace);
+    keyspace.unwrap().replicas = BTreeMap::from([(0, regions.clone()), (1, regions)]);
+    cluster.start(A);
+    cluster.start(D);
+    cluster.advance(3 * SECOND);
+    let mut keys = (0..).map(|number| format!("k{number}"));
+    let is_in_second = |key: &String| crate::Token::of(key.as_bytes()).partition_index(2) == 1;
+    let key = keys.find(is_in_second).unwrap();
+    cluster.cuts.extend([(A, D), (D, A)]);
+    for _ in 0..200 {
+        cluster.must_put(A, &key, "missed");
+    }
+    cluster.cuts.clear();
+    cluster.advance(2 * SECOND);
+    assert_eq!(cluster.value(D, &key), None, "its turn comes after 3 s");
+    cluster.consistency = Some(Consistency::AllRegions);
+    cluster.must_put(A, &key, "everywhere");
+}
+
 /// It does not learn whether the other regions have the write.
 #[test]
 fn a_leader_that_resigns_does_not_acknowledge_for_all_regions() {
