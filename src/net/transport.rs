@@ -66,8 +66,7 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW))
         .send_window(u64::from(CONNECTION_WINDOW))
         .max_idle_timeout(IdleTimeout::try_from(idle_timeout).ok())
-        .keep_alive_interval(Some(idle_timeout / KEEP_ALIVES_PER_IDLE))
-        .ack_frequency_config(Some(rare_acknowledgements()));
+        .keep_alive_interval(Some(idle_timeout / KEEP_ALIVES_PER_IDLE));
     let mut discovery = MtuDiscoveryConfig::default();
     match distance {
         Distance::SameMachine => {
@@ -75,6 +74,7 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
                 .initial_mtu(REGION_DATAGRAM_MAX)
                 .initial_rtt(Duration::from_millis(20))
                 .mtu_discovery_config(None)
+                .ack_frequency_config(region_acknowledgements())
                 .congestion_controller_factory(cubic());
         }
         Distance::SameRegion => {
@@ -82,6 +82,7 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
             config
                 .initial_rtt(Duration::from_millis(20))
                 .mtu_discovery_config(Some(discovery))
+                .ack_frequency_config(region_acknowledgements())
                 .congestion_controller_factory(cubic());
         }
         Distance::Remote => {
@@ -94,12 +95,12 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
     config
 }
 
-/// Most datagrams are soon followed by one in the other direction, which can carry the acknowledgement. That waits for at most 25 ms,
-/// and not at all after a loss.
-fn rare_acknowledgements() -> AckFrequencyConfig {
+/// Within a region, most datagrams are soon followed by one in the other direction, which can carry the acknowledgement.
+fn region_acknowledgements() -> Option<AckFrequencyConfig> {
     let mut config = AckFrequencyConfig::default();
     config.ack_eliciting_threshold(VarInt::from_u32(10));
-    config
+    config.max_ack_delay(Some(Duration::from_millis(5)));
+    Some(config)
 }
 
 fn cubic() -> Arc<CubicConfig> {
