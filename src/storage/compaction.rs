@@ -45,6 +45,8 @@ const FREE_BYTES_MIN: u64 = 32 << 20;
 static MERGING: Mutex<()> = Mutex::new(());
 /// Between two looks whether another node has finished.
 const TURN_PAUSE: Duration = Duration::from_millis(50);
+/// Between two looks whether a flush is done.
+const FLUSH_PAUSE: Duration = Duration::from_millis(10);
 
 /// The bytes that this process can still write. `None` if the system does not say.
 pub fn free_bytes(directory: &Path) -> Option<u64> {
@@ -322,13 +324,13 @@ impl CompactionThread {
     fn flush(&self) -> ControlFlow<()> {
         let (done, flushed) = flume::unbounded();
         _ = self.writer.send(WriteRequest::Flush(done));
-        if flushed.recv().is_err() {
-            // The writer has ended.
-            return ControlFlow::Break(());
+        // A writer that has ended leaves the request in its queue.
+        while flushed.try_recv().is_err() {
+            self.scrub.wait(FLUSH_PAUSE)?;
         }
         let trees = self.tables.keyspaces.iter().map(|keyspace| &keyspace.tree);
         while trees.clone().any(|tree| tree.sealed_memtable_count() > 0) {
-            self.scrub.wait(Duration::from_millis(10))?;
+            self.scrub.wait(FLUSH_PAUSE)?;
         }
         ControlFlow::Continue(())
     }
@@ -385,10 +387,8 @@ mod tests {
             .sum()
     }
 
-    /// No writes follow the deletion. As on a full disk, nobody could make any.
-    #[test]
-    fn deleted_data_leaves_the_disk() {
-        let directory = tempfile::tempdir().unwrap();
+    /// Starts a store that regards its disk as nearly full.
+    fn start(directory: &Path) -> (Store, Tables) {
         let options = StoreOptions {
             node: NodeId(1),
             partitions: 1,
@@ -402,11 +402,39 @@ mod tests {
             when_damaged: WhenDamaged::Refuse,
             on_failure: Arc::new(|reason| panic!("{reason}")),
         };
-        let data = DataDir::lock(directory.path()).unwrap();
+        let data = DataDir::lock(directory).unwrap();
         let files = Store::open(&data, &options).unwrap();
+        let tables = files.engine.tables();
         let (writer, _) = Applier::open(1, &[PARTITION], &files).unwrap();
-        let (events, _received) = tokio::sync::mpsc::channel(100);
+        let (events, _) = tokio::sync::mpsc::channel(100);
         let store = Store::start(&data, options, files, writer, events).unwrap();
+        (store, tables)
+    }
+
+    /// Otherwise the data directory would stay locked.
+    #[test]
+    fn a_flush_that_the_writer_leaves_undone_ends_with_the_store() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, tables) = start(directory.path());
+        let (writer, _unread) = flume::unbounded();
+        let thread = CompactionThread {
+            tables,
+            left: [0; 3],
+            writer,
+            log: flume::unbounded().0,
+            scrub: Arc::default(),
+            shared: Arc::clone(&store.shared),
+        };
+        thread.scrub.stop();
+        assert!(thread.flush().is_break());
+        store.close();
+    }
+
+    /// No writes follow the deletion. As on a full disk, nobody could make any.
+    #[test]
+    fn deleted_data_leaves_the_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, _) = start(directory.path());
         let mut rng = fastrand::Rng::with_seed(1);
         let mut total = 0;
         // More than the memtables hold.
