@@ -333,10 +333,11 @@ impl Handle {
         self.shared.network.certificate_expires()
     }
 
-    /// Starts a scrub now unless one is running. Returns its progress.
+    /// Starts a scrub now unless one is running. Returns the progress before that: a short pass may end at once.
     pub fn scrub(&self) -> ScrubStats {
+        let before = self.shared.store.scrub_stats();
         self.shared.store.start_scrub();
-        self.shared.store.scrub_stats()
+        before
     }
 
     /// Free bytes of the data directory's file system at the last check.
