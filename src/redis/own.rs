@@ -68,7 +68,7 @@ const fn open(name: &'static str, arity: i32) -> Own {
     }
 }
 
-/// All of them, sorted by name.
+/// All of them.
 pub(super) const OWN: &[Own] = &[
     any("acl", -2),
     any("asking", 1),
@@ -402,15 +402,5 @@ fn module(arguments: &[Bytes]) -> Reply {
         [what] if what.eq_ignore_ascii_case(b"list") => Reply::Array(Vec::new()),
         [what, ..] if what.eq_ignore_ascii_case(b"list") => error(wrong_count("module|list")),
         _ => error("ERR MODULE is not available: there are no modules"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::OWN;
-
-    #[test]
-    fn they_are_sorted() {
-        assert!(OWN.is_sorted_by_key(|own| own.name));
     }
 }

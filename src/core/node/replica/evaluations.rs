@@ -252,18 +252,24 @@ impl Evaluations {
             && local.first_deadline.is_none_or(|at| at > present.wall)
     }
 
-    /// How many of the queued programs a batch would take, whatever their size, and their steps.
-    fn next_batch(&self, pace: &Pace) -> (usize, usize) {
-        let (mut count, mut steps) = (0, 0);
+    /// How many of the queued programs the next batch takes, and whether it gains by waiting for more.
+    fn next_batch(&self, pace: &Pace) -> (usize, bool) {
+        let (mut count, mut steps, mut bytes) = (0, 0, 0);
         for pending in self.queue.iter().take(BATCH_PROGRAMS_MAX) {
-            if steps >= pace.batch_steps_full {
-                break;
+            if pending.cache_hints().unless.is_some() {
+                // It needs a batch of its own.
+                return (count.max(1), false);
             }
             let program = pending.request.operation.program();
             count += 1;
             steps += program.map_or(1, |program| program.steps.len());
+            bytes += pending.size();
+            if steps >= pace.batch_steps_full || bytes >= BATCH_BYTES_FULL {
+                break;
+            }
         }
-        (count, steps)
+        let is_small = steps < pace.batch_steps_full && bytes < pace.entry_bytes_full;
+        (count, is_small && !self.is_loading)
     }
 
     /// Begins the next batch, if there is something to do, and the evaluator knows or can read everything in the log.
@@ -304,24 +310,13 @@ impl Evaluations {
         if is_busy || !has_work || !is_current {
             return;
         }
-        let (mut count, steps) = self.next_batch(pace);
+        let (count, may_grow) = self.next_batch(pace);
         // Each entry costs messages and a sync on every follower. So programs gather while the last one is written.
         let is_writing = raft.durable_index() < last.index && raft.followers().next().is_some();
-        if is_writing && steps < pace.batch_steps_full {
+        if is_writing && (may_grow || layout.is_strong(self.partition.keyspace)) {
             return;
         }
         let Ok(read) = raft.read() else { return };
-        let mut bytes = 0;
-        let fits = |program: &&Pending| {
-            let fits = bytes < BATCH_BYTES_FULL;
-            bytes += program.size();
-            fits
-        };
-        count = self.queue.iter().take(count).take_while(fits).count();
-        let is_alone = |program: &Pending| program.cache_hints().unless.is_some();
-        if let Some(alone) = self.queue.iter().take(count).position(is_alone) {
-            count = alone.max(1);
-        }
         let programs: Vec<Pending> = self.queue.drain(..count).collect();
         self.merges = 0;
         let max_offset = turn.context.config.layout.limits.max_offset;

@@ -206,6 +206,22 @@ fn programs_gather_while_an_entry_for_followers_is_written() {
 }
 
 #[test]
+fn a_large_batch_does_not_wait_for_more_programs() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.machine(A).is_hung = true;
+    cluster.send_program(A);
+    cluster.evaluate(A, adds(1));
+    let step = Step {
+        commands: vec![vec![vec![0; 1 << 20].into()]],
+        ..program().steps[0].clone()
+    };
+    let steps = [step].into();
+    let large = Program { steps, ..program() };
+    cluster.request(A, Operation::Evaluate(Box::new(large)));
+    assert_eq!(cluster.machine(A).batches.len(), 1);
+}
+
+#[test]
 fn programs_that_were_not_evaluated_begin_the_next_batch() {
     let mut cluster = start(&[A], &[]);
     let requests = [(); 3].map(|()| cluster.send_program(A));
