@@ -1,24 +1,34 @@
 //! After an outage, the partitions of a keyspace take turns to send what a region has missed. All at once, they would take the
 //! processors of both regions from the clients.
 
-use crate::{Duration, Time};
+use crate::state::State;
+use crate::{Coverage, Duration, RegionId, Time};
 
-use super::{Peer, Replicator};
+use super::{Replicator, Status};
 
 /// All turns together take this part of the outage.
 const OUTAGE_SHARE: u32 = 10;
 /// And no longer than this. Large backlogs overlap, and go as fast as the other region merges them.
 const TURNS_MAX: Duration = Duration::from_secs(6);
 
-impl Peer {
-    /// The region is heard again. The partition has this [place](super::Settings::place) in its keyspace.
-    pub(super) fn on_return(&mut self, now: Time, (number, count): (u16, u16)) {
-        let turns = (now.since(self.heard_at) / OUTAGE_SHARE).min(TURNS_MAX);
-        self.turn_at = now.after(turns * number.into() / count.max(1).into());
-    }
-}
-
 impl Replicator {
+    /// Sets this partition's turn, if a status ends the silence of a region.
+    pub(super) fn plan_turn(&mut self, now: Time, from: RegionId, status: &Status, state: &State) {
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
+        };
+        let silence = now.since(peer.heard_at);
+        if silence < self.settings.silence_max {
+            return;
+        }
+        // A third region may have relayed the changes meanwhile.
+        let latest = |it: &Coverage| it.latest.get(&self.region).map_or(0, |at| at.micros);
+        let missed = latest(&state.coverage).saturating_sub(latest(&status.coverage));
+        let turns = (silence.min(Duration::from_micros(missed)) / OUTAGE_SHARE).min(TURNS_MAX);
+        let (number, count) = self.settings.place;
+        peer.turn_at = now.after(turns * number.into() / count.max(1).into());
+    }
+
     /// A client waits for the replication, so no changes wait for their turn any longer.
     pub fn hurry(&mut self) {
         for peer in self.peers.values_mut() {

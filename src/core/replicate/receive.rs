@@ -16,6 +16,9 @@ impl Replicator {
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
+        if let RegionMessage::Status(status) = &message {
+            self.plan_turn(present.time, from, status, state);
+        }
         let limit = self.timestamp_limit(present);
         let too_far = limit.saturating_add(micros(self.settings.max_offset));
         // The sender may also relay the changes of all other regions.
@@ -23,9 +26,6 @@ impl Replicator {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
-        if present.time.since(peer.heard_at) >= self.settings.silence_max {
-            peer.on_return(present.time, self.settings.place);
-        }
         peer.heard_at = present.time;
         let latest = latest_timestamp(&message);
         if latest > too_far {

@@ -90,6 +90,27 @@ fn after_an_outage_a_partition_with_many_changes_waits_for_its_turn() {
     }
 }
 
+#[test]
+fn changes_that_a_third_region_has_relayed_go_on_without_waiting_for_a_turn() {
+    let mut cluster = Cluster::new(&[US, EU, AP], LWW);
+    cluster.settings.place = (2, 4);
+    cluster.elect(US);
+    cluster.run(1);
+    cluster.cut(US, EU);
+    cluster.cut(EU, US);
+    cluster.run(60);
+    cluster.write(US, "relayed", put("v"));
+    cluster.run(1);
+    cluster.heal(US, EU);
+    cluster.heal(EU, US);
+    cluster.run(1);
+    for _ in 0..100 {
+        cluster.write(US, "k", put("v"));
+    }
+    cluster.run(1);
+    assert!(cluster.has_converged());
+}
+
 /// A region does not merge changes with timestamps too far ahead, because its next writes would get even greater ones.
 #[test]
 fn a_change_from_a_fast_clock_waits() {

@@ -404,21 +404,14 @@ impl Replica {
             return Some(pending);
         }
         self.follow_leadership(turn.present, turn.context);
+        let Some(replicator) = &self.replicator else {
+            return Some(pending);
+        };
         // Other regions ask which changes are here.
         let is_for_region = matches!(
             pending.request.operation,
             Operation::AwaitReplication { .. }
         );
-        let is_everywhere = pending.is_write()
-            && turn.context.config.layout.consistency(&pending.request) == Consistency::AllRegions;
-        if let Some(replicator) = &mut self.replicator
-            && (is_for_region || is_everywhere)
-        {
-            replicator.hurry();
-        }
-        let Some(replicator) = &self.replicator else {
-            return Some(pending);
-        };
         match self.readiness.admit(turn.present.time) {
             _ if is_for_region => {}
             Admission::Serve => {}
@@ -432,7 +425,10 @@ impl Replica {
             return Some(pending);
         }
         let may_be_reachable = |region| replicator.may_be_reachable(turn.present.time, region);
-        if is_everywhere && !replicator.regions().copied().all(may_be_reachable) {
+        if pending.is_write()
+            && turn.context.config.layout.consistency(&pending.request) == Consistency::AllRegions
+            && !replicator.regions().copied().all(may_be_reachable)
+        {
             pending.fail(Unavailable::Region, &mut turn.services.outputs);
             return None;
         }

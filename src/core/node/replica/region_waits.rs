@@ -51,6 +51,11 @@ impl RegionWaits {
         self.incoming.is_empty() && self.outgoing.is_empty()
     }
 
+    /// Whether a request waits for other regions, or another region asks which changes are here.
+    pub(super) fn has_outgoing(&self) -> bool {
+        !self.outgoing.is_empty()
+    }
+
     pub(super) fn has_writes(&self) -> bool {
         let mut incoming = self.incoming.iter();
         incoming.any(|wait| wait.pending.is_write())

@@ -369,6 +369,11 @@ impl Replica {
         for pending in self.region_waits.take_late(turn.present.time) {
             self.give_up_waiting(pending, turn);
         }
+        if let Some(replicator) = &mut self.replicator
+            && self.region_waits.has_outgoing()
+        {
+            replicator.hurry();
+        }
         let (replicator, outputs) = (self.replicator.as_ref(), &mut turn.services.outputs);
         self.region_waits
             .answer_replicated(turn.present.time, replicator, outputs);
