@@ -163,10 +163,17 @@ impl Node {
             .config
             .layout
             .replicas(partition, pending.region);
+        if replicas.is_empty() {
+            return pending.fail(Unavailable::Region, &mut self.services.outputs);
+        }
+        // Without a connection the request would be lost, and nobody would send it again.
+        let is_connected = |node: &NodeId| self.context.connected.contains(node);
+        let connected: Vec<NodeId> = replicas.iter().copied().filter(is_connected).collect();
         let leader = self.leaders.get(&(pending.region, partition)).copied();
-        match leader.or_else(|| self.requests.alternate(replicas)) {
+        let leader = leader.filter(is_connected);
+        match leader.or_else(|| self.requests.alternate(&connected)) {
             Some(node) => self.forward(present.time, node, false, pending),
-            None => pending.fail(Unavailable::Region, &mut self.services.outputs),
+            None => self.requests.park(pending),
         }
     }
 

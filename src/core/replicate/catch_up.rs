@@ -29,6 +29,13 @@ impl Replicator {
         peer.turn_at = now.after(turns * number.into() / count.max(1).into());
     }
 
+    /// Whether a region is heard, but its changes of the last seconds are missing. They may be waiting for their turn.
+    pub fn is_catching_up(&self, now: Time, region: RegionId) -> bool {
+        let sent_at = self.status(region).map_or(0, |status| status.sent_at.0);
+        let missing = Duration::from_micros(sent_at.saturating_sub(self.as_of(region).0));
+        self.is_reachable(now, region) && missing >= self.settings.silence_max
+    }
+
     /// A client waits for the replication, so no changes wait for their turn any longer.
     pub fn hurry(&mut self) {
         for peer in self.peers.values_mut() {

@@ -497,7 +497,7 @@ impl Simulation {
         self.input(id, Input::Disk(space))
     }
 
-    /// Breaks the connection between two nodes. Messages in flight are lost.
+    /// Breaks the connection between two nodes, which they make again at once. Messages in flight are lost.
     pub(crate) fn disconnect(&mut self, one: NodeId, other: NodeId) {
         self.queue.retain(|_, (to, event)| {
             !matches!(event, Event::Input(Input::Message(from, _))
@@ -505,6 +505,8 @@ impl Simulation {
         });
         for (id, peer) in [(one, other), (other, one)] {
             self.schedule_within(MILLISECOND, id, Event::Input(Input::Disconnected(peer)));
+            let connected = Event::Input(Input::Connected(peer));
+            self.schedule(self.now + 2 * MILLISECOND, id, connected);
         }
     }
 

@@ -81,7 +81,9 @@ impl RegionWaits {
         for &region in replicator.regions() {
             let seen = request.session.0.get(&region);
             if let Some(seen) = seen.filter(|seen| seen.at != layout.region) {
-                match replicator.status(region) {
+                // A question also makes the region send what it holds back.
+                let is_usable = !replicator.is_catching_up(present.time, region);
+                match replicator.status(region).filter(|_| is_usable) {
                     // The region's version vector includes all its changes up to that timestamp.
                     Some(status) if status.closed_timestamp >= seen.timestamp => {
                         let changes = status.coverage.applied.iter();

@@ -66,6 +66,7 @@ fn a_leader_with_a_wrong_clock_ends_no_values() {
 #[test]
 fn a_session_does_not_wait_for_an_idle_partition() {
     let mut cluster = Cluster::in_two_regions(&[A, B, C], &[D]);
+    cluster.connect(A, D);
     let seen = Timestamp {
         micros: cluster.now,
         logical: 7,

@@ -249,6 +249,14 @@ impl Cluster {
         }
     }
 
+    /// Connects two nodes, also after a cut.
+    fn connect(&mut self, one: NodeId, other: NodeId) {
+        for (node, peer) in [(one, other), (other, one)] {
+            self.cuts.remove(&(node, peer));
+            self.input(node, Input::Connected(peer));
+        }
+    }
+
     /// The only partition.
     fn partition(&self) -> PartitionId {
         let replicas = &self.layout.keyspaces[&PARTITION.keyspace].replicas;

@@ -31,8 +31,8 @@ fn a_region_that_catches_up_still_serves_its_clients() {
     assert!(cluster.value(D, "large-8").is_some());
 }
 
-#[test]
-fn a_write_for_all_regions_does_not_wait_for_the_turn_of_its_partition() {
+/// The second of two partitions, whose turn is more than a second away, holds back writes of this key. Returns the last one, too.
+fn before_its_turn() -> (Cluster, String, Written) {
     let mut cluster = Cluster::down(&[A]);
     cluster.layout.nodes.insert(D, EU);
     cluster.layout.partitions = 2;
@@ -45,15 +45,43 @@ fn a_write_for_all_regions_does_not_wait_for_the_turn_of_its_partition() {
     let mut keys = (0..).map(|number| format!("k{number}"));
     let is_in_second = |key: &String| crate::Token::of(key.as_bytes()).partition_index(2) == 1;
     let key = keys.find(is_in_second).unwrap();
-    cluster.cuts.extend([(A, D), (D, A)]);
-    for _ in 0..200 {
-        cluster.must_put(A, &key, "missed");
-    }
-    cluster.cuts.clear();
-    cluster.advance(2 * SECOND);
-    assert_eq!(cluster.value(D, &key), None, "its turn comes after 3 s");
+    cluster.cut(A, &[D]);
+    let writes = [(); 200].map(|()| cluster.must_put(A, &key, "missed"));
+    cluster.connect(A, D);
+    cluster.advance(1_500 * MILLISECOND);
+    assert_eq!(cluster.value(D, &key), None);
+    (cluster, key, writes[199])
+}
+
+#[test]
+fn a_write_for_all_regions_does_not_wait_for_the_turn_of_its_partition() {
+    let (mut cluster, key, _) = before_its_turn();
     cluster.consistency = Some(Consistency::AllRegions);
     cluster.must_put(A, &key, "everywhere");
+}
+
+#[test]
+fn a_session_does_not_wait_for_the_turn_of_its_partition() {
+    let (mut cluster, key, written) = before_its_turn();
+    let mut session = Session::default();
+    session.see(US, [(US, written.timestamp)]);
+    let (key, what) = (key.into(), ReadWhat::Value);
+    let request = cluster.request_in_session(D, Operation::Read { key, what }, session);
+    cluster.advance(300 * MILLISECOND);
+    assert!(matches!(cluster.outcomes[&request], Outcome::Read(..)));
+}
+
+#[test]
+fn a_read_for_all_regions_is_answered_when_the_connection_is_back() {
+    let mut cluster = Cluster::in_two_regions(&[A], &[D]);
+    cluster.cut(A, &[D]);
+    cluster.consistency = Some(Consistency::AllRegions);
+    let (key, what) = ("k".into(), ReadWhat::Value);
+    let request = cluster.request(A, Operation::Read { key, what });
+    cluster.advance(100 * MILLISECOND);
+    cluster.connect(A, D);
+    cluster.advance(200 * MILLISECOND);
+    assert!(matches!(cluster.outcomes[&request], Outcome::Read(..)));
 }
 
 /// It does not learn whether the other regions have the write.
