@@ -20,6 +20,8 @@ trap 'stop; rm -rf "$dir"' EXIT
 stop() {
     kill $(jobs -p) 2>/dev/null || true
     wait || true
+    # Otherwise the next server would share the disk with what this one has written.
+    sync
 }
 
 # Repeats a command until it succeeds, for at most a minute.

@@ -44,8 +44,9 @@ func main() {
 
 // load prints operations per second, and their median and 99th percentile in milliseconds.
 func load(endpoints []string, clients int, duration time.Duration, reads bool) {
-	ctx, cancel := context.WithTimeout(context.Background(), duration)
-	defer cancel()
+	// No deadline: etcd would get it, and might report its own timeout just before the end.
+	ctx, cancel := context.WithCancel(context.Background())
+	time.AfterFunc(duration, cancel)
 	value := strings.Repeat("x", 1024)
 	var group sync.WaitGroup
 	times := make([][]time.Duration, clients)
