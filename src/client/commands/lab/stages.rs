@@ -20,7 +20,7 @@ pub(super) fn largest(points: &[StagePoint]) -> Option<String> {
     let (before, after) = means.partition(|(stage, _)| stage.is_before_reply());
     let line = format!("a write takes {}", describe(before)?);
     Some(match describe(after) {
-        Some(after) => format!("{line}, and to another region further {after}"),
+        Some(after) => format!("{line}; then it reaches another region in {after}"),
         None => line,
     })
 }
@@ -53,7 +53,7 @@ mod tests {
         let points: Vec<StagePoint> = serde_json::from_str(points).unwrap();
         assert_eq!(
             largest(&points).unwrap(),
-            "a write takes 3.70 ms (syncing 2.00, waiting 1.00, applying 0.50), and to another region further 40.00 ms (crossing 40.00)"
+            "a write takes 3.70 ms (syncing 2.00, waiting 1.00, applying 0.50); then it reaches another region in 40.00 ms (crossing 40.00)"
         );
         assert_eq!(largest(&[]), None);
     }
