@@ -105,7 +105,7 @@ const plot = (lines, { unit, x = "s", isLog = false, hasEvents = false, from = 0
 const byName = (names, points, label = name => name) => runs.flatMap((run, index) => names.map((name, at) => ({
   label: runName(index) + label(name),
   points: points(run, name),
-  colour: name.colour ?? COLOURS[at % COLOURS.length],
+  colour: COLOURS[at % COLOURS.length],
   isDashed: index > 0,
 })));
 
