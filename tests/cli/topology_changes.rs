@@ -218,11 +218,19 @@ async fn unfinished_changes_are_limited_and_not_undone_together() {
 
     let names: Vec<String> = (0..9).map(|number| format!("n{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let refusals = (1..9).filter(|count| {
-        let answer = send(&cluster, &with(&names[..*count], 900_000), "bo");
-        answer.contains("too large")
-    });
-    assert!(refusals.count() > 2);
+    let mut refusals = 0;
+    for count in 1..9 {
+        // A busy node may not know the last change yet, because that is large.
+        until("the change is made, or too large", async || {
+            let answer = send(&cluster, &with(&names[..count], 900_000), "bo");
+            println!("{count}: {answer:.200}");
+            let is_refused = answer.contains("too large");
+            refusals += usize::from(is_refused);
+            is_refused || answer.contains("last_complete")
+        })
+        .await;
+    }
+    assert!(refusals > 2, "{refusals}");
     let next = with(&names[..1], 10).replace(&missing, "");
     fs::write(cluster.path("next.toml"), next).unwrap();
     cluster.succeed("us-1", &["topology", "apply", "next.toml", "--yes"]);
