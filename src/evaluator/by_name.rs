@@ -1,4 +1,4 @@
-//! A table of things about commands. Each command is looked up several times, so this is faster than a hash map.
+//! A lookup table for command names. Each command is looked up several times, so it avoids hashing the whole name.
 
 const BUCKETS: usize = 512;
 

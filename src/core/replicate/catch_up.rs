@@ -13,7 +13,13 @@ const TURNS_MAX: Duration = Duration::from_secs(6);
 
 impl Replicator {
     /// Sets this partition's turn, if a status ends the silence of a region.
-    pub(super) fn plan_turn(&mut self, now: Time, from: RegionId, status: &Status, state: &State) {
+    pub(super) fn delay_catch_up(
+        &mut self,
+        now: Time,
+        from: RegionId,
+        status: &Status,
+        state: &State,
+    ) {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -26,7 +32,7 @@ impl Replicator {
         let missed = latest(&state.coverage).saturating_sub(latest(&status.coverage));
         let turns = (silence.min(Duration::from_micros(missed)) / OUTAGE_SHARE).min(TURNS_MAX);
         let (number, count) = self.settings.place;
-        peer.turn_at = now.after(turns * number.into() / count.max(1).into());
+        peer.catch_up_at = now.after(turns * number.into() / count.max(1).into());
     }
 
     /// Whether a region is heard, but its changes of the last seconds are missing. They may be waiting for their turn.
@@ -37,9 +43,9 @@ impl Replicator {
     }
 
     /// A client waits for the replication, so no changes wait for their turn any longer.
-    pub fn hurry(&mut self) {
+    pub fn end_catch_up_delay(&mut self) {
         for peer in self.peers.values_mut() {
-            peer.turn_at = Time(0);
+            peer.catch_up_at = Time(0);
         }
     }
 }

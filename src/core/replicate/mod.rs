@@ -191,7 +191,7 @@ struct Peer {
     /// All changes that the region had made by this time have been applied here.
     as_of: Wall,
     /// When it is this partition's [turn](catch_up) after the last outage.
-    turn_at: Time,
+    catch_up_at: Time,
     /// The changes in flight to this region, by origin.
     windows: BTreeMap<Origin, SendWindow>,
     /// Messages with timestamps too far ahead of this region's clock, and those behind them, except statuses. Each with

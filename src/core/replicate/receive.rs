@@ -17,7 +17,7 @@ impl Replicator {
         effects: &mut Vec<Effect>,
     ) {
         if let RegionMessage::Status(status) = &message {
-            self.plan_turn(present.time, from, status, state);
+            self.delay_catch_up(present.time, from, status, state);
         }
         let limit = self.timestamp_limit(present);
         let too_far = limit.saturating_add(micros(self.settings.max_offset));

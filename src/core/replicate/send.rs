@@ -186,7 +186,7 @@ impl Replicator {
         for origin in status.wants.iter().copied().chain(unknown) {
             let applied = status.coverage.applied.get(origin);
             let last = state.coverage.applied.get(origin);
-            if now < peer.turn_at && last.saturating_sub(applied) >= self.settings.backlog_min {
+            if now < peer.catch_up_at && last.saturating_sub(applied) >= self.settings.backlog_min {
                 continue;
             }
             let window = peer.windows.entry(origin).or_default();

@@ -372,7 +372,7 @@ impl Replica {
         if let Some(replicator) = &mut self.replicator
             && self.region_waits.has_outgoing()
         {
-            replicator.hurry();
+            replicator.end_catch_up_delay();
         }
         let (replicator, outputs) = (self.replicator.as_ref(), &mut turn.services.outputs);
         self.region_waits
