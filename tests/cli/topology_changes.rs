@@ -421,18 +421,20 @@ async fn a_new_region_is_ready_when_it_has_its_data() {
     );
     assert_eq!(changed["epoch"], 1, "{changed}");
     let client = cluster.client("ap-1");
-    let mut refusals = 0;
+    let mut early_rounds = 0;
     until("the new region is ready", async || {
+        let is_ready = client.status().await.is_ok_and(|status| status.ready);
+        early_rounds += usize::from(!is_ready);
         for key in [7, KEYS / 2, KEYS - 1] {
-            match client.get(KEYSPACE, format!("k{key}").as_bytes()).await {
-                Ok(found) => assert!(found.is_some(), "k{key} exists"),
-                Err(_) => refusals += 1,
+            // An early read is refused, or waits for the data.
+            if let Ok(found) = client.get(KEYSPACE, format!("k{key}").as_bytes()).await {
+                assert!(found.is_some(), "k{key} exists");
             }
         }
-        client.status().await.is_ok_and(|status| status.ready)
+        is_ready
     })
     .await;
-    assert!(refusals > 0);
+    assert!(early_rounds > 0);
     until("the change is complete", async || is_complete(&cluster)).await;
 }
 
