@@ -23,6 +23,8 @@ mod monitoring;
 mod playground;
 #[path = "harness/process.rs"]
 mod process;
+#[path = "harness/programs.rs"]
+mod programs;
 #[path = "harness/topology.rs"]
 mod topology;
 #[path = "cli/topology_changes.rs"]
@@ -36,6 +38,7 @@ use std::path::Path;
 use std::process::Command;
 
 use process::{ProcessCluster, sterna, words};
+use programs::lacks;
 use topology::topology;
 use wait::until;
 
@@ -298,6 +301,9 @@ async fn counters_sets_and_maps_print_what_they_have() {
 
 #[tokio::test]
 async fn the_examples_see_what_they_should() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = dev("examples").await;
     let url = |node| format!("http://{}", cluster.endpoint(node));
     let (us, eu, ap) = (url("us-1"), url("eu-1"), url("ap-1"));

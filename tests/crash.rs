@@ -25,6 +25,8 @@ mod listings;
 mod lost_region;
 #[path = "harness/process.rs"]
 mod process;
+#[path = "harness/programs.rs"]
+mod programs;
 #[path = "crash/redis_keys.rs"]
 mod redis_keys;
 #[path = "crash/redis_load.rs"]

@@ -12,6 +12,8 @@ mod load_balancer;
 mod partitioned;
 #[path = "harness/process.rs"]
 mod process;
+#[path = "harness/programs.rs"]
+mod programs;
 #[path = "endpoint/subscribers.rs"]
 mod subscribers;
 #[path = "harness/topology.rs"]

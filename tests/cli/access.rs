@@ -11,6 +11,7 @@ use sterna_client::{Client, Credentials, Error};
 use tokio::time::Instant;
 
 use crate::process::{ProcessCluster, sterna, words};
+use crate::programs::lacks;
 use crate::topology::{KEYSPACE, topology};
 use crate::wait::until;
 
@@ -43,6 +44,9 @@ fn curl(ca: &Path, arguments: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_token_is_refused_in_all_regions() {
+    if lacks("curl") {
+        return;
+    }
     let mut cluster = ProcessCluster::new(&topology("secure", &[("us", 1), ("eu", 1)], "", ""));
     let certs = cluster.path("certs").display().to_string();
     let made = sterna()
@@ -186,6 +190,9 @@ async fn refusal(client: &Client) -> Error {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_administrator_is_refused_when_the_certificate_expires() {
+    if lacks("curl") {
+        return;
+    }
     let mut cluster = ProcessCluster::new(&topology("expires", &[("us", 1)], "", ""));
     let client = admin(&mut cluster, Duration::from_secs(4)).await;
     client.get(KEYSPACE, b"k").await.unwrap();
@@ -196,6 +203,9 @@ async fn an_administrator_is_refused_when_the_certificate_expires() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_administrator_is_refused_when_the_ca_is_replaced() {
+    if lacks("curl") {
+        return;
+    }
     let mut cluster = ProcessCluster::new(&topology("replaced", &[("us", 1)], "", ""));
     let client = admin(&mut cluster, Duration::from_hours(1)).await;
     client.get(KEYSPACE, b"k").await.unwrap();

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use crate::dev_command;
 use crate::process::{ProcessCluster, sterna};
+use crate::programs::lacks;
 use crate::topology::free_port;
 
 const PAGES: &str = concat!(
@@ -51,8 +52,7 @@ fn with_free_ports(texts: [&str; 2]) -> [String; 2] {
 
 #[tokio::test]
 async fn the_recipes_of_the_guide_print_what_it_shows() {
-    if Command::new("redis-cli").arg("--version").output().is_err() {
-        println!("not tested: redis-cli is not installed");
+    if lacks("redis-cli") || lacks("curl") {
         return;
     }
     let [topology, guide] = with_free_ports([TOPOLOGY, PAGES]);

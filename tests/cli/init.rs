@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::process::{ProcessCluster, sterna, words};
+use crate::programs::lacks;
 use crate::topology::{free_port, topology};
 use crate::wait::until;
 
@@ -141,7 +142,7 @@ fn the_version_names_the_commit() {
     let rest = version.strip_prefix(concat!("sterna ", env!("CARGO_PKG_VERSION")));
     let commit = rest.unwrap().trim().trim_matches(['(', ')']);
     // Somebody may commit while the tests run, so this need not be the last commit.
-    if Path::new(env!("CARGO_MANIFEST_DIR")).join(".git").exists() {
+    if Path::new(env!("CARGO_MANIFEST_DIR")).join(".git").exists() && !lacks("git") {
         let mut git = Command::new("git");
         git.args(["cat-file", "-t", commit]);
         assert_eq!(succeed(git).trim(), "commit");

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::playground::{curl, get, playground, post, post_to, redis};
 use crate::process::{ProcessCluster, sterna};
+use crate::programs::lacks;
 use crate::topology::topology;
 use crate::wait::until;
 
@@ -43,6 +44,9 @@ fn write(cluster: &ProcessCluster, node: &str, keyspace: &str, lines: &Value) {
 
 #[tokio::test]
 async fn keys_differ_during_a_cut_and_agree_after_it() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = playground("cut", 1).await;
     post(&cluster, "dev/links/us/eu", &json!({"cut": true}));
     for region in ["us", "eu"] {
@@ -73,6 +77,9 @@ async fn keys_differ_during_a_cut_and_agree_after_it() {
 
 #[tokio::test]
 async fn all_types_are_found_and_shown_until_they_are_deleted_or_expire() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = playground("types", 1).await;
     for command in [
         r#"SET string "\xff" EX 600"#,
@@ -136,6 +143,9 @@ async fn all_types_are_found_and_shown_until_they_are_deleted_or_expire() {
 
 #[tokio::test]
 async fn large_keys_are_cut_but_compared_as_a_whole() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = playground("large", 1).await;
     let fill = "for i = 1, 6000 do redis.call('SADD', KEYS[1], i) end";
     redis(&cluster, "us", &format!("EVAL \"{fill}\" 1 set"));
@@ -164,6 +174,9 @@ async fn large_keys_are_cut_but_compared_as_a_whole() {
 
 #[tokio::test]
 async fn a_region_without_a_majority_shows_a_replica_and_a_stopped_one_says_so() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = playground("outage", 3).await;
     redis(&cluster, "eu", "SET k v");
     agreed(&cluster, "redis/k").await;
@@ -182,6 +195,9 @@ async fn a_region_without_a_majority_shows_a_replica_and_a_stopped_one_says_so()
 
 #[tokio::test]
 async fn separate_nodes_ask_each_other_for_the_keys_that_a_token_allows() {
+    if lacks("curl") {
+        return;
+    }
     let redis = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
     let mut cluster = ProcessCluster::new(&topology("ask", &[("us", 1), ("eu", 1)], "", redis));
     let (certs, ca) = (cluster.path("certs"), cluster.path("certs/ca.pem"));

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::dev_command;
 use crate::process::{ProcessCluster, words};
+use crate::programs::lacks;
 use crate::topology::{free_port, topology};
 use crate::wait::until;
 
@@ -82,6 +83,9 @@ pub(crate) fn redis(cluster: &ProcessCluster, region: &str, command: &str) -> St
 
 #[tokio::test]
 async fn a_region_stops_and_starts_with_its_data() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = playground("switch", 1).await;
     let log = fs::read_to_string(cluster.log_path("dev")).unwrap();
     let console = format!("console: http://{}/ui\n", cluster.endpoint("us-1"));
@@ -112,6 +116,9 @@ async fn a_region_stops_and_starts_with_its_data() {
 
 #[tokio::test]
 async fn the_prompt_answers_as_redis_cli_and_the_load_uses_both_protocols() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = playground("prompt", 1).await;
     for (command, printed) in [
         (r#"RPUSH l "a b" '<i>' "\xff""#, "(integer) 3"),

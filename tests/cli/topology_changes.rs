@@ -14,6 +14,7 @@ use tokio::time::interval;
 use tokio_util::sync::CancellationToken;
 
 use crate::process::{ProcessCluster, sterna, words};
+use crate::programs::lacks;
 use crate::topology::{KEYSPACE, free_port};
 use crate::wait::until;
 use crate::{SIBLINGS, dev, dev_command, topology};
@@ -144,6 +145,9 @@ async fn the_commands_of_the_runbook_work() {
 /// Operators in regions that cannot reach each other apply different files.
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_changes_at_once_one_takes_effect() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = dev("two").await;
     let text = fs::read_to_string(cluster.file()).unwrap();
     for name in ["a", "b"] {
@@ -198,6 +202,9 @@ fn send(cluster: &ProcessCluster, text: &str, by: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_changes_are_limited_and_not_undone_together() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = dev("unfinished").await;
     // A node that never starts, so that no change is completed.
     let missing = node("us-2", "2");
@@ -357,6 +364,9 @@ fn without_region(text: &str, region: &str) -> String {
 /// Nobody waits for the change, and somebody tries to end it early.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_leaves_when_the_others_have_its_writes() {
+    if lacks("curl") {
+        return;
+    }
     let cluster = dev("leaving").await;
     let text = fs::read_to_string(cluster.file()).unwrap();
     // A slow link, so that the last writes are still on their way.
@@ -395,6 +405,9 @@ async fn a_region_leaves_when_the_others_have_its_writes() {
 /// The command that has made the change is killed at once. Until a new region has its data, it answers no reads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_region_is_ready_when_it_has_its_data() {
+    if lacks("curl") {
+        return;
+    }
     const KEYS: usize = 2_000;
     let text = topology("filling", &[("us", 1), ("eu", 1), ("ap", 1)], "", "");
     let mut cluster = ProcessCluster::new(&text);

@@ -8,6 +8,7 @@ use sterna::placement::Revision;
 use sterna_core::LEVEL;
 
 use crate::process::{ProcessCluster, sterna, words};
+use crate::programs::lacks;
 use crate::topology::topology;
 use crate::upgrade::with_redis;
 use crate::wait::until;
@@ -44,6 +45,9 @@ impl ProcessCluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_has_the_newest_level_from_its_first_write() {
+    if lacks("curl") {
+        return;
+    }
     let mut cluster = ProcessCluster::new(&topology("new", &[("eu", 3), ("us", 1)], "", ""));
     let nodes = ["us-1", "eu-1", "eu-2", "eu-3"];
     for node in nodes {
@@ -63,6 +67,9 @@ async fn a_new_cluster_has_the_newest_level_from_its_first_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_dev_cluster_has_the_newest_level_from_its_first_write() {
+    if lacks("curl") {
+        return;
+    }
     let mut cluster = ProcessCluster::new(&topology("dev", &[("eu", 1)], "", ""));
     let mut dev = sterna();
     dev.args(["dev", "--plain", "--topology"])
@@ -75,6 +82,9 @@ async fn a_new_dev_cluster_has_the_newest_level_from_its_first_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_that_start_one_after_the_other_get_the_newest_level() {
+    if lacks("curl") {
+        return;
+    }
     let mut cluster = ProcessCluster::new(&topology("slow", &[("eu", 1), ("us", 1)], "", ""));
     cluster.start_all(&["eu-1"]).await;
     let refused = words(&cluster.run("eu-1", &["upgrade", "finish"]));

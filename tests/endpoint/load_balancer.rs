@@ -5,6 +5,7 @@ use std::process::Command;
 
 use crate::prepare;
 use crate::process::{ProcessCluster, sterna, words};
+use crate::programs::{lacks, search_path};
 use crate::topology::free_port;
 use crate::wait::until;
 
@@ -40,6 +41,9 @@ async fn administer(cluster: &ProcessCluster, line: &str) -> String {
 
 #[tokio::test]
 async fn haproxy_uses_only_nodes_that_can_serve() {
+    if lacks("haproxy") || lacks("redis-cli") {
+        return;
+    }
     let (mut cluster, addresses) = prepare::<3>(&[("us", 3)]);
     for node in ["us-1", "us-2", "us-3"] {
         start(&mut cluster, node);
@@ -71,12 +75,10 @@ async fn haproxy_uses_only_nodes_that_can_serve() {
     assert!(!text.contains("10.0."), "{text}");
     fs::write(cluster.path("haproxy.cfg"), text).unwrap();
     let mut haproxy = Command::new("haproxy");
-    // Debian has it where only the administrator looks.
-    let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap());
     haproxy
         .args(["-f", "haproxy.cfg"])
         .current_dir(cluster.path(""))
-        .env("PATH", path)
+        .env("PATH", search_path())
         .env("STERNA_TOKEN", own);
     cluster.spawn("haproxy", haproxy);
 

@@ -168,6 +168,30 @@ mod tests {
     }
 
     #[test]
+    fn jitter_spreads_the_delays_evenly() {
+        let jitter = Duration::from_millis(20);
+        let mut link = Link::new(LinkShape { jitter, ..shape() });
+        let (mut rng, began) = (fastrand::Rng::with_seed(7), Instant::now());
+        // Datagrams keep their order, so they must be further apart than the jitter.
+        let delay = |index| {
+            let sent = began + 2 * jitter * index;
+            let Delivery::At(due) = link.pass(sent, true, 1000, &mut rng) else {
+                panic!("nothing is lost");
+            };
+            due - sent - RTT / 2
+        };
+        let mut delays: Vec<Duration> = (0..=1000).map(delay).collect();
+        delays.sort_unstable();
+        for quarter in 0..=4_u16 {
+            let found = delays[usize::from(quarter) * 250];
+            assert!(
+                found.abs_diff(jitter * quarter.into() / 4) < jitter / 20,
+                "{found:?}"
+            );
+        }
+    }
+
+    #[test]
     fn jitter_keeps_the_order_and_reordering_does_not() {
         let jitter = Duration::from_millis(20);
         let jittered = LinkShape { jitter, ..shape() };

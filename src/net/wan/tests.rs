@@ -1,8 +1,6 @@
 //! The emulator under real connections.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
-use std::ops::RangeInclusive;
 
 use tokio::time::Instant;
 
@@ -104,9 +102,9 @@ async fn loss_loses_no_message() {
     assert!(link.lost > 0 && link.lost < link.datagrams / 10, "{link:?}");
 }
 
-/// Sends datagrams over a link between real sockets, `gap` apart. Returns how long each took, and when the last arrived
-/// after the first.
-async fn measure(shape: LinkShape, count: usize, gap: Duration) -> (Vec<Duration>, Duration) {
+/// Sends datagrams over a link between real sockets, all at once. Returns when those arrived that the link has not lost.
+async fn send_burst(shape: LinkShape, count: u8) -> Vec<Duration> {
+    /// With its headers, a datagram has 1000 bytes.
     const BYTES: usize = 972;
     let wan = Wan::new(3);
     let [eu, us] = ["eu", "us"].map(RegionId::of);
@@ -116,103 +114,54 @@ async fn measure(shape: LinkShape, count: usize, gap: Duration) -> (Vec<Duration
     wan.set_addresses(BTreeMap::from([(to, us)]));
     let udp = crate::net::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let sender = wan.socket(udp, eu).unwrap();
-    let begin = Instant::now();
-    let mut receiving = tokio::task::JoinSet::new();
-    receiving.spawn(async move {
-        let (mut arrived, mut buffer) = (Vec::new(), [0; 2_000]);
-        let silence = shape.rtt + Duration::from_millis(500);
-        while let Ok(Ok(_)) = tokio::time::timeout(silence, receiver.recv(&mut buffer)).await {
-            let index = u32::from_be_bytes(buffer[..4].try_into().unwrap());
-            arrived.push((usize::try_from(index).unwrap(), Instant::now()));
-        }
-        arrived
-    });
-    let mut sent = Vec::with_capacity(count);
+    let began = Instant::now();
     for index in 0..count {
-        tokio::time::sleep_until(begin + gap * u32::try_from(index).unwrap()).await;
-        let mut contents = [0; BYTES];
-        contents[..4].copy_from_slice(&u32::try_from(index).unwrap().to_be_bytes());
-        sent.push(Instant::now());
         let transmit = quinn::udp::Transmit {
             destination: to,
             ecn: None,
-            contents: &contents,
+            contents: &[index; BYTES],
             segment_size: None,
             src_ip: None,
         };
         sender.try_send(&transmit).unwrap();
     }
-    let arrived = receiving.join_next().await.unwrap().unwrap();
-    let spread = arrived.last().unwrap().1 - arrived[0].1;
-    let delay = |(index, at): &(usize, Instant)| *at - sent[*index];
-    let mut delays: Vec<Duration> = arrived.iter().map(delay).collect();
-    delays.sort_unstable();
-    (delays, spread)
-}
-
-/// Within 5 % or a millisecond.
-fn about(wanted: Duration) -> RangeInclusive<Duration> {
-    let tolerance = (wanted / 20).max(Duration::from_millis(1));
-    wanted - tolerance..=wanted + tolerance
-}
-
-/// A busy machine may spoil a measurement, so there are five attempts.
-async fn assert_measured<T: Debug + PartialOrd>(
-    what: &str,
-    wanted: RangeInclusive<T>,
-    measure: impl AsyncFn() -> T,
-) {
-    let mut found = Vec::new();
-    for _ in 0..5 {
-        let measured = measure().await;
-        if wanted.contains(&measured) {
-            return;
-        }
-        found.push(measured);
+    let (mut arrived, mut buffer) = (Vec::new(), [0; BYTES]);
+    for _ in wan.links()[0].lost..count.into() {
+        soon("a datagram", receiver.recv(&mut buffer))
+            .await
+            .unwrap();
+        arrived.push(began.elapsed());
     }
-    panic!("{what}: {found:?} instead of {wanted:?}");
+    arrived
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// A busy machine makes datagrams late, but never early. The tests in `link.rs` have the exact times.
+#[tokio::test]
 async fn links_have_the_delay_jitter_loss_and_bandwidth_of_their_shape() {
-    let gap = Duration::from_millis(1);
     let delayed = shape(Duration::from_millis(80), 0.0);
-    // Not early, and late by much less than tokio's timers can be.
     let one_way = delayed.rtt / 2;
-    let precise = one_way..=one_way + Duration::from_micros(700);
-    assert_measured("delay", precise, async || {
-        let (delays, _) = measure(delayed, 50, gap * 10).await;
-        delays[25]
-    })
-    .await;
-    let jittery = LinkShape {
-        jitter: Duration::from_millis(20),
-        ..delayed
-    };
-    // Datagrams keep their order, so they must be further apart than the jitter.
-    assert_measured("jitter", about(jittery.jitter), async || {
-        let (delays, _) = measure(jittery, 60, jittery.jitter + gap).await;
-        delays[59] - delays[0]
-    })
-    .await;
-    let lossy = shape(Duration::from_millis(10), 0.2);
-    assert_measured("arrived with 20 % loss", 7_600..=8_400, async || {
-        let (delays, _) = measure(lossy, 10_000, Duration::from_micros(50)).await;
-        delays.len()
-    })
-    .await;
+    assert!(send_burst(delayed, 50).await[0] >= one_way);
+    let jitter = Duration::from_millis(20);
+    let arrived = send_burst(LinkShape { jitter, ..delayed }, 50).await;
+    assert!(arrived[49] >= one_way + jitter.mul_f64(0.9), "{arrived:?}");
+    let arrived = send_burst(shape(Duration::from_millis(10), 0.2), 50).await;
+    assert!((32..=47).contains(&arrived.len()), "{arrived:?}");
     let narrow = LinkShape {
         bandwidth_bits: Some(8_000_000),
         ..delayed
     };
-    // 150 datagrams of 1000 bytes with their headers.
-    assert_measured(
-        "150 kB at 8 Mbit/s",
-        about(Duration::from_millis(149)),
-        async || {
-            let (_, spread) = measure(narrow, 150, Duration::ZERO).await;
-            spread
-        },
-    )
+    for (millis, arrived) in (1..).zip(send_burst(narrow, 50).await) {
+        assert!(arrived >= one_way + Duration::from_millis(millis));
+    }
+}
+
+/// It is late by much less than tokio's timers can be. A busy machine spoils many attempts, so one must succeed.
+#[tokio::test]
+async fn a_datagram_arrives_when_it_is_due() {
+    let delayed = shape(Duration::from_millis(10), 0.0);
+    let precise = delayed.rtt / 2 + Duration::from_micros(700);
+    soon("a datagram in time", async {
+        while send_burst(delayed, 1).await[0] > precise {}
+    })
     .await;
 }
