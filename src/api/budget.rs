@@ -36,6 +36,11 @@ impl Budget {
         Ok(())
     }
 
+    /// Bytes that would fit now.
+    pub(crate) fn free(&self) -> usize {
+        self.free.available_permits()
+    }
+
     /// Bytes in flight now.
     pub(crate) fn used(&self) -> usize {
         self.bytes_max.saturating_sub(self.free.available_permits())

@@ -1,9 +1,9 @@
 //! Evaluates the programs of Redis clients.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, CacheHints, Program, ProgramOutcome, Reply, Task};
-use sterna_core::{Feature, Operation, Outcome, Wall};
-use sterna_wire::resp;
+use sterna_core::evaluation::{Access, Program, Reply, Task};
+use sterna_core::{Feature, Operation};
+use sterna_dispatch::replies_of;
 
 use crate::metrics::Op;
 use crate::placement::{Keyspace, MergePolicy, Permission};
@@ -35,23 +35,15 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// Has the leader of a partition evaluate a program, and returns the replies to its first steps. The others must be sent again, and so must one
-    /// that has waited. `since` says when its client began to wait, and `hints` what it means for clients that cache keys.
-    pub(crate) async fn evaluate(
+    /// Has the leader of a partition evaluate a program once, and returns the replies to its first steps. The others must be sent again.
+    pub(super) async fn evaluate(
         &self,
-        (partition, program): (u16, Program),
-        (since, hints): (Option<Wall>, CacheHints),
+        partition: u16,
+        program: Program,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Reply>, Error> {
         let operation = if Feature::Tasks.is_in(self.node.revision().level) {
-            Operation::Task(
-                partition,
-                Box::new(Task::Commands {
-                    program,
-                    since,
-                    hints,
-                }),
-            )
+            Operation::Task(partition, Box::new(Task::commands(program)))
         } else {
             Operation::Evaluate(Box::new(program))
         };
@@ -59,7 +51,7 @@ impl<N: NodeHandle> Api<N> {
     }
 
     /// The replies to a program in either form.
-    pub(super) async fn replies(
+    pub(crate) async fn replies(
         &self,
         operation: Operation,
         request: &RequestContext<'_>,
@@ -70,21 +62,7 @@ impl<N: NodeHandle> Api<N> {
             Op::Evaluate
         };
         let outcome = self.call(op, operation, request).await;
-        let Outcome::Evaluated(evaluated) = outcome else {
-            return Err(self.error(&outcome, request));
-        };
-        match evaluated {
-            ProgramOutcome::Replies(replies) => Ok(replies),
-            ProgramOutcome::SendAgain => Ok(Vec::new()),
-            ProgramOutcome::Resp(mut bytes) => {
-                let replies = std::iter::from_fn(|| resp::decode(&mut bytes)).collect();
-                bytes
-                    .is_empty()
-                    .then_some(replies)
-                    .ok_or_else(Error::wrong_answer)
-            }
-            ProgramOutcome::Key(..) => Err(Error::wrong_answer()),
-        }
+        replies_of(outcome).map_err(|outcome| self.error(&outcome, request))
     }
 }
 

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use sterna_core::evaluation::Access;
 
 use crate::arguments::Arguments;
-pub use crate::commands::Blocks;
 use crate::commands::{self, Command, Effect, Keys, Reads, permissions};
+pub use crate::commands::{Blocks, Joined, Routing};
 use crate::error::Error;
 
 /// A command.
@@ -24,6 +24,8 @@ pub struct CommandInfo {
     pub keys: (i32, i32, i32),
     /// Whether it waits.
     pub blocks: Blocks,
+    /// Where it goes.
+    pub routing: Routing,
 }
 
 impl CommandInfo {
@@ -35,6 +37,7 @@ impl CommandInfo {
             is_plain: matches!(command.effect, Effect::None | Effect::Publish),
             keys: command.keys.fixed(),
             blocks: command.blocks,
+            routing: command.routing,
         }
     }
 

@@ -57,7 +57,9 @@ use tasks::Stopped;
 
 pub use by_name::ByName;
 pub use cache::Discarded;
-pub use catalog::{Blocks, CommandInfo, check, commands, database, find, is_allowed, keys};
+pub use catalog::{
+    Blocks, CommandInfo, Joined, Routing, check, commands, database, find, is_allowed, keys,
+};
 pub use databases::{DATABASES, client_key, stored_key};
 pub use lines::{commands_of, line_of};
 pub use number::parse_integer;

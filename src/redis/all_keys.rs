@@ -5,8 +5,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{KeyCount, Reply, Step};
+use sterna_core::evaluation::{KeyCount, Reply};
 use sterna_core::{Consistency, Feature, Token};
+use sterna_dispatch::UNSERVED_MAX;
 use sterna_evaluator::{is_allowed, parse_integer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
@@ -14,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, Error, NodeHandle};
 
-use super::calls::{UNSERVED_MAX, is_passing, request};
+use super::calls::request;
 use super::cluster::shown_partitions;
 use super::connection::Connection;
 use super::info;
-use super::reply::error;
+use super::reply::{error, is_retryable};
 use super::session::Session;
 
 /// `DBSIZE` counts so many keys of its database. If there are more, it estimates how many.
@@ -143,29 +144,6 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Ok(Reply::Verbatim(text.into()))
     }
 
-    /// The reply of a partition to a command.
-    async fn ask(
-        &mut self,
-        (partition, command): (u16, Vec<Bytes>),
-        api: &Api<N>,
-        close: &CancellationToken,
-    ) -> Result<Reply, Error> {
-        let program = self.session.program(vec![Step {
-            database: self.session.database,
-            watched: None,
-            commands: vec![command],
-        }]);
-        loop {
-            if let Some(reply) = self
-                .call((partition, program.clone()), api, close)
-                .await?
-                .pop()
-            {
-                return Ok(reply);
-            }
-        }
-    }
-
     /// A page of the keys of a partition, with the next cursor there. Or the error for the client.
     async fn page(
         &mut self,
@@ -175,7 +153,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         close: &CancellationToken,
     ) -> Result<Result<(u64, Vec<Reply>), Reply>, Error> {
         let command = [&["SCAN".into(), cursor.to_string().into()], options].concat();
-        let reply = self.ask((partition, command), api, close).await?;
+        let reply = self.ask(Some(partition), command, api, close).await;
         let Reply::Array(page) = reply else {
             return Ok(Err(reply));
         };
@@ -278,8 +256,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         fastrand::Rng::with_seed(api.node.now().0).shuffle(&mut partitions);
         for partition in partitions {
             let reply = self
-                .ask((partition, vec!["RANDOMKEY".into()]), api, close)
-                .await?;
+                .ask(Some(partition), vec!["RANDOMKEY".into()], api, close)
+                .await;
             if reply != Reply::Null {
                 return Ok(reply);
             }
@@ -301,7 +279,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             let (mut own, mut from) = (Counts::new(), Token(0));
             loop {
                 let (page, next) = match api.count_keys((partition, from), &request).await {
-                    Err(why) if is_passing(&why) && served_at.elapsed() < UNSERVED_MAX => {
+                    Err(why) if is_retryable(&why) && served_at.elapsed() < UNSERVED_MAX => {
                         if self.pause(api).await {
                             continue;
                         }

@@ -1,13 +1,10 @@
 //! The commands that are done together, and their replies in order.
 
-use std::time::Duration;
-
 use bytes::{Bytes, BytesMut};
 use sterna_core::evaluation::{Reply, Step};
 use sterna_wire::resp::encode;
 
 use super::all_keys::OnAllKeys;
-use super::division::Division;
 use super::remote::Remote;
 
 /// The most commands in a batch.
@@ -35,9 +32,9 @@ pub(super) enum Special {
     Watch(Vec<Bytes>),
     /// It is a transaction. If that is done, this database is selected.
     Select(u8),
-    /// It may wait until there is something to take. `None`: without a limit.
-    Block(Option<Duration>),
-    /// It deletes all keys, page by page.
+    /// It is the only step, and may wait until there is something to take.
+    Block,
+    /// It is the only step, and deletes all keys page by page.
     Flush,
     /// It is the only step, and the endpoint does it in parts.
     OnAllKeys(OnAllKeys),
@@ -50,8 +47,6 @@ pub(super) enum Special {
 pub(super) struct Batch {
     /// For the leader of the data.
     pub(super) steps: Vec<Step>,
-    /// The first of these, if several partitions are at work on them.
-    pub(super) division: Division,
     /// Replies that need no data, with the number of steps before each.
     replies: Vec<(usize, Bytes)>,
     bytes: usize,

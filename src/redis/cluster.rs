@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use sterna_core::node::View;
 use sterna_core::{NodeId, SLOTS, Slot};
+use sterna_dispatch::Slots;
 use sterna_evaluator::{Reply, keys};
 
 use crate::api::{Api, NodeHandle};
@@ -13,7 +14,6 @@ use crate::api::{Api, NodeHandle};
 use super::Port;
 use super::own::wrong_count;
 use super::reply::error;
-use super::slots::Slots;
 
 /// A node of this region with a port for cluster clients.
 struct Master<'a> {

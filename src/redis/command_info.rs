@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sterna_core::glob;
-use sterna_evaluator::{Blocks, CommandInfo, Reply, check, commands, find, keys};
+use sterna_evaluator::{Blocks, CommandInfo, Reply, Routing, check, commands, find, keys};
 
 use super::command_docs::{self, Doc};
 use super::own::{self, OWN, unknown_subcommand, wrong_count};
@@ -20,6 +20,7 @@ fn all() -> Vec<CommandInfo> {
         is_plain: true,
         keys: (0, 0, 0),
         blocks: Blocks::Never,
+        routing: Routing::Slot,
     });
     let mut all: Vec<CommandInfo> = commands().chain(own).collect();
     all.sort_by_key(|command| command.name);

@@ -7,20 +7,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Step;
+use sterna_dispatch::Dispatcher;
 use sterna_evaluator::{Reply, find};
 use tokio::io::{AsyncRead, AsyncWrite, WriteHalf};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Api, Client, Error, NodeHandle};
+use crate::api::{Api, Client, NodeHandle};
 use crate::node::Subscriber;
 
 use super::batch::{Batch, Next, Special};
-use super::calls::{is_passing, may_write};
 use super::clients::Registration;
 use super::input::Input;
 use super::remote::Remote;
-use super::reply::{encoded, error, error_text};
+use super::reply::{encoded, error};
 use super::request::{COMMAND_BYTES_MAX, Parser, ProtocolError};
 use super::session::{Session, Silence};
 use super::{Port, RedisServer, audit, own, stats};
@@ -43,10 +44,9 @@ pub(super) struct Connection<'a, N: NodeHandle, S> {
     /// A command that must begin the next batch.
     pub(super) held: Option<Vec<Bytes>>,
     pub(super) session: Session,
-    /// Whether a command of this connection may have had an effect.
-    pub(super) has_written: bool,
-    /// Since when the commands that have arrived together wait in vain for a leader.
-    pub(super) unserved_since: Option<Instant>,
+    pub(super) dispatcher: Dispatcher,
+    /// Counts the replies that the dispatcher holds in the memory of the node.
+    pub(super) held_replies: Option<OwnedSemaphorePermit>,
     _registration: Registration<'a>,
 }
 
@@ -76,8 +76,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             unfinished: None,
             held: None,
             session: Session::new(Arc::clone(&registration.record), client, port),
-            has_written: false,
-            unserved_since: None,
+            dispatcher: Dispatcher::default(),
+            held_replies: None,
             _registration: registration,
         }
     }
@@ -118,7 +118,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 continue;
             }
             if batch.is_empty() {
-                self.unserved_since = None;
+                self.dispatcher.on_idle();
                 (self.session.leaders, self.session.has_moved) = (None, false);
                 if !self.next(&api, close).await? {
                     return Ok(());
@@ -139,7 +139,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 continue;
             }
             // A client that has given up waiting for a leader may have sent its commands elsewhere.
-            if batch.next == Next::Close || self.input.has_left && self.unserved_since.is_some() {
+            if batch.next == Next::Close || self.input.has_left && self.dispatcher.is_unserved() {
                 return Ok(());
             }
         }
@@ -270,22 +270,6 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             .await;
     }
 
-    /// Whether the client may get an error after which libraries repeat a whole pipeline. Nobody sees where a pipeline begins, so no
-    /// earlier command may have had an effect. And no later one may follow.
-    pub(super) fn may_repeat(&self) -> bool {
-        let has_more = !self.input.buffer.is_empty() || self.held.is_some();
-        !self.has_written && !has_more && !self.session.is_in_transaction()
-    }
-
-    /// What the client gets for a step that has failed.
-    pub(super) fn error_reply(&self, why: &Error) -> Reply {
-        if is_passing(why) && !self.may_repeat() {
-            error(format!("ERR {}", why.message))
-        } else {
-            error(error_text(why))
-        }
-    }
-
     /// Has the first steps of a batch done, and takes them and their replies out of it.
     async fn evaluate(
         &mut self,
@@ -293,15 +277,15 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Bytes {
-        self.has_written |= batch.has_published;
+        if batch.has_published {
+            self.dispatcher.on_effect();
+        }
         if batch.steps.is_empty() {
             return batch.join(&[], self.session.protocol);
         }
         let program = self.session.program(std::mem::take(&mut batch.steps));
         let steps = Arc::clone(&program.steps);
-        let only_reads = matches!(batch.special, Special::OnAllKeys(_) | Special::Remote(_));
-        let is_first_write = !self.has_written && !only_reads && may_write(&program);
-        let is_blocking = matches!(batch.special, Special::Block(_));
+        let is_blocking = matches!(batch.special, Special::Block);
         if let Some(tracking) = &self.session.tracking
             && !is_blocking
             && !matches!(batch.special, Special::Remote(_))
@@ -318,15 +302,13 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 let reply = Box::pin(self.remote((*kind, &steps), api, close)).await;
                 reply.map(|reply| vec![reply])
             }
-            Special::Block(timeout) => self.block(program, *timeout, api, close).await,
-            Special::Flush => self.flush(program, api, close).await,
-            Special::Nothing | Special::Watch(_) | Special::Select(_) => {
-                self.call_any(program, &mut batch.division, api, close)
-                    .await
-            }
+            Special::Nothing
+            | Special::Watch(_)
+            | Special::Select(_)
+            | Special::Block
+            | Special::Flush => Ok(self.call(program, is_blocking, api, close).await),
         };
-        self.has_written |= is_first_write && !done.as_ref().is_err_and(is_passing);
-        let mut replies = done.unwrap_or_else(|why| vec![self.error_reply(&why); steps.len()]);
+        let mut replies = done.unwrap_or_else(|why| vec![self.error_reply(&why, api, close)]);
         if let Some(tracking) = self.session.tracking.as_ref().filter(|_| is_blocking) {
             // Invalidations have overtaken its reply, so that must not be cached.
             tracking.tracker.invalidate(&batch.cached);
@@ -358,7 +340,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             Some("pubsub") => self.session.pubsub(arguments, api),
             Some("slowlog") => self.server.slow_log.command(arguments, &self.session, api),
             Some("spublish") => {
-                self.has_written = true;
+                self.dispatcher.on_effect();
                 self.session.publish(b"spublish", arguments, api)
             }
             _ => {
@@ -383,7 +365,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         // A command that is meant to wait is not slow.
         let waits = matches!(
             special,
-            Special::Block(_) | Special::Remote(Remote::Wait | Remote::Session)
+            Special::Block | Special::Remote(Remote::Wait | Remote::Session)
         );
         let time = if waits { Duration::ZERO } else { time };
         let done = steps.get(..replies.len()).unwrap_or(steps);

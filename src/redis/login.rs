@@ -1,6 +1,7 @@
 //! `AUTH` and `HELLO`: the password is an access token. Without access control, the user may be a keyspace.
 
 use bytes::Bytes;
+use sterna_dispatch::Slots;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, NodeHandle};
@@ -8,7 +9,6 @@ use crate::api::{Api, Caller, NodeHandle};
 use super::own::{REDIS_VERSION, unauthorized, wrong_count};
 use super::reply::error;
 use super::session::Session;
-use super::slots::Slots;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// Each token is longer.
@@ -99,11 +99,12 @@ impl Session {
             (Login::None | Login::Failed, _) => Err(unauthorized()),
         };
         self.caller = found.unwrap_or_else(|why| Caller::Stranger(Box::new(why)));
-        self.slots = Slots::new(
-            api.redis_keyspace(&self.caller),
-            self.slots.port,
-            self.record.id,
-        );
+        let keyspace = api.redis_keyspace(&self.caller);
+        let first = keyspace.map(|it| it.partition(0));
+        self.slots = Slots::new(first, self.slots.port, self.record.id);
+        if keyspace.is_some_and(|it| it.splits_transactions) {
+            self.slots = self.slots.with_split_transactions();
+        }
     }
 
     pub(super) fn hello<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {

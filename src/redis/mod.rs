@@ -8,7 +8,6 @@
 mod all_keys;
 mod audit;
 mod batch;
-mod blocking;
 mod calls;
 mod client_command;
 mod clients;
@@ -16,7 +15,6 @@ mod cluster;
 mod command_docs;
 mod command_info;
 mod connection;
-mod division;
 #[cfg(test)]
 mod fuzz;
 mod info;
@@ -32,10 +30,8 @@ mod regions;
 mod remote;
 mod reply;
 mod request;
-mod scripts;
 mod session;
 mod settings;
-mod slots;
 mod slowlog;
 mod stats;
 mod subscribe;
@@ -49,6 +45,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
+pub(crate) use sterna_dispatch::Port;
+use sterna_dispatch::Scripts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -61,7 +59,6 @@ use crate::net::HttpTls;
 
 use clients::Clients;
 use connection::Connection;
-use scripts::Scripts;
 use settings::Settings;
 use slowlog::SlowLog;
 
@@ -74,25 +71,6 @@ pub struct Options {
     pub connections: Connections,
     /// Time that a stopping server gives to its last requests before it closes their connections.
     pub stop_max: Duration,
-}
-
-/// The two ports of a node. They differ because nothing else shows that a client uses all nodes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Port {
-    /// The node stands for the whole region.
-    Ordinary,
-    /// The node is one master of a Redis Cluster.
-    Cluster,
-}
-
-impl Port {
-    /// What Redis calls a server that behaves like this.
-    fn mode(self) -> &'static str {
-        match self {
-            Self::Ordinary => "standalone",
-            Self::Cluster => "cluster",
-        }
-    }
 }
 
 /// Serves Redis clients until `stop`, then answers the last requests.

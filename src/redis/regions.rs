@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use sterna_core::node::View;
 use sterna_core::{Feature, RegionId, Session as Seen};
+use sterna_dispatch::PAUSE;
 use sterna_evaluator::{Reply, parse_integer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
@@ -20,11 +21,11 @@ use crate::api::{
 use crate::placement::Keyspace;
 
 use super::RedisServer;
-use super::calls::{PAUSE, is_passing, request};
+use super::calls::request;
 use super::connection::Connection;
 use super::own::wrong_count;
 use super::questions::{Question, ask, region_nodes};
-use super::reply::{error, error_text};
+use super::reply::{error, error_text, is_retryable};
 
 /// How long `STERNA.SESSION` waits if its client does not say.
 const SESSION_WAIT: Duration = Duration::from_secs(5);
@@ -113,7 +114,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         for waited in self.wait_for(join_all(waits), api).await {
             match waited {
                 Ok(()) => count += 1,
-                Err(why) if is_passing(&why) => {}
+                Err(why) if is_retryable(&why) => {}
                 Err(why) => return Err(error(error_text(&why))),
             }
         }
@@ -151,8 +152,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         let seen = self.wait_for(waiting, api).await.map_err(|why| {
             // Libraries would repeat a whole pipeline after the usual words.
             error(match token {
-                Some(_) if is_passing(&why) => format!("NOTYET {}", why.message),
-                None if is_passing(&why) => format!("ERR {}", why.message),
+                Some(_) if is_retryable(&why) => format!("NOTYET {}", why.message),
+                None if is_retryable(&why) => format!("ERR {}", why.message),
                 Some(_) | None => error_text(&why),
             })
         })?;
@@ -192,7 +193,7 @@ async fn repeat_until<T, F: Future<Output = Result<T, Error>>>(
             let text = "the node is stopping: use another one";
             return Err(Error::new(ErrorKind::Unavailable, text));
         };
-        if !result.as_ref().is_err_and(is_passing) || Instant::now() + PAUSE >= deadline {
+        if !result.as_ref().is_err_and(is_retryable) || Instant::now() + PAUSE >= deadline {
             return result;
         }
         sleep(PAUSE).await;

@@ -9,9 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Api, Error, NodeHandle};
 
 use super::connection::Connection;
-use super::division::Division;
 use super::login::wrong_client_count;
-use super::reply::{error, error_text};
 use super::settings::{self, NOTIFICATIONS};
 
 /// A kind of such commands.
@@ -98,26 +96,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             return Ok(reply);
         }
         let command = ["STERNA.NOTIFY".into()].into_iter().chain(flags.cloned());
-        let program = self.session.program(vec![Step {
-            database: 0,
-            watched: None,
-            commands: vec![command.collect()],
-        }]);
-        let stored = loop {
-            match self
-                .call_any(program.clone(), &mut Division::default(), api, close)
-                .await
-            {
-                Ok(mut replies) => {
-                    if let Some(reply) = replies.pop() {
-                        break reply;
-                    }
-                }
-                // Monitors read all parameters, also while there is no leader.
-                Err(why) if flags.is_none() => break error(error_text(&why)),
-                Err(why) => return Err(why),
-            }
-        };
+        // Monitors read all parameters, also while there is no leader.
+        let stored = self.ask(None, command.collect(), api, close).await;
         if flags.is_some() && matches!(stored, Reply::Error(_)) {
             return Ok(stored);
         }

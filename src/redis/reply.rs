@@ -1,6 +1,7 @@
 //! The bytes of replies.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use sterna_dispatch::{Failure, FailureKind};
 use sterna_evaluator::Reply;
 use sterna_wire::resp::encode;
 
@@ -20,15 +21,23 @@ pub(super) fn error(text: impl Into<Bytes>) -> Reply {
 
 /// The text of an error: a word that programs know, and what to do.
 pub(super) fn error_text(why: &Error) -> String {
-    let word = match why.kind {
-        ErrorKind::UnknownOutcome => {
-            return "UNKNOWN the command may take effect later: read before you repeat it".into();
-        }
-        ErrorKind::Unauthorized => "NOAUTH",
-        ErrorKind::Forbidden => "NOPERM",
-        // Clients repeat a command by themselves after these.
-        ErrorKind::Unavailable => "LOADING",
-        ErrorKind::Overloaded | ErrorKind::NotYet => "TRYAGAIN",
+    failure(why).text()
+}
+
+/// Whether nothing was done, and another attempt may succeed.
+pub(super) fn is_retryable(why: &Error) -> bool {
+    failure(why).kind.is_retryable()
+}
+
+/// An error of the API, as Redis clients see it.
+pub(super) fn failure(why: &Error) -> Failure {
+    let kind = match why.kind {
+        ErrorKind::UnknownOutcome => FailureKind::Unknown,
+        ErrorKind::Unavailable => FailureKind::Unavailable,
+        ErrorKind::Overloaded => FailureKind::Overloaded,
+        ErrorKind::NotYet => FailureKind::NotYet,
+        ErrorKind::Unauthorized => FailureKind::Refused("NOAUTH"),
+        ErrorKind::Forbidden => FailureKind::Refused("NOPERM"),
         ErrorKind::NoKeyspace
         | ErrorKind::KeyspaceElsewhere
         | ErrorKind::KeyEmpty
@@ -45,9 +54,10 @@ pub(super) fn error_text(why: &Error) -> String {
         | ErrorKind::WrongType
         | ErrorKind::PositionLost
         | ErrorKind::Unsupported
-        | ErrorKind::Internal => "ERR",
+        | ErrorKind::Internal => FailureKind::Refused("ERR"),
     };
-    format!("{word} {}", why.message)
+    let message = why.message.clone();
+    Failure { kind, message }
 }
 
 /// A text for people.

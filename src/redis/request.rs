@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+pub(super) use sterna_dispatch::COMMAND_BYTES_MAX;
 use sterna_evaluator::parse_integer;
 
 /// The longest line: a length, or a command without lengths.
@@ -10,8 +11,6 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 /// The most arguments of a command or a transaction. Each needs 32 bytes in memory, and a message between nodes may need 16 MiB more
 /// than it is long.
 pub(super) const ARGUMENTS_MAX: usize = 1 << 18;
-/// The longest command. Its parts must fit into one message between nodes.
-pub(super) const COMMAND_BYTES_MAX: usize = 16 << 20;
 /// The most arguments, and the longest one, of a client that has not said who it is.
 const STRANGER_MAX: (i64, i64) = (10, 16 << 10);
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::{Program, Step};
 use sterna_core::node::View;
 use sterna_core::{Feature, Session as Seen};
+use sterna_dispatch::{CROSS_SLOT, Patience, Slots, patience};
 use sterna_evaluator::{Reply, check, keys};
 use tokio::time::Instant;
 
@@ -14,14 +15,12 @@ use crate::node::Subscriber;
 
 use super::all_keys::OnAllKeys;
 use super::batch::{Batch, Next, Special, size};
-use super::blocking::{Patience, patience};
 use super::clients::ClientRecord;
 use super::login::Login;
 use super::own::{self, Place};
 use super::remote::Remote;
 use super::reply::{encoded, error};
 use super::request::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
-use super::slots::{CROSS_SLOT, Slots, is_named};
 use super::tracking::Tracking;
 use super::{Port, RedisServer, cluster};
 
@@ -249,8 +248,7 @@ impl Session {
             match patience(&command) {
                 Patience::None => {}
                 Patience::Flush => batch.special = Special::Flush,
-                Patience::Endless => batch.special = Special::Block(None),
-                Patience::Limited(timeout) => batch.special = Special::Block(Some(timeout)),
+                Patience::Endless | Patience::Limited(_) => batch.special = Special::Block,
             }
             batch.push(self.step(command));
         }
@@ -261,7 +259,8 @@ impl Session {
         // A transaction cannot go on with another connection, so it is forwarded. But it must not overtake what was sent elsewhere.
         let may_move = self.has_moved || self.transaction.is_none() && self.watched.is_empty();
         let text = if !self.slots.allows(command, self.transaction.is_some()) {
-            let lacks_value = is_named(command, "mset") && command.len().is_multiple_of(2);
+            let lacks_value =
+                lowercase(command, &mut [0; 24]) == b"mset" && command.len().is_multiple_of(2);
             if lacks_value && self.slots.port == Port::Ordinary {
                 own::wrong_count("mset")
             } else {

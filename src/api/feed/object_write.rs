@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
-use sterna_core::evaluation::{CacheHints, Program, Reply, Step};
+use sterna_core::evaluation::{Program, Reply, Step};
 use sterna_core::{Consistency, Feature};
 use sterna_evaluator::commands_of;
 use sterna_wire::line::{Change, Content, Deletion};
@@ -101,12 +101,7 @@ impl<N: NodeHandle> Api<N> {
                 may_wait: false,
                 steps: left.into(),
             };
-            let done = self.evaluate(
-                (partition, program),
-                (None, CacheHints::default()),
-                &request,
-            );
-            let replies = match done.await {
+            let replies = match self.evaluate(partition, program, &request).await {
                 Ok(replies) => replies,
                 Err(error) => {
                     return outcomes.extend(owners.map(|(index, _)| (index, Err(error.clone()))));

@@ -2,7 +2,7 @@
 
 use sterna_core::evaluation::Reply;
 
-use super::{Command, Effect, Keys};
+use super::{Command, Effect, Keys, Routing};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -22,7 +22,8 @@ pub(super) const COMMANDS: &[Command] = &[
             db.select(arguments.database()?);
             Ok(Reply::OK)
         },
-    ),
+    )
+    .routed(Routing::Joint),
     Command::new("time", 1, Effect::None, Keys::None, time),
 ];
 

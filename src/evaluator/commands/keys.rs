@@ -4,16 +4,20 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_core::state::KeyType;
 
-use super::{Command, Effect, Keys};
+use super::{Command, Effect, Joined, Keys, Routing};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("del", -2, Effect::Remove, Keys::EACH, delete),
-    Command::new("unlink", -2, Effect::Remove, Keys::EACH, delete),
-    Command::new("exists", -2, Effect::Read, Keys::EACH, exists),
-    Command::new("touch", -2, Effect::Read, Keys::EACH, exists),
+    Command::new("del", -2, Effect::Remove, Keys::EACH, delete)
+        .routed(Routing::Divided(Joined::Sum)),
+    Command::new("unlink", -2, Effect::Remove, Keys::EACH, delete)
+        .routed(Routing::Divided(Joined::Sum)),
+    Command::new("exists", -2, Effect::Read, Keys::EACH, exists)
+        .routed(Routing::Divided(Joined::Sum)),
+    Command::new("touch", -2, Effect::Read, Keys::EACH, exists)
+        .routed(Routing::Divided(Joined::Sum)),
     Command::new("type", 2, Effect::Read, Keys::FIRST, key_type),
     Command::new(
         "rename",

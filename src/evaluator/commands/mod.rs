@@ -62,6 +62,7 @@ pub(crate) struct Command {
     pub(crate) reads: Reads,
     pub(crate) keys: Keys,
     pub(crate) blocks: Blocks,
+    pub(crate) routing: Routing,
     /// Whether scripts may call it.
     pub(crate) in_scripts: bool,
     /// Evaluates it. The arguments come without the name.
@@ -88,6 +89,11 @@ impl Command {
             },
             keys,
             blocks: Blocks::Never,
+            routing: if matches!(keys, Keys::Keyspace) {
+                Routing::Joint
+            } else {
+                Routing::Slot
+            },
             in_scripts: true,
             run,
         }
@@ -111,6 +117,10 @@ impl Command {
 
     const fn blocking(self, blocks: Blocks) -> Self {
         Self { blocks, ..self }
+    }
+
+    const fn routed(self, routing: Routing) -> Self {
+        Self { routing, ..self }
     }
 
     const fn not_in_scripts(self) -> Self {
@@ -176,6 +186,30 @@ pub enum Blocks {
     ForOption,
     /// It waits for nothing, but works page by page.
     UntilFinished,
+}
+
+/// Where a command goes in a keyspace with several partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Routing {
+    /// To the partition of its keys, which must have one slot. Without keys, to any.
+    Slot,
+    /// The same, and a transaction with it is never divided: it concerns the commands after it, or a leader may refuse all of them.
+    Joint,
+    /// It does the same with each key, so each partition gets its share.
+    Divided(Joined),
+    /// To each partition, because it concerns what each has for itself. In a transaction it is [`Routing::Joint`].
+    Everywhere,
+}
+
+/// How the replies of several partitions become one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Joined {
+    /// They are equal.
+    First,
+    /// They are numbers.
+    Sum,
+    /// They are arrays, with a value for each key.
+    Values,
 }
 
 /// The error for an unknown command repeats so many bytes of its name, and about as many of its arguments.

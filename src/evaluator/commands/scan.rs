@@ -5,7 +5,7 @@ use sterna_core::evaluation::Reply;
 use sterna_core::{Token, glob};
 
 use super::keys::type_name;
-use super::{Blocks, Command, Effect, Keys};
+use super::{Blocks, Command, Effect, Keys, Routing};
 use crate::arguments::Arguments;
 use crate::db::{Databases, Db, Waiting};
 use crate::error::{Error, Result};
@@ -35,7 +35,8 @@ pub(super) const COMMANDS: &[Command] = &[
         Keys::Keyspace,
         |db, arguments| flush(db, arguments, Databases::Current),
     )
-    .blocking(Blocks::UntilFinished),
+    .blocking(Blocks::UntilFinished)
+    .routed(Routing::Everywhere),
     Command::new(
         "flushall",
         -1,
@@ -43,7 +44,8 @@ pub(super) const COMMANDS: &[Command] = &[
         Keys::Keyspace,
         |db, arguments| flush(db, arguments, Databases::All),
     )
-    .blocking(Blocks::UntilFinished),
+    .blocking(Blocks::UntilFinished)
+    .routed(Routing::Everywhere),
 ];
 
 /// The options of a scan.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
-use super::{Command, Effect, Keys};
+use super::{Command, Effect, Keys, Routing};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -17,7 +17,9 @@ pub(super) const COMMANDS: &[Command] = &[
     eval_command("eval_ro", |db, arguments| eval(db, arguments, true)),
     eval_command("evalsha", |db, arguments| evalsha(db, arguments, false)),
     eval_command("evalsha_ro", |db, arguments| evalsha(db, arguments, true)),
-    Command::new("script", -2, Effect::None, Keys::None, script).not_in_scripts(),
+    Command::new("script", -2, Effect::None, Keys::None, script)
+        .routed(Routing::Everywhere)
+        .not_in_scripts(),
 ];
 
 /// Access is checked for each command that the script calls.
@@ -25,7 +27,9 @@ const fn eval_command(
     name: &'static str,
     run: fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>,
 ) -> Command {
-    Command::new(name, -3, Effect::None, Keys::Counted(2), run).not_in_scripts()
+    Command::new(name, -3, Effect::None, Keys::Counted(2), run)
+        .routed(Routing::Joint)
+        .not_in_scripts()
 }
 
 fn eval(db: &mut Db<'_>, mut arguments: Arguments<'_>, is_read_only: bool) -> Result<Reply> {

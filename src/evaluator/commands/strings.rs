@@ -5,7 +5,7 @@ use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::expiry::Clock;
-use super::{Command, Effect, Keys, permissions};
+use super::{Command, Effect, Joined, Keys, Routing, permissions};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -27,8 +27,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("getset", 3, Effect::Write, Keys::FIRST, getset).reading(),
     Command::new("getdel", 2, Effect::Remove, Keys::FIRST, getdel).reading(),
     Command::new("getex", -2, Effect::Remove, Keys::FIRST, getex).reading(),
-    Command::new("mget", -2, Effect::Read, Keys::EACH, mget),
-    Command::new("mset", -3, Effect::Write, Keys::PAIRS, mset),
+    Command::new("mget", -2, Effect::Read, Keys::EACH, mget)
+        .routed(Routing::Divided(Joined::Values)),
+    Command::new("mset", -3, Effect::Write, Keys::PAIRS, mset)
+        .routed(Routing::Divided(Joined::First)),
     Command::new("msetnx", -3, Effect::Write, Keys::PAIRS, msetnx),
     Command::new(
         "incr",

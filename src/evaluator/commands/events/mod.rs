@@ -11,14 +11,18 @@ use bytes::Bytes;
 use sterna_core::WriteOp;
 use sterna_core::evaluation::{KeyWrite, Reply};
 
-use super::{Command, Effect, Keys, find, permissions};
+use super::{Command, Effect, Keys, Routing, find, permissions};
 use crate::arguments::Arguments;
 use crate::db::{Class, Classes, Db};
 use crate::error::{Error, Result};
 use crate::stream::Stream;
 
 pub(super) const COMMANDS: &[Command] =
-    &[Command::new("sterna.notify", -1, Effect::None, Keys::None, setting).not_in_scripts()];
+    &[
+        Command::new("sterna.notify", -1, Effect::None, Keys::None, setting)
+            .routed(Routing::Everywhere)
+            .not_in_scripts(),
+    ];
 
 /// `STERNA.NOTIFY [classes]` reads or stores `notify-keyspace-events`.
 fn setting(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {

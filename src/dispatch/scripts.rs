@@ -7,18 +7,18 @@ use bytes::Bytes;
 use sterna_core::evaluation::{Program, Reply, Step};
 use sterna_evaluator::{ScriptTexts, ScriptUse, is_allowed};
 
-use super::request::COMMAND_BYTES_MAX;
+use crate::COMMAND_BYTES_MAX;
 
 /// The most scripts of a program that are loaded again or learnt.
 const SCRIPTS_MAX: usize = 256;
 
-/// See the module.
+/// The texts of the scripts that this node has seen.
 #[derive(Debug, Default)]
-pub(super) struct Scripts(Mutex<ScriptTexts>);
+pub struct Scripts(Mutex<ScriptTexts>);
 
 /// The steps that were added to a program.
 #[derive(Debug, Default)]
-pub(super) struct Added {
+pub(crate) struct Added {
     /// So many stand before the client's, and load scripts.
     loads: usize,
     /// The number of the client's steps.
@@ -29,14 +29,12 @@ pub(super) struct Added {
 }
 
 impl Scripts {
-    /// Adds steps that load the scripts which this node has, and that ask the leader for the others.
-    pub(super) fn add_steps(&self, program: &mut Program) -> Added {
+    /// Adds steps that load the scripts which this node has, and that ask the leader for the others. `None` if it uses no scripts.
+    pub(crate) fn add_steps(&self, program: &mut Program) -> Option<Added> {
         let commands = program.steps.iter().flat_map(|step| &step.commands);
         let mut uses = commands.filter_map(|one| ScriptUse::of(one)).peekable();
+        uses.peek()?;
         let mut added = Added::default();
-        if uses.peek().is_none() {
-            return added;
-        }
         let mut texts = self.texts();
         let mut room = COMMAND_BYTES_MAX.saturating_sub(program.size());
         let (mut before, mut after, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
@@ -85,11 +83,11 @@ impl Scripts {
             before.append(&mut after);
             program.steps = Arc::from(before);
         }
-        added
+        Some(added)
     }
 
     /// Learns from the replies to the added steps, and returns the others.
-    pub(super) fn take_replies(&self, added: Added, mut replies: Vec<Reply>) -> Vec<Reply> {
+    pub(crate) fn take_replies(&self, added: Added, mut replies: Vec<Reply>) -> Vec<Reply> {
         if added.has_flush {
             *self.texts() = ScriptTexts::default();
         }

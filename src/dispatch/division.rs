@@ -5,13 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Step};
-use sterna_evaluator::{ScriptUse, find, keys};
-use tokio::sync::OwnedSemaphorePermit;
+use sterna_evaluator::{Joined, ScriptUse, find, keys};
 
-use crate::api::Budget;
-
-use super::reply::error;
-use super::slots::{Divisible, Route, Slots};
+use crate::slots::{Divisible, Route, Slots};
 
 /// So many partitions get their steps at the same time.
 const ROUND_PARTITIONS_MAX: usize = 32;
@@ -22,14 +18,12 @@ const HELD_BYTES_MAX: usize = 256 << 20;
 
 /// The first steps of a batch, until all their replies are taken.
 #[derive(Debug, Default)]
-pub(super) struct Division {
+pub(crate) struct Division {
     parts: BTreeMap<u16, Part>,
     /// For each step, in order.
     joins: VecDeque<Join>,
     /// The size of the replies in `parts`.
     held_bytes: usize,
-    /// Counts them in the memory of the node.
-    permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The share of one partition.
@@ -64,7 +58,7 @@ enum How {
 
 impl Division {
     /// Divides the first steps: as many as may overtake each other if they are for different partitions.
-    pub(super) fn new(steps: &[Step], slots: Slots) -> Self {
+    pub(crate) fn new(steps: &[Step], slots: Slots) -> Self {
         let mut shares: BTreeMap<u16, Vec<Step>> = BTreeMap::new();
         let (mut joins, mut has_new_script) = (VecDeque::new(), false);
         for step in steps {
@@ -97,18 +91,19 @@ impl Division {
                 .collect(),
             joins,
             held_bytes: 0,
-            permit: None,
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.joins.is_empty()
     }
 
-    /// What to send next, to which partitions. Empty if the first step has all its replies.
-    pub(super) fn next_round(&mut self, budget: &Budget) -> Vec<(u16, Arc<[Step]>)> {
-        self.permit = None;
-        self.permit = budget.reserve(self.held_bytes).ok();
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// What to send next, to which partitions, if the node has so much memory left. Empty if the first step has all its replies.
+    pub(crate) fn next_round(&mut self, free_bytes: usize) -> Vec<(u16, Arc<[Step]>)> {
         let is_due = |number: &u16| {
             let part = self.parts.get(number);
             part.is_some_and(|part| part.replies.is_empty() && !part.steps.is_empty())
@@ -128,7 +123,7 @@ impl Division {
             }
             return Vec::new();
         }
-        let is_full = self.held_bytes >= HELD_BYTES_FULL || budget.check(HELD_BYTES_FULL).is_err();
+        let is_full = self.held_bytes >= HELD_BYTES_FULL || free_bytes < HELD_BYTES_FULL;
         if !numbers.is_empty() && !is_full {
             let mut chosen: BTreeSet<u16> = numbers.iter().copied().collect();
             let later = self.joins.iter().flat_map(|join| &join.partitions).copied();
@@ -153,7 +148,7 @@ impl Division {
     }
 
     /// A partition has done its first steps.
-    pub(super) fn on_replies(&mut self, number: u16, replies: Vec<Reply>) {
+    pub(crate) fn on_replies(&mut self, number: u16, replies: Vec<Reply>) {
         if let Some(part) = self.parts.get_mut(&number) {
             part.steps = part.steps.get(replies.len()..).unwrap_or_default().into();
             self.held_bytes += replies.iter().map(Reply::size).sum::<usize>();
@@ -162,13 +157,13 @@ impl Division {
     }
 
     /// All steps that a partition has left get this error.
-    pub(super) fn on_failure(&mut self, number: u16, error: Reply) {
+    pub(crate) fn on_failure(&mut self, number: u16, error: Reply) {
         let left = self.parts.get(&number).map_or(0, |part| part.steps.len());
         self.on_replies(number, vec![error; left]);
     }
 
     /// The replies to the first steps, as far as they are complete.
-    pub(super) fn take_replies(&mut self) -> Vec<Reply> {
+    pub(crate) fn take_replies(&mut self) -> Vec<Reply> {
         let mut joined = Vec::new();
         loop {
             let has_reply = |number| {
@@ -181,7 +176,6 @@ impl Division {
                 .front()
                 .is_some_and(|join| join.partitions.iter().all(has_reply));
             let Some(join) = is_complete.then(|| self.joins.pop_front()).flatten() else {
-                self.permit.take_if(|_| self.held_bytes == 0);
                 return joined;
             };
             joined.push(join.reply(&mut |number| {
@@ -258,17 +252,17 @@ fn divide_command(
     let mut own: BTreeMap<u16, Vec<Bytes>> = BTreeMap::new();
     let how = if let (Some(kind), [name, arguments @ ..]) = (Divisible::of(command), command) {
         let mut order = Vec::new();
-        for some in arguments.chunks(kind.arguments()) {
+        for some in arguments.chunks(kind.arguments) {
             let number = some.first().map_or(home, |key| slots.number_of(key));
             own.entry(number)
                 .or_insert_with(|| vec![name.clone()])
                 .extend_from_slice(some);
             order.push(number);
         }
-        match kind {
-            Divisible::Get => How::Values(order),
-            Divisible::Set => How::Same,
-            Divisible::Count | Divisible::Delete => How::Sum,
+        match kind.joined {
+            Joined::Values => How::Values(order),
+            Joined::First => How::Same,
+            Joined::Sum => How::Sum,
         }
     } else {
         let first = keys(command).next();
@@ -287,6 +281,10 @@ fn divide_command(
         how,
         is_write: is_write(command),
     }
+}
+
+fn error(text: impl Into<Bytes>) -> Reply {
+    Reply::Error(text.into())
 }
 
 fn is_write(command: &[Bytes]) -> bool {
@@ -372,16 +370,17 @@ fn failure(replies: &[Reply], is_write: bool) -> Option<Reply> {
 
 #[cfg(test)]
 mod tests {
-    use crate::placement::Topology;
-    use crate::redis::Port;
+    use sterna_core::{KeyspaceId, KeyspaceKind, PartitionId};
 
     use super::*;
+    use crate::Port;
 
     /// `a` is in the second of two partitions, `b` and `c` are in the first.
     fn division(commands: &str) -> Division {
-        let text = "cluster = 'c'\npartitions = 1\n[[region]]\nname = 'r'\n[[region.node]]\nid = 'n'\nzone = 'z'\n\
-            http = 'localhost:1'\npeer = 'localhost:2'\n[[keyspace]]\nname = 'k'\nmerge = 'redis'\npartitions = 2";
-        let topology = Topology::parse("f", text).unwrap();
+        let first = PartitionId {
+            keyspace: KeyspaceId(1),
+            index: *PartitionId::indexes(KeyspaceKind::Redis, 2).start(),
+        };
         let step = |command: &str| Step {
             database: 0,
             watched: None,
@@ -393,14 +392,11 @@ mod tests {
             ],
         };
         let steps: Vec<Step> = commands.split('|').map(step).collect();
-        Division::new(
-            &steps,
-            Slots::new(topology.keyspaces.first(), Port::Ordinary, 0),
-        )
+        Division::new(&steps, Slots::new(Some(first), Port::Ordinary, 0))
     }
 
     fn round(division: &mut Division) -> Vec<(u16, usize)> {
-        let round = division.next_round(&Budget::new(1 << 30)).into_iter();
+        let round = division.next_round(1 << 30).into_iter();
         round.map(|(number, steps)| (number, steps.len())).collect()
     }
 
@@ -442,10 +438,10 @@ mod tests {
         let mut full = division("GET a|GET a|GET b");
         full.on_replies(0, large(HELD_BYTES_FULL));
         assert_eq!(round(&mut full), [(1, 1)]);
-        let (mut pipeline, small) = (division("GET a|GET a|GET b"), Budget::new(1 << 20));
+        let mut pipeline = division("GET a|GET a|GET b");
         pipeline.on_replies(0, large(1 << 19));
-        assert_eq!(pipeline.next_round(&small)[0].1.len(), 1);
-        assert!(small.used() >= 1 << 19);
+        assert_eq!(pipeline.next_round(1 << 19)[0].1.len(), 1);
+        assert!(pipeline.held_bytes() >= 1 << 19);
         let mut over = division("MGET a b");
         over.on_replies(0, large(HELD_BYTES_MAX));
         assert_eq!(round(&mut over), []);

@@ -5,21 +5,132 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Program, Reply, Step};
+use sterna_core::{Time, Wall};
 use sterna_evaluator::{Blocks, find};
+
+use crate::circumstances::Circumstances;
+
+/// The leader lets a program wait for at most two seconds, so that the connection can look whether its client is still there.
+const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long a command may wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Patience {
+pub enum Patience {
     /// It does not wait, or its timeout is wrong.
     None,
+    /// So long.
     Limited(Duration),
+    /// Without a limit.
     Endless,
     /// It waits for nothing, but deletes page by page until it is finished.
     Flush,
 }
 
+/// A blocking command that is under way.
+#[derive(Debug)]
+pub(crate) struct Blocked {
+    timeout: Option<Duration>,
+    began: Option<(Time, Wall)>,
+    /// See [`last_ids`]. Empty once they are replaced.
+    last_ids: Vec<(usize, Bytes)>,
+    /// The replies to the first steps of their [`query`].
+    found_ids: Vec<Reply>,
+    has_waited: bool,
+}
+
+/// What one attempt carries.
+pub(crate) struct Share {
+    pub(crate) program: Program,
+    /// For a blocking command: since when its client waits.
+    pub(crate) since: Option<Wall>,
+    /// How long it may wait.
+    pub(crate) wait: Duration,
+}
+
+impl Share {
+    /// For a program that does not block. A flush may wait for keys that are being trimmed.
+    pub(crate) fn of(program: Program) -> Self {
+        Self {
+            wait: if program.may_wait {
+                WAIT_MAX
+            } else {
+                Duration::ZERO
+            },
+            since: None,
+            program,
+        }
+    }
+}
+
+/// How a blocking command goes on.
+pub(crate) enum Next {
+    Send(Share),
+    /// It has ended without taking anything.
+    Reply(Reply),
+}
+
+impl Blocked {
+    pub(crate) fn new(program: &Program, timeout: Option<Duration>) -> Self {
+        Self {
+            timeout,
+            began: None,
+            last_ids: last_ids(program),
+            found_ids: Vec::new(),
+            has_waited: false,
+        }
+    }
+
+    /// Whether it knows what it waits for.
+    pub(crate) fn has_last_ids(&self) -> bool {
+        self.last_ids.is_empty()
+    }
+
+    /// Decides the next attempt. The last one, after the timeout, does not wait.
+    pub(crate) fn next(&mut self, program: &mut Program, now: &Circumstances) -> Next {
+        let (began, since) = *self.began.get_or_insert((now.now, now.wall));
+        if let Some(left @ [_, ..]) = self.last_ids.get(self.found_ids.len()..) {
+            return Next::Send(Share::of(query(program, left)));
+        }
+        if let Some(reply) = &now.unblocked {
+            return Next::Reply(reply.clone());
+        }
+        let left = self
+            .timeout
+            .map(|it| it.saturating_sub(now.now.since(began)));
+        let wait = match left {
+            _ if now.is_stopping => Duration::ZERO,
+            Some(left) => left.min(WAIT_MAX),
+            None => WAIT_MAX,
+        };
+        program.may_wait = !wait.is_zero();
+        Next::Send(Share {
+            program: program.clone(),
+            since: Some(since),
+            wait,
+        })
+    }
+
+    /// An attempt has got these replies. Returns those for the client.
+    pub(crate) fn on_replies(&mut self, program: &mut Program, replies: Vec<Reply>) -> Vec<Reply> {
+        if !self.has_last_ids() {
+            self.found_ids.extend(replies);
+            if self.found_ids.len() >= self.last_ids.len() {
+                let last_ids = std::mem::take(&mut self.last_ids);
+                replace(program, &last_ids, &self.found_ids);
+            }
+            return Vec::new();
+        }
+        self.has_waited |= replies.is_empty();
+        if self.has_waited {
+            after_wait(program, replies)
+        } else {
+            replies
+        }
+    }
+}
+
 /// How long this command may wait.
-pub(super) fn patience(command: &[Bytes]) -> Patience {
+pub fn patience(command: &[Bytes]) -> Patience {
     let found = command.first().and_then(|name| find(name));
     let (timeout, unit) = match found.map_or(Blocks::Never, |found| found.blocks) {
         Blocks::ForLastArgument => (command.last(), 1.0),
@@ -51,7 +162,7 @@ fn block_option(command: &[Bytes]) -> Option<&Bytes> {
 
 /// The places of `$`, the last id, in an `XREAD`, with the keys for which they stand. They must be replaced before the program waits,
 /// because it is evaluated again after it was woken.
-pub(super) fn last_ids(program: &Program) -> Vec<(usize, Bytes)> {
+fn last_ids(program: &Program) -> Vec<(usize, Bytes)> {
     let Some(Step { commands, .. }) = program.steps.last() else {
         return Vec::new();
     };
@@ -71,7 +182,7 @@ pub(super) fn last_ids(program: &Program) -> Vec<(usize, Bytes)> {
 }
 
 /// The program that finds out the last ids.
-pub(super) fn query(program: &Program, last_ids: &[(usize, Bytes)]) -> Program {
+fn query(program: &Program, last_ids: &[(usize, Bytes)]) -> Program {
     let step = |(_, key): &(usize, Bytes)| Step {
         database: program.steps.last().map_or(0, |step| step.database),
         watched: None,
@@ -91,7 +202,7 @@ pub(super) fn query(program: &Program, last_ids: &[(usize, Bytes)]) -> Program {
 }
 
 /// Replaces the last ids by those in the replies to [`query`]. Those with an error stay, and lead to the same error again.
-pub(super) fn replace(program: &mut Program, last_ids: &[(usize, Bytes)], replies: &[Reply]) {
+fn replace(program: &mut Program, last_ids: &[(usize, Bytes)], replies: &[Reply]) {
     let step = Arc::make_mut(&mut program.steps).last_mut();
     let Some(command) = step.and_then(|step| step.commands.first_mut()) else {
         return;
@@ -107,7 +218,7 @@ pub(super) fn replace(program: &mut Program, last_ids: &[(usize, Bytes)], replie
 }
 
 /// The replies to a program that has waited. If the stream or group of an `XREADGROUP` has gone meanwhile, Redis says so.
-pub(super) fn after_wait(program: &Program, mut replies: Vec<Reply>) -> Vec<Reply> {
+fn after_wait(program: &Program, mut replies: Vec<Reply>) -> Vec<Reply> {
     let name = program
         .steps
         .last()

@@ -5,33 +5,39 @@
 use bytes::Bytes;
 use sterna_core::evaluation::Step;
 use sterna_core::{PartitionId, Slot};
-use sterna_evaluator::{ScriptUse, keys};
-
-use crate::placement::Keyspace;
-
-use super::Port;
+use sterna_evaluator::{Joined, Routing, find, keys};
 
 /// The error of Redis Cluster. Libraries compare all of it.
-pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-/// A transaction with one of these is not divided: they concern the commands after them, or a leader refuses it as a whole.
-const JOINT: [&str; 7] = [
-    "select",
-    "dbsize",
-    "flushall",
-    "flushdb",
-    "keys",
-    "randomkey",
-    "scan",
-];
+/// The two ports of a node. They differ because nothing else shows that a client uses all nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Port {
+    /// The node stands for the whole region.
+    Ordinary,
+    /// The node is one master of a Redis Cluster.
+    Cluster,
+}
+
+impl Port {
+    /// What Redis calls a server that behaves like this.
+    pub fn mode(self) -> &'static str {
+        match self {
+            Self::Ordinary => "standalone",
+            Self::Cluster => "cluster",
+        }
+    }
+}
 
 /// How the keyspace of a connection is divided.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Slots {
+pub struct Slots {
     /// Its first partition. `None` while the client has no keyspace.
     first: Option<PartitionId>,
-    pub(super) count: u16,
-    pub(super) port: Port,
+    /// The number of partitions.
+    pub count: u16,
+    /// The port that the client uses.
+    pub port: Port,
     splits_transactions: bool,
     /// The partition for commands without keys.
     home: u16,
@@ -39,7 +45,7 @@ pub(super) struct Slots {
 
 /// Where a step must go.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Route {
+pub(crate) enum Route {
     /// It names no key.
     Anywhere,
     /// The partition with this number has all its keys.
@@ -51,26 +57,35 @@ pub(super) enum Route {
 }
 
 impl Slots {
-    /// Those of the connection with this id.
-    pub(super) fn new(keyspace: Option<&Keyspace>, port: Port, connection: u64) -> Self {
-        let count = keyspace.and_then(|it| it.own_partitions).unwrap_or(1);
+    /// Those of the connection with this id, in the keyspace with this first partition.
+    pub fn new(first: Option<PartitionId>, port: Port, connection: u64) -> Self {
+        let place = first.and_then(PartitionId::own_place);
+        let count = place.map_or(1, |(_, count)| count);
         Self {
-            first: keyspace.map(|it| it.partition(0)),
+            first,
             count,
             port,
-            splits_transactions: port == Port::Ordinary
-                && keyspace.is_some_and(|it| it.splits_transactions),
+            splits_transactions: false,
             home: u16::try_from(connection % u64::from(count)).unwrap_or(0),
         }
     }
 
+    /// The same in a keyspace with the option `split_transactions`.
+    #[must_use]
+    pub fn with_split_transactions(self) -> Self {
+        Self {
+            splits_transactions: self.port == Port::Ordinary,
+            ..self
+        }
+    }
+
     /// Whether one leader has all that the connection sees.
-    pub(super) fn is_whole(self) -> bool {
+    pub fn is_whole(self) -> bool {
         self.count == 1 && self.port == Port::Ordinary
     }
 
     /// The partition with this number.
-    pub(super) fn partition(self, number: u16) -> Option<PartitionId> {
+    pub fn partition(self, number: u16) -> Option<PartitionId> {
         self.first.map(|first| PartitionId {
             index: first.index.saturating_add(number),
             ..first
@@ -78,12 +93,12 @@ impl Slots {
     }
 
     /// The number of the partition that has a key.
-    pub(super) fn number_of(self, key: &[u8]) -> u16 {
+    pub(crate) fn number_of(self, key: &[u8]) -> u16 {
         Slot::of(key).partition(self.count)
     }
 
     /// Whether a command may be done with its keys.
-    pub(super) fn allows(self, command: &[Bytes], is_queued: bool) -> bool {
+    pub fn allows(self, command: &[Bytes], is_queued: bool) -> bool {
         let may_divide = if is_queued {
             self.splits_transactions
         } else {
@@ -95,10 +110,9 @@ impl Slots {
     }
 
     /// The same for a transaction whose commands are allowed.
-    pub(super) fn allows_transaction(self, step: &Step) -> bool {
-        let is_joint = |command: &Vec<Bytes>| {
-            ScriptUse::of(command).is_some() || JOINT.iter().any(|name| is_named(command, name))
-        };
+    pub fn allows_transaction(self, step: &Step) -> bool {
+        let is_joint =
+            |command: &Vec<Bytes>| matches!(routing(command), Routing::Joint | Routing::Everywhere);
         let may_divide = || {
             self.splits_transactions
                 && step.watched.iter().all(Vec::is_empty)
@@ -107,18 +121,20 @@ impl Slots {
         self.count == 1 || may_divide() || have_one_slot(step_keys(step))
     }
 
-    pub(super) fn route(self, step: &Step) -> Route {
+    pub(crate) fn route(self, step: &Step) -> Route {
         let mut numbers = step_keys(step).map(|key| self.number_of(key));
         match (numbers.next(), &step.watched, step.commands.first()) {
             (Some(first), ..) if numbers.all(|number| number == first) => Route::To(first),
             (Some(_), ..) => Route::Divided,
-            (None, None, Some(command)) if is_for_all(command) => Route::Everywhere,
+            (None, None, Some(command)) if routing(command) == Routing::Everywhere => {
+                Route::Everywhere
+            }
             (None, ..) => Route::Anywhere,
         }
     }
 
     /// The partition that can do all these steps, if there is one.
-    pub(super) fn common_partition(self, steps: &[Step]) -> Option<u16> {
+    pub(crate) fn common_partition(self, steps: &[Step]) -> Option<u16> {
         if self.count == 1 {
             return Some(0);
         }
@@ -134,64 +150,38 @@ impl Slots {
     }
 
     /// The partition for a step without keys.
-    pub(super) fn home(self) -> u16 {
+    pub(crate) fn home(self) -> u16 {
         self.home
     }
 }
 
 /// A command that does the same with each of its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Divisible {
-    /// `MGET`.
-    Get,
-    /// `MSET`.
-    Set,
-    /// `EXISTS` and `TOUCH`.
-    Count,
-    /// `DEL` and `UNLINK`.
-    Delete,
+pub(crate) struct Divisible {
+    pub(crate) joined: Joined,
+    /// How many arguments belong to each key.
+    pub(crate) arguments: usize,
 }
 
 impl Divisible {
     /// `None` if it is another command, or has a key without a value.
-    pub(super) fn of(command: &[Bytes]) -> Option<Self> {
-        let kinds = [
-            ("mget", Self::Get),
-            ("mset", Self::Set),
-            ("exists", Self::Count),
-            ("touch", Self::Count),
-            ("del", Self::Delete),
-            ("unlink", Self::Delete),
-        ];
-        let (_, kind) = kinds
-            .into_iter()
-            .find(|(name, _)| is_named(command, name))?;
-        (command.len() - 1)
-            .is_multiple_of(kind.arguments())
-            .then_some(kind)
-    }
-
-    /// How many arguments belong to each key.
-    pub(super) fn arguments(self) -> usize {
-        if self == Self::Set { 2 } else { 1 }
+    pub(crate) fn of(command: &[Bytes]) -> Option<Self> {
+        let (name, rest) = command.split_first()?;
+        let found = find(name)?;
+        let Routing::Divided(joined) = found.routing else {
+            return None;
+        };
+        let (.., distance) = found.keys;
+        let arguments = usize::try_from(distance).ok()?;
+        let is_complete = rest.len().is_multiple_of(arguments);
+        is_complete.then_some(Self { joined, arguments })
     }
 }
 
-pub(super) fn is_named(command: &[Bytes], name: &str) -> bool {
-    let first = command.first();
-    first.is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()))
-}
-
-/// Whether a command concerns what each partition has for itself.
-fn is_for_all(command: &[Bytes]) -> bool {
-    let is_about_scripts = matches!(
-        ScriptUse::of(command),
-        Some(ScriptUse::Load(_) | ScriptUse::Exists(_) | ScriptUse::Flush)
-    );
-    is_about_scripts
-        || ["flushdb", "flushall", "sterna.notify"]
-            .iter()
-            .any(|name| is_named(command, name))
+/// The leader refuses an unknown command, so that goes anywhere.
+fn routing(command: &[Bytes]) -> Routing {
+    let found = command.first().and_then(|name| find(name));
+    found.map_or(Routing::Slot, |found| found.routing)
 }
 
 /// The keys that a step names or has watched.

@@ -1,0 +1,175 @@
+//! Commands on their way to the leaders, and the attempts that carry them.
+
+use bytes::Bytes;
+use sterna_core::evaluation::{CacheHints, ClientId, Program, Reply, Task};
+use sterna_core::{Duration, Feature, Operation, Time};
+use sterna_evaluator::{Blocks, find, is_allowed};
+
+use crate::blocking::{Blocked, Patience, Share, patience};
+use crate::circumstances::Circumstances;
+use crate::failure::Failure;
+use crate::scripts::{Added, Scripts};
+use crate::slots::Slots;
+
+/// How long an attempt waits for a leader. Jedis, whose timeout is the shortest, waits for two seconds. It must get an error before, or it
+/// closes the connection.
+pub const TIMEOUT: Duration = Duration::from_millis(1900);
+
+/// A program, until its first steps have their replies. A [`Dispatcher`](crate::Dispatcher) drives it.
+#[derive(Debug)]
+pub struct Call {
+    pub(crate) program: Program,
+    pub(crate) kind: Kind,
+    pub(crate) slots: Slots,
+    /// `None` if its steps are for several partitions.
+    pub(crate) partition: Option<u16>,
+    /// Its client caches keys, and does not want to hear of its own writes.
+    silent_client: Option<ClientId>,
+    /// When its last attempts were sent, until their results have been looked at.
+    pub(crate) sent_at: Option<Time>,
+    /// Those of them that are under way.
+    pub(crate) sent: Vec<Sent>,
+    /// Those that have failed, by partition.
+    pub(crate) failures: Vec<(u16, Failure)>,
+    /// Whether it has paused since they failed.
+    pub(crate) has_paused: bool,
+    /// What its only partition has replied.
+    pub(crate) replies: Vec<Reply>,
+}
+
+/// An attempt that is under way.
+#[derive(Debug)]
+pub(crate) struct Sent {
+    pub(crate) partition: u16,
+    /// The client's steps in it.
+    pub(crate) program: Program,
+    /// The steps for scripts that it has besides.
+    pub(crate) added: Option<Added>,
+}
+
+/// How a call is sent.
+#[derive(Debug)]
+pub(crate) enum Kind {
+    /// Commands of the client that do not wait.
+    Pipeline,
+    /// What the endpoint itself asks. No library repeats it.
+    Internal,
+    /// It deletes page by page, and is sent again for each page.
+    Flush {
+        /// Whether it has deleted a page.
+        has_begun: bool,
+    },
+    /// It waits for something to take.
+    Blocking(Blocked),
+}
+
+/// A request to the leader of a partition.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Attempt {
+    /// The number of the partition.
+    pub partition: u16,
+    /// What its leader must do.
+    pub operation: Operation,
+    /// How long it may wait for something to take, beyond [`TIMEOUT`].
+    pub wait: Duration,
+}
+
+impl Call {
+    /// For the commands of a client. One that waits or flushes must be the only step.
+    pub fn new(mut program: Program, slots: Slots, silent_client: Option<ClientId>) -> Self {
+        let only = match &*program.steps {
+            [step] if step.watched.is_none() => step.commands.first(),
+            _ => None,
+        };
+        let kind = match only.map_or(Patience::None, |command| patience(command)) {
+            Patience::None => Kind::Pipeline,
+            Patience::Flush => Kind::Flush { has_begun: false },
+            Patience::Endless => Kind::Blocking(Blocked::new(&program, None)),
+            Patience::Limited(timeout) => Kind::Blocking(Blocked::new(&program, Some(timeout))),
+        };
+        program.may_wait = matches!(kind, Kind::Flush { .. });
+        Self {
+            partition: slots.common_partition(&program.steps),
+            program,
+            kind,
+            slots,
+            silent_client,
+            sent_at: None,
+            sent: Vec::new(),
+            failures: Vec::new(),
+            has_paused: false,
+            replies: Vec::new(),
+        }
+    }
+
+    /// For a command of the endpoint itself. Without a partition, it is routed like that of a client.
+    pub fn internal(program: Program, slots: Slots, partition: Option<u16>) -> Self {
+        let call = Self::new(program, slots, None);
+        Self {
+            kind: Kind::Internal,
+            partition: partition.or(call.partition),
+            ..call
+        }
+    }
+
+    /// Begins the attempt for the share of a partition.
+    pub(crate) fn attempt(
+        &mut self,
+        partition: u16,
+        share: Share,
+        now: &Circumstances,
+        scripts: &Scripts,
+    ) -> Attempt {
+        let Share {
+            mut program,
+            since,
+            wait,
+        } = share;
+        let hints = self.cache_hints(&program);
+        self.sent.push(Sent {
+            partition,
+            program: program.clone(),
+            added: scripts.add_steps(&mut program),
+        });
+        let operation = if Feature::Tasks.is_in(now.level) {
+            Operation::Task(
+                partition,
+                Box::new(Task::Commands {
+                    program,
+                    since,
+                    hints,
+                }),
+            )
+        } else {
+            Operation::Evaluate(Box::new(program))
+        };
+        Attempt {
+            partition,
+            operation,
+            wait,
+        }
+    }
+
+    /// What a share means for clients that cache keys.
+    fn cache_hints(&self, program: &Program) -> CacheHints {
+        let is_flush = |command: &Vec<Bytes>| {
+            let found = command.first().and_then(|name| find(name));
+            found.is_some_and(|found| found.blocks == Blocks::UntilFinished)
+                && is_allowed(&program.access, command)
+        };
+        let is_alone = matches!(self.kind, Kind::Flush { .. });
+        let may_flush = program.steps.iter();
+        let may_flush = may_flush.filter(|step| is_alone || step.watched.is_some());
+        CacheHints {
+            unless: self.silent_client.filter(|_| may_write(program)),
+            is_flush: may_flush.flat_map(|step| &step.commands).any(is_flush),
+        }
+    }
+}
+
+/// Whether a program has more than commands that only read.
+pub(crate) fn may_write(program: &Program) -> bool {
+    let commands = program.steps.iter().flat_map(|step| &step.commands);
+    let mut names = commands.filter_map(|command| command.first());
+    names.any(|name| find(name).is_none_or(|found| found.is_write || found.is_plain))
+}

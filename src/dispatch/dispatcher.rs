@@ -1,0 +1,230 @@
+//! The state machine that sends the calls of a connection, repeats what had no effect, and decides what the client is told.
+//!
+//! An attempt is repeated only if it is known to have had no effect, or to have asked for that. An unknown outcome of anything that may
+//! write always reaches the client.
+
+use sterna_core::evaluation::{Program, Reply};
+use sterna_core::{Duration, Time};
+
+use crate::blocking::{Next, Share};
+use crate::call::{Attempt, Call, Kind, Sent, may_write};
+use crate::circumstances::Circumstances;
+use crate::division::Division;
+use crate::failure::{Failure, FailureKind};
+use crate::scripts::Scripts;
+
+/// The time between two attempts, in which the rest of a pipeline can arrive.
+pub const PAUSE: Duration = Duration::from_millis(20);
+/// How long a call waits to be served if its client must not repeat it.
+pub const UNSERVED_MAX: Duration = Duration::from_secs(30);
+/// How long a call waits for a node that has too much to do.
+const OVERLOADED_MAX: Duration = Duration::from_secs(10);
+
+/// What a connection remembers between its calls.
+#[derive(Debug, Default)]
+pub struct Dispatcher {
+    /// Whether a command of this connection may have had an effect.
+    has_written: bool,
+    /// Since when the commands that have arrived together wait in vain for a leader.
+    unserved_since: Option<Time>,
+    /// The first unanswered steps, if several partitions are at work on them. It lasts for several calls.
+    division: Division,
+}
+
+/// What the connection must do before it asks again.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Action {
+    /// Send these at once, and pass each result to [`Dispatcher::on_result`].
+    Send(Vec<Attempt>),
+    /// Read ahead for [`PAUSE`].
+    Pause,
+    /// The call has ended. These are the replies to its first steps, at least one. The others need a new call.
+    Reply(Vec<Reply>),
+}
+
+impl Dispatcher {
+    /// Decides how a call goes on.
+    pub fn next(&mut self, call: &mut Call, now: &Circumstances, scripts: &Scripts) -> Action {
+        let mut failures = call.failures.iter();
+        if failures.any(|(_, why)| why.kind.is_retryable()) && !call.has_paused {
+            call.has_paused = true;
+            return Action::Pause;
+        }
+        if let Some(sent_at) = call.sent_at.replace(now.now) {
+            self.settle_failures(call, sent_at, now);
+        }
+        call.has_paused = false;
+        if !call.replies.is_empty() {
+            return Action::Reply(std::mem::take(&mut call.replies));
+        }
+        if let Some(partition) = call.partition.filter(|_| self.division.is_empty()) {
+            let Kind::Blocking(blocked) = &mut call.kind else {
+                let share = Share::of(call.program.clone());
+                return Action::Send(vec![call.attempt(partition, share, now, scripts)]);
+            };
+            return match blocked.next(&mut call.program, now) {
+                Next::Reply(reply) => Action::Reply(vec![reply]),
+                Next::Send(share) => {
+                    Action::Send(vec![call.attempt(partition, share, now, scripts)])
+                }
+            };
+        }
+        call.partition = None;
+        if self.division.is_empty() {
+            self.division = Division::new(&call.program.steps, call.slots);
+            // Whichever partition fails, another one may write.
+            self.note_effect(call);
+        }
+        let round = self.division.next_round(now.free_bytes);
+        if round.is_empty() {
+            return Action::Reply(self.division.take_replies());
+        }
+        let shares = round.into_iter().map(|(partition, steps)| {
+            let share = Share::of(Program {
+                steps,
+                ..call.program.clone()
+            });
+            call.attempt(partition, share, now, scripts)
+        });
+        Action::Send(shares.collect())
+    }
+
+    /// The attempt for a partition has ended. `result` comes from [`replies_of`](crate::replies_of).
+    pub fn on_result(
+        &mut self,
+        call: &mut Call,
+        partition: u16,
+        result: Result<Vec<Reply>, Failure>,
+        scripts: &Scripts,
+    ) {
+        let Some(place) = call.sent.iter().position(|it| it.partition == partition) else {
+            return;
+        };
+        let Sent { program, added, .. } = call.sent.swap_remove(place);
+        let replies = match (result, added) {
+            (Ok(replies), Some(added)) => scripts.take_replies(added, replies),
+            (Ok(replies), None) => replies,
+            (Err(mut why), _) => {
+                if why.kind == FailureKind::Unknown {
+                    if may_write(&program) {
+                        self.note_effect(call);
+                    } else {
+                        why.kind = FailureKind::NotYet;
+                        why.message = "nobody answered in time: read again".into();
+                    }
+                }
+                return call.failures.push((partition, why));
+            }
+        };
+        let replies = match &mut call.kind {
+            Kind::Blocking(blocked) => blocked.on_replies(&mut call.program, replies),
+            Kind::Flush { has_begun } => {
+                *has_begun = true;
+                replies
+            }
+            Kind::Pipeline | Kind::Internal => replies,
+        };
+        if !replies.is_empty() || matches!(call.kind, Kind::Flush { .. }) {
+            self.note_effect(call);
+        }
+        match call.partition {
+            Some(_) => call.replies = replies,
+            None => self.division.on_replies(partition, replies),
+        }
+    }
+
+    /// The connection itself has done something that must not be repeated, such as `PUBLISH`.
+    pub fn on_effect(&mut self) {
+        self.has_written = true;
+    }
+
+    /// All commands that have arrived are answered.
+    pub fn on_idle(&mut self) {
+        self.unserved_since = None;
+    }
+
+    /// Whether the last commands have waited in vain for a leader.
+    pub fn is_unserved(&self) -> bool {
+        self.unserved_since.is_some()
+    }
+
+    /// The size of the replies that wait for those to earlier steps, in bytes.
+    pub fn held_bytes(&self) -> usize {
+        self.division.held_bytes()
+    }
+
+    /// The error for a step that has failed.
+    pub fn error_reply(&self, why: &Failure, now: &Circumstances) -> Reply {
+        Reply::Error(if why.kind.is_retryable() && !self.may_repeat(now) {
+            format!("ERR {}", why.message).into()
+        } else {
+            why.text().into()
+        })
+    }
+
+    /// Whether the client may get an error after which libraries repeat a whole pipeline. Nobody sees where a pipeline begins, so no
+    /// earlier command may have had an effect. And no later one may follow.
+    fn may_repeat(&self, now: &Circumstances) -> bool {
+        !self.has_written && !now.has_more
+    }
+
+    /// A call may have changed something.
+    fn note_effect(&mut self, call: &Call) {
+        let is_internal = matches!(call.kind, Kind::Internal);
+        self.has_written = self.has_written || !is_internal && may_write(&call.program);
+    }
+
+    /// Turns the failures of the last attempts into replies, except those that are sent again.
+    fn settle_failures(&mut self, call: &mut Call, sent_at: Time, now: &Circumstances) {
+        let failures = std::mem::take(&mut call.failures);
+        let retries = match failures.iter().find(|(_, why)| why.kind.is_retryable()) {
+            Some((_, why)) => self.retries(call, (why.kind, sent_at), now),
+            None => {
+                self.unserved_since = None;
+                false
+            }
+        };
+        for (partition, mut why) in failures {
+            if why.kind.is_retryable() && retries {
+                continue;
+            }
+            if let Kind::Flush { has_begun: true } = call.kind {
+                why.kind = FailureKind::Unknown;
+            }
+            let error = self.error_reply(&why, now);
+            match call.partition {
+                Some(_) => call.replies = vec![error; call.program.steps.len()],
+                None => self.division.on_failure(partition, error),
+            }
+        }
+    }
+
+    /// Whether to send again what had no effect.
+    fn retries(
+        &mut self,
+        call: &Call,
+        (kind, sent_at): (FailureKind, Time),
+        now: &Circumstances,
+    ) -> bool {
+        if let Kind::Blocking(blocked) = &call.kind
+            && blocked.has_last_ids()
+        {
+            // It waits for a leader as it waits for something to take.
+            return call.program.may_wait;
+        }
+        let is_overloaded = kind == FailureKind::Overloaded;
+        let is_flush = matches!(call.kind, Kind::Flush { .. });
+        // A client that has left may send its commands elsewhere, if they have no leader here. A flush goes on all the same.
+        let patience = if now.has_left && !is_flush && !is_overloaded {
+            Duration::ZERO
+        } else if !self.may_repeat(now) {
+            UNSERVED_MAX
+        } else if is_overloaded {
+            OVERLOADED_MAX
+        } else {
+            Duration::ZERO
+        };
+        let since = *self.unserved_since.get_or_insert(sent_at);
+        now.now.since(since) < patience && !now.is_stopping
+    }
+}
