@@ -6,10 +6,14 @@ mod command;
 #[expect(dead_code, reason = "other tests use the rest")]
 #[path = "harness/lifecycle.rs"]
 mod lifecycle;
+#[path = "endpoint/lossy_links.rs"]
+mod lossy_links;
 #[path = "harness/process.rs"]
 mod process;
 #[path = "harness/topology.rs"]
 mod topology;
+#[path = "endpoint/true_replies.rs"]
+mod true_replies;
 #[path = "harness/wait.rs"]
 mod wait;
 
@@ -343,4 +347,26 @@ async fn cluster_clients_are_sent_to_the_leaders() {
     until("they agree", async || are_divided(&cluster, &nodes[..2])).await;
     assert_eq!(Client::of_cluster(&cluster, "us-2").call("FLUSHDB"), "OK");
     assert_eq!(ordinary.call("DBSIZE"), "0");
+}
+
+/// The large value fills a round, so the last two commands are done before the second.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalidation_follows_the_value_that_a_pipeline_has_read() {
+    let cluster = start(&[("us", 1)]).await;
+    let mut client = Client::ordinary(&cluster, "us-1");
+    client.call("SETRANGE {a}big 1100000 x|SET {a}small 1|SET b stale");
+    client.call("HELLO 3");
+    assert_eq!(client.call("CLIENT TRACKING ON"), "OK");
+    let pipeline = b"GET {a}big\r\nGET {a}small\r\nGET b\r\nSET b new\r\n";
+    client.0.write_all(pipeline).unwrap();
+    let (mut received, mut buffer) = (String::new(), vec![0; 1 << 20]);
+    while !received.contains("stale") || !received.contains("invalidate") {
+        let count = client.0.read(&mut buffer).unwrap();
+        assert_ne!(count, 0, "closed");
+        received += &String::from_utf8_lossy(&buffer[..count]).replace('\0', "");
+    }
+    assert!(
+        received.find("stale") < received.find("invalidate"),
+        "{received}"
+    );
 }

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use sterna_core::evaluation::Evaluate as _;
 use sterna_core::node::{
-    self, Applier, DiskId, Input, Node as Rules, NodeConfig, Output, Present, Publication,
-    RegionView, RequestId, SettledReport, Stages, StoreOp, Topic, TopicKind, View,
+    self, Applier, DiskId, Input, Node as Rules, NodeConfig, Output, Present, ProcessId,
+    Publication, RegionView, RequestId, SettledReport, Stages, StoreOp, Topic, TopicKind, View,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::Size;
@@ -79,6 +79,8 @@ impl MemoryNode {
             log_bytes_max: node::LOG_BYTES_MAX,
             unapplied_bytes_max: node::UNAPPLIED_BYTES_MAX,
             lost: BTreeSet::new(),
+            process: ProcessId(1),
+            starts_empty: false,
             recovers_without_quorum: false,
         };
         let store = Memory::default();
@@ -265,6 +267,9 @@ impl NodeHandle for Arc<Fake> {
             partitions: 8,
             with_leader: 7,
             strong_unavailable: 0,
+            is_isolated: false,
+            strong_elsewhere: [].into(),
+            strong_incomplete: [].into(),
             silent: BTreeSet::new(),
             leading: 6,
             moving: 0,

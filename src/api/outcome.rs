@@ -54,7 +54,7 @@ impl WriteKind {
                 format!("the write may be seen later: repeat it only with the same {repeat}").into()
             }
             (Outcome::Unknown, Self::Add) => format!(
-                "the write may be seen later, and repeating it may count twice: read first, and add with an {repeat}"
+                "the write may be seen later, and repeating it may count twice, even after a read: always add with an {repeat}"
             )
             .into(),
             (Outcome::Denied(Denied::Condition(_)), Self::IfAbsent) => {
@@ -235,7 +235,7 @@ pub(super) fn plain_error(outcome: &Outcome) -> Error {
         Outcome::Unavailable(reason) => unavailable(*reason),
         Outcome::Unknown => Error::new(
             ErrorKind::UnknownOutcome,
-            "the write may be seen later: read the key, or write again",
+            "the write may be seen later, even after a read: write again, with a condition if only one attempt may succeed",
         ),
         Outcome::Written(_)
         | Outcome::Read(..)

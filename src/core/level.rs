@@ -7,7 +7,7 @@
 /// - Add a [`Feature`] and a row to the table in `docs/format.md`, and raise this number once for each release.
 /// - Read the form always, but write it only if the cluster has the level (`Revision::level` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
-pub const LEVEL: u16 = 7;
+pub const LEVEL: u16 = 8;
 
 /// The level of the first release. It has no [`Feature`].
 pub const FIRST_LEVEL: u16 = 1;
@@ -77,6 +77,11 @@ pub enum Feature {
     Partitions,
     /// The answer to a forwarded write says how long its stages took.
     StageTimes,
+    /// Forwarded requests have fences, and name the process that they are for. Leaders say which ones only wait, and hear of clients
+    /// that have left.
+    Fences,
+    /// With each greeting, a node reports its process, and what its replicas lack.
+    NodeReports,
 }
 
 impl Feature {
@@ -106,6 +111,7 @@ impl Feature {
             | Self::Tracking
             | Self::Partitions
             | Self::StageTimes => 7,
+            Self::Fences | Self::NodeReports => 8,
         }
     }
 

@@ -99,6 +99,8 @@ pub enum Operation {
     WriteWithTtl(Box<Write>, Duration),
     /// [`Operation::FeedWithKeyExpiry`] for any partition. Since level 7.
     SlotFeed(u16, Box<FeedQuery>),
+    /// The client that has waited in this partition since then will take nothing, so another one must get its wake-up. Since level 8.
+    StopWaiting(u16, Wall),
 }
 
 impl Operation {
@@ -165,7 +167,7 @@ impl Operation {
         // The clients of other requests choose their timeouts.
         let is_for_redis = matches!(self.key_request(), None | Some(KeyRequest::Count(_)));
         let has_grace = matches!(self, Self::Task(..)) && is_for_redis;
-        if has_grace && !self.may_wait() {
+        if has_grace {
             LEADER_GRACE
         } else {
             Duration::ZERO
@@ -317,7 +319,7 @@ pub enum Outcome {
     NotYet,
     /// FAILED: the request had no effect, and never will. Retry it.
     Unavailable(Unavailable),
-    /// UNKNOWN: the write may take effect later, as a whole or not at all.
+    /// UNKNOWN: the write may have taken effect, or may still do so, as a whole or not at all.
     Unknown,
     /// The outcome of a program.
     Evaluated(ProgramOutcome),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Program, Reply, Step};
-use sterna_core::{Time, Wall};
+use sterna_core::{Feature, Time, Wall};
 use sterna_evaluator::{Blocks, find};
 
 use crate::circumstances::Circumstances;
@@ -36,6 +36,8 @@ pub(crate) struct Blocked {
     /// The replies to the first steps of their [`query`].
     found_ids: Vec<Reply>,
     has_waited: bool,
+    /// Its last attempt has ended without a reply.
+    may_be_woken: bool,
 }
 
 /// What one attempt carries.
@@ -65,6 +67,8 @@ impl Share {
 /// How a blocking command goes on.
 pub(crate) enum Next {
     Send(Share),
+    /// With [`Operation::StopWaiting`](sterna_core::Operation::StopWaiting), whose result does not matter.
+    StopWaiting(Wall),
     /// It has ended without taking anything.
     Reply(Reply),
 }
@@ -77,6 +81,7 @@ impl Blocked {
             last_ids: last_ids(program),
             found_ids: Vec::new(),
             has_waited: false,
+            may_be_woken: false,
         }
     }
 
@@ -92,6 +97,10 @@ impl Blocked {
             return Next::Send(Share::of(query(program, left)));
         }
         if let Some(reply) = &now.unblocked {
+            // The leader may have woken it for an element that another client must get now.
+            if std::mem::take(&mut self.may_be_woken) && Feature::Fences.is_in(now.level) {
+                return Next::StopWaiting(since);
+            }
             return Next::Reply(reply.clone());
         }
         let left = self
@@ -120,7 +129,8 @@ impl Blocked {
             }
             return Vec::new();
         }
-        self.has_waited |= replies.is_empty();
+        self.may_be_woken = replies.is_empty();
+        self.has_waited |= self.may_be_woken;
         if self.has_waited {
             after_wait(program, replies)
         } else {

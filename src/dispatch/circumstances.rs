@@ -21,6 +21,8 @@ pub struct Circumstances {
     pub has_more: bool,
     /// The node stops.
     pub is_stopping: bool,
+    /// The client is one of Redis Cluster, and must use another node: this one is cut off.
+    pub is_cluster_down: bool,
     /// A blocking command must stop waiting, and get this reply.
     pub unblocked: Option<Reply>,
 }

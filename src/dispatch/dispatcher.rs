@@ -4,7 +4,7 @@
 //! write always reaches the client.
 
 use sterna_core::evaluation::{Program, Reply};
-use sterna_core::{Duration, Time};
+use sterna_core::{Duration, Operation, Time};
 
 use crate::blocking::{Next, Share};
 use crate::call::{Attempt, Call, Kind, Sent, may_write};
@@ -12,6 +12,7 @@ use crate::circumstances::Circumstances;
 use crate::division::Division;
 use crate::failure::{Failure, FailureKind};
 use crate::scripts::Scripts;
+use crate::slots::{CLUSTER_DOWN, Port};
 
 /// The time between two attempts, in which the rest of a pipeline can arrive.
 pub const PAUSE: Duration = Duration::from_millis(20);
@@ -25,6 +26,8 @@ const OVERLOADED_MAX: Duration = Duration::from_secs(10);
 pub struct Dispatcher {
     /// Whether a command of this connection may have had an effect.
     has_written: bool,
+    /// The same for the commands of a cluster client that have arrived together.
+    has_just_written: bool,
     /// Since when the commands that have arrived together wait in vain for a leader.
     unserved_since: Option<Time>,
     /// The first unanswered steps, if several partitions are at work on them. It lasts for several calls.
@@ -45,6 +48,10 @@ pub enum Action {
 impl Dispatcher {
     /// Decides how a call goes on.
     pub fn next(&mut self, call: &mut Call, now: &Circumstances, scripts: &Scripts) -> Action {
+        assert!(
+            call.sent.is_empty(),
+            "all attempts have ended before the next ones"
+        );
         let mut failures = call.failures.iter();
         if failures.any(|(_, why)| why.kind.is_retryable()) && !call.has_paused {
             call.has_paused = true;
@@ -64,6 +71,11 @@ impl Dispatcher {
             };
             return match blocked.next(&mut call.program, now) {
                 Next::Reply(reply) => Action::Reply(vec![reply]),
+                Next::StopWaiting(since) => Action::Send(vec![Attempt {
+                    partition,
+                    operation: Operation::StopWaiting(partition, since),
+                    wait: Duration::ZERO,
+                }]),
                 Next::Send(share) => {
                     Action::Send(vec![call.attempt(partition, share, now, scripts)])
                 }
@@ -140,6 +152,7 @@ impl Dispatcher {
 
     /// All commands that have arrived are answered.
     pub fn on_idle(&mut self) {
+        self.has_just_written = false;
         self.unserved_since = None;
     }
 
@@ -148,18 +161,27 @@ impl Dispatcher {
         self.unserved_since.is_some()
     }
 
+    /// Whether replies wait for those to earlier steps. Invalidations must wait, too, or a client would cache a stale value.
+    pub fn holds_replies(&self) -> bool {
+        !self.division.is_empty()
+    }
+
     /// The size of the replies that wait for those to earlier steps, in bytes.
     pub fn held_bytes(&self) -> usize {
         self.division.held_bytes()
     }
 
-    /// The error for a step that has failed.
+    /// The error for a step that has failed. Some libraries also repeat a pipeline after `CLUSTERDOWN`.
     pub fn error_reply(&self, why: &Failure, now: &Circumstances) -> Reply {
-        Reply::Error(if why.kind.is_retryable() && !self.may_repeat(now) {
-            format!("ERR {}", why.message).into()
-        } else {
-            why.text().into()
-        })
+        Reply::Error(
+            if why.kind.is_retryable() && now.is_cluster_down && !self.has_just_written {
+                CLUSTER_DOWN.into()
+            } else if why.kind.is_retryable() && !self.may_repeat(now) {
+                format!("ERR {}", why.message).into()
+            } else {
+                why.text().into()
+            },
+        )
     }
 
     /// Whether the client may get an error after which libraries repeat a whole pipeline. Nobody sees where a pipeline begins, so no
@@ -171,7 +193,11 @@ impl Dispatcher {
     /// A call may have changed something.
     fn note_effect(&mut self, call: &Call) {
         let is_internal = matches!(call.kind, Kind::Internal);
-        self.has_written = self.has_written || !is_internal && may_write(&call.program);
+        let is_news =
+            !self.has_written || call.slots.port == Port::Cluster && !self.has_just_written;
+        if is_news && !is_internal && may_write(&call.program) {
+            (self.has_written, self.has_just_written) = (true, true);
+        }
     }
 
     /// Turns the failures of the last attempts into replies, except those that are sent again.
@@ -206,6 +232,9 @@ impl Dispatcher {
         (kind, sent_at): (FailureKind, Time),
         now: &Circumstances,
     ) -> bool {
+        if now.is_cluster_down {
+            return false;
+        }
         if let Kind::Blocking(blocked) = &call.kind
             && blocked.has_last_ids()
         {

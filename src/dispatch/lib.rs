@@ -18,7 +18,7 @@ pub use circumstances::Circumstances;
 pub use dispatcher::{Action, Dispatcher, PAUSE, UNSERVED_MAX};
 pub use failure::{Failure, FailureKind, replies_of};
 pub use scripts::Scripts;
-pub use slots::{CROSS_SLOT, Port, Slots};
+pub use slots::{CLUSTER_DOWN, CROSS_SLOT, Port, Slots};
 
 /// The longest command. Its parts must fit into one message between nodes.
 pub const COMMAND_BYTES_MAX: usize = 16 << 20;

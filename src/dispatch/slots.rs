@@ -10,6 +10,9 @@ use sterna_evaluator::{Joined, Routing, find, keys};
 /// The error of Redis Cluster. Libraries compare all of it.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
+/// The error after which clients of Redis Cluster ask another node. Nothing was done.
+pub const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
+
 /// The two ports of a node. They differ because nothing else shows that a client uses all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Port {

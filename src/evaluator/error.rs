@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::StoreError;
+use sterna_core::evaluation::Wanted;
 
 /// The result of a command, or of a part of one.
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -15,7 +16,7 @@ pub(crate) enum Error {
     /// that fails with it must not, either.
     Refused(Bytes),
     /// There is nothing to take from these keys.
-    Wait(Vec<Bytes>),
+    Wait(Vec<Bytes>, Wanted),
     /// The command has done a part of its work, and goes on when its client sends it again.
     Again,
     /// The command needs a key that is being loaded or trimmed aside. Its program must be evaluated again after that.

@@ -193,7 +193,7 @@ impl Evaluate for Evaluator {
                 Error::Store(error) => return Err(error),
                 Error::Deferred => None,
                 Error::Stopped(text) | Error::Refused(text) | Error::Reply(text) => Some(text),
-                Error::Wait(_) | Error::Again => Some(Bytes::from_static(
+                Error::Wait(..) | Error::Again => Some(Bytes::from_static(
                     b"ERR a command cannot wait in a transaction",
                 )),
             };

@@ -180,14 +180,21 @@ impl Run<'_> {
             _ = db.await_room();
             return Ok(Err(Evaluated::Deferred));
         }
-        let changes = db.changes();
-        Ok(match run_step(db, step) {
+        let (changes, waiting) = (db.changes(), db.waiting);
+        let result = run_step(db, step);
+        assert_eq!(
+            db.waiting, waiting,
+            "a transaction or script has ended with its step"
+        );
+        Ok(match result {
             Ok(reply) => Ok(reply),
             Err(Error::Reply(text) | Error::Refused(text)) => Ok(Reply::Error(text)),
             // There is nothing to undo.
             Err(Error::Stopped(text)) if db.changes() == changes => Ok(Reply::Error(text)),
             Err(Error::Deferred) if db.changes() == kept => Err(Evaluated::Deferred),
-            Err(Error::Wait(keys)) if step.watched.is_none() => Err(Evaluated::Waits(keys)),
+            Err(Error::Wait(keys, wanted)) if step.watched.is_none() => {
+                Err(Evaluated::Waits(keys, wanted))
+            }
             Err(Error::Again) if step.watched.is_none() => Err(Evaluated::Continues),
             Err(error) => return Err(self.stop(Some(index), error)),
         })

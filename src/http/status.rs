@@ -83,7 +83,12 @@ pub(super) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         node,
         ready: not_ready.is_empty(),
         not_ready,
-        warnings: api.node.warnings().into_values().collect(),
+        warnings: api
+            .node
+            .warnings()
+            .into_values()
+            .chain(strong_warning(topology, &view))
+            .collect(),
         partitions: view.partitions as u64,
         available: view.with_leader as u64,
         leading: view.leading as u64,
@@ -103,6 +108,21 @@ pub(super) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         sent_bytes: bytes(|peer| peer.sent_bytes),
         received_bytes: bytes(|peer| peer.received_bytes),
         stages: StageTotals::of(&view.stages),
+    })
+}
+
+/// Any node says so, because the operator who replaces a disk may ask any.
+fn strong_warning(topology: &Topology, view: &sterna_core::node::View) -> Option<String> {
+    let nodes = view
+        .strong_incomplete
+        .iter()
+        .filter_map(|id| topology.node(*id));
+    let names: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "replicas of strong keyspaces are down or still copy their data, on {}: do not stop another node or replace its disk yet",
+            names.join(", ")
+        )
     })
 }
 

@@ -61,11 +61,14 @@ impl Lane {
             | Message::IsMember { .. }
             | Message::Removed(_)
             | Message::Leading(_)
+            | Message::Report(_)
             | Message::Level(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
             Message::Request { .. }
             | Message::Response { .. }
             | Message::Goodbye { .. }
+            | Message::Forward(_)
+            | Message::ProcessEnds { .. }
             | Message::Tracking(_) => Self::Requests,
             Message::Region { message, .. } => match **message {
                 RegionMessage::Status(_) | RegionMessage::Page(_) | RegionMessage::Trimmed(_) => {

@@ -32,6 +32,35 @@ pub(super) fn space(limits: &Limits, free: u64) -> DiskSpace {
     }
 }
 
+/// Stores which strong partitions have begun elsewhere, so that this node keeps them from beginning empty also after its restart.
+pub(super) async fn remember_strong(
+    shared: Arc<NodeState>,
+    data: PathBuf,
+    stop: CancellationToken,
+) {
+    let mut stored = shared.view.load().strong_elsewhere.clone();
+    while stop
+        .run_until_cancelled(shared.clock.next_multiple_of(CHECK_EVERY))
+        .await
+        .is_some()
+    {
+        let known = shared.view.load().strong_elsewhere.clone();
+        if known == stored {
+            continue;
+        }
+        let (data, before, now) = (data.clone(), stored.clone(), known.clone());
+        let written =
+            Tasks::blocking(move || crate::storage::remember_strong(&data, &before, &now));
+        match written.await {
+            Some(Ok(())) => stored = known,
+            Some(Err(error)) => {
+                tracing::warn!("cannot note which strong partitions have data: {error}");
+            }
+            None => return,
+        }
+    }
+}
+
 /// Updates `NodeState::disk_free` until the node stops.
 pub(super) async fn watch(shared: Arc<NodeState>, data: PathBuf, stop: CancellationToken) {
     while stop

@@ -477,7 +477,8 @@ fn log_report(shared: &NodeState, report: &Report) {
                 format!(
                     "{count} partitions had data in this region, and no node of the region has it now. They wait, because it may still \
                      be in the old stores: see `All nodes of a region have set their stores aside` in docs/troubleshooting.md. To begin \
-                     without it, restart all nodes of the region with --start-empty: other regions send what they have"
+                     without it, restart all nodes of the region with --start-empty: other regions send what they have. For a strong \
+                     keyspace, see `A strong keyspace has lost all its disks` there"
                 )
             });
             shared.set_warning("missing data", warning);

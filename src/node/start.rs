@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwap;
 use quinn::AsyncUdpSocket;
 use sterna_core::node::{
-    LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Node, NodeConfig, UNAPPLIED_BYTES_MAX,
+    LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Node, NodeConfig, ProcessId, UNAPPLIED_BYTES_MAX,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::{Disk, Duration, Limits, NO_LEVEL, NodeId};
@@ -172,6 +172,7 @@ impl RunningNode {
                 let files = Store::open(&directory, &store_options)?;
                 let config = NodeConfig {
                     disk: files.disk(),
+                    process: ProcessId(fastrand::u64(..)),
                     consensus: sterna_consensus::Config::default(),
                     regions: settings(&store_options.limits),
                     log_entries_max: LOG_ENTRIES_MAX,
@@ -179,6 +180,7 @@ impl RunningNode {
                     unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
                     layout: node_layout.clone(),
                     lost: files.lost.clone(),
+                    starts_empty: store_options.when_damaged == WhenDamaged::StartEmpty,
                     recovers_without_quorum,
                 };
                 let (node, writer) = Node::open(now, config, &files)?;
@@ -271,6 +273,11 @@ impl RunningNode {
         tasks.spawn(pubsub);
         let watched = disk::watch(Arc::clone(&shared), data.clone(), tasks.stopping());
         tasks.spawn(watched);
+        tasks.spawn(disk::remember_strong(
+            Arc::clone(&shared),
+            data.clone(),
+            tasks.stopping(),
+        ));
         tasks.spawn(claim_store(options.data.clone(), tasks.stopping()));
         let handle = Handle { shared, calls };
         tasks.spawn(sizes::run(handle.clone(), tasks.stopping()));

@@ -21,6 +21,7 @@ use crate::api::{
 use super::clients::{Blocking, ClientRecord, Unblock};
 use super::connection::Connection;
 use super::reply::{error, failure};
+use super::{Port, cluster};
 
 const OPTION_NAMES: OptionNames = OptionNames {
     session: "a session",
@@ -130,6 +131,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 || self.held.is_some()
                 || self.session.is_in_transaction(),
             is_stopping: close.is_cancelled(),
+            is_cluster_down: self.session.slots.port == Port::Cluster
+                && cluster::is_down(self.session.slots, &api.node.view()),
             unblocked: None,
         }
     }

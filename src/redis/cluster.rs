@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use sterna_core::node::View;
 use sterna_core::{NodeId, SLOTS, Slot};
-use sterna_dispatch::Slots;
+use sterna_dispatch::{CLUSTER_DOWN, Slots};
 use sterna_evaluator::{Reply, keys};
 
 use crate::api::{Api, NodeHandle};
@@ -73,6 +73,15 @@ fn masters<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<Master<'_>> {
     masters
 }
 
+/// Whether this node is cut off from its region, and reaches no leader for some slots. Cluster clients must then ask another.
+pub(super) fn is_down(slots: Slots, view: &View) -> bool {
+    let has_leader = |number| {
+        let leader = slots.partition(number).and_then(|it| view.leaders.get(&it));
+        leader.is_some_and(|leader| !view.silent.contains(leader))
+    };
+    view.is_isolated && !(0..slots.count).all(has_leader)
+}
+
 /// The partitions whose keys a connection lists and counts, in order. Cluster clients ask each master, and add up.
 pub(super) fn shown_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<u16> {
     if slots.port == Port::Ordinary {
@@ -84,7 +93,7 @@ pub(super) fn shown_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec
     own.map(|own| own.partitions).unwrap_or_default()
 }
 
-/// The error that sends a command to another node, if that certainly leads its keys.
+/// The error that sends a command to another node: if that certainly leads its keys, or this one is down.
 pub(super) fn moved<N: NodeHandle>(
     command: &[Bytes],
     slots: Slots,
@@ -92,6 +101,9 @@ pub(super) fn moved<N: NodeHandle>(
     api: &Api<N>,
 ) -> Option<Bytes> {
     let slot = Slot::of(keys(command).next()?);
+    if is_down(slots, view) {
+        return Some(CLUSTER_DOWN.into());
+    }
     let leader = view
         .steady_leaders
         .get(&slots.partition(slot.partition(slots.count))?)?;
@@ -109,7 +121,7 @@ pub(super) fn command<N: NodeHandle>(
     let keyspace = slots.partition(0);
     let is_wanted =
         slots.port == Port::Cluster || keyspace.is_some_and(|it| it.own_place().is_some());
-    let masters = masters(slots, api);
+    let mut masters = masters(slots, api);
     if !is_wanted || masters.is_empty() {
         return error("ERR This instance has cluster support disabled");
     }
@@ -119,7 +131,14 @@ pub(super) fn command<N: NodeHandle>(
     };
     let me = api.node.node();
     let subcommand = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
+    let is_down = is_down(slots, &api.node.view());
+    if is_down {
+        masters
+            .iter_mut()
+            .for_each(|master| master.partitions.clear());
+    }
     match (subcommand.as_str(), rest) {
+        ("shards" | "slots", []) if is_down => error(CLUSTER_DOWN),
         ("info", []) => info(&masters),
         ("keyslot", [key]) => Reply::Integer(Slot::of(key).0.into()),
         ("myid", []) => bulk(format!("{:040x}", me.0)),
@@ -144,9 +163,11 @@ fn info(masters: &[Master<'_>]) -> Reply {
         .iter()
         .filter(|it| !it.partitions.is_empty())
         .count();
+    let (state, served) = if size > 0 { ("ok", SLOTS) } else { ("fail", 0) };
     let text = format!(
-        "txt:cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\ncluster_slots_pfail:0\r\n\
-         cluster_slots_fail:0\r\ncluster_known_nodes:{}\r\ncluster_size:{size}\r\ncluster_current_epoch:0\r\ncluster_my_epoch:0\r\n",
+        "txt:cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\n\
+         cluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\ncluster_size:{size}\r\ncluster_current_epoch:0\r\ncluster_my_epoch:0\r\n",
+        SLOTS - served,
         masters.len()
     );
     Reply::Verbatim(text.into())

@@ -100,7 +100,9 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 // Its token was revoked, and it does not expect a reply.
                 return Ok(());
             }
-            self.invalidate(&api).await?;
+            if !self.dispatcher.holds_replies() {
+                self.invalidate(&api).await?;
+            }
             // Commands that were read ahead do not overtake earlier messages.
             if let Some(waiting) = self.session.subscriber.as_ref().and_then(Subscriber::take) {
                 self.write(&self.session.messages(waiting), &api).await?;

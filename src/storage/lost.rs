@@ -1,4 +1,5 @@
-//! The file `lost` names the partitions whose data this node had, and lost with an earlier store.
+//! The file `lost` names the partitions whose data this node had, and lost with an earlier store. It also names the strong partitions
+//! that this node has seen at work elsewhere.
 //!
 //! Without it, replicas that have all lost their data would take the partition for a new one, and begin again without data.
 
@@ -45,6 +46,18 @@ pub(super) fn add(data: &Path, partitions: &[PartitionId]) -> Result<(), Error> 
     let mut lost = read(data)?;
     lost.extend(partitions);
     write(data, &lost)
+}
+
+/// Replaces the strong partitions that this node has seen at work elsewhere; blocks.
+///
+/// # Errors
+/// The file cannot be read or written.
+pub fn remember_strong(
+    data: &Path,
+    before: &BTreeSet<PartitionId>,
+    now: &BTreeSet<PartitionId>,
+) -> Result<(), Error> {
+    write(data, &(&(&read(data)? - before) | now))
 }
 
 /// Removes partitions from the file that have data again. Returns the others.

@@ -44,6 +44,7 @@ pub use compaction::free_bytes;
 pub use cores::Cores;
 pub use error::Error;
 pub use lock::DataDir;
+pub use lost::remember_strong;
 pub use memory::CacheSize;
 pub use open::StoreFiles;
 pub use scrub::ScrubStats;

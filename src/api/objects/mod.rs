@@ -133,7 +133,7 @@ impl<N: NodeHandle> Api<N> {
             }
             Ok(_) => Err(Error::wrong_answer()),
             Err(why) if why.kind == ErrorKind::UnknownOutcome => {
-                let message = "the write may be seen later: read the key before you repeat it";
+                let message = "the write may be seen later: read the key through this node before you repeat it";
                 Err(Error::new(why.kind, message))
             }
             Err(why) => Err(why),

@@ -36,7 +36,7 @@ pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(20);
 pub const RESTART_TIME_MAX: Duration = Duration::from_secs(10);
 /// A node stops if its writer needs longer for one batch.
 pub const WRITER_TIME_MAX: Duration = Duration::from_secs(30);
-/// While a leader works on [`Task::Commands`] that do not wait, it has so much more time than their request allows. A large key takes
+/// While a leader works on [`Task::Commands`], it has so much more time than their request allows. A large key takes
 /// seconds to load or write.
 pub const LEADER_GRACE: Duration = Duration::from_secs(28);
 
@@ -214,7 +214,7 @@ pub struct Evaluation {
     pub results: Vec<Evaluated>,
     /// What the programs change.
     pub writes: Vec<Write>,
-    /// Keys with so many things to take, for programs that wait.
+    /// The changed keys that have something to take, each with the number of its new elements, for programs that wait.
     pub ready: Vec<(Bytes, usize)>,
     /// Messages for the subscribers of channels.
     pub published: Vec<(Bytes, Bytes)>,
@@ -245,9 +245,20 @@ pub enum Evaluated {
     /// It has had no effect, and must be evaluated again after [`Evaluation::retries_deferred`].
     Deferred,
     /// There is nothing to take: ask again when one of these keys has something.
-    Waits(Vec<Bytes>),
+    Waits(Vec<Bytes>, Wanted),
     /// It has done a part of its work: its client must send it again.
     Continues,
+}
+
+/// What a program waits for in a key. Those that want the same compete for it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Wanted {
+    /// An element of a list or sorted set.
+    Element,
+    /// An entry that is new to this consumer group.
+    Group(Bytes),
+    /// New entries of a stream. Reading takes nothing, so all get them.
+    Entries,
 }
 
 /// What the client of a program gets. The first two have the bytes of an `Option<Bytes>`.

@@ -6,7 +6,9 @@ use sterna_consensus::Config;
 
 use crate::node::clock::RegionClock;
 use crate::node::event::{DiskSpace, Present};
+use crate::node::fence::ProcessId;
 use crate::node::layout::{DiskId, Layout};
+use crate::node::message::NodeReport;
 use crate::replicate::Settings;
 use crate::{Duration, NodeId, PartitionId, RegionId, Time};
 
@@ -36,6 +38,8 @@ pub struct NodeConfig {
     pub layout: Layout,
     /// This node's disk.
     pub disk: DiskId,
+    /// This start of the node.
+    pub process: ProcessId,
     /// Timeouts and limits of Raft.
     pub consensus: Config,
     /// Timeouts and limits of the replication between regions.
@@ -48,8 +52,11 @@ pub struct NodeConfig {
     /// New log entries wait while so many bytes of committed ones are not applied yet. Otherwise a follower that applies them
     /// slowly would keep ever more of them.
     pub unapplied_bytes_max: u64,
-    /// Partitions whose data this node had and lost. They may only be copied from other replicas, never begin empty.
+    /// Partitions that had data which is not here: this node has lost it, or has seen a strong partition work elsewhere. They may only be
+    /// copied from other replicas, never begin empty.
     pub lost: BTreeSet<PartitionId>,
+    /// An operator has decided that a strong partition begins empty, although nodes without a replica remember it.
+    pub starts_empty: bool,
     /// If a majority of a partition's disks is lost for good, it continues with the others. The last writes may be
     /// lost.
     pub recovers_without_quorum: bool,
@@ -92,6 +99,8 @@ pub(super) struct Neighbour {
     /// Since when it has been up and fit to lead.
     pub(super) stable_since: Time,
     pub(super) heard_at: Time,
+    /// Its last report. `None` until its first one, and below level 8.
+    pub(super) report: Option<Box<NodeReport>>,
 }
 
 /// See the module.
@@ -155,6 +164,11 @@ impl Context {
         };
         let neighbour = self.neighbours.get(&node);
         neighbour.is_some_and(|neighbour| now.since(neighbour.heard_at) < timeout)
+    }
+
+    /// The last report of a neighbour.
+    pub(super) fn report_of(&self, node: NodeId) -> Option<&NodeReport> {
+        self.neighbours.get(&node)?.report.as_deref()
     }
 
     pub(super) fn is_connected(&self, region: RegionId) -> bool {

@@ -114,6 +114,22 @@ impl Layout {
         replicas.map_or(&[], Vec::as_slice)
     }
 
+    /// The partitions of strong keyspaces, with their members.
+    pub(super) fn strong_partitions(&self) -> impl Iterator<Item = (PartitionId, &[NodeId])> {
+        let strong = self
+            .keyspaces
+            .iter()
+            .filter(|(_, placed)| placed.is_strong());
+        strong.flat_map(|(&keyspace, placed)| {
+            placed.replicas.iter().filter_map(move |(&index, regions)| {
+                Some((
+                    PartitionId { keyspace, index },
+                    regions.get(&RegionId::ALL)?.as_slice(),
+                ))
+            })
+        })
+    }
+
     /// The partition that a request is about.
     pub(super) fn partition_of(&self, request: &Request) -> PartitionId {
         let keyspace = request.keyspace;
@@ -135,6 +151,7 @@ impl Layout {
             | Operation::AwaitReplication { index, .. }
             | Operation::Task(index, _)
             | Operation::Inspect(index, _)
+            | Operation::StopWaiting(index, _)
             | Operation::SlotFeed(index, _) => *index,
         };
         PartitionId {

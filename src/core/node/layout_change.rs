@@ -24,6 +24,14 @@ impl Node {
             return;
         }
         let layout = &context.config.layout;
+        // If the name of a dropped keyspace is used again, that begins empty.
+        let is_dropped = |it: &PartitionId| {
+            before.is_strong(it.keyspace) && !layout.keyspaces.contains_key(&it.keyspace)
+        };
+        context
+            .config
+            .lost
+            .retain(|partition| !is_dropped(partition));
         context.neighbours.retain(|node, _| layout.greets(*node));
         context.clock.follow_layout(layout);
         self.leaders.clear();

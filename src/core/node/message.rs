@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sterna_consensus::{LogStart, Term};
+use sterna_consensus::{LogStart, Position, Term};
 
 use crate::node::applier::SnapshotItem;
 use crate::node::changed_keys::TrackingMessage;
+use crate::node::fence::{Fence, Fenced, ProcessId};
 use crate::node::layout::DiskId;
 use crate::node::pubsub::{Publication, Topic};
 use crate::node::stages::WriteTimes;
@@ -113,6 +114,47 @@ pub enum Message {
     Tracking(Box<TrackingMessage>),
     /// The Redis partitions that the sender leads, with its terms. Since level 7.
     Leading(Vec<(PartitionId, Term)>),
+    /// Replaces [`Message::Request`]. Since level 8.
+    Forward(Box<Forward>),
+    /// Replaces [`Message::Goodbye`], and holds only for requests to this process. Since level 8.
+    ProcessEnds {
+        /// The process that stops.
+        process: ProcessId,
+        /// The last request that it has received.
+        last: u64,
+    },
+    /// Follows each [`Message::Hello`]. Since level 8.
+    Report(Box<NodeReport>),
+}
+
+/// A forwarded client request.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Forward {
+    /// The sender's number for the request.
+    pub id: u64,
+    /// The process that the sender believes to reach. Any other one refuses it.
+    pub process: Option<ProcessId>,
+    /// `None` for a request that changes nothing, or is for another region.
+    pub fence: Option<Fence>,
+    /// Whether the receiver may forward it to the leader. Set if the sender cannot reach the leader.
+    pub may_forward: bool,
+    /// The time until its deadline, in microseconds.
+    pub timeout_micros: u64,
+    /// The request.
+    pub request: Request,
+}
+
+/// What a node tells those that it greets.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// The sender's process.
+    pub process: ProcessId,
+    /// The number of the layout that it uses.
+    pub epoch: u64,
+    /// The ends of its logs, for the partitions that have long been without a leader.
+    pub log_ends: BTreeMap<PartitionId, Position>,
+    /// The strong partitions of which it should have a replica, and has no complete one.
+    pub incomplete: BTreeSet<PartitionId>,
 }
 
 /// A question that one node asks another for its console, or the answer. A third node may relay both.
@@ -172,4 +214,8 @@ pub enum Answer {
     NotLeader(Option<NodeId>),
     /// The outcome of a write, and how long its stages took. Since level 7.
     Timed(Outcome, WriteTimes),
+    /// The leader has refused the request's fence. The request had no effect, so it can be retried. Since level 8.
+    Fenced(Fenced),
+    /// The request has found nothing to take, and will have no effect. Another answer follows when it is woken. Since level 8.
+    Waiting,
 }

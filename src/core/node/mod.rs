@@ -9,6 +9,7 @@ mod claims;
 mod clock;
 mod context;
 mod event;
+mod fence;
 mod layout;
 mod layout_change;
 mod merges;
@@ -47,8 +48,11 @@ pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use clock::ClockDifferences;
 pub use context::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX};
 pub use event::{DiskSpace, Input, Output, Present, Report, RequestId};
+pub use fence::{Fence, Fenced, ProcessId};
 pub use layout::{DiskId, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
-pub use message::{Answer, ConsensusMessages, Inquiry, InquiryBody, LevelReport, Message};
+pub use message::{
+    Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, LevelReport, Message, NodeReport,
+};
 pub use pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
@@ -57,6 +61,7 @@ pub use view::{RegionView, View};
 
 use claims::Claims;
 use context::{Context, Neighbour};
+use fence::OwnFences;
 use merges::Proposal;
 use outbox::Outbox;
 use pace::Pace;
@@ -87,12 +92,17 @@ pub struct Node {
     dirty: BTreeSet<PartitionId>,
     write_rounds: WriteRounds,
     requests: Requests,
+    fences: OwnFences,
     /// The last known leader of each partition, in each region.
     leaders: BTreeMap<(RegionId, PartitionId), NodeId>,
     claims: Claims,
     /// Partitions that had lost their quorum for good at the last check.
     without_quorum: usize,
     ticked_at: Time,
+    /// When deadlines were last checked.
+    retried_at: Time,
+    /// For so many ticks it has heard no majority of its region.
+    isolated_ticks: u64,
 }
 
 impl Node {
@@ -115,6 +125,7 @@ impl Node {
         let layout = &config.layout;
         let services = Services::new(present.time, layout.epoch, layout.limits.max_offset);
         let mut node = Self {
+            fences: OwnFences::new(layout.me, config.process),
             context: Context::new(present, config),
             services,
             replicas: BTreeMap::new(),
@@ -125,6 +136,8 @@ impl Node {
             claims: Claims::default(),
             without_quorum: 0,
             ticked_at: present.time,
+            retried_at: present.time,
+            isolated_ticks: 0,
         };
         for StoredPartition { saved, applied } in stored {
             // Timestamps must not repeat if the clock was set back. One that is far ahead is ignored.
@@ -155,7 +168,7 @@ impl Node {
                 let region = request.region.unwrap_or(self.context.config.layout.region);
                 let pending =
                     Pending::new(ReplyTo::Client(id), *request, arrived..deadline, region);
-                self.on_request(present, pending);
+                self.on_client_request(present, pending);
             }
             Input::Connected(peer) => self.on_connected(present.time, peer),
             Input::Disconnected(peer) => {
@@ -235,6 +248,11 @@ impl Node {
                 self.transfer_leaderships(present.time);
             }
         }
+        self.route_returned(present);
+    }
+
+    /// Routes the requests that replicas have given back.
+    fn route_returned(&mut self, present: Present) {
         for pending in std::mem::take(&mut self.services.to_route) {
             self.route(present, pending);
         }
@@ -313,6 +331,7 @@ impl Node {
                 outbox.push(to, partition, message, pace.frame_bytes_full);
             }
         }
+        self.route_returned(present);
         let clock = self.services.timestamp(present);
         let sends = outbox.into_batches().map(|(to, messages)| {
             let messages = ConsensusMessages { clock, messages };
@@ -344,7 +363,8 @@ impl Node {
     /// Tells the other nodes that this one stops. Call it last: when [`Node::is_needed`] is false, or after
     /// a time limit.
     pub fn say_goodbye(&mut self) {
-        self.services.outputs.extend(self.requests.say_goodbye());
+        let goodbyes = self.requests.say_goodbye(&self.context.config);
+        self.services.outputs.extend(goodbyes);
     }
 
     fn on_tick(&mut self, present: Present) {
@@ -394,6 +414,7 @@ impl Node {
         }
         turn.with_tracking(Tracking::on_tick);
         self.give_up_silent_nodes(present);
+        self.count_isolation(present.time);
         self.retry(present);
     }
 
@@ -420,6 +441,7 @@ impl Node {
                     may_lead,
                     stable_since: present.time,
                     heard_at: present.time,
+                    report: None,
                 };
                 self.on_hello(present, from, neighbour, wall);
             }
@@ -449,22 +471,23 @@ impl Node {
                 timeout_micros,
                 request,
             } => {
-                self.requests.on_received(from, id);
-                let deadline = present.time.after(Duration::from_micros(timeout_micros));
-                let region = self.context.config.layout.region;
-                let reply_to = ReplyTo::Node(from, id);
-                let mut pending = Pending::new(reply_to, *request, present.time..deadline, region);
-                pending.may_forward = may_forward;
-                self.on_request(present, pending);
+                let forward = Forward {
+                    id,
+                    process: None,
+                    fence: None,
+                    may_forward,
+                    timeout_micros,
+                    request: *request,
+                };
+                self.on_forward(present, from, forward);
             }
+            Message::Forward(forward) => self.on_forward(present, from, *forward),
             Message::Response { id, answer } => self.on_response(present, from, id, *answer),
-            Message::Goodbye { last } => {
-                let unhandled = self.requests.take_after(from, last);
-                self.on_disconnected(present, from);
-                for pending in unhandled {
-                    self.route(present, pending);
-                }
+            Message::Goodbye { last } => self.on_goodbye(present, from, None, last),
+            Message::ProcessEnds { process, last } => {
+                self.on_goodbye(present, from, Some(process), last);
             }
+            Message::Report(report) => self.on_report(from, report),
             Message::IsMember { partition, disk } => self.on_is_member(from, partition, disk),
             Message::Removed(partition) => {
                 if let Some(replica) = self.replicas.get_mut(&partition) {

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use sterna_consensus::Term;
 
 use crate::node::Node;
-use crate::node::context::Neighbour;
+use crate::node::context::{Neighbour, NodeConfig};
 use crate::node::event::{Output, Present, Report};
 use crate::node::layout::replica_id;
-use crate::node::message::Message;
+use crate::node::message::{Message, NodeReport};
 use crate::node::replica::Replica;
 use crate::node::services::Turn;
 use crate::replicate::{RegionMessage, Status};
@@ -21,7 +21,38 @@ impl Node {
         for &node in layout.nodes.keys().filter(|node| layout.greets(**node)) {
             let hello = self.hello(now, node);
             self.services.outputs.push(Output::Send(node, hello));
+            let report = self.report(now, node);
+            self.services.outputs.extend(report);
         }
+    }
+
+    /// What follows a greeting, if the cluster has the level.
+    fn report(&self, now: Time, to: NodeId) -> Option<Output> {
+        let config = &self.context.config;
+        if !Feature::NodeReports.is_in(config.layout.level) {
+            return None;
+        }
+        let replicas = self.replicas.iter();
+        let log_ends =
+            replicas.filter_map(|(id, replica)| Some((*id, replica.log_end_without_leader(now)?)));
+        let report = NodeReport {
+            process: config.process,
+            epoch: config.layout.epoch,
+            log_ends: log_ends.collect(),
+            incomplete: self.incomplete_strong().collect(),
+        };
+        Some(Output::Send(to, Message::Report(Box::new(report))))
+    }
+
+    /// The strong partitions of which this node should have a replica, and has no complete one.
+    pub(super) fn incomplete_strong(&self) -> impl Iterator<Item = PartitionId> {
+        let layout = &self.context.config.layout;
+        let incomplete = self.replicas.iter().filter(|(id, replica)| {
+            layout.is_strong(id.keyspace)
+                && layout.is_own(**id)
+                && !replica.can_serve_reads(&self.context)
+        });
+        incomplete.map(|(id, _)| *id)
     }
 
     fn hello(&self, now: Time, to: NodeId) -> Message {
@@ -100,11 +131,13 @@ impl Node {
         if layout.is_near(from) {
             self.context.clock.on_node(present.time, from, wall, layout);
         }
-        if let Some(known) = self.context.neighbours.get(&from)
+        if let Some(known) = self.context.neighbours.get_mut(&from)
             && known.disk == neighbour.disk
-            && known.may_lead
         {
-            neighbour.stable_since = known.stable_since;
+            neighbour.report = known.report.take();
+            if known.may_lead {
+                neighbour.stable_since = known.stable_since;
+            }
         }
         if self.context.neighbours.insert(from, neighbour).is_none() {
             let answer = self.hello(present.time, from);
@@ -118,6 +151,24 @@ impl Node {
         }
     }
 
+    /// Notes a report. A strong partition may have no replicas but those of its sender's region, so all nodes remember that it has begun.
+    pub(super) fn on_report(&mut self, from: NodeId, report: Box<NodeReport>) {
+        let NodeConfig { layout, lost, .. } = &mut self.context.config;
+        let Some(neighbour) = self.context.neighbours.get_mut(&from) else {
+            return;
+        };
+        if report.epoch == layout.epoch {
+            let own = layout
+                .strong_partitions()
+                .filter(|(_, members)| members.contains(&from));
+            let begun = own
+                .map(|(partition, _)| partition)
+                .filter(|it| !report.incomplete.contains(it));
+            lost.extend(begun.filter(|it| !layout.is_own(*it)));
+        }
+        neighbour.report = Some(report);
+    }
+
     pub(super) fn on_disconnected(&mut self, present: Present, peer: NodeId) {
         if let Some(neighbour) = self.context.neighbours.remove(&peer) {
             let id = replica_id(peer, neighbour.disk);
@@ -127,6 +178,17 @@ impl Node {
             }
         }
         self.on_node_lost(present, peer);
+    }
+
+    pub(super) fn count_isolation(&mut self, now: Time) {
+        let neighbours = || self.context.config.layout.neighbours();
+        let silent = neighbours().filter(|node| !self.context.is_alive(*node, now));
+        let has_majority = silent.count() * 2 <= neighbours().count();
+        self.isolated_ticks = if has_majority {
+            0
+        } else {
+            self.isolated_ticks + 1
+        };
     }
 
     pub(super) fn give_up_silent_nodes(&mut self, present: Present) {

@@ -1,6 +1,6 @@
 //! What others can learn about a node: for status pages, metrics and reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::Node;
 use crate::node::applier::Applied;
@@ -10,7 +10,10 @@ use crate::node::replica::Replica;
 use crate::node::view::View;
 use crate::replicate::Moment;
 use crate::state::LiveSize;
-use crate::{PartitionId, RegionId, Time, Timestamp, Wall};
+use crate::{Feature, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
+
+/// See [`View::is_isolated`]. Ticks count, and not time, so that a pause of this process is no isolation.
+const ISOLATED_TICKS: u64 = 10;
 
 impl Node {
     /// Whether it leads a partition. If not, the evaluator may forget the partition: the first batch of a term relies on nothing.
@@ -36,10 +39,26 @@ impl Node {
         let greeted = layout.nodes.keys().filter(|node| layout.greets(**node));
         let silent = greeted.filter(|node| !self.context.is_alive(**node, present.time));
         view.silent = silent.copied().collect();
+        view.is_isolated = self.isolated_ticks >= ISOLATED_TICKS;
+        view.strong_elsewhere = self.context.config.lost.clone();
+        view.strong_elsewhere
+            .retain(|it| layout.is_strong(it.keyspace));
+        let members = layout.strong_partitions().flat_map(|(_, members)| members);
+        let is_incomplete = |node: &NodeId| match self.context.report_of(*node) {
+            _ if *node == me => self.incomplete_strong().next().is_some(),
+            _ if view.silent.contains(node) => true,
+            Some(report) => !report.incomplete.is_empty(),
+            None => Feature::NodeReports.is_in(layout.level),
+        };
+        let members: BTreeSet<NodeId> = members.copied().collect();
+        view.strong_incomplete = members.into_iter().filter(is_incomplete).collect();
         let regional = own.filter(|replica| !layout.is_strong(replica.partition().keyspace));
         view.lowest_level = regional.map(|replica| replica.applied().state.level).min();
         let region = layout.region;
-        let known = self.leaders.iter().filter(|((of, _), _)| *of == region);
+        let known = self
+            .leaders
+            .iter()
+            .filter(|((of, _), leader)| *of == region && **leader != me);
         view.leaders = known
             .map(|((_, partition), leader)| (*partition, *leader))
             .collect();

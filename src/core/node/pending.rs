@@ -2,13 +2,17 @@
 
 use std::ops::Range;
 
-use crate::evaluation::{CacheHints, KeyRequest, Program, ProgramOutcome, Task};
+use crate::evaluation::{CacheHints, KeyRequest, Program, Task};
 use crate::node::event::{Output, RequestId};
+use crate::node::fence::Fence;
 use crate::node::layout::METADATA;
 use crate::node::message::{Answer, Message};
 use crate::node::stages::{EntryTimes, WriteTimes};
 use crate::request::{Operation, Outcome, Request, Unavailable, Write};
-use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
+use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
+
+/// Deadlines are checked at each tick. If one has passed for longer than this, the process has been paused.
+pub(super) const PAUSED_AFTER: Duration = Duration::from_millis(400);
 
 /// Who gets the answer to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +37,8 @@ pub(super) struct Pending {
     pub(super) region: RegionId,
     /// Whether this node may forward it. If not, it answers who leads.
     pub(super) may_forward: bool,
+    /// From the node of its client.
+    pub(super) fence: Option<Fence>,
 }
 
 impl Pending {
@@ -50,6 +56,7 @@ impl Pending {
             deadline: life.end,
             region,
             may_forward: true,
+            fence: None,
         }
     }
 
@@ -73,6 +80,7 @@ impl Pending {
             | Operation::FeedWithKeyExpiry(_)
             | Operation::SlotFeed(..)
             | Operation::Inspect(..)
+            | Operation::StopWaiting(..)
             | Operation::AwaitReplication { .. } => 0,
         }
     }
@@ -97,15 +105,24 @@ impl Pending {
         self.deadline.after(self.request.operation.grace())
     }
 
+    /// Whether its client may have given it up by itself, while this process was paused. Then no fence was raised, so it must not begin.
+    pub(super) fn is_abandoned(&self, now: Time) -> bool {
+        now > self.deadline
+            && matches!(self.reply_to, ReplyTo::Client(_))
+            && now.since(self.deadline_at_leader()) > PAUSED_AFTER
+    }
+
     /// Nobody knows whether it had an effect.
     pub(super) fn reply_unknown(self, outputs: &mut Vec<Output>) {
-        let outcome = if self.request.operation.may_wait() {
-            // It has almost certainly waited for something to take, so its client asks again.
-            Outcome::Evaluated(ProgramOutcome::SendAgain)
-        } else {
-            Outcome::Unknown
-        };
-        self.reply(outcome, outputs);
+        self.reply(Outcome::Unknown, outputs);
+    }
+
+    /// Tells the node that has forwarded it that it only waits. So its client need not hear of it if this node fails.
+    pub(super) fn announce_waiting(&self, outputs: &mut Vec<Output>) {
+        if let (ReplyTo::Node(node, id), Some(_)) = (self.reply_to, self.fence) {
+            let answer = Box::new(Answer::Waiting);
+            outputs.push(Output::Send(node, Message::Response { id, answer }));
+        }
     }
 
     /// Has its idempotency key remembered at least until then.
@@ -118,10 +135,15 @@ impl Pending {
         }
     }
 
-    /// Its write, for a log entry with this clock.
-    pub(super) fn write(&self, clock: Timestamp) -> Option<Write> {
+    /// Its write, for a log entry with this clock. It is later than what its session has seen, unless that is more than `max_offset`
+    /// ahead: a clock error must not spread, and the partition's own timestamps rise anyway.
+    pub(super) fn write(&self, clock: Timestamp, max_offset: Duration) -> Option<Write> {
         let mut write = self.request.operation.write()?.clone();
-        write.after = write.after.max(self.request.session.latest());
+        let seen = self.request.session.0.values().map(|seen| seen.timestamp);
+        let is_near = |seen: &Timestamp| {
+            Duration::from_micros(seen.micros.saturating_sub(clock.micros)) <= max_offset
+        };
+        write.after = seen.filter(is_near).fold(write.after, Timestamp::max);
         if let Operation::WriteWithTtl(_, ttl) = self.request.operation {
             let micros = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
             write.expires = Some(Wall(clock.micros.saturating_add(micros)));
@@ -143,6 +165,7 @@ impl Pending {
             | Operation::FeedWithKeyExpiry(_)
             | Operation::SlotFeed(..)
             | Operation::Inspect(..)
+            | Operation::StopWaiting(..)
             | Operation::Evaluate(_)
             | Operation::Task(..) => Timestamp::ZERO,
         }
@@ -183,7 +206,7 @@ impl Pending {
             (ReplyTo::Client(id), Answer::Done(outcome) | Answer::Timed(outcome, _)) => {
                 Output::Reply(id, outcome)
             }
-            (ReplyTo::Client(id), Answer::NotLeader(_)) => {
+            (ReplyTo::Client(id), Answer::NotLeader(_) | Answer::Fenced(_) | Answer::Waiting) => {
                 Output::Reply(id, Outcome::Unavailable(Unavailable::NoLeader))
             }
             (ReplyTo::Node(node, id), answer) => {

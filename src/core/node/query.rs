@@ -158,6 +158,7 @@ fn client(
         | Operation::Write(_)
         | Operation::WriteWithTtl(..)
         | Operation::Evaluate(_)
+        | Operation::StopWaiting(..)
         | Operation::Task(..) => {
             return Ok(Outcome::Unavailable(Unavailable::NoLeader));
         }

@@ -3,23 +3,36 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use crate::node::context::{Context, NodeConfig};
 use crate::node::event::{Output, Present};
-use crate::node::message::Message;
+use crate::node::fence::ProcessId;
+use crate::node::message::{Forward, Message};
 use crate::node::pending::Pending;
-use crate::{Duration, NodeId, RegionId, Time};
+use crate::{Duration, Feature, NodeId, RegionId, Time};
 
 /// How long after its deadline a forwarded request may still be answered.
 const ANSWER_GRACE: Duration = Duration::from_millis(500);
+
+/// A request that another node has got.
+#[derive(Debug)]
+pub(super) struct Forwarded {
+    to: NodeId,
+    /// The only process of that node that takes it, if it names one.
+    process: Option<ProcessId>,
+    pub(super) at: Time,
+    /// It only waits to be woken, and has no effect.
+    pub(super) is_waiting: bool,
+    pub(super) pending: Pending,
+}
 
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Requests {
     last_id: u64,
-    /// To whom, and when.
-    forwarded: BTreeMap<u64, (NodeId, Time, Pending)>,
+    forwarded: BTreeMap<u64, Forwarded>,
     /// They wait until a leader is known.
     parked: Vec<Pending>,
-    /// The number of the last request that each node has forwarded to this one.
+    /// The highest number of a request that each node has forwarded to this one.
     last_received: BTreeMap<NodeId, u64>,
 }
 
@@ -42,19 +55,51 @@ impl Requests {
     pub(super) fn forward(
         &mut self,
         now: Time,
-        to: NodeId,
-        may_forward: bool,
+        (to, may_forward): (NodeId, bool),
         pending: Pending,
+        context: &Context,
     ) -> Output {
         self.last_id += 1;
-        let timeout = pending.deadline.since(now);
-        let message = Message::Request {
-            id: self.last_id,
-            may_forward,
-            timeout_micros: u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX),
-            request: Box::new(pending.request.clone()),
+        let (id, request) = (self.last_id, pending.request.clone());
+        let timeout_micros =
+            u64::try_from(pending.deadline.since(now).as_micros()).unwrap_or(u64::MAX);
+        // The node of the client may know of a new level before this one does.
+        let has_fences =
+            pending.fence.is_some() || Feature::Fences.is_in(context.config.layout.level);
+        let process = context
+            .report_of(to)
+            .map(|report| report.process)
+            .filter(|_| has_fences);
+        let message = if has_fences {
+            Message::Forward(Box::new(Forward {
+                id,
+                process,
+                fence: pending.fence,
+                may_forward,
+                timeout_micros,
+                request,
+            }))
+        } else {
+            Message::Request {
+                id,
+                may_forward,
+                timeout_micros,
+                request: Box::new(request),
+            }
         };
-        self.forwarded.insert(self.last_id, (to, now, pending));
+        // Below level 8 nobody says so. Without this guess, each client that waits would get an error when its leader restarts.
+        let is_waiting =
+            !has_fences && pending.request.operation.may_wait() && !pending.cache_hints().is_flush;
+        self.forwarded.insert(
+            id,
+            Forwarded {
+                to,
+                process,
+                at: now,
+                is_waiting,
+                pending,
+            },
+        );
         Output::Send(to, message)
     }
 
@@ -64,18 +109,36 @@ impl Requests {
         choices.get(next).copied()
     }
 
-    /// Takes back a forwarded request that was answered, with the time at which it left.
-    pub(super) fn take(&mut self, id: u64) -> Option<(Time, Pending)> {
-        self.forwarded
-            .remove(&id)
-            .map(|(_, at, pending)| (at, pending))
+    /// A forwarded request has found nothing to take.
+    pub(super) fn on_waiting(&mut self, id: u64) -> Option<&Pending> {
+        let forwarded = self.forwarded.get_mut(&id)?;
+        forwarded.is_waiting = true;
+        Some(&forwarded.pending)
     }
 
-    /// Takes back the requests after number `last` that were forwarded to a node.
-    pub(super) fn take_after(&mut self, node: NodeId, last: u64) -> Vec<Pending> {
+    /// Takes back a forwarded request that was answered.
+    pub(super) fn take(&mut self, id: u64) -> Option<Forwarded> {
+        self.forwarded.remove(&id)
+    }
+
+    /// Takes back the requests that were forwarded to a node.
+    pub(super) fn take_all_to(&mut self, node: NodeId) -> Vec<Forwarded> {
+        let all = self.forwarded.extract_if(.., |_, it| it.to == node);
+        all.map(|(_, forwarded)| forwarded).collect()
+    }
+
+    /// Takes back the requests after number `last` that were for a process which has ended without them.
+    pub(super) fn take_after(
+        &mut self,
+        node: NodeId,
+        process: Option<ProcessId>,
+        last: u64,
+    ) -> Vec<Pending> {
         let later = (Bound::Excluded(last), Bound::Unbounded);
-        let later = self.forwarded.extract_if(later, |_, (to, ..)| *to == node);
-        later.map(|(_, (.., pending))| pending).collect()
+        let later = self
+            .forwarded
+            .extract_if(later, |_, it| it.to == node && it.process == process);
+        later.map(|(_, forwarded)| forwarded.pending).collect()
     }
 
     /// Takes back the forwarded requests whose answers are late. A node that is alive says itself when it gives up.
@@ -84,8 +147,13 @@ impl Requests {
         now: Time,
         own_region: RegionId,
         is_alive: impl Fn(NodeId) -> bool,
-    ) -> Vec<Pending> {
-        let is_late = |to: NodeId, pending: &Pending| {
+    ) -> Vec<Forwarded> {
+        let is_late = |Forwarded {
+                           to,
+                           is_waiting,
+                           pending,
+                           ..
+                       }: &Forwarded| {
             // Another node may wait for the answer.
             let grace = if pending.asks_another_region(own_region) {
                 Duration::ZERO
@@ -93,12 +161,12 @@ impl Requests {
                 ANSWER_GRACE
             };
             now.since(pending.deadline) > grace
-                && (now.since(pending.deadline_at_leader()) > grace || !is_alive(to))
+                && (*is_waiting && pending.fence.is_some()
+                    || now.since(pending.deadline_at_leader()) > grace
+                    || !is_alive(*to))
         };
-        let forwarded = self
-            .forwarded
-            .extract_if(.., |_, (to, _, one)| is_late(*to, one));
-        forwarded.map(|(_, (.., pending))| pending).collect()
+        let forwarded = self.forwarded.extract_if(.., |_, it| is_late(it));
+        forwarded.map(|(_, forwarded)| forwarded).collect()
     }
 
     pub(super) fn park(&mut self, pending: Pending) {
@@ -112,12 +180,25 @@ impl Requests {
 
     /// A node has forwarded a request with this number.
     pub(super) fn on_received(&mut self, from: NodeId, id: u64) {
-        self.last_received.insert(from, id);
+        let last = self.last_received.entry(from).or_default();
+        *last = id.max(*last);
     }
 
     /// Tells the other nodes which of their requests were the last that this one has received.
-    pub(super) fn say_goodbye(&mut self) -> impl Iterator<Item = Output> {
+    pub(super) fn say_goodbye(&mut self, config: &NodeConfig) -> Vec<Output> {
+        let goodbye = |last| {
+            if Feature::Fences.is_in(config.layout.level) {
+                Message::ProcessEnds {
+                    process: config.process,
+                    last,
+                }
+            } else {
+                Message::Goodbye { last }
+            }
+        };
         let last_received = std::mem::take(&mut self.last_received).into_iter();
-        last_received.map(|(node, last)| Output::Send(node, Message::Goodbye { last }))
+        last_received
+            .map(|(node, last)| Output::Send(node, goodbye(last)))
+            .collect()
     }
 }

@@ -1,19 +1,80 @@
 //! Client requests: validating them, and passing them to the leader of their partition.
 
+use crate::evaluation::ProgramOutcome;
 use crate::node::Node;
 use crate::node::event::{DiskSpace, Present};
-use crate::node::layout::METADATA;
-use crate::node::message::Answer;
-use crate::node::pending::{Pending, ReplyTo};
+use crate::node::fence::{Fenced, ProcessId};
+use crate::node::layout::{Layout, METADATA};
+use crate::node::message::{Answer, Forward};
+use crate::node::pending::{PAUSED_AFTER, Pending, ReplyTo};
 use crate::node::replica::Replica;
+use crate::node::requests::Forwarded;
 use crate::node::services::Turn;
-use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, WriteOp};
-use crate::{Duration, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Time, Wall};
+use crate::request::{
+    Consistency, Operation, Outcome, Refusal, Request, Seen, Unavailable, WriteOp,
+};
+use crate::{Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Time, Wall};
 
 /// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
 const RELAY_AFTER: Duration = Duration::from_millis(500);
 
 impl Node {
+    /// A client of this node has sent a request.
+    pub(super) fn on_client_request(&mut self, present: Present, pending: Pending) {
+        // During a pause, callers give up by themselves. What they have given up must be fenced before their next request is stamped.
+        if present.time.since(self.retried_at) > PAUSED_AFTER {
+            self.retry(present);
+        }
+        self.on_request(present, pending);
+    }
+
+    /// Another node has forwarded a request.
+    pub(super) fn on_forward(&mut self, present: Present, from: NodeId, forward: Forward) {
+        self.requests.on_received(from, forward.id);
+        let deadline = present
+            .time
+            .after(Duration::from_micros(forward.timeout_micros));
+        let (reply_to, region) = (
+            ReplyTo::Node(from, forward.id),
+            self.context.config.layout.region,
+        );
+        let mut pending = Pending::new(reply_to, forward.request, present.time..deadline, region);
+        (pending.may_forward, pending.fence) = (forward.may_forward, forward.fence);
+        // When the sender hears that an earlier process has ended without it, it sends the request elsewhere.
+        if forward
+            .process
+            .is_some_and(|meant| meant != self.context.config.process)
+        {
+            return pending.send(Answer::NotLeader(None), &mut self.services.outputs);
+        }
+        self.on_request(present, pending);
+    }
+
+    /// A process stops, and has received no request of this node after number `last`. Below level 8, it does not say which it is.
+    pub(super) fn on_goodbye(
+        &mut self,
+        present: Present,
+        from: NodeId,
+        process: Option<ProcessId>,
+        last: u64,
+    ) {
+        let is_exact =
+            process.is_some() || !Feature::Fences.is_in(self.context.config.layout.level);
+        let unhandled =
+            self.requests
+                .take_after(from, process, if is_exact { last } else { u64::MAX });
+        let current = self.context.report_of(from).map(|report| report.process);
+        if process
+            .zip(current)
+            .is_none_or(|(ended, current)| ended == current)
+        {
+            self.on_disconnected(present, from);
+        }
+        for pending in unhandled {
+            self.route(present, pending);
+        }
+    }
+
     /// Validates a new request and routes it.
     pub(super) fn on_request(&mut self, present: Present, pending: Pending) {
         if let Err(refusal) = self.validate(present, &pending) {
@@ -29,7 +90,7 @@ impl Node {
         let request = &pending.request;
         let layout = &self.context.config.layout;
         let limits = &layout.limits;
-        if is_too_far_in_future(request, present.wall, limits.max_offset) {
+        if is_too_far_in_future(request, present.wall, layout) {
             return Err(Refusal::SessionAhead);
         }
         if !layout.keyspaces.contains_key(&request.keyspace) {
@@ -100,14 +161,23 @@ impl Node {
             self.context.config.layout.me,
             self.context.config.layout.region,
         );
+        if pending.is_abandoned(present.time) {
+            return pending.time_out(region, &mut self.services.outputs);
+        }
         if pending.region != region {
             return self.forward_to_region(present, partition, pending);
         }
         self.dirty.insert(partition);
+        self.stamp(partition, &mut pending);
+        let replica = self.replicas.get_mut(&partition).zip(pending.fence);
+        if let Some(Err(fenced)) = replica.map(|(replica, fence)| replica.admit(fence)) {
+            return self.on_fenced(present, pending, fenced);
+        }
         // Only the leader knows what other regions have.
         let needs_leader = pending.is_write()
             || pending.request.fresh_as_of.is_some()
-            || pending.request.operation.is_task();
+            || pending.request.operation.is_task()
+            || matches!(pending.request.operation, Operation::StopWaiting(..));
         let consistency = self.context.config.layout.consistency(&pending.request);
         let is_eventual = !needs_leader && consistency == Consistency::Eventual;
         if let Some(replica) = self.replicas.get_mut(&partition) {
@@ -157,7 +227,44 @@ impl Node {
         }
     }
 
-    fn forward_to_region(&mut self, present: Present, partition: PartitionId, pending: Pending) {
+    /// Gives the request of a client of this node its fence, if it may write or is for the evaluator.
+    fn stamp(&mut self, partition: PartitionId, pending: &mut Pending) {
+        let layout = &self.context.config.layout;
+        if matches!(pending.reply_to, ReplyTo::Client(_))
+            && Feature::Fences.is_in(layout.level)
+            && pending.region == layout.region
+            && (pending.is_write() || pending.request.operation.is_task())
+        {
+            let term = self.own_replica(partition).and_then(Replica::leader_term);
+            pending.fence = Some(self.fences.stamp(partition, term));
+        }
+    }
+
+    /// A leader has refused the fence of a request, which had no effect.
+    fn on_fenced(&mut self, present: Present, mut pending: Pending, fenced: Fenced) {
+        if let ReplyTo::Node(..) = pending.reply_to {
+            return pending.send(Answer::Fenced(fenced), &mut self.services.outputs);
+        }
+        let partition = self.context.config.layout.partition_of(&pending.request);
+        self.fences.on_refused(partition, fenced);
+        let refused = pending.fence;
+        self.stamp(partition, &mut pending);
+        // The same fence would be refused again at once, in a loop.
+        if pending.fence == refused || pending.deadline_at_leader() <= present.time {
+            self.requests.park(pending);
+        } else {
+            self.route(present, pending);
+        }
+    }
+
+    fn forward_to_region(
+        &mut self,
+        present: Present,
+        partition: PartitionId,
+        mut pending: Pending,
+    ) {
+        // It is for the Raft group of this region.
+        pending.fence = None;
         let replicas = self
             .context
             .config
@@ -218,17 +325,34 @@ impl Node {
     }
 
     fn forward(&mut self, now: Time, to: NodeId, may_forward: bool, pending: Pending) {
-        let message = self.requests.forward(now, to, may_forward, pending);
+        let message = self
+            .requests
+            .forward(now, (to, may_forward), pending, &self.context);
         self.services.outputs.push(message);
     }
 
     pub(super) fn on_response(&mut self, present: Present, from: NodeId, id: u64, answer: Answer) {
-        let Some((forwarded, pending)) = self.requests.take(id) else {
+        if answer == Answer::Waiting {
+            let pending = self.requests.on_waiting(id);
+            return pending
+                .into_iter()
+                .for_each(|it| it.announce_waiting(&mut self.services.outputs));
+        }
+        let Some(Forwarded {
+            at: forwarded,
+            mut pending,
+            ..
+        }) = self.requests.take(id)
+        else {
             return;
         };
         let partition = self.context.config.layout.partition_of(&pending.request);
         let group = (pending.region, partition);
         match answer {
+            // A relay has given it up.
+            Answer::Done(Outcome::Unknown) => self.give_up(pending),
+            Answer::Fenced(fenced) => self.on_fenced(present, pending, fenced),
+            Answer::Waiting => {}
             Answer::Done(outcome) => {
                 if let (ReplyTo::IncomingWait(partition, wait), Outcome::Replicated(applied)) =
                     (pending.reply_to, &outcome)
@@ -261,7 +385,9 @@ impl Node {
                 let is_reachable = |next: &NodeId| {
                     *next != from && (!is_here || self.context.is_alive(*next, present.time))
                 };
-                match next.filter(is_reachable) {
+                let next = next.filter(is_reachable);
+                self.stamp(partition, &mut pending);
+                match next {
                     Some(next) => self.forward(present.time, next, false, pending),
                     None => self.requests.park(pending),
                 }
@@ -275,13 +401,37 @@ impl Node {
         let own_region = self.context.config.layout.region;
         self.leaders
             .retain(|(region, _), leader| *region == own_region || *leader != node);
-        for pending in self.requests.take_after(node, 0) {
-            if pending.is_write() {
-                pending.reply_unknown(&mut self.services.outputs);
-            } else {
-                self.route(present, pending);
-            }
+        let lost = self.requests.take_all_to(node).into_iter();
+        for pending in Vec::from_iter(lost.filter_map(|it| self.on_unanswered(it))) {
+            self.route(present, pending);
         }
+    }
+
+    /// A forwarded request will get no answer. Returns it if it is a read.
+    fn on_unanswered(&mut self, forwarded: Forwarded) -> Option<Pending> {
+        let Forwarded {
+            pending,
+            is_waiting,
+            ..
+        } = forwarded;
+        if is_waiting {
+            let send_again = Outcome::Evaluated(ProgramOutcome::SendAgain);
+            pending.reply(send_again, &mut self.services.outputs);
+        } else if pending.is_write() {
+            self.give_up(pending);
+        } else {
+            return Some(pending);
+        }
+        None
+    }
+
+    /// A write may still be on its way to a leader.
+    fn give_up(&mut self, pending: Pending) {
+        if let ReplyTo::Client(_) = pending.reply_to {
+            let partition = self.context.config.layout.partition_of(&pending.request);
+            self.fences.give_up(partition);
+        }
+        pending.reply_unknown(&mut self.services.outputs);
     }
 
     /// Routes the requests that wait for this partition's leader.
@@ -294,6 +444,7 @@ impl Node {
 
     /// Retries the requests for which no leader was known, and answers those whose deadline has passed.
     pub(super) fn retry(&mut self, present: Present) {
+        self.retried_at = present.time;
         let own = self.context.config.layout.region;
         let mut retried = self.requests.take_parked(|_| true);
         for replica in self.replicas.values_mut() {
@@ -308,33 +459,35 @@ impl Node {
             }
         }
         let is_alive = |node| self.context.is_alive(node, present.time);
-        for pending in self.requests.take_late(present.time, own, is_alive) {
-            if pending.is_write() {
-                pending.reply_unknown(&mut self.services.outputs);
-            } else {
-                pending.time_out(own, &mut self.services.outputs);
+        for late in self.requests.take_late(present.time, own, is_alive) {
+            if let Some(read) = self.on_unanswered(late) {
+                read.time_out(own, &mut self.services.outputs);
             }
         }
     }
 }
 
-/// Whether a request names a timestamp that is further ahead of the clock than `max_offset`.
-fn is_too_far_in_future(request: &Request, wall: Wall, max_offset: Duration) -> bool {
-    let limit = u64::try_from(max_offset.as_micros()).unwrap_or(u64::MAX);
-    let session = request.session.latest();
-    let latest = match &request.operation {
-        Operation::AwaitReplication { after, .. } => session.max(*after),
-        Operation::Write(write) | Operation::WriteWithTtl(write, _) => session.max(write.after),
-        Operation::Read { .. }
-        | Operation::List { .. }
-        | Operation::ListConflicts { .. }
-        | Operation::ListKeys { .. }
-        | Operation::Feed { .. }
-        | Operation::FeedWithKeyExpiry(_)
-        | Operation::SlotFeed(..)
-        | Operation::Inspect(..)
-        | Operation::Evaluate(_)
-        | Operation::Task(..) => session,
+/// Whether a request names a timestamp that is further ahead of the clock than `max_offset`, and must wait for it or follow it.
+///
+/// After a clock error, the timestamps of a region stay ahead. A session that has seen them here waits for nothing.
+fn is_too_far_in_future(request: &Request, wall: Wall, layout: &Layout) -> bool {
+    let limit = wall
+        .0
+        .saturating_add(u64::try_from(layout.limits.max_offset.as_micros()).unwrap_or(u64::MAX));
+    let operation = &request.operation;
+    let after = if let Operation::AwaitReplication { after, .. } = operation {
+        Some(*after)
+    } else {
+        operation.write().map(|write| write.after)
     };
-    latest.micros > wall.0.saturating_add(limit)
+    let is_here = |origin: &RegionId, seen: &Seen| {
+        [layout.region, RegionId::ALL].contains(origin) || seen.at == layout.region
+    };
+    let elsewhere = request
+        .session
+        .0
+        .iter()
+        .filter(|(origin, seen)| !is_here(origin, seen));
+    let mut named = elsewhere.map(|(_, seen)| seen.timestamp).chain(after);
+    named.any(|timestamp| timestamp.micros > limit)
 }

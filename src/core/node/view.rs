@@ -17,6 +17,13 @@ pub struct View {
     pub strong_unavailable: usize,
     /// Nodes that should greet this one, and do not: of its region, and of all regions if the cluster has a strong keyspace.
     pub silent: BTreeSet<NodeId>,
+    /// Whether this node has heard no majority of its region for a second.
+    pub is_isolated: bool,
+    /// The nodes, this one among them, that should have replicas of strong partitions, and are silent or have not copied them yet.
+    pub strong_incomplete: BTreeSet<NodeId>,
+    /// The strong partitions that are known to have begun while they had no replica here. They belong in [`NodeConfig::lost`](super::NodeConfig::lost)
+    /// at the next start.
+    pub strong_elsewhere: BTreeSet<PartitionId>,
     /// The lowest level that a partition here has applied, except strong ones. `None` without partitions.
     pub lowest_level: Option<u16>,
     /// Partitions that this node leads.

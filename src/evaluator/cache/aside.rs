@@ -130,6 +130,10 @@ impl Cache {
 
     /// Has parts removed by the next batches.
     pub(crate) fn remove_aside(&mut self, key: Bytes, parts: Vec<Part>) {
+        assert!(
+            !self.is_locked(&key),
+            "nobody uses a key that is being trimmed"
+        );
         let (parts, batch) = (parts.into(), self.number);
         self.aside.new_removals.push(Removal { key, parts, batch });
     }
@@ -137,6 +141,11 @@ impl Cache {
     /// Whether the current batch has called [`Cache::remove_aside`].
     pub(crate) fn has_new_removals(&self) -> bool {
         !self.aside.new_removals.is_empty()
+    }
+
+    /// Whether a key is being trimmed.
+    pub(crate) fn is_locked(&self, key: &Bytes) -> bool {
+        self.aside.locked().any(|locked| locked == key)
     }
 
     /// Defers a command on all keys while any is locked.
@@ -158,7 +167,14 @@ impl Cache {
             entry.written = self.number;
         }
         let (mut parts, mut cost) = (Vec::new(), 0);
-        while cost < most
+        // The parts of a member stand together, and go together.
+        let is_same_member = |parts: &[Part], next: &Part| {
+            parts.last().is_some_and(|last| last.name() == next.name())
+        };
+        while removal
+            .parts
+            .front()
+            .is_some_and(|next| cost < most || is_same_member(&parts, next))
             && let Some(part) = removal.parts.pop_front()
         {
             cost += 1 + removal_bytes(&part) / 1024;

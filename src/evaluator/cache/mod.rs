@@ -196,7 +196,7 @@ impl Cache {
         need: Need,
         source: &Source<'_>,
     ) -> Result<&mut Object> {
-        if self.aside.locked().any(|locked| locked == key) {
+        if self.is_locked(key) {
             return Err(Error::Deferred);
         }
         if !self.prepare(key, need, source.sizes.large, source)? {

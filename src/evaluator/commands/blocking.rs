@@ -3,7 +3,7 @@
 //! The endpoint watches the time: commands only check their timeout.
 
 use bytes::Bytes;
-use sterna_core::evaluation::Reply;
+use sterna_core::evaluation::{self, Reply};
 
 use super::lists::{end, move_item, positive};
 use super::{Blocks, Command, Effect, Keys, lists, sorted_sets};
@@ -135,7 +135,7 @@ fn pop(
             return Ok(Reply::Array(taken));
         }
     }
-    db.wait(keys, Reply::NullArray)
+    db.wait(keys, evaluation::Wanted::Element, Reply::NullArray)
 }
 
 fn item(db: &mut Db<'_>, key: &Bytes, end: End) -> Result<Taken> {
@@ -236,7 +236,7 @@ fn wait_for_many(db: &mut Db<'_>, mut arguments: Arguments<'_>, source: Source) 
     check_timeout(db, timeout)?;
     match wanted.take(db)? {
         Some(reply) => Ok(reply),
-        None => db.wait(wanted.keys, Reply::NullArray),
+        None => db.wait(wanted.keys, evaluation::Wanted::Element, Reply::NullArray),
     }
 }
 
@@ -261,6 +261,10 @@ fn wait_to_move(
 ) -> Result<Reply> {
     match move_item(db, source, target, ends)? {
         Some(item) => Ok(Reply::Bulk(item)),
-        None => db.wait(std::slice::from_ref(source), Reply::Null),
+        None => db.wait(
+            std::slice::from_ref(source),
+            evaluation::Wanted::Element,
+            Reply::Null,
+        ),
     }
 }

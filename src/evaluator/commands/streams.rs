@@ -1,7 +1,7 @@
 //! Streams. Their groups of consumers, and `XINFO`, are in [`super::groups`].
 
 use bytes::Bytes;
-use sterna_core::evaluation::Reply;
+use sterna_core::evaluation::{Reply, Wanted};
 
 use super::{Blocks, Command, Effect, Keys};
 use crate::arguments::Arguments;
@@ -390,7 +390,7 @@ fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     if found.is_empty() {
         return if waits {
-            db.wait(keys, Reply::NullArray)
+            db.wait(keys, Wanted::Entries, Reply::NullArray)
         } else {
             Ok(Reply::NullArray)
         };

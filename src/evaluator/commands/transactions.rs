@@ -53,6 +53,12 @@ pub(crate) fn transaction(
     }
     scripts::check_known(db, commands)?;
     let waiting = std::mem::replace(&mut db.waiting, Waiting::Never);
+    let replies = call_all(db, commands);
+    db.waiting = waiting;
+    replies
+}
+
+fn call_all(db: &mut Db<'_>, commands: &[Vec<Bytes>]) -> Result<Reply> {
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for command in commands {
         let reply = match call(db, command) {
@@ -69,7 +75,6 @@ pub(crate) fn transaction(
         }
         replies.push(reply);
     }
-    db.waiting = waiting;
     Ok(Reply::Array(replies))
 }
 

@@ -59,19 +59,25 @@ impl Db<'_> {
     /// Deletes these stored keys. Must be called before any program has changed something.
     pub(crate) fn evict(&mut self, victims: &[Bytes]) -> Result<()> {
         for key in victims {
-            let object = match self.cache.object(key, Need::HEAD, &self.source) {
-                Ok(object) => Some(object),
-                Err(error @ Error::Store(_)) => return Err(error),
-                Err(_is_being_loaded) => None,
-            };
             let any = self.capacity.eviction == Eviction::AllKeys;
-            let object = object.filter(|it| any || it.value().is_none() || it.expires().is_some());
-            let Some(object) = object else {
-                // The next round must choose another one.
-                self.capacity.on_used(key);
-                continue;
+            let is_locked = self.cache.is_locked(key);
+            let existed = match self.cache.object(key, Need::HEAD, &self.source) {
+                Ok(it) if any || it.value().is_none() || it.expires().is_some() => {
+                    it.evict(self.now)
+                }
+                Err(error @ Error::Store(_)) => return Err(error),
+                // It would have to be loaded, and might be forgotten again before it is chosen next.
+                Err(_) if any && !is_locked => {
+                    self.cache.delete(key);
+                    true
+                }
+                Ok(_) | Err(_) => {
+                    // The next round must choose another one.
+                    self.capacity.on_used(key);
+                    continue;
+                }
             };
-            if object.evict(self.now) {
+            if existed {
                 self.capacity.report.evicted += 1;
                 let (database, key) = client_key(key);
                 self.notify(Class::Evicted, "evicted", (database, &key));

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
-use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program};
+use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program, Wanted};
 use sterna_core::state::KeyType;
 use sterna_core::{Feature, Part, PartitionId, RegionId, Write};
 
@@ -310,19 +310,19 @@ impl<'a> Db<'a> {
 
     /// Removes parts that were cut from the value of a key.
     ///
-    /// Many are removed aside, in their order, and some stay if the leader fails meanwhile. A transaction or script removes them at
-    /// once as long as they fit into its change.
+    /// Many are removed aside, in their order, and some stay if the leader fails meanwhile. A transaction or script is whole or
+    /// nothing: it removes them at once, and is refused if that is too large a change.
     pub(crate) fn remove_cut(&mut self, key: &Bytes, mut parts: Vec<Part>) -> Result<()> {
         if parts.is_empty() {
             return Ok(());
         }
+        let is_alone = self.waiting != Waiting::Never;
         // Up to level 6, its client would not wait for the slices.
-        let may_slice = self.waiting != Waiting::Never && Feature::Tasks.is_in(self.level);
-        let is_bulk = may_slice && parts.len() > self.source.sizes.bulk;
+        let is_bulk = Feature::Tasks.is_in(self.level) && parts.len() > self.source.sizes.bulk;
         let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
         let object = self.object_mut(key, Need::HEAD)?;
         object.shorten_removed(&mut parts);
-        if is_bulk || parts.iter().map(removal_bytes).sum::<usize>() > room {
+        if is_alone && (is_bulk || parts.iter().map(removal_bytes).sum::<usize>() > room) {
             self.cache.remove_aside(self.stored(key), parts);
         } else {
             object.remove_stored(parts);
@@ -420,11 +420,11 @@ impl<'a> Db<'a> {
     }
 
     /// There is nothing to take from these keys: waits, or replies with `instead` where no command may wait.
-    pub(crate) fn wait(&self, keys: &[Bytes], instead: Reply) -> Result<Reply> {
+    pub(crate) fn wait(&self, keys: &[Bytes], wanted: Wanted, instead: Reply) -> Result<Reply> {
         match self.waiting {
             Waiting::Possible => {
                 let keys = keys.iter().map(|key| self.stored(key));
-                Err(Error::Wait(keys.collect()))
+                Err(Error::Wait(keys.collect(), wanted))
             }
             Waiting::Over => Ok(Reply::NullArray),
             Waiting::Never => Ok(instead),
@@ -454,7 +454,9 @@ impl<'a> Db<'a> {
         let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
         let rules = (self.level, self.source.sizes);
         self.cache.end_batch(swept, rules, |key, object, update| {
-            let takeable = object.and_then(Object::takeable);
+            let takeable = object
+                .zip(update.as_ref())
+                .and_then(|(object, update)| object.takeable(update));
             ready.extend(takeable.map(|count| (key.clone(), count)));
             if notifies
                 && update.is_some()

@@ -5,7 +5,7 @@ mod load;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use sterna_core::state::{Keep, KeyTime, KeyType, KeyUpdate, Ttl};
+use sterna_core::state::{Keep, KeyTime, KeyType, KeyUpdate, Ttl, group_record};
 use sterna_core::{Feature, KeyChange, Part};
 
 use crate::long_names;
@@ -162,14 +162,23 @@ impl Object {
         }
     }
 
-    /// How many waiting programs it could serve.
-    pub(crate) fn takeable(&self) -> Option<usize> {
+    /// How many waiting programs this update could serve. `None` if the key has nothing to take.
+    pub(crate) fn takeable(&self, update: &KeyUpdate) -> Option<usize> {
         if self.deleted_type == Some(KeyType::Stream) {
             // Its consumers must learn that their groups are gone.
             return Some(usize::MAX);
         }
         let count = self.value()?.takeable()?;
-        Some(if self.is_partial() { usize::MAX } else { count })
+        let is_added = |(part, _): &&(Part, Bytes)| {
+            matches!(part, Part::Score(_))
+                || matches!(part, Part::Item(position) if group_record(position).is_none())
+        };
+        let added = update.parts.put.iter().filter(is_added).count();
+        Some(if self.is_partial() {
+            added
+        } else {
+            added.min(count)
+        })
     }
 
     /// Whether it may get more parts.

@@ -83,7 +83,7 @@ impl Caller<'_, '_> {
                 self.refusal = Some(text.clone());
                 return Err(Raised::Reply(text).into());
             }
-            Err(Error::Wait(_) | Error::Again) => {
+            Err(Error::Wait(..) | Error::Again) => {
                 let text = format!(
                     "ERR '{}' has too much to do for a script: nothing was written; call it without one",
                     found.name

@@ -168,12 +168,9 @@ async fn invalid_sessions_are_refused() {
             assert!(answer.text().contains("start a new one"));
         }
     }
-    // The node's clock is far behind the session.
+    // The node's clock is far behind the session, but its region has given that out.
     server.fake.wall.store(400_000, Ordering::SeqCst);
     let headers = [("sterna-session", token.as_str())];
-    let answer = client.request("GET", PATH, &headers, b"").await;
-    assert_eq!(answer.refusal(), "400 bad_session");
-    server.fake.wall.store(600_000, Ordering::SeqCst);
     assert_eq!(client.request("GET", PATH, &headers, b"").await.status, 200);
 }
 

@@ -47,6 +47,8 @@ enum Fault {
     CutLink,
     /// Messages between two regions are lost for a while.
     CutRegions,
+    /// A link loses all packets for a while, but its connection stays. So its messages come late, perhaps after those of another way.
+    StallLink,
     /// Many messages are lost for a while.
     Lose,
     /// A connection breaks, and is opened again.
@@ -61,6 +63,10 @@ pub(crate) struct Faults {
     /// Each fault, repeated by its weight.
     kinds: Vec<Fault>,
     cuts: BTreeMap<(NodeId, NodeId), u64>,
+    /// Until when the messages on a link are held back.
+    pub(crate) stalls: BTreeMap<(NodeId, NodeId), u64>,
+    /// When the first node stops, the second handles its last messages late.
+    pub(crate) late_goodbye: Option<(NodeId, NodeId)>,
     many_lost_until: u64,
     /// How many of 256 messages are lost all the time.
     lost: u8,
@@ -95,6 +101,7 @@ impl Faults {
             (Fault::RemoveRegion, 4),
             (Fault::CutLink, 6),
             (Fault::CutRegions, 4),
+            (Fault::StallLink, 10),
             (Fault::Lose, 4),
             (Fault::Disconnect, 4),
         ] {
@@ -107,6 +114,8 @@ impl Faults {
             pause: one_of([SECOND / 4, SECOND, 4 * SECOND]),
             kinds,
             cuts: BTreeMap::new(),
+            stalls: BTreeMap::new(),
+            late_goodbye: None,
             many_lost_until: 0,
             sync_max: one_of([500, 5 * MILLISECOND, 50 * MILLISECOND]),
             log_entries_max: one_of([20, 100, 4_096]),
@@ -176,9 +185,38 @@ impl Simulation {
         self.faults.cut_until(nodes, others, until);
     }
 
+    /// Stalls the link between a Redis connection and a leader, or restarts that leader behind a stall. Returns whether it did.
+    fn disturb_connection(&mut self) -> SimResult<bool> {
+        let Some((node, leader)) = self.draw_way_to_leader() else {
+            return Ok(false);
+        };
+        let until = self.now + self.rng.u64(SECOND / 2..LONGEST);
+        if self.rng.u8(0..4) == 0 && self.is_awake(leader) {
+            self.stop_after(leader, 10 * MILLISECOND)?;
+            self.faults.late_goodbye = Some((leader, node));
+        } else {
+            self.faults
+                .stalls
+                .extend([((node, leader), until), ((leader, node), until)]);
+        }
+        self.trace(|| {
+            format!(
+                "{} to {}: disturbed until {}",
+                node.0,
+                leader.0,
+                until - BEGIN
+            )
+        });
+        self.count("disturbed connections");
+        Ok(true)
+    }
+
     /// Injects a random fault at a random node.
     pub(crate) fn inject_fault(&mut self) -> SimResult {
         self.faults.next_at = self.now + self.rng.u64(0..self.faults.pause);
+        if self.rng.bool() && self.disturb_connection()? {
+            return Ok(());
+        }
         let nodes = self.nodes();
         let (Some(fault), Some(id), Some(other)) = (
             self.rng.choice(&self.faults.kinds).copied(),
@@ -323,6 +361,19 @@ impl Simulation {
             Fault::CutRegions if region != other_region => {
                 self.cut_off(&neighbours, &others);
                 "regions cut off"
+            }
+            Fault::StallLink => {
+                let stalled = if region == other_region {
+                    vec![other]
+                } else {
+                    others
+                };
+                for other in stalled {
+                    self.faults
+                        .stalls
+                        .extend([((id, other), until), ((other, id), until)]);
+                }
+                "stalled links"
             }
             Fault::Lose => {
                 self.faults.many_lost_until = until;

@@ -14,6 +14,8 @@ use crate::cache;
 pub(crate) const KEYSPACE: KeyspaceId = KeyspaceId(1);
 /// It evaluates programs. With several partitions, it also stores records under the next ids.
 pub(crate) const PROGRAMS: KeyspaceId = KeyspaceId(2);
+/// Redis connections use it. It is placed like [`PROGRAMS`].
+pub(crate) const QUEUES: KeyspaceId = KeyspaceId(20);
 /// It has a limit. Half of the layouts with own partitions have it.
 pub(crate) const CACHE: KeyspaceId = KeyspaceId(50);
 
@@ -107,7 +109,7 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
 
 /// The partitions that clients use.
 pub(crate) fn partitions(layout: &Layout) -> impl Iterator<Item = PartitionId> + use<> {
-    let all = [KEYSPACE, PROGRAMS, CACHE].map(|keyspace| partitions_of(layout, keyspace));
+    let all = [KEYSPACE, PROGRAMS, QUEUES, CACHE].map(|keyspace| partitions_of(layout, keyspace));
     all.into_iter().flatten()
 }
 

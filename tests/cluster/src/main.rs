@@ -3,6 +3,7 @@
 mod cache;
 mod claims;
 mod clients;
+mod connections;
 mod faults;
 mod history;
 mod layout;
@@ -28,6 +29,9 @@ use simulation::Seed;
 ///
 /// In every sixth seed the keyspaces are strong. Then what clients see must be linearizable over all regions, also if a
 /// region never returns. In every fourth seed they have their own numbers of partitions, and Redis keys go by slots.
+///
+/// Half of the seeds have Redis connections, whose replies must be true: nothing is done twice, late or by half. In half, the
+/// evaluator treats nearly all keys as large.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -44,6 +48,9 @@ struct Arguments {
     /// Give the keyspaces of all seeds their own numbers of partitions.
     #[arg(long)]
     partitions: bool,
+    /// Give all seeds Redis connections.
+    #[arg(long)]
+    connections: bool,
     /// Print every event. Use it with one seed.
     #[arg(long)]
     trace: bool,
@@ -63,6 +70,7 @@ fn main() -> ExitCode {
         from,
         strong,
         partitions,
+        connections,
         trace,
         record,
         without_rules,
@@ -77,6 +85,9 @@ fn main() -> ExitCode {
         if partitions {
             drawn = drawn.with_own_partitions();
         }
+        if connections {
+            drawn = drawn.with_connections();
+        }
         match simulation::run_seed(drawn, trace, &mut recorded) {
             Ok(outcomes) => {
                 for (what, count) in outcomes {
@@ -85,9 +96,7 @@ fn main() -> ExitCode {
             }
             Err(why) => {
                 failed += 1;
-                if failed <= 10 {
-                    println!("seed {seed}: {why}");
-                }
+                println!("seed {seed}: {why}");
             }
         }
     }
@@ -128,7 +137,13 @@ mod tests {
         for what in [
             "broken connections",
             "bursts of loss",
+            "busy leaders",
             "crashes",
+            "delivered items",
+            "inspected transactions",
+            "stalled links",
+            "unknown commands",
+            "wake-ups",
             "crashes of a region",
             "cut links",
             "denied",

@@ -12,10 +12,15 @@ use crate::history::DELTA_BITS;
 const SCRIPT: &str =
     "return {redis.call('INCRBY', KEYS[1], ARGV[1]), redis.call('INCRBY', KEYS[2], ARGV[1])}";
 
+/// A hash tag that leads to a partition, of `count` partitions.
+pub(crate) fn tag(number: u16, count: u16) -> char {
+    let is_there = |tag: &u8| Slot::of(&[*tag]).partition(count) == number;
+    (b'a'..=b'z').find(is_there).map_or('?', char::from)
+}
+
 /// The two keys of a partition, of `count` partitions.
 pub(crate) fn keys(number: u16, count: u16) -> [String; 2] {
-    let is_there = |tag: &u8| Slot::of(&[*tag]).partition(count) == number;
-    let tag = (b'a'..=b'z').find(is_there).map_or('?', char::from);
+    let tag = tag(number, count);
     ["left", "right"].map(|name| format!("{{{tag}}}{name}"))
 }
 

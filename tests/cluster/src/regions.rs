@@ -19,6 +19,8 @@ pub(crate) struct RegionChanges {
     absent: Option<AbsentRegion>,
     /// This one never returns.
     pub(crate) lost: Option<RegionId>,
+    /// Whether a region has returned with empty disks.
+    pub(crate) has_added_any: bool,
 }
 
 /// A region that has left.
@@ -110,6 +112,7 @@ impl Simulation {
             }
         }
         self.restore_members();
+        self.regions.has_added_any = true;
         self.regions.changing = Some(region);
         // Its new groups begin at index 1.
         self.states.retain(|(of, _, _), _| *of != region);

@@ -9,17 +9,18 @@ use sterna_core::codec;
 use sterna_core::evaluation::{Batch, Evaluate as _};
 use sterna_core::node::{
     self, Applied, DiskSpace, Input, LOG_BYTES_MAX, Layout, Message, Node, NodeConfig, Output,
-    Present, Query, QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId, TICK,
+    Present, ProcessId, Query, QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId, TICK,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::audit;
 use sterna_core::{LEVEL, NodeId, PartitionId, RegionId, Time, Wall};
-use sterna_evaluator::Evaluator;
+use sterna_evaluator::{Evaluator, Sizes};
 
 use crate::clients::Clients;
-use crate::faults::Faults;
+use crate::connections::Connections;
+use crate::faults::{Faults, LONGEST};
 use crate::history::SimResult;
-use crate::layout::{draw_layout, partitions};
+use crate::layout::{PROGRAMS, QUEUES, draw_layout, partitions};
 use crate::machine::{Disk, Machine, Process, Transfer};
 use crate::regions::RegionChanges;
 use crate::strong::Strong;
@@ -32,6 +33,8 @@ pub(crate) const SECOND: u64 = 1_000 * MILLISECOND;
 const RECORDED_KIND_BYTES: usize = 4;
 /// If the writer takes longer than this, its disk counts as slow, in microseconds.
 const SLOW: u64 = 500 * MILLISECOND;
+/// With tiny sizes, a transaction of a connection may change so many bytes.
+const TINY_EFFECTS_BYTES_MAX: usize = 1_000;
 
 /// An event at a machine.
 enum Event {
@@ -51,6 +54,8 @@ enum Event {
     /// The evaluator takes a batch of programs.
     Evaluate(u64, PartitionId, Box<Batch>),
     ReadSnapshot(PartitionId, NodeId, u32),
+    /// The Redis connection with this number goes on.
+    Connection(usize),
 }
 
 pub(crate) struct Simulation {
@@ -66,6 +71,9 @@ pub(crate) struct Simulation {
     pub(crate) faults: Faults,
     pub(crate) regions: RegionChanges,
     pub(crate) clients: Clients,
+    pub(crate) connections: Connections,
+    /// The evaluators treat nearly all keys as large.
+    is_tiny: bool,
     /// If the keyspaces of the clients are strong.
     pub(crate) strong: Option<Strong>,
     /// Digests by group, partition and log index. They must be equal on all replicas.
@@ -82,11 +90,13 @@ pub(crate) type Recorded = BTreeMap<Vec<u8>, String>;
 
 /// What a run depends on.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Seed {
     number: u64,
     is_strong: bool,
     /// The keyspaces have the option `partitions`.
     has_own_partitions: bool,
+    has_connections: bool,
 }
 
 impl Seed {
@@ -96,6 +106,14 @@ impl Seed {
             is_strong: is_strong || first_level(number) == LEVEL,
             // Every fourth seed. A third of them is strong.
             has_own_partitions: matches!(number % 12, 3 | 4 | 10),
+            has_connections: number % 24 >= 12,
+        }
+    }
+
+    pub(crate) fn with_connections(self) -> Self {
+        Self {
+            has_connections: true,
+            ..self
         }
     }
 
@@ -123,21 +141,51 @@ pub(crate) fn run_seed(
     simulation.wait_for_strong_groups()?;
     // From now on every request must succeed.
     simulation.clients.expect_success();
+    simulation.connections.expect_success();
     simulation.run(SECOND)?;
+    simulation.wait_for_pipelines()?;
     simulation.clients.stop();
+    simulation.connections.pause(true);
     simulation.wait_until_equal()?;
     simulation.wait_for_true_claims()?;
+    simulation.play_scene()?;
     *recorded = simulation.recorded;
     Ok(simulation.counts)
 }
 
-/// The level with which the cluster of a seed begins. Earlier releases have left clusters at 1, 4 and 6.
+/// The level with which the cluster of a seed begins. Earlier releases have left clusters at 1, 4, 6 and 7.
 fn first_level(seed: u64) -> u16 {
     match seed % 6 {
         0 => 4,
         2 | 4 => 6,
+        5 => 7,
         3 => LEVEL,
         _ => 1,
+    }
+}
+
+/// The stream with requests and their answers.
+const REQUESTS: u8 = 2;
+
+/// Messages of one stream stay in order.
+fn stream(message: &Message) -> u8 {
+    match message {
+        Message::Hello { .. }
+        | Message::IsMember { .. }
+        | Message::Removed(_)
+        | Message::Report(_)
+        | Message::Level(_) => 0,
+        Message::Consensus(_) => 1,
+        Message::Request { .. }
+        | Message::Response { .. }
+        | Message::Goodbye { .. }
+        | Message::Forward(_)
+        | Message::ProcessEnds { .. }
+        | Message::Leading(_)
+        | Message::Tracking(_) => REQUESTS,
+        Message::Region { .. } => 3,
+        Message::FetchSnapshot { .. } | Message::Snapshot { .. } => 4,
+        Message::Published(_) | Message::Subscribers(_) | Message::Inquiry(_) => 5,
     }
 }
 
@@ -145,13 +193,19 @@ impl Simulation {
     fn new(seed: Seed, is_traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed.number);
         let mut layout = Layout {
-            level: if seed.has_own_partitions {
+            level: if seed.has_own_partitions || seed.has_connections {
                 LEVEL
             } else {
                 first_level(seed.number)
             },
             ..draw_layout(&mut rng, seed.has_own_partitions)
         };
+        if seed.has_connections {
+            let placed = layout.keyspaces.get(&PROGRAMS).cloned();
+            layout
+                .keyspaces
+                .extend(placed.map(|placed| (QUEUES, placed)));
+        }
         let strong = seed.is_strong.then(|| Strong::draw(&mut layout, &mut rng));
         let machines = layout.nodes.iter().map(|(&id, &region)| {
             let machine = Machine {
@@ -187,6 +241,8 @@ impl Simulation {
             faults: Faults::draw(&mut rng),
             regions: RegionChanges::default(),
             clients: Clients::new(BEGIN),
+            connections: Connections::default(),
+            is_tiny: rng.bool(),
             strong,
             states: BTreeMap::new(),
             is_traced,
@@ -194,6 +250,9 @@ impl Simulation {
             counts: BTreeMap::new(),
             rng,
         };
+        if seed.has_connections {
+            simulation.open_connections();
+        }
         for id in simulation.nodes() {
             simulation.start_after(id, 100 * MILLISECOND);
         }
@@ -267,6 +326,14 @@ impl Simulation {
 
     pub(crate) fn start_after(&mut self, id: NodeId, max: u64) {
         self.schedule_within(max, id, Event::Start);
+    }
+
+    pub(crate) fn drive_at(&mut self, at: u64, id: NodeId, connection: usize) {
+        self.schedule(at, id, Event::Connection(connection));
+    }
+
+    pub(crate) fn drive_within(&mut self, max: u64, id: NodeId, connection: usize) {
+        self.schedule_within(max, id, Event::Connection(connection));
     }
 
     /// Runs the simulation for some time.
@@ -358,6 +425,7 @@ impl Simulation {
                 self.input(id, Input::Evaluated(number, partition, evaluation))
             }
             Event::ReadSnapshot(partition, to, part) => self.read_snapshot(id, partition, to, part),
+            Event::Connection(number) => self.drive_connection(number),
         }
     }
 
@@ -367,8 +435,10 @@ impl Simulation {
             strong.broken.remove(&(id, *peer));
         }
         let present = self.present(id);
-        // Sometimes several inputs are processed before the outputs. A tick always flushes.
-        let has_more = !matches!(input, Input::Tick) && self.rng.u8(0..8) == 0;
+        // Sometimes several inputs are processed before the outputs. A tick always flushes, and so does each input of a scene.
+        let has_more = !matches!(input, Input::Tick)
+            && !self.connections.is_in_scene
+            && self.rng.u8(0..8) == 0;
         let Some(process) = self.process(id) else {
             return Ok(());
         };
@@ -393,18 +463,29 @@ impl Simulation {
                 Output::Query(number, partition, query) => {
                     self.schedule_within(500, id, Event::Answer(number, partition, query));
                 }
-                Output::Evaluate(number, partition, batch) => {
-                    let event = Event::Evaluate(number, partition, batch);
-                    self.schedule_within(500, id, event);
+                Output::Evaluate(number, partition, mut batch) => {
+                    if self.is_tiny && partition.keyspace == QUEUES {
+                        batch.effects_bytes_max = TINY_EFFECTS_BYTES_MAX;
+                    }
+                    let took = self.rng.u64(0..=500) + self.slowness(partition, &batch);
+                    self.schedule(
+                        self.now + took,
+                        id,
+                        Event::Evaluate(number, partition, batch),
+                    );
                 }
                 Output::ReadSnapshot(partition, to, (part, _)) => {
                     let event = Event::ReadSnapshot(partition, to, part);
                     self.schedule_within(MILLISECOND, id, event);
                 }
+                Output::Reply(attempt, outcome) if self.connections.has_attempt(attempt) => {
+                    self.on_attempt_ended(id, attempt, outcome);
+                }
                 Output::Reply(send_request, outcome) => {
                     self.on_reply(id, send_request, &outcome)?;
                 }
-                Output::Publish(_) | Output::Invalidate(..) => {}
+                Output::Invalidate(_, invalidation) => self.on_invalidation(id, &invalidation),
+                Output::Publish(_) => {}
                 Output::Report(report) => self.on_report(id, &report)?,
             }
         }
@@ -441,6 +522,8 @@ impl Simulation {
         {
             let kind = if let Message::Request { request, .. } = &message {
                 codec::encode(2, request)
+            } else if let Message::Forward(forward) = &message {
+                codec::encode(4, &forward.request)
             } else if let Message::Response { answer, .. } = &message {
                 codec::encode(3, answer)
             } else {
@@ -462,28 +545,23 @@ impl Simulation {
         {
             return;
         }
-        let stream = match message {
-            Message::Hello { .. }
-            | Message::IsMember { .. }
-            | Message::Removed(_)
-            | Message::Level(_) => 0,
-            Message::Consensus(_) => 1,
-            Message::Request { .. }
-            | Message::Response { .. }
-            | Message::Goodbye { .. }
-            | Message::Leading(_)
-            | Message::Tracking(_) => 2,
-            Message::Region { .. } => 3,
-            Message::FetchSnapshot { .. } | Message::Snapshot { .. } => 4,
-            Message::Published(_) | Message::Subscribers(_) | Message::Inquiry(_) => 5,
-        };
+        let stream = stream(&message);
         let regions = (self.region_of(from), self.region_of(to));
         let (delay, jitter) = match &self.strong {
             _ if regions.0 == regions.1 => (100, 100),
             Some(strong) => (strong.delay(regions), MILLISECOND),
             None => (30 * MILLISECOND, 30 * MILLISECOND),
         };
-        let arrives = self.now + delay + self.rng.u64(0..jitter);
+        let mut arrives = self.now + delay + self.rng.u64(0..jitter);
+        if let Some(until) = self
+            .faults
+            .stalls
+            .get(&(from, to))
+            .filter(|until| self.now < **until)
+        {
+            // Each stream is sent again at a time of its own.
+            arrives += until - self.now + self.rng.u64(0..100 * MILLISECOND);
+        }
         let last = self.streams.entry((from, to, stream)).or_default();
         *last = arrives.max(*last);
         let arrives = *last;
@@ -546,6 +624,8 @@ impl Simulation {
 
     /// The writer commits its queued tasks, so that readers see the result.
     fn write(&mut self, id: NodeId) -> SimResult {
+        let process = self.machines.get(&id).and_then(|it| it.process.as_ref());
+        let trimmed = self.trimmed_by(id, process.map_or(&[], |it| &it.tasks));
         let machine = self.machine(id)?;
         let (region, disk) = (machine.region, &mut machine.disk);
         let Some(process) = &mut machine.process else {
@@ -568,6 +648,9 @@ impl Simulation {
             ));
         }
         self.check_states(id, region, &applied)?;
+        for (connection, partition) in trimmed {
+            self.check_trimmed(id, connection, partition)?;
+        }
         self.input(id, Input::Applied(applied))?;
         self.input(id, Input::StoreSynced(syncs))
     }
@@ -653,6 +736,7 @@ impl Simulation {
         let config = NodeConfig {
             layout: self.machine(id)?.layout.clone(),
             disk: self.machine(id)?.disk.id,
+            process: ProcessId(self.rng.u64(..)),
             consensus: Config {
                 max_message_bytes: 2_000,
                 max_in_flight_bytes: 8_000,
@@ -673,6 +757,7 @@ impl Simulation {
             },
             unapplied_bytes_max: 5_000,
             lost: self.machine(id)?.lost.clone(),
+            starts_empty: false,
             recovers_without_quorum: false,
         };
         let machine = self.machine(id)?;
@@ -694,11 +779,16 @@ impl Simulation {
             let audited = audit(found.partition, count, disk, go_on);
             audited.map_err(|error| format!("{} starts: {error}", id.0))?;
         }
+        let sizes = if self.is_tiny {
+            Sizes::TINY
+        } else {
+            Sizes::DEFAULT
+        };
         let machine = self.machine(id)?;
         machine.process = Some(Process {
             node,
             applier,
-            evaluator: Evaluator::default(),
+            evaluator: Evaluator::default().with_sizes(sizes),
             tasks: Vec::new(),
             writer_busy_since: None,
             log_queue: Vec::new(),
@@ -707,15 +797,19 @@ impl Simulation {
             transfers: BTreeMap::new(),
         });
         self.trace(|| format!("{} starts", id.0));
-        // A new connection ends the old one. Otherwise a late `Goodbye` would disown requests that the new process has got.
-        self.lose_messages_from(id);
+        // A new connection ends the old one. But its node may handle the last requests and the `Goodbye` of the old process late.
+        let may_be_late = self.machines.values().all(|it| it.layout.level == LEVEL);
+        self.queue.retain(|_, (_, event)| {
+            !matches!(event, Event::Input(Input::Message(from, message))
+                if *from == id && !(may_be_late && stream(message) == REQUESTS))
+        });
         self.schedule(self.now, id, Event::Tick);
         self.learn_layout(id);
         for peer in self.nodes().into_iter().filter(|peer| *peer != id) {
             self.schedule_within(MILLISECOND, id, Event::Input(Input::Connected(peer)));
             self.schedule_within(MILLISECOND, peer, Event::Input(Input::Connected(id)));
         }
-        Ok(())
+        self.connect(id)
     }
 
     /// Tells a node about the newest layout within a second.
@@ -732,6 +826,18 @@ impl Simulation {
     fn stop(&mut self, id: NodeId) -> SimResult {
         if let Some(process) = self.process(id) {
             process.node.say_goodbye();
+        }
+        // One of the other nodes is stalled.
+        let aimed = self
+            .faults
+            .late_goodbye
+            .take_if(|(stopping, _)| *stopping == id);
+        if let Some(peer) = aimed
+            .map(|(_, peer)| peer)
+            .or(self.rng.choice(self.nodes()))
+        {
+            let last = self.streams.entry((id, peer, REQUESTS)).or_default();
+            *last = (self.now + self.rng.u64(0..LONGEST)).max(*last);
         }
         self.flush(id)?;
         self.end(id)?;
@@ -767,6 +873,7 @@ impl Simulation {
                 strong.broken.remove(&(id, peer));
             }
         }
+        self.end_connections(id)?;
         self.on_lost_client(id)
     }
 
@@ -801,10 +908,13 @@ impl Simulation {
     fn wait_until_equal(&mut self) -> SimResult {
         for _ in 0..600 {
             self.run(100 * MILLISECOND)?;
-            let is_quiet = self.clients.are_answered() && self.regions.are_complete();
+            let is_quiet = self.clients.are_answered()
+                && self.connections.are_idle()
+                && self.regions.are_complete();
             if is_quiet && self.is_equal() && self.is_within_limit() {
                 self.count_evictions();
                 self.audit()?;
+                self.check_queues()?;
                 return self.check_history();
             }
         }

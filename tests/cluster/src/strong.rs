@@ -274,12 +274,14 @@ impl Simulation {
         }
         // A transfer that has failed is repeated after a minute. The clients would only make that longer to simulate.
         self.clients.stop();
+        self.connections.pause(true);
         if self.strong.as_ref().is_some_and(Strong::has_wrong_clocks) {
             self.run(2 * LONGEST)?;
         }
         for _ in 0..400 {
             if self.regions.are_complete() && self.nodes().into_iter().all(|it| self.is_calm(it)) {
                 self.clients.next_at = self.now;
+                self.connections.pause(false);
                 return Ok(());
             }
             self.run(250 * MILLISECOND)?;

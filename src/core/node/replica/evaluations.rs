@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::iter::repeat;
 
+use bytes::Bytes;
 use sterna_consensus::{LogIndex, PendingRead, Position, Raft, ReadState, Term};
 
 use crate::evaluation::{
@@ -15,18 +16,19 @@ use crate::evaluation::{
 use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
 use crate::node::event::{DiskSpace, Output, Present};
+use crate::node::fence::SeenFences;
 use crate::node::pace::Pace;
-use crate::node::pending::Pending;
+use crate::node::pending::{Pending, ReplyTo};
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
 use crate::node::stages::EntryTimes;
 use crate::replicate::{Local, Replicator};
 use crate::request::{Outcome, Unavailable, Write, WriteOp};
 use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
-use crate::{Duration, PartitionId, RecordKey, Time, Wall};
+use crate::{Duration, Part, PartitionId, RecordKey, Time, Wall};
 
 use super::evictions::Evictions;
-use super::takers::{SEND_AGAIN, Takers};
+use super::takers::{SEND_AGAIN, Takers, since};
 
 /// The most programs in a batch.
 const BATCH_PROGRAMS_MAX: usize = 256;
@@ -65,12 +67,17 @@ struct Running {
 }
 
 impl Running {
-    /// Answers the programs that have taken something after their deadline, and returns whether there were any. Their nodes send them
-    /// again and no longer expect this reply, so nobody would get what they have taken.
+    /// Answers the programs that have taken something after their deadline, and returns whether there were any. Only below level
+    /// 8: a node of an earlier release has sent them again, so nobody would get what they have taken.
     fn dismiss_late_takers(&mut self, evaluation: &Evaluation, turn: &mut Turn<'_>) -> bool {
         let now = turn.present.time;
-        let is_late =
-            |pending: &mut Pending| pending.deadline <= now && pending.request.operation.may_wait();
+        let is_late = |pending: &mut Pending| {
+            let is_forwarded = matches!(pending.reply_to, ReplyTo::Node(..));
+            is_forwarded
+                && pending.fence.is_none()
+                && pending.deadline <= now
+                && pending.request.operation.may_wait()
+        };
         let mut has_dismissed = false;
         for (result, pending) in evaluation.results.iter().zip(&mut self.programs) {
             if matches!(result, Evaluated::Done(_) | Evaluated::Removing(_))
@@ -227,6 +234,12 @@ impl Evaluations {
         self.sweep_limit = limit;
     }
 
+    /// The client that has waited since then has left.
+    pub(super) fn on_left(&mut self, since: Wall, turn: &mut Turn<'_>) {
+        self.takers
+            .on_left(since, turn.present.time, &mut turn.services.outputs);
+    }
+
     /// A merge is in the log.
     pub(super) fn on_merge_proposed(&mut self) {
         self.merges += 1;
@@ -277,7 +290,7 @@ impl Evaluations {
         &mut self,
         raft: &mut Raft,
         local: &Local<'_>,
-        (replicator, evictions): (&Replicator, &mut Evictions),
+        (replicator, evictions, fences): (&Replicator, &mut Evictions, &SeenFences),
         turn: &mut Turn<'_>,
     ) {
         let applied = local.state;
@@ -317,7 +330,13 @@ impl Evaluations {
             return;
         }
         let Ok(read) = raft.read() else { return };
-        let programs: Vec<Pending> = self.queue.drain(..count).collect();
+        let mut programs: Vec<Pending> = self.queue.drain(..count).collect();
+        let is_fenced = |program: &mut Pending| {
+            program.is_abandoned(now) || !fences.allows(program.fence, raft.term())
+        };
+        turn.services
+            .to_route
+            .extend(programs.extract_if(.., is_fenced));
         self.merges = 0;
         let max_offset = turn.context.config.layout.limits.max_offset;
         let time = KeyTime::new(turn.timestamp(), applied, max_offset);
@@ -353,6 +372,11 @@ impl Evaluations {
             effects_bytes_max: pace.effects_bytes_max,
             cache,
         };
+        assert_eq!(
+            batch.programs.len(),
+            programs.len(),
+            "only tasks are queued"
+        );
         let number = turn.services.next_number();
         if batch.changed.is_none() {
             self.first_remembered = number;
@@ -397,6 +421,11 @@ impl Evaluations {
                 return self.requeue(programs.into_iter().flatten());
             }
         };
+        assert!(
+            evaluation.results.len() <= running.programs.len(),
+            "each result is that of a program"
+        );
+        assert!(running.evaluation.is_none(), "a batch is evaluated once");
         if !evaluation.writes.is_empty() {
             if running.dismiss_late_takers(&evaluation, turn) {
                 return self.take_back_running();
@@ -424,9 +453,25 @@ impl Evaluations {
             running.times.on_proposed(turn.present.time);
             self.last = Some(position);
         }
+        let (now, outputs) = (turn.present.time, &mut turn.services.outputs);
         for (result, program) in evaluation.results.iter().zip(&mut running.programs) {
             if *result == Evaluated::Deferred {
                 self.deferred.extend(program.take());
+            }
+            if let Some(since) = program.as_ref().and_then(since) {
+                // If it has changed the key, the evaluator says whether more is left.
+                let is_changed =
+                    |key: &Bytes| evaluation.writes.iter().any(|write| write.key == key);
+                let is_used =
+                    |key: &Bytes| matches!(result, Evaluated::Waits(..)) || is_changed(key);
+                self.takers.on_evaluated(since, is_used, now, outputs);
+            }
+            // It waits from now on, so that it misses no merge while its batch is being confirmed.
+            if let Evaluated::Waits(keys, wanted) = result
+                && let Some(program) = program.take()
+            {
+                program.announce_waiting(outputs);
+                self.takers.wait(program, keys.clone(), wanted.clone(), now);
             }
         }
         (self.is_loading, self.is_removing) = (evaluation.is_loading, evaluation.is_removing);
@@ -502,6 +547,10 @@ impl Evaluations {
         // Those before have read the same state, or an earlier one.
         let rest = self.running.split_off(found + 1);
         for running in std::mem::replace(&mut self.running, rest) {
+            assert!(
+                running.number > self.applied,
+                "batches are applied in order"
+            );
             self.applied = running.number;
             self.answer(running, state, turn);
         }
@@ -512,10 +561,13 @@ impl Evaluations {
         if let Some(changed) = &mut self.changed {
             changed.extend_from_slice(records);
         }
-        for record in records {
-            let outputs = &mut turn.services.outputs;
-            self.takers
-                .wake(&record.key, usize::MAX, turn.present.time, outputs);
+        for records in records.chunk_by(|one, next| one.key == next.key) {
+            let is_element = |it: &&RecordKey| matches!(it.part, Part::Item(_) | Part::Score(_));
+            let added = records.iter().filter(is_element).count();
+            if let Some(RecordKey { key, .. }) = records.first() {
+                self.takers
+                    .wake(key, added, turn.present.time, &mut turn.services.outputs);
+            }
         }
     }
 
@@ -545,9 +597,12 @@ impl Evaluations {
                     outcome,
                     batch: running.number,
                 }),
-                Evaluated::Deferred => self.deferred.push(program),
-                Evaluated::Waits(keys) => self.takers.wait(program, keys, turn.present.time),
-                Evaluated::Continues => {
+                Evaluated::Deferred | Evaluated::Waits(..) | Evaluated::Continues => {
+                    assert_eq!(
+                        result,
+                        Evaluated::Continues,
+                        "the others have left their batch"
+                    );
                     // Its client sends it again, so it has no deadline for all of its work.
                     program.reply(SEND_AGAIN, &mut turn.services.outputs);
                 }
@@ -586,6 +641,7 @@ impl Evaluations {
     fn take_back(&mut self, lost: VecDeque<Running>) {
         // The evaluator remembers changes that were not written.
         self.changed = None;
+        self.takers.wake_all();
         (self.is_loading, self.is_removing) = (false, false);
         let deferred = std::mem::take(&mut self.deferred).into_iter();
         let programs = lost.into_iter().flat_map(|running| running.programs);

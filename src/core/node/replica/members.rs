@@ -1,9 +1,11 @@
 //! The members of a Raft group: the replicas that the layout names, each on its node's current disk.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use sterna_consensus::{
-    Entry, HardState, LogWrite, Membership, Payload, Persist, ProgressState, Raft, ReplicaId, Saved,
+    Entry, HardState, LogWrite, Membership, Payload, Persist, Position, ProgressState, Raft,
+    ReplicaId, Saved,
 };
 
 use crate::node::applier::encode;
@@ -13,7 +15,7 @@ use crate::node::layout::{node_of, replica_id};
 use crate::node::message::Message;
 use crate::node::services::Turn;
 use crate::state::Command;
-use crate::{Duration, NodeId, Time};
+use crate::{Duration, Feature, NodeId, Time};
 
 use super::Replica;
 use super::leaving::Leaving;
@@ -154,20 +156,54 @@ impl Replica {
         !self.remaining_voters(now, context).is_empty()
     }
 
+    /// Where the log ends, if this replica has long known no leader. Until it does, the log stays as it is.
+    pub(in crate::node) fn log_end_without_leader(&self, now: Time) -> Option<Position> {
+        let is_stuck =
+            self.leader().is_none() && now.since(self.leaderless_since) >= QUORUM_LOST_AFTER;
+        is_stuck.then(|| self.raft.as_ref().map(Raft::last).unwrap_or_default())
+    }
+
+    /// The only one of the remaining replicas that may recover the group: the first of those with the newest log. `None` until all have
+    /// said where theirs ends. Below level 8 they do not, and it is the first.
+    fn best_survivor(&self, now: Time, context: &Context) -> Option<ReplicaId> {
+        let layout = &context.config.layout;
+        let survivors = self.remaining_voters(now, context);
+        if !Feature::NodeReports.is_in(layout.level) || survivors.is_empty() {
+            return survivors.first().copied();
+        }
+        // This replica's members may be outdated, and a node that it takes for lost may have a newer log on another disk.
+        let on_its_disk = |node: &NodeId| {
+            let disk = context.neighbours.get(node).map(|it| it.disk);
+            Some(replica_id(
+                *node,
+                disk.or((*node == layout.me).then_some(context.config.disk))?,
+            ))
+        };
+        let others = layout
+            .members(self.partition)
+            .iter()
+            .filter_map(on_its_disk);
+        let rank = |id: ReplicaId| {
+            let end = match node_of(id) {
+                node if node == layout.me => self.log_end_without_leader(now)?,
+                node => *context.report_of(node)?.log_ends.get(&self.partition)?,
+            };
+            Some((end.term, end.index, Reverse(id)))
+        };
+        let ranks: Option<Vec<_>> = survivors.into_iter().chain(others).map(rank).collect();
+        ranks?.into_iter().max().map(|(.., Reverse(id))| id)
+    }
+
     /// Recovers a group that has lost its quorum for good, if the operator has allowed it: this replica becomes its
     /// only member, and the others join anew. Log entries that only the lost replicas had are gone, unless other
     /// regions have the changes.
     pub(super) fn recover_without_quorum(&mut self, turn: &mut Turn<'_>) {
         let config = &turn.context.config;
         let me = replica_id(config.layout.me, config.disk);
-        // Only one of the remaining replicas may recover the group.
-        let is_first = || {
-            self.remaining_voters(turn.present.time, turn.context)
-                .first()
-                == Some(&me)
-        };
         let Some(raft) = &self.raft else { return };
-        if !config.recovers_without_quorum || !is_first() {
+        if !config.recovers_without_quorum
+            || self.best_survivor(turn.present.time, turn.context) != Some(me)
+        {
             return;
         }
         // The log stays. One more entry makes this replica the only member, another one begins a new incarnation.

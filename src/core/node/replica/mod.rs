@@ -34,6 +34,7 @@ use crate::evaluation::BatchOutcome;
 use crate::node::applier::{Applied, StoreOp, encode};
 use crate::node::context::{Context, Neighbour};
 use crate::node::event::{Output, Report};
+use crate::node::fence::{Fence, Fenced, SeenFences};
 use crate::node::layout::{node_of, replica_id};
 use crate::node::pace::Pace;
 use crate::node::pending::Pending;
@@ -104,6 +105,7 @@ pub(super) struct Replica {
     /// The last known leader in each other region.
     region_leaders: BTreeMap<RegionId, NodeId>,
     readiness: Readiness,
+    fences: SeenFences,
     writes: Writes,
     reads: Reads,
     evaluations: Evaluations,
@@ -141,6 +143,7 @@ impl Replica {
             change_times: ChangeTimes::default(),
             region_leaders: BTreeMap::new(),
             readiness: Readiness::new(turn.context.config.layout.is_joining(partition)),
+            fences: SeenFences::default(),
             writes: Writes::default(),
             reads: Reads::default(),
             evaluations: Evaluations::new(partition),
@@ -232,8 +235,13 @@ impl Replica {
             let Some(neighbour) = turn.context.neighbours.get(&node) else {
                 return false;
             };
+            let is_overruled = turn.context.config.starts_empty
+                && layout.is_strong(self.partition.keyspace)
+                && !replicas.contains(&node);
             // A node with another layout may create the group with other members.
-            if neighbour.epoch != layout.epoch || has_partition(neighbour) != Some(false) {
+            if neighbour.epoch != layout.epoch
+                || has_partition(neighbour) != Some(false) && !is_overruled
+            {
                 return false;
             }
             if replicas.contains(&node) {
@@ -293,6 +301,18 @@ impl Replica {
 
     pub(super) fn leader(&self) -> Option<NodeId> {
         self.raft.as_ref()?.leader().map(node_of)
+    }
+
+    /// The term, if it is known to have a leader.
+    pub(super) fn leader_term(&self) -> Option<Term> {
+        let raft = self.raft.as_ref()?;
+        raft.leader().map(|_| raft.term())
+    }
+
+    /// If this replica leads: notes the fence of a request, and checks it.
+    pub(super) fn admit(&mut self, fence: Fence) -> Result<(), Fenced> {
+        let raft = self.raft.as_ref().filter(|raft| raft.is_leader());
+        raft.map_or(Ok(()), |raft| self.fences.admit(fence, raft.term()))
     }
 
     pub(super) fn is_leader(&self) -> bool {
@@ -456,6 +476,11 @@ impl Replica {
             pending.reply(refusal, &mut turn.services.outputs);
             return None;
         }
+        if let Operation::StopWaiting(_, since) = pending.request.operation {
+            self.evaluations.on_left(since, turn);
+            pending.reply(takers::SEND_AGAIN, &mut turn.services.outputs);
+            return None;
+        }
         if pending.request.operation.is_task() {
             self.evaluations.push(pending);
             return None;
@@ -491,7 +516,7 @@ impl Replica {
         let operation = pending.request.operation.clone();
         let query = Query::Client(self.partition.records(), operation, at);
         self.queries
-            .send(QueryPurpose::Client(pending), query, turn);
+            .send(QueryPurpose::Client(Box::new(pending)), query, turn);
     }
 
     /// Whether this replica can answer an `eventual` read without its leader.
@@ -564,6 +589,10 @@ impl Replica {
         let has_state = self.snapshot_fetch.is_none() && !self.disk.is_clearing();
         if ready.committed > self.given_to_applier && has_state {
             let first = self.given_to_applier + 1;
+            assert!(
+                ready.committed <= raft.last().index,
+                "only entries of the log are committed"
+            );
             let entries = (first..=ready.committed).map_while(|index| raft.entry(index).cloned());
             let entries: Vec<_> = entries.collect();
             turn.services.unapplied += raft.bytes_between(first - 1, ready.committed);
@@ -640,6 +669,13 @@ impl Replica {
             return false;
         };
         let pace = Pace::of(&turn.context.config.layout, self.partition);
+        let now = turn.present.time;
+        let is_fenced = |pending: &Pending| {
+            pending.is_abandoned(now) || !self.fences.allows(pending.fence, raft.term())
+        };
+        turn.services
+            .to_route
+            .extend(self.writes.take_queued_if(is_fenced));
         self.writes.propose(raft, rules, pace, turn)
     }
 
@@ -667,7 +703,7 @@ impl Replica {
         }
         self.keep_capacity(turn);
         if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
-            let others = (replicator, &mut self.evictions);
+            let others = (replicator, &mut self.evictions, &self.fences);
             self.evaluations
                 .begin(raft, &self.applied.local(), others, turn);
         }

@@ -11,7 +11,7 @@ use crate::{PageQuery, PartitionId, RegionId, Wall};
 /// What the answer to a query is for.
 #[derive(Debug)]
 pub(super) enum QueryPurpose {
-    Client(Pending),
+    Client(Box<Pending>),
     SendPage(RegionId, PageQuery),
     AnswerRegion(RegionId),
     Compare,

@@ -1,13 +1,15 @@
 //! Programs that wait for something to take, such as `BLPOP`. Those that have waited longest are served first.
 //!
-//! A program that is woken, or has waited for a while, goes back to its client's node, which sends it again if the client is still there.
-//! Until it is back, it keeps its place in the line.
+//! A program that waits here is finished: it never takes anything. When it is woken, or has waited for a while, it goes back to its
+//! client's node, which sends it again if the client is still there. Until it is back, it keeps its place in the line.
+//!
+//! Each new element wakes one program. If that does not take it, the wake-up passes to the next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::evaluation::{ProgramOutcome, Task};
+use crate::evaluation::{ProgramOutcome, Task, Wanted};
 use crate::node::event::Output;
 use crate::node::pending::Pending;
 use crate::request::{Operation, Outcome};
@@ -17,23 +19,47 @@ use crate::{Duration, Time, Wall};
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a program keeps its place while it is away.
 const AWAY_MAX: Duration = Duration::from_millis(100);
+/// If a program that was woken is not back after so long, its node may have failed. More than a round trip between regions.
+const WOKEN_MAX: Duration = Duration::from_millis(500);
 
 /// The answer to a program that was woken, has waited for long enough, or has done a part of its work.
 pub(super) const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
+
+/// The place of a program: since when its client waits, and a number that makes it unique.
+type Place = (Option<Wall>, u64);
 
 /// A program that has found nothing to take.
 #[derive(Debug)]
 struct Waiting {
     program: Pending,
     keys: Vec<Bytes>,
+    wanted: Wanted,
+    until: Time,
+}
+
+/// The programs that compete for the same elements of a key.
+#[derive(Debug, Default)]
+struct Line {
+    waiting: BTreeSet<Place>,
+    /// How many were woken, and are not back.
+    woken: usize,
+}
+
+/// A wake-up that its program has not used yet.
+#[derive(Debug)]
+struct Woken {
+    key: Bytes,
+    wanted: Wanted,
     until: Time,
 }
 
 /// The programs of a partition that wait.
 #[derive(Debug, Default)]
 pub(super) struct Takers {
-    /// In the order of [`since`].
-    waiting: Vec<Waiting>,
+    waiting: BTreeMap<Place, Waiting>,
+    last_place: u64,
+    lines: BTreeMap<Bytes, BTreeMap<Wanted, Line>>,
+    woken: BTreeMap<Place, Woken>,
     /// The places of those that are away, and until when they are kept.
     away: BTreeMap<Wall, Time>,
     /// Those that are back before earlier ones, in order.
@@ -41,7 +67,7 @@ pub(super) struct Takers {
 }
 
 /// Since when the client of a program waits. Nodes of earlier releases do not say.
-fn since(program: &Pending) -> Option<Wall> {
+pub(super) fn since(program: &Pending) -> Option<Wall> {
     let Operation::Task(_, task) = &program.request.operation else {
         return None;
     };
@@ -53,42 +79,146 @@ fn since(program: &Pending) -> Option<Wall> {
 
 impl Takers {
     /// A program has found nothing in these keys.
-    pub(super) fn wait(&mut self, program: Pending, keys: Vec<Bytes>, now: Time) {
-        let until = now.after(WAIT_MAX.min(program.request.wait));
-        let own = since(&program);
-        let place = self.waiting.partition_point(|it| since(&it.program) <= own);
+    pub(super) fn wait(&mut self, program: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
+        self.last_place += 1;
+        let place = (since(&program), self.last_place);
+        for key in &keys {
+            let lines = self.lines.entry(key.clone()).or_default();
+            lines
+                .entry(wanted.clone())
+                .or_default()
+                .waiting
+                .insert(place);
+        }
+        let until = now
+            .after(WAIT_MAX.min(program.request.wait))
+            .min(program.deadline);
         self.waiting.insert(
             place,
             Waiting {
                 program,
                 keys,
+                wanted,
                 until,
             },
         );
     }
 
-    /// Lets clients ask again that wait for this key: as many as it has things to take.
-    pub(super) fn wake(&mut self, key: &Bytes, count: usize, now: Time, outputs: &mut Vec<Output>) {
-        self.send_away(|waiting| waiting.keys.contains(key), count, now, outputs);
+    /// A key has changed, and has got so many new elements. Even without any, somebody must look: it may have more to take.
+    pub(super) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
+        let Some(lines) = self.lines.get(key) else {
+            return;
+        };
+        let count = |(wanted, line): (&Wanted, &Line)| match wanted {
+            Wanted::Entries => (Wanted::Entries, usize::MAX),
+            Wanted::Element | Wanted::Group(_) => {
+                (wanted.clone(), added.max(usize::from(line.woken == 0)))
+            }
+        };
+        for (wanted, count) in Vec::from_iter(lines.iter().map(count)) {
+            self.wake_line(key, &wanted, count, now, outputs);
+        }
     }
 
-    /// Lets those ask again that have waited for long enough.
-    pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
-        let is_over = |waiting: &mut Waiting| waiting.until.min(waiting.program.deadline) <= now;
-        self.send_away(is_over, usize::MAX, now, outputs);
-    }
-
-    fn send_away(
+    /// The program of a client that waits since then was evaluated again. Its wake-up is used if `is_used` says so of the key.
+    pub(super) fn on_evaluated(
         &mut self,
-        is_meant: impl FnMut(&mut Waiting) -> bool,
-        most: usize,
+        since: Wall,
+        is_used: impl Fn(&Bytes) -> bool,
         now: Time,
         outputs: &mut Vec<Output>,
     ) {
-        for Waiting { program, .. } in self.waiting.extract_if(.., is_meant).take(most) {
-            self.away
-                .extend(since(&program).zip(Some(now.after(AWAY_MAX))));
-            program.reply(SEND_AGAIN, outputs);
+        let own = (Some(since), 0)..=(Some(since), u64::MAX);
+        let first = self.woken.extract_if(own, |_, _| true).next();
+        if let Some((_, woken)) = first {
+            let passed_on = usize::from(!is_used(&woken.key));
+            self.end_wake_up(&woken, passed_on, now, outputs);
+        }
+    }
+
+    /// The client that has waited since then has left.
+    pub(super) fn on_left(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
+        self.away.remove(&since);
+        self.on_evaluated(since, |_| false, now, outputs);
+    }
+
+    /// Lets those ask again that have waited for long enough, and passes on the wake-ups of those that are not back.
+    pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
+        let lost = Vec::from_iter(self.woken.extract_if(.., |_, woken| woken.until <= now));
+        for (_, woken) in lost {
+            self.end_wake_up(&woken, 1, now, outputs);
+        }
+        let over = self
+            .waiting
+            .iter()
+            .filter(|(_, waiting)| waiting.until <= now);
+        for place in Vec::from_iter(over.map(|(place, _)| *place)) {
+            self.send_away(place, now, outputs);
+        }
+    }
+
+    /// Lets all ask again at the next tick, because what they have found may never be committed.
+    pub(super) fn wake_all(&mut self) {
+        self.waiting
+            .values_mut()
+            .for_each(|waiting| waiting.until = Time(0));
+    }
+
+    fn end_wake_up(
+        &mut self,
+        woken: &Woken,
+        passed_on: usize,
+        now: Time,
+        outputs: &mut Vec<Output>,
+    ) {
+        self.change_line(&woken.key, &woken.wanted, |line| line.woken -= 1);
+        self.wake_line(&woken.key, &woken.wanted, passed_on, now, outputs);
+    }
+
+    fn wake_line(
+        &mut self,
+        key: &Bytes,
+        wanted: &Wanted,
+        count: usize,
+        now: Time,
+        outputs: &mut Vec<Output>,
+    ) {
+        let line = self.lines.get(key).and_then(|lines| lines.get(wanted));
+        let first = line.into_iter().flat_map(|line| &line.waiting).take(count);
+        for place in Vec::from_iter(first.copied()) {
+            if *wanted != Wanted::Entries {
+                self.change_line(key, wanted, |line| line.woken += 1);
+                let (key, wanted, until) = (key.clone(), wanted.clone(), now.after(WOKEN_MAX));
+                self.woken.insert(place, Woken { key, wanted, until });
+            }
+            self.send_away(place, now, outputs);
+        }
+    }
+
+    fn send_away(&mut self, place: Place, now: Time, outputs: &mut Vec<Output>) {
+        let Some(waiting) = self.waiting.remove(&place) else {
+            return;
+        };
+        for key in &waiting.keys {
+            self.change_line(key, &waiting.wanted, |line| _ = line.waiting.remove(&place));
+        }
+        self.away.extend(place.0.zip(Some(now.after(AWAY_MAX))));
+        waiting.program.reply(SEND_AGAIN, outputs);
+    }
+
+    /// Forgets the line if it is empty afterwards.
+    fn change_line(&mut self, key: &Bytes, wanted: &Wanted, change: impl FnOnce(&mut Line)) {
+        let Some(lines) = self.lines.get_mut(key) else {
+            return;
+        };
+        if let Some(line) = lines.get_mut(wanted) {
+            change(line);
+            if line.waiting.is_empty() && line.woken == 0 {
+                lines.remove(wanted);
+            }
+        }
+        if lines.is_empty() {
+            self.lines.remove(key);
         }
     }
 
@@ -115,10 +245,10 @@ impl Takers {
         self.back.drain(..self.back.partition_point(is_due))
     }
 
-    /// Takes all programs.
+    /// Takes all programs, for a leader of a later term. Their fences keep that from beginning them without their nodes.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
         let Self { waiting, back, .. } = std::mem::take(self);
-        let waiting = waiting.into_iter().map(|waiting| waiting.program);
+        let waiting = waiting.into_values().map(|waiting| waiting.program);
         back.into_iter().chain(waiting)
     }
 }

@@ -78,6 +78,7 @@ impl Writes {
         turn: &mut Turn<'_>,
     ) -> bool {
         let mut has_proposed = false;
+        let max_offset = turn.context.config.layout.limits.max_offset;
         while !self.queue.is_empty() {
             let mut bytes = 0;
             let fits = |pending: &&Pending| {
@@ -91,7 +92,7 @@ impl Writes {
             let command = Command::Write {
                 clock,
                 rules,
-                writes: batch.filter_map(|it| it.write(clock)).collect(),
+                writes: batch.filter_map(|it| it.write(clock, max_offset)).collect(),
             };
             // If this fails, nothing was appended, and the writes can be proposed again.
             let Ok(Position { term, index }) = raft.propose(encode(&command)) else {
@@ -100,8 +101,10 @@ impl Writes {
             has_proposed = true;
             let writes = self.queue.drain(..count).map(Some).collect();
             let times = EntryTimes::begin(turn.present.time);
-            self.proposed
+            let before = self
+                .proposed
                 .insert((index, term), Proposed { writes, times });
+            assert!(before.is_none(), "a leader appends one entry at each index");
         }
         has_proposed
     }
@@ -121,6 +124,7 @@ impl Writes {
             let Proposed { writes, times } = entry;
             match reply {
                 Reply::Written(results) if position == (Position { term, index }) => {
+                    assert_eq!(writes.len(), results.len(), "each write has a result");
                     let results = writes.into_iter().zip(results);
                     let done = results.filter_map(|(pending, result)| Some((pending?, *result)));
                     applied.done.extend(done);
@@ -142,6 +146,16 @@ impl Writes {
         std::mem::take(&mut self.queue)
     }
 
+    /// Takes back some of those that were not proposed.
+    pub(super) fn take_queued_if(&mut self, is_meant: impl Fn(&Pending) -> bool) -> Vec<Pending> {
+        if !self.queue.iter().any(&is_meant) {
+            return Vec::new();
+        }
+        let (meant, left): (Vec<_>, Vec<_>) = self.take_queued().into_iter().partition(is_meant);
+        self.queue = left.into();
+        meant
+    }
+
     /// Takes back those that were not proposed and whose deadline has passed, and answers the proposed ones.
     pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) -> Vec<Pending> {
         let is_late = |pending: &Pending| pending.deadline <= now;
@@ -151,10 +165,7 @@ impl Writes {
                 late.reply_unknown(outputs);
             }
         }
-        let queue = std::mem::take(&mut self.queue).into_iter();
-        let (expired, left): (Vec<_>, Vec<_>) = queue.partition(is_late);
-        self.queue = left.into();
-        expired
+        self.take_queued_if(is_late)
     }
 
     /// Nobody will know whether the proposed writes had an effect.

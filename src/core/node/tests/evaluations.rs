@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::evaluation::{
-    Access, COMMAND_MICROS_MAX, CacheHints, Evaluated, Program, ProgramOutcome, Step, Task,
+    Access, COMMAND_MICROS_MAX, CacheHints, Evaluated, Program, ProgramOutcome, Step, Task, Wanted,
 };
 
 const PROGRAMS: PartitionId = PartitionId {
@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     /// Sends a program that may wait.
-    fn send_taker(&mut self, id: NodeId) -> RequestId {
+    pub(super) fn send_taker(&mut self, id: NodeId) -> RequestId {
         let program = Program {
             may_wait: true,
             ..program()
@@ -79,7 +79,7 @@ impl Cluster {
     fn wait_for(&mut self, key: Bytes) -> RequestId {
         let request = self.send_taker(A);
         let evaluation = Evaluation {
-            results: vec![Evaluated::Waits(vec![key])],
+            results: vec![Evaluated::Waits(vec![key], Wanted::Element)],
             ..Evaluation::default()
         };
         self.evaluate(A, evaluation);
@@ -401,10 +401,11 @@ fn a_queued_program_that_times_out_is_never_evaluated() {
     assert!(cluster.machine(A).batches.is_empty());
 }
 
-/// Its node has given it up, and its client asks again.
+/// Below level 8, its node gives it up, and its client asks again.
 #[test]
 fn a_program_that_waits_takes_nothing_after_its_deadline() {
     let mut cluster = start(&[A, B, C], &[]);
+    cluster.machine(B).node.context.config.layout.level = 7;
     cluster.timeout = 100 * MILLISECOND;
     let request = cluster.send_taker(B);
     cluster.advance(SECOND);
@@ -434,6 +435,39 @@ fn a_change_of_another_region_wakes_programs_and_reaches_the_evaluator() {
     cluster.send_program(A);
     let changed = cluster.evaluate(A, reads(1)).changed.unwrap();
     assert!(changed.iter().any(|record| record.key == KEY));
+}
+
+#[test]
+fn a_record_of_another_region_wakes_one_program() {
+    let mut cluster = start(&[A], &[D]);
+    let requests = [KEY; 3].map(|key| cluster.wait_for(key));
+    cluster.send_program(D);
+    cluster.evaluate(D, adds(1));
+    let outcomes = requests.map(|request| cluster.outcome(request));
+    assert_eq!(outcomes, [Some(SEND_AGAIN), None, None]);
+}
+
+#[test]
+fn a_client_that_has_left_passes_its_wake_up_on() {
+    let mut cluster = start(&[A], &[]);
+    let requests = [1, 2, 3].map(|since| {
+        let request = send_taker_since(&mut cluster, A, since);
+        let results = vec![Evaluated::Waits(vec![KEY], Wanted::Element)];
+        cluster.evaluate(
+            A,
+            Evaluation {
+                results,
+                ..reads(0)
+            },
+        );
+        request
+    });
+    cluster.send_program(A);
+    let ready = vec![(KEY, 1)];
+    cluster.evaluate(A, Evaluation { ready, ..adds(1) });
+    cluster.request(A, Operation::StopWaiting(0, Wall(1)));
+    let outcomes = requests.map(|request| cluster.outcome(request));
+    assert_eq!(outcomes, [Some(SEND_AGAIN), Some(SEND_AGAIN), None]);
 }
 
 #[test]
@@ -645,14 +679,14 @@ fn a_batch_follows_at_once_while_expired_keys_are_left() {
 }
 
 /// Sends a program that may wait, and whose client has since this time.
-fn send_taker_since(cluster: &mut Cluster, since: u64) -> RequestId {
+pub(super) fn send_taker_since(cluster: &mut Cluster, id: NodeId, since: u64) -> RequestId {
     let program = Program {
         may_wait: true,
         ..program()
     };
     let since = Some(Wall(since));
     cluster.request(
-        A,
+        id,
         Operation::Task(
             0,
             Box::new(Task::Commands {
@@ -668,8 +702,8 @@ fn send_taker_since(cluster: &mut Cluster, since: u64) -> RequestId {
 fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
     let mut cluster = start(&[A], &[]);
     let requests = [3, 1, 2].map(|since| {
-        let request = send_taker_since(&mut cluster, since);
-        let results = vec![Evaluated::Waits(vec![KEY])];
+        let request = send_taker_since(&mut cluster, A, since);
+        let results = vec![Evaluated::Waits(vec![KEY], Wanted::Element)];
         cluster.evaluate(
             A,
             Evaluation {
@@ -684,9 +718,9 @@ fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
     cluster.evaluate(A, Evaluation { ready, ..adds(1) });
     let outcomes = requests.map(|request| cluster.outcome(request));
     assert_eq!(outcomes, [None, Some(SEND_AGAIN), Some(SEND_AGAIN)]);
-    let second = send_taker_since(&mut cluster, 2);
+    let second = send_taker_since(&mut cluster, A, 2);
     assert!(cluster.machine(A).batches.is_empty());
-    let first = send_taker_since(&mut cluster, 1);
+    let first = send_taker_since(&mut cluster, A, 1);
     cluster.evaluate(A, adds(1));
     assert_eq!(
         (cluster.outcome(first), cluster.outcome(second)),

@@ -4,6 +4,7 @@
 mod away;
 mod clocks;
 mod evaluations;
+mod fences;
 mod idle;
 mod logs;
 mod lost;
@@ -80,6 +81,7 @@ struct Cluster {
     delay: u64,
     delayed: VecDeque<(u64, NodeId, NodeId, Message)>,
     last_request: u64,
+    starts: u64,
     /// The time until a request's deadline, in microseconds.
     timeout: u64,
     /// The consistency level of requests.
@@ -89,6 +91,7 @@ struct Cluster {
     published: Vec<Publication>,
     invalidations: Vec<(NodeId, Invalidation)>,
     recovers_without_quorum: bool,
+    starts_empty: bool,
     /// What nodes have lost that start now.
     lost: BTreeSet<PartitionId>,
 }
@@ -165,6 +168,7 @@ impl Cluster {
             delay: 0,
             delayed: VecDeque::new(),
             last_request: 0,
+            starts: 0,
             timeout: 60 * SECOND,
             consistency: None,
             outcomes: BTreeMap::new(),
@@ -172,6 +176,7 @@ impl Cluster {
             published: Vec::new(),
             invalidations: Vec::new(),
             recovers_without_quorum: false,
+            starts_empty: false,
             lost: BTreeSet::new(),
         }
     }
@@ -187,6 +192,7 @@ impl Cluster {
 
     /// Starts a node whose clock is wrong by so many microseconds.
     fn start_with_skew(&mut self, id: NodeId, (disk, store): (DiskId, Memory), skew: i64) {
+        self.starts += 1;
         let config = NodeConfig {
             layout: Layout {
                 me: id,
@@ -194,12 +200,14 @@ impl Cluster {
                 ..self.layout.clone()
             },
             disk,
+            process: ProcessId(self.starts),
             consensus: Config::default(),
             regions: Settings::default(),
             log_entries_max: LOG_ENTRIES_MAX,
             log_bytes_max: LOG_BYTES_MAX,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
             lost: self.lost.clone(),
+            starts_empty: self.starts_empty,
             recovers_without_quorum: self.recovers_without_quorum,
         };
         let present = Present {

@@ -64,7 +64,7 @@ pub(super) fn observe(
             rules::apply(&mut call, found.name, reply)?;
         }
         // It may have created its consumer.
-        Err(Error::Wait(_)) => rules::apply(&mut call, found.name, &Reply::Null)?,
+        Err(Error::Wait(..)) => rules::apply(&mut call, found.name, &Reply::Null)?,
         Err(_) => {}
     }
     reply

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::evaluation::Reply;
+use sterna_core::evaluation::{Reply, Wanted};
 
 use super::lag::Counts;
 use super::{Absences, Delivered, consumer_name, existing, find, no_key_or_group};
@@ -72,7 +72,7 @@ pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
     if !found.is_empty() {
         Ok(by_stream(db, found))
     } else if waits {
-        db.wait(keys, Reply::NullArray)
+        db.wait(keys, Wanted::Group(group.clone()), Reply::NullArray)
     } else {
         Ok(Reply::NullArray)
     }

@@ -204,7 +204,7 @@ fn large_removals_are_written_in_slices_while_their_key_is_locked() {
 }
 
 #[test]
-fn a_transaction_removes_at_once_what_fits_into_its_change_and_the_rest_aside() {
+fn a_transaction_removes_at_once_what_fits_into_its_change_or_does_nothing() {
     let mut region = large_keys(Sizes::DEFAULT);
     fill(
         &mut region,
@@ -224,8 +224,18 @@ fn a_transaction_removes_at_once_what_fits_into_its_change_and_the_rest_aside() 
             .evaluate(NOW, vec![exec("LTRIM l 0 0")], false)
             .is_removing
     );
-    let reply = region.finish(NOW, &exec("ZREMRANGEBYRANK jobs 1 -1"));
-    assert_eq!(shown("", &reply), "9999");
+    let (count, trim) = ("INCR done", "ZREMRANGEBYRANK jobs 1 -1");
+    let script = "redis.call('incr','done');redis.call('zremrangebyrank','jobs',1,-1)";
+    for whole in [
+        transaction(Vec::new(), vec![words(count), words(trim)]),
+        program(0, &format!("EVAL {script} 0")),
+    ] {
+        let reply = shown("", &region.finish(NOW, &whole));
+        assert!(reply.contains("too much at once"), "{reply}");
+        assert_eq!(region.copy().run(NOW, "EXISTS done"), "0");
+        assert_eq!(region.run(NOW, "ZCARD jobs"), "10000");
+    }
+    assert_eq!(region.run(NOW, trim), "9999");
     assert_eq!(region.copy().run(NOW, "ZCARD jobs"), "1");
 }
 
@@ -350,4 +360,19 @@ fn a_flush_is_no_change_of_a_watched_key_that_was_deleted() {
     region.run(NOW, "FLUSHALL");
     let exec = transaction(vec![("\0gone".into(), version)], vec![words("PING")]);
     assert_eq!(shown("", &region.finish(NOW, &exec)), "PONG");
+}
+
+#[test]
+fn an_interrupted_removal_leaves_no_half_member() {
+    let mut region = Region::new("us-east", Sizes::TINY);
+    region.run(NOW, "ZADD z 0 a 1 b 1 c 1 d 9 last");
+    for member in ["b", "c", "d"] {
+        region.run(NOW, &format!("ZINCRBY z 1 {member}"));
+    }
+    region.run(NOW, "ZCARD z");
+    region.evaluate(NOW, vec![program(0, "ZREMRANGEBYSCORE z 0 2")], false);
+    assert!(region.evaluate(NOW, Vec::new(), false).is_removing);
+    region.restart();
+    assert_eq!(region.run(NOW, "ZRANGEBYSCORE z 0 2"), "c d");
+    assert_eq!(region.run(NOW, "ZCOUNT z 2 2"), "2");
 }

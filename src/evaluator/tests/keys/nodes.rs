@@ -137,6 +137,7 @@ impl Nodes {
         let config = NodeConfig {
             layout: self.layout_of(region),
             disk: DiskId(region + 1),
+            process: sterna_core::node::ProcessId(1),
             consensus: Config::default(),
             // What is merged at once must be small beside the limits of these tests, as it is beside real ones.
             regions: Settings {
@@ -148,6 +149,7 @@ impl Nodes {
             log_bytes_max: LOG_BYTES_MAX,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
             lost: BTreeSet::new(),
+            starts_empty: false,
             recovers_without_quorum: false,
         };
         let (node, applier) = Node::open(self.present(), config, &store).unwrap();

@@ -1,0 +1,201 @@
+//! What the clients of connections send.
+
+use std::fmt;
+
+use bytes::Bytes;
+use sterna_core::evaluation::Step;
+
+use crate::layout::{QUEUES, partition_count};
+use crate::programs;
+use crate::simulation::Simulation;
+
+/// Trims a list to one item, and notes that.
+const TRIM: &str =
+    "redis.call('RPUSH',KEYS[1],'x');redis.call('LTRIM',KEYS[1],-1,-1);redis.call('SET',KEYS[2],1)";
+
+/// A command or transaction, and how its reply is judged.
+pub(super) struct Command {
+    pub(super) step: Step,
+    pub(super) meaning: Meaning,
+}
+
+/// Each connection has a *register* in each partition: a number in its own database. Queues are named by their keys.
+#[derive(Clone, Debug)]
+pub(super) enum Meaning {
+    /// Sets the registers of these partitions, or deletes them.
+    Set(Vec<u16>, Option<i64>),
+    Increment(u16),
+    Get(u16),
+    Push(String, u64),
+    Pop(String),
+    /// Reads the key that clients cache in a partition.
+    Cache(u16),
+    /// It may be too large a change.
+    Trim,
+    /// Only the store is checked.
+    Other,
+}
+
+impl fmt::Debug for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lines = self.step.commands.iter().map(|words| words.join(&b' '));
+        let lines: Vec<Vec<u8>> = lines.collect();
+        write!(f, "`{}`", String::from_utf8_lossy(&lines.join(&b'|')))
+    }
+}
+
+impl Command {
+    /// Several commands, between which stands `|`, are a transaction.
+    pub(super) fn new(text: &str, meaning: Meaning) -> Self {
+        let words = |line: &str| {
+            line.split(' ')
+                .map(|word| Bytes::from(word.to_owned()))
+                .collect()
+        };
+        let step = Step {
+            database: 0,
+            watched: text.contains('|').then(Vec::new),
+            commands: text.split('|').map(words).collect(),
+        };
+        Self { step, meaning }
+    }
+
+    pub(super) fn other(text: &str) -> Self {
+        Self::new(text, Meaning::Other)
+    }
+
+    /// The same in the database of a connection.
+    pub(super) fn private(mut self, connection: usize) -> Self {
+        self.step.database = u8::try_from(connection + 1).unwrap_or(u8::MAX);
+        self
+    }
+
+    /// Whether it may get this error from a healthy cluster.
+    pub(super) fn may_be_refused(&self, error: &[u8]) -> bool {
+        matches!(self.meaning, Meaning::Trim)
+            && String::from_utf8_lossy(error).contains("too much at once")
+    }
+}
+
+/// A key in one of `count` partitions.
+pub(super) fn key(partition: u16, count: u16, name: &str) -> String {
+    format!("{{{}}}{name}", programs::tag(partition, count))
+}
+
+/// The keys of a connection that it trims: a list, its length, and a sorted set.
+pub(super) fn trimmed_keys(partition: u16, count: u16, connection: usize) -> [String; 3] {
+    ["list", "length", "scores"].map(|name| key(partition, count, &format!("{name}:{connection}")))
+}
+
+impl Simulation {
+    pub(super) fn draw_pipeline(&mut self, connection: usize) -> Vec<Command> {
+        let count = partition_count(&self.layout, QUEUES);
+        let last = self
+            .connections
+            .all
+            .get(connection)
+            .and_then(|it| it.last_reply.as_ref());
+        if last.is_some_and(|reply| reply.is_error("UNKNOWN")) {
+            // As the manual advises.
+            let get = |it| {
+                Command::new(
+                    &format!("GET {}", key(it, count, "register")),
+                    Meaning::Get(it),
+                )
+            };
+            return (0..count).map(|it| get(it).private(connection)).collect();
+        }
+        let partition = self.rng.u16(..count);
+        let [list, length, scores] = trimmed_keys(partition, count, connection);
+        match self.rng.u8(0..28) {
+            0..4 => vec![self.draw_pop(connection, partition)],
+            4 => {
+                let all = Meaning::Set((0..count).collect(), None);
+                vec![Command::new("FLUSHDB", all).private(connection)]
+            }
+            5..7 => {
+                let items = self.rng.usize(8..16);
+                let fill = format!("RPUSH {list}{}|INCRBY {length} {items}", " x".repeat(items));
+                vec![Command::other(&fill), Command::other(&fill)]
+            }
+            7..9 => {
+                let text = match self.rng.u8(0..5) {
+                    0 => format!("DEL {list}|DEL {length}"),
+                    1 | 2 => format!("EVAL {TRIM} 2 {list} {length}"),
+                    _ => format!("RPUSH {list} x|LTRIM {list} -1 -1|SET {length} 1"),
+                };
+                vec![Command::new(&text, Meaning::Trim)]
+            }
+            9 => {
+                // Members with the score 2 are stored as two parts. The last one keeps the key.
+                let members = [(); 3].map(|()| self.connections.next_number());
+                let [plain, raised @ ..] = members;
+                let added = members.map(|member| format!("1 {member}")).join(" ");
+                let mut all = vec![format!("ZADD {scores} {added} 9 last")];
+                all.extend(raised.map(|member| format!("ZADD {scores} XX INCR 1 {member}")));
+                all.push(format!("ZSCORE {scores} {plain}"));
+                all.iter().map(|text| Command::other(text)).collect()
+            }
+            10 => {
+                // With tiny sizes, each write fills a batch. So the read is done before the commands that precede it.
+                let [busy, cached] =
+                    [self.rng.u16(..count), partition].map(|it| key(it, count, "cached"));
+                let write = |key| Command::other(&format!("SET {key} {}", self.now));
+                let read = Command::new(&format!("GET {cached}"), Meaning::Cache(partition));
+                vec![write(&busy), write(&busy), read, write(&cached)]
+            }
+            11 => vec![Command::other(&format!("ZREMRANGEBYSCORE {scores} 1 2"))],
+            _ => (0..self.rng.u8(1..7))
+                .map(|_| self.draw_short(connection, count))
+                .collect(),
+        }
+    }
+
+    /// Only one Raft group takes from a queue.
+    fn queue(&self, consumer: usize, partition: u16) -> String {
+        let name = format!("jobs:{}", self.group_of_connection(consumer).0);
+        key(partition, partition_count(&self.layout, QUEUES), &name)
+    }
+
+    fn draw_pop(&mut self, connection: usize, partition: u16) -> Command {
+        let queue = self.queue(connection, partition);
+        let timeout = self.rng.choice(["0.01", "0.3", "1"]).unwrap_or("1");
+        let text = if self.rng.bool() {
+            format!("BLPOP {queue} {timeout}")
+        } else {
+            format!("BLMOVE {queue} {queue}:taken LEFT RIGHT {timeout}")
+        };
+        Command::new(&text, Meaning::Pop(queue))
+    }
+
+    fn draw_short(&mut self, connection: usize, count: u16) -> Command {
+        let partition = self.rng.u16(..count);
+        let [register, cached] = ["register", "cached"].map(|name| key(partition, count, name));
+        let unique = self.connections.next_number();
+        let value = unique.cast_signed() * 1000;
+        let private = |text: String, meaning| Command::new(&text, meaning).private(connection);
+        match self.rng.u8(0..14) {
+            0..2 => private(
+                format!("SET {register} {value}"),
+                Meaning::Set(vec![partition], Some(value)),
+            ),
+            2 => {
+                let pairs = (0..count).map(|it| format!("{} {value}", key(it, count, "register")));
+                let text = format!("MSET {}", Vec::from_iter(pairs).join(" "));
+                private(text, Meaning::Set((0..count).collect(), Some(value)))
+            }
+            3..6 => private(format!("INCR {register}"), Meaning::Increment(partition)),
+            6..8 => private(format!("GET {register}"), Meaning::Get(partition)),
+            8..10 => {
+                let consumer = self.rng.usize(..super::RANDOM_COUNT);
+                let queue = self.queue(consumer, partition);
+                Command::new(
+                    &format!("RPUSH {queue} {unique}"),
+                    Meaning::Push(queue, unique),
+                )
+            }
+            10..12 => Command::other(&format!("SET {cached} {unique}")),
+            _ => Command::new(&format!("GET {cached}"), Meaning::Cache(partition)),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Judges what connections are told by the rules for replies in `docs/reliability.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sterna_core::evaluation::Reply;
+
+use super::commands::{Command, Meaning};
+use crate::history::SimResult;
+
+/// What clients know of a queue.
+#[derive(Default)]
+struct Queue {
+    /// Items that may have been pushed, and are not delivered yet. True if their push was acknowledged.
+    items: BTreeMap<u64, bool>,
+    unknown_pops: usize,
+}
+
+/// What follows from all replies so far.
+#[derive(Default)]
+pub(super) struct Judge {
+    /// The values that each register may have, by connection and partition. A read leaves one: after it, nothing earlier may take effect.
+    registers: BTreeMap<(usize, u16), BTreeSet<Option<i64>>>,
+    queues: BTreeMap<String, Queue>,
+    /// The members of sorted sets that a disk has shown with their second score.
+    raised: BTreeSet<i64>,
+}
+
+/// The number in a reply, or at its end.
+pub(super) fn number(reply: &Reply) -> Option<i64> {
+    if let Reply::Integer(number) = reply {
+        return Some(*number);
+    }
+    if let Reply::Array(items) = reply {
+        return number(items.last()?);
+    }
+    let Reply::Bulk(text) = reply else {
+        return None;
+    };
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+impl Judge {
+    /// An item may be delivered before its push is acknowledged.
+    pub(super) fn on_sent(&mut self, command: &Command) {
+        if let Meaning::Push(queue, item) = &command.meaning {
+            self.queue(queue).items.insert(*item, false);
+        }
+    }
+
+    /// Returns how to count the reply.
+    pub(super) fn on_reply(
+        &mut self,
+        connection: usize,
+        command: &Command,
+        reply: &Reply,
+    ) -> SimResult<&'static str> {
+        let is_unknown = reply.is_error("UNKNOWN");
+        let has_failed = matches!(reply, Reply::Error(_)) && !is_unknown;
+        match &command.meaning {
+            Meaning::Push(queue, item) if has_failed => {
+                if self.queue(queue).items.remove(item).is_none() {
+                    return Err(format!(
+                        "an item was delivered although its push failed: {command:?}"
+                    ));
+                }
+            }
+            _ if has_failed => {}
+            Meaning::Set(partitions, value) => {
+                for partition in partitions {
+                    let values = self.register(connection, *partition);
+                    values.retain(|_| is_unknown);
+                    values.insert(*value);
+                }
+            }
+            Meaning::Increment(partition) | Meaning::Get(partition) => {
+                let values = self.register(connection, *partition);
+                let mut after = values.clone();
+                if matches!(command.meaning, Meaning::Increment(_)) {
+                    after = after.iter().map(|it| Some(it.unwrap_or(0) + 1)).collect();
+                }
+                let found = number(reply);
+                if is_unknown {
+                    values.append(&mut after);
+                } else if after.contains(&found) {
+                    *values = [found].into();
+                } else {
+                    let what = if found.is_none() {
+                        "a flush"
+                    } else {
+                        "a write"
+                    };
+                    return Err(format!(
+                        "{what} came late or twice: {command:?} of connection {connection} finds {found:?}, not {after:?}"
+                    ));
+                }
+            }
+            Meaning::Push(queue, item) => {
+                let items = &mut self.queue(queue).items;
+                items
+                    .entry(*item)
+                    .and_modify(|is_pushed| *is_pushed = !is_unknown);
+            }
+            Meaning::Pop(queue) if is_unknown => self.queue(queue).unknown_pops += 1,
+            Meaning::Pop(queue) => {
+                if let Some(item) = number(reply) {
+                    self.take(queue, item)?;
+                    return Ok("delivered items");
+                }
+            }
+            Meaning::Cache(_) | Meaning::Trim | Meaning::Other => {}
+        }
+        Ok(match (is_unknown, has_failed) {
+            (true, _) => "unknown commands",
+            (_, true) => "failed commands",
+            _ => "done commands",
+        })
+    }
+
+    /// The keys of all queues.
+    pub(super) fn queues(&self) -> Vec<String> {
+        self.queues.keys().cloned().collect()
+    }
+
+    /// In the end, a queue has these items. Each other one was delivered, or taken with an unknown outcome.
+    pub(super) fn check_queue(&mut self, key: &str, left: &[Reply]) -> SimResult {
+        for item in left.iter().filter_map(number) {
+            self.take(key, item)?;
+        }
+        let Queue {
+            items,
+            unknown_pops,
+        } = self.queue(key);
+        items.retain(|_, is_pushed| *is_pushed);
+        if items.len() > *unknown_pops {
+            return Err(format!(
+                "items are lost: {key} lacks {items:?} after {unknown_pops} unknown pops"
+            ));
+        }
+        Ok(())
+    }
+
+    /// A disk has these members with the scores 1 and 2. No command lowers a score.
+    pub(super) fn check_scores(&mut self, low: &[Reply], high: &[Reply]) -> SimResult {
+        self.raised.extend(high.iter().filter_map(number));
+        match low
+            .iter()
+            .filter_map(number)
+            .find(|it| self.raised.contains(it))
+        {
+            Some(member) => Err(format!(
+                "half a member was removed: {member} has its old score"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn take(&mut self, queue: &str, item: i64) -> SimResult {
+        match self.queue(queue).items.remove(&item.cast_unsigned()) {
+            Some(_) => Ok(()),
+            None => Err(format!(
+                "an item came twice, or was never pushed: {item} of {queue}"
+            )),
+        }
+    }
+
+    fn queue(&mut self, key: &str) -> &mut Queue {
+        self.queues.entry(key.to_owned()).or_default()
+    }
+
+    fn register(&mut self, connection: usize, partition: u16) -> &mut BTreeSet<Option<i64>> {
+        let register = self.registers.entry((connection, partition));
+        register.or_insert_with(|| [None].into())
+    }
+}

@@ -1,0 +1,394 @@
+//! Redis connections. Their pipelines take the server's way: through a [`Dispatcher`] to their node, and on to the evaluator.
+
+mod commands;
+mod judge;
+mod scenes;
+mod store;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use sterna_core::evaluation::{Access, Program, Reply};
+use sterna_core::node::{Changed, Input, Invalidation, RequestId};
+use sterna_core::{NodeId, Outcome, RegionId, Request, Session, WhenBehind};
+use sterna_dispatch::{
+    Action, Attempt, Call, Circumstances, Dispatcher, Failure, FailureKind, PAUSE, Port, Scripts,
+    Slots, TIMEOUT, replies_of,
+};
+use sterna_evaluator::Evaluator;
+
+use crate::history::SimResult;
+use crate::layout::{QUEUES, partition_count, partitions_of};
+use crate::simulation::{MILLISECOND, Simulation};
+
+use commands::{Command, Meaning};
+use judge::Judge;
+
+/// So many connections send random commands.
+const RANDOM_COUNT: usize = 5;
+/// The requests of other clients have lower numbers.
+const FIRST_REQUEST: u64 = 1 << 40;
+
+/// A client's connection. Its number is also that of a database which only it uses. After a restart of its node, it connects again.
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+struct Connection {
+    node: u32,
+    dispatcher: Dispatcher,
+    call: Option<Call>,
+    /// The commands without a reply.
+    pipeline: VecDeque<Command>,
+    /// The last pipeline was sent after the faults had ended.
+    must_succeed: bool,
+    is_random: bool,
+    has_left: bool,
+    /// Nobody sends or answers anything for it any more, as after `CLIENT KILL`.
+    is_killed: bool,
+    in_flight: usize,
+    /// Whether any of its attempts has ended.
+    has_result: bool,
+    /// How many pipelines it has sent, and how many rounds of attempts for the last one.
+    pipelines: usize,
+    attempts: usize,
+    last_reply: Option<Reply>,
+    /// For each partition, the numbers of three events at its node: the last attempt was sent; the last invalidation of the cached key
+    /// has arrived; and the last one that was passed on to the client had.
+    asked: BTreeMap<u16, u64>,
+    invalidated: BTreeMap<u16, u64>,
+    told: BTreeMap<u16, u64>,
+}
+
+/// All connections of a run.
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub(crate) struct Connections {
+    all: Vec<Connection>,
+    /// The connection and the partition of each attempt that is under way.
+    attempts: BTreeMap<RequestId, (usize, u16)>,
+    /// Numbers requests, events and values.
+    last_number: u64,
+    scripts: Scripts,
+    judge: Judge,
+    /// Reads disks as a new leader would.
+    inspector: Evaluator,
+    is_calm: bool,
+    is_paused: bool,
+    /// A scene is played, whose times count.
+    pub(crate) is_in_scene: bool,
+    /// What the next batch with a blocking command takes, and what each other batch does, in microseconds.
+    slow_script: u64,
+    slow_batches: u64,
+}
+
+impl Connections {
+    pub(crate) fn has_attempt(&self, id: RequestId) -> bool {
+        self.attempts.contains_key(&id)
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn get(&mut self, number: usize) -> SimResult<&mut Connection> {
+        let found = self.all.get_mut(number);
+        found.ok_or_else(|| format!("there is no connection {number}"))
+    }
+
+    /// Whether all pipelines are answered.
+    pub(crate) fn are_idle(&self) -> bool {
+        let mut open = self.all.iter().filter(|it| !it.is_killed);
+        open.all(|it| it.pipeline.is_empty())
+    }
+
+    pub(crate) fn expect_success(&mut self) {
+        self.is_calm = true;
+    }
+
+    /// Random connections send nothing new, or do so again.
+    pub(crate) fn pause(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+}
+
+impl Simulation {
+    /// Opens the connections that send random commands. Some share a node.
+    pub(crate) fn open_connections(&mut self) {
+        let nodes = self.nodes();
+        let shared = self.rng.choice(&nodes).copied();
+        for number in 0..RANDOM_COUNT {
+            let own = self.rng.choice(&nodes).copied();
+            if let Some(node) = if number < 2 { shared } else { own } {
+                self.connections.all.push(Connection {
+                    node: node.0,
+                    is_random: true,
+                    ..Connection::default()
+                });
+            }
+        }
+    }
+
+    /// A node has started.
+    pub(crate) fn connect(&mut self, node: NodeId) -> SimResult {
+        let all = self.connections.all.iter().enumerate();
+        let own = all.filter(|(_, it)| it.node == node.0 && it.is_random);
+        let own: Vec<usize> = own.map(|(number, _)| number).collect();
+        for &number in &own {
+            self.drive_within(100 * MILLISECOND, node, number);
+        }
+        if own.is_empty() {
+            return Ok(());
+        }
+        self.input(node, Input::Tracked([QUEUES].into()))
+    }
+
+    /// A process has ended, so nobody knows what became of the commands of its clients.
+    pub(crate) fn end_connections(&mut self, node: NodeId) -> SimResult {
+        for number in 0..self.connections.all.len() {
+            let connection = self.connections.get(number)?;
+            if connection.node != node.0 {
+                continue;
+            }
+            let new = Connection {
+                node: node.0,
+                is_random: connection.is_random,
+                ..Connection::default()
+            };
+            let unknown = Reply::Error("UNKNOWN the connection has ended".into());
+            for command in std::mem::replace(connection, new).pipeline {
+                self.connections
+                    .judge
+                    .on_reply(number, &command, &unknown)?;
+            }
+            let attempts = &mut self.connections.attempts;
+            attempts.retain(|_, (of, _)| *of != number);
+        }
+        Ok(())
+    }
+
+    /// The node of some connection, and another node to which it sends commands.
+    pub(crate) fn draw_way_to_leader(&mut self) -> Option<(NodeId, NodeId)> {
+        let node = NodeId(self.rng.choice(&self.connections.all)?.node);
+        let partition = self.rng.choice(partitions_of(&self.layout, QUEUES))?;
+        let leader = *self.view_of(node)?.leaders.get(&partition)?;
+        (leader != node).then_some((node, leader))
+    }
+
+    fn group_of_connection(&self, number: usize) -> RegionId {
+        let node = self.connections.all.get(number).map_or(0, |it| it.node);
+        self.group_of(self.region_of(NodeId(node)))
+    }
+
+    /// A client sends a pipeline.
+    fn send_pipeline(&mut self, number: usize, commands: Vec<Command>) -> SimResult {
+        let node = NodeId(self.connections.get(number)?.node);
+        let is_steady = !self.regions.is_changing(self.region_of(node));
+        let must_succeed = self.connections.is_calm && is_steady;
+        self.trace(|| format!("connection {number} at {} sends {commands:?}", node.0));
+        for command in &commands {
+            self.connections.judge.on_sent(command);
+        }
+        let connection = self.connections.get(number)?;
+        (connection.pipeline, connection.must_succeed) = (commands.into(), must_succeed);
+        (connection.has_left, connection.attempts) = (false, 0);
+        connection.pipelines += 1;
+        self.drive_connection(number)
+    }
+
+    /// Does what the dispatcher of a connection decides, until it has to wait.
+    pub(crate) fn drive_connection(&mut self, number: usize) -> SimResult {
+        let node = NodeId(self.connections.get(number)?.node);
+        let (present, level) = (self.present(node), self.machine(node)?.layout.level);
+        let first = partitions_of(&self.layout, QUEUES).first().copied();
+        let Connections {
+            all,
+            scripts,
+            is_paused,
+            ..
+        } = &mut self.connections;
+        let Some(connection) = all.get_mut(number).filter(|it| !it.is_killed) else {
+            return Ok(());
+        };
+        if connection.call.is_none() && !connection.dispatcher.holds_replies() {
+            connection.told.clone_from(&connection.invalidated);
+        }
+        if connection.pipeline.is_empty() {
+            connection.dispatcher.on_idle();
+            if !connection.is_random {
+                return Ok(());
+            }
+            if *is_paused {
+                self.drive_within(500 * MILLISECOND, node, number);
+                return Ok(());
+            }
+            let commands = self.draw_pipeline(number);
+            return self.send_pipeline(number, commands);
+        }
+        let call = connection.call.get_or_insert_with(|| {
+            let steps = connection.pipeline.iter().map(|it| it.step.clone());
+            let program = Program {
+                protocol: 2,
+                access: Access::default(),
+                may_wait: false,
+                steps: steps.collect(),
+            };
+            Call::new(program, Slots::new(first, Port::Ordinary, 0), None)
+        });
+        // Some clients of random connections leave while they wait.
+        connection.has_left |= connection.is_random
+            && connection.attempts > 0
+            && matches!(
+                connection.pipeline.front(),
+                Some(Command {
+                    meaning: Meaning::Pop(_),
+                    ..
+                })
+            )
+            && self.rng.u8(0..4) == 0;
+        let now = Circumstances {
+            now: present.time,
+            wall: present.wall,
+            level,
+            free_bytes: usize::MAX,
+            has_left: connection.has_left,
+            unblocked: connection.has_left.then_some(Reply::NullArray),
+            ..Circumstances::default()
+        };
+        match connection.dispatcher.next(call, &now, scripts) {
+            Action::Pause => {
+                let pause = u64::try_from(PAUSE.as_micros()).unwrap_or(0);
+                self.drive_at(self.now + pause, node, number);
+                Ok(())
+            }
+            Action::Send(attempts) => {
+                connection.in_flight = attempts.len();
+                connection.attempts += 1;
+                let mut attempts = attempts.into_iter();
+                attempts.try_for_each(|attempt| self.send_attempt(node, number, attempt))
+            }
+            Action::Reply(replies) => {
+                connection.call = None;
+                self.on_replies(node, number, replies)
+            }
+        }
+    }
+
+    fn send_attempt(&mut self, node: NodeId, number: usize, attempt: Attempt) -> SimResult {
+        let event = self.connections.next_number();
+        self.connections
+            .get(number)?
+            .asked
+            .insert(attempt.partition, event);
+        let id = RequestId(FIRST_REQUEST + event);
+        let attempts = &mut self.connections.attempts;
+        attempts.insert(id, (number, attempt.partition));
+        let arrived = self.present(node).time;
+        let request = Box::new(Request {
+            region: None,
+            keyspace: QUEUES,
+            operation: attempt.operation,
+            consistency: None,
+            session: Session::default(),
+            fresh_as_of: None,
+            wait: attempt.wait,
+            when_behind: WhenBehind::Refuse,
+        });
+        let deadline = arrived.after(TIMEOUT + attempt.wait);
+        self.input(
+            node,
+            Input::Request {
+                id,
+                request,
+                arrived,
+                deadline,
+            },
+        )
+    }
+
+    /// A node has answered an attempt.
+    pub(crate) fn on_attempt_ended(&mut self, node: NodeId, id: RequestId, outcome: Outcome) {
+        self.trace(|| format!("{} answers {id:?}: {outcome:?}", node.0));
+        let Connections {
+            all,
+            attempts,
+            scripts,
+            ..
+        } = &mut self.connections;
+        let Some((number, partition)) = attempts.remove(&id) else {
+            return;
+        };
+        let Some(connection) = all.get_mut(number) else {
+            return;
+        };
+        let result = replies_of(outcome).map_err(|outcome| Failure {
+            kind: FailureKind::of(&outcome),
+            message: format!("{outcome:?}").into(),
+        });
+        if let Some(call) = &mut connection.call {
+            connection
+                .dispatcher
+                .on_result(call, partition, result, scripts);
+        }
+        connection.has_result = true;
+        connection.in_flight -= 1;
+        if connection.in_flight == 0 {
+            self.drive_within(200, node, number);
+        }
+    }
+
+    /// The client gets the replies to the first commands of its pipeline.
+    fn on_replies(&mut self, node: NodeId, number: usize, replies: Vec<Reply>) -> SimResult {
+        self.trace(|| format!("connection {number} gets {replies:?}"));
+        for reply in replies {
+            let connection = self.connections.get(number)?;
+            let command = connection
+                .pipeline
+                .pop_front()
+                .ok_or("a reply without a command")?;
+            let has_failed = matches!(&reply, Reply::Error(text) if !command.may_be_refused(text));
+            if has_failed && connection.must_succeed && !connection.has_left {
+                return Err(format!(
+                    "a healthy cluster answers {command:?} with {reply:?}"
+                ));
+            }
+            if let Meaning::Cache(partition) = command.meaning
+                && !has_failed
+                && connection.told.get(&partition) > connection.asked.get(&partition)
+            {
+                return Err("a client caches a value after its invalidation".to_owned());
+            }
+            connection.last_reply = Some(reply.clone());
+            let what = self.connections.judge.on_reply(number, &command, &reply)?;
+            self.count(what);
+        }
+        let connection = self.connections.get(number)?;
+        let is_done = connection.pipeline.is_empty();
+        if !is_done {
+            self.drive_within(200, node, number);
+        } else if connection.is_random {
+            self.drive_within(200 * MILLISECOND, node, number);
+        }
+        Ok(())
+    }
+
+    /// Keys have changed that the clients of a node may cache.
+    pub(crate) fn on_invalidation(&mut self, node: NodeId, invalidation: &Invalidation) {
+        let Invalidation::Changed(Changed::Keys(keys, _)) = invalidation else {
+            return;
+        };
+        let event = self.connections.next_number();
+        let count = partition_count(&self.layout, QUEUES);
+        for partition in 0..count {
+            let cached = commands::key(partition, count, "cached");
+            if keys.iter().any(|key| *key == cached) {
+                for connection in self
+                    .connections
+                    .all
+                    .iter_mut()
+                    .filter(|it| it.node == node.0)
+                {
+                    connection.invalidated.insert(partition, event);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! What connections do in a healthy cluster, after the faults: these coincidences are too rare to wait for.
+
+use sterna_core::evaluation::{Batch, Reply, Task};
+use sterna_core::{NodeId, PartitionId};
+
+use super::Connection;
+use super::commands::{Command, key};
+use crate::history::SimResult;
+use crate::layout::{QUEUES, partition_count};
+use crate::simulation::{MILLISECOND, SECOND, Simulation};
+
+impl Simulation {
+    /// Waits until the present pipelines are answered, while all clients of all regions go on.
+    pub(crate) fn wait_for_pipelines(&mut self) -> SimResult {
+        for number in 0..self.connections.all.len() {
+            self.wait_for(number, 40 * SECOND)?;
+        }
+        Ok(())
+    }
+
+    /// Plays one of the scenes. Their times hold for a region, not for a strong keyspace.
+    pub(crate) fn play_scene(&mut self) -> SimResult {
+        self.connections.is_in_scene = true;
+        let nodes = self.nodes();
+        let node = self.rng.choice(&nodes).copied();
+        match node.filter(|_| self.strong.is_none() && !self.connections.all.is_empty()) {
+            Some(node) if self.rng.u8(0..3) == 0 => self.busy_leader(node),
+            Some(node) => self.wake_ups(node),
+            None => Ok(()),
+        }
+    }
+
+    /// How much longer than usual the evaluator takes for a batch, in microseconds.
+    pub(crate) fn slowness(&mut self, partition: PartitionId, batch: &Batch) -> u64 {
+        let blocks = |task: &Task| matches!(task, Task::Commands { since: Some(_), .. });
+        if partition.keyspace != QUEUES {
+            0
+        } else if batch.programs.iter().any(blocks) {
+            std::mem::take(&mut self.connections.slow_script)
+        } else {
+            self.connections.slow_batches
+        }
+    }
+
+    /// During a long trim, a blocking command shares its batch with a slow script, and a flush must wait. All succeed.
+    fn busy_leader(&mut self, node: NodeId) -> SimResult {
+        let [trimmer, taker, flusher] = [(); 3].map(|()| self.open(node));
+        let [list, jobs] = ["long", "quick"].map(|name| self.scene_key(name));
+        let mut fill = vec![format!("RPUSH {list}{}", " x".repeat(14)); 2];
+        fill.push(format!("RPUSH {jobs} 1"));
+        self.send_pipeline(trimmer, fill.iter().map(|it| Command::other(it)).collect())?;
+        self.wait_for(trimmer, 10 * SECOND)?;
+        self.connections.slow_script = 2_200 * MILLISECOND;
+        self.connections.slow_batches = 250 * MILLISECOND;
+        self.send_text(trimmer, &format!("LTRIM {list} -1 -1"))?;
+        self.run(600 * MILLISECOND)?;
+        self.send_text(taker, &format!("BLPOP {jobs} 0.01"))?;
+        self.send_pipeline(flusher, vec![Command::other("FLUSHDB").private(flusher)])?;
+        self.wait_for(trimmer, 20 * SECOND)?;
+        self.connections.slow_batches = 0;
+        self.wait_for(flusher, 20 * SECOND)?;
+        self.expect_item(taker, SECOND)?;
+        self.count("busy leaders");
+        Ok(())
+    }
+
+    /// Four clients wait for one item from any region, and the first does not take it. The second must, and the others sleep on.
+    fn wake_ups(&mut self, node: NodeId) -> SimResult {
+        let [first, second, third, fourth] = [(); 4].map(|()| self.open(node));
+        let [jobs, other] = ["wanted", "other"].map(|name| self.scene_key(name));
+        let leaders = self.view_of(node).map(|view| view.leaders);
+        self.send_text(first, &format!("BLPOP {other} {jobs} 0"))?;
+        for waiter in [second, third, fourth] {
+            self.run(5 * MILLISECOND)?;
+            self.send_text(waiter, &format!("BLPOP {jobs} 0"))?;
+        }
+        self.run(50 * MILLISECOND)?;
+        let mut push = format!("RPUSH {jobs} 1");
+        let mut from = self.rng.choice(self.nodes()).unwrap_or(node);
+        // The leader cannot know that a killed client is gone.
+        let mut limit = 350 * MILLISECOND;
+        match self.rng.u8(0..3) {
+            0 => self.connections.get(first)?.has_left = true,
+            1 => (self.connections.get(first)?.is_killed, limit) = (true, SECOND),
+            _ => (push, from) = (format!("{push}|RPUSH {other} 2"), node),
+        }
+        let producer = self.open(from);
+        self.send_text(producer, &push)?;
+        for _ in 0..100 {
+            if !self.connections.get(first)?.has_result {
+                self.run(10 * MILLISECOND)?;
+            }
+        }
+        let was_woken = self.connections.get(first)?.has_result;
+        let served = self.expect_item(second, limit);
+        self.run(50 * MILLISECOND)?;
+        let attempts =
+            self.connections.get(third)?.attempts + self.connections.get(fourth)?.attempts;
+        // A region may still be catching up, and a new leader wakes everybody.
+        if !was_woken || self.view_of(node).map(|view| view.leaders) != leaders {
+            return Ok(());
+        }
+        if attempts > 2 {
+            return Err("a wake-up is multiplied: one item has woken three clients".to_owned());
+        }
+        self.count("wake-ups");
+        served.map_err(|why| format!("a wake-up is lost: {why}"))
+    }
+
+    fn open(&mut self, node: NodeId) -> usize {
+        self.connections.all.push(Connection {
+            node: node.0,
+            ..Connection::default()
+        });
+        self.connections.all.len() - 1
+    }
+
+    fn scene_key(&self, name: &str) -> String {
+        key(0, partition_count(&self.layout, QUEUES), name)
+    }
+
+    fn send_text(&mut self, connection: usize, text: &str) -> SimResult {
+        self.send_pipeline(connection, vec![Command::other(text)])
+    }
+
+    fn expect_item(&mut self, connection: usize, limit: u64) -> SimResult {
+        self.wait_for(connection, limit)?;
+        match &self.connections.get(connection)?.last_reply {
+            Some(Reply::Array(_)) => Ok(()),
+            other => Err(format!(
+                "a blocking command gets {other:?} instead of an item"
+            )),
+        }
+    }
+
+    fn wait_for(&mut self, connection: usize, limit: u64) -> SimResult {
+        let until = self.now + limit;
+        let pipelines = self.connections.get(connection)?.pipelines;
+        loop {
+            let now = self.now;
+            let waiting = self.connections.get(connection)?;
+            if waiting.pipeline.is_empty() || waiting.pipelines > pipelines {
+                return Ok(());
+            }
+            if now >= until {
+                return Err(format!("commands do not finish: {:?}", waiting.pipeline));
+            }
+            self.run(10 * MILLISECOND)?;
+        }
+    }
+}

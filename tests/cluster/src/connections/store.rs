@@ -1,0 +1,148 @@
+//! Reads what connections have written from disks, as a new leader would find it.
+
+use sterna_consensus::Payload;
+use sterna_core::evaluation::{
+    Access, Batch, CacheWork, EFFECTS_BYTES_MAX, Evaluate as _, Evaluated, Program, ProgramOutcome,
+    Reply, Task,
+};
+use sterna_core::node::StoreOp;
+use sterna_core::state::KeyTime;
+use sterna_core::{LEVEL, NodeId, PartitionId, Slot};
+
+use super::commands::{Command, trimmed_keys};
+use super::judge::number;
+use crate::history::SimResult;
+use crate::layout::{QUEUES, partitions_of};
+use crate::simulation::Simulation;
+
+impl Simulation {
+    /// The connections of a node's group whose trimmed keys these log entries change, with the partitions.
+    pub(crate) fn trimmed_by(&self, node: NodeId, ops: &[StoreOp]) -> Vec<(usize, PartitionId)> {
+        let mut found = Vec::new();
+        let region = self.region_of(node);
+        for op in ops {
+            let StoreOp::Apply(partition, first, entries) = op else {
+                continue;
+            };
+            let last = (
+                self.group_of(region),
+                *partition,
+                first + entries.len() as u64 - 1,
+            );
+            // Another replica may have been there before. A new region merges transactions key by key.
+            let is_known = self
+                .states
+                .range(last..)
+                .next()
+                .is_some_and(|(it, _)| (it.0, it.1) == (last.0, last.1));
+            if partition.keyspace != QUEUES || is_known || self.regions.has_added_any {
+                continue;
+            }
+            let (number, count) = partition.place(1);
+            let own = (0..super::RANDOM_COUNT).filter(|it| self.group_of_connection(*it) == last.0);
+            for connection in own {
+                let keys = trimmed_keys(number, count, connection);
+                let has_key = |payload: &Payload| {
+                    let Payload::Command(bytes) = payload else {
+                        return false;
+                    };
+                    keys.iter()
+                        .any(|key| bytes.windows(key.len()).any(|it| it == key.as_bytes()))
+                };
+                if entries.iter().any(|entry| has_key(&entry.payload)) {
+                    found.push((connection, *partition));
+                }
+            }
+        }
+        found
+    }
+
+    /// Checks that a disk has only whole transactions and members of a connection.
+    pub(crate) fn check_trimmed(
+        &mut self,
+        node: NodeId,
+        connection: usize,
+        partition: PartitionId,
+    ) -> SimResult {
+        let (index, count) = partition.place(1);
+        let [list, length, scores] = trimmed_keys(index, count, connection);
+        let text = format!(
+            "LLEN {list}|GET {length}|ZRANGEBYSCORE {scores} 1 1|ZRANGEBYSCORE {scores} 2 2"
+        );
+        let found = self.inspect(node, partition, &text)?;
+        let [items, counted, Reply::Array(low), Reply::Array(high)] = found.as_slice() else {
+            return Err(format!("`{text}` finds {found:?}"));
+        };
+        if number(items) != number(counted).or(Some(0)) {
+            return Err(format!(
+                "half a transaction is stored: {list} has {items:?} items, not {counted:?}"
+            ));
+        }
+        self.count("inspected transactions");
+        self.connections.judge.check_scores(low, high)
+    }
+
+    /// Checks what is left in the queues when all regions are equal.
+    pub(crate) fn check_queues(&mut self) -> SimResult {
+        for key in self.connections.judge.queues() {
+            let all = partitions_of(&self.layout, QUEUES);
+            let count = u16::try_from(all.len()).unwrap_or(1);
+            let partition = all.get(usize::from(Slot::of(key.as_bytes()).partition(count)));
+            let partition = *partition.ok_or("a queue without a partition")?;
+            let node = self
+                .holder(partition)
+                .ok_or("no replica has a queue")?
+                .layout
+                .me;
+            let found = self.inspect(node, partition, &format!("LRANGE {key} 0 -1|PING"))?;
+            let Some(Reply::Array(left)) = found.first() else {
+                return Err(format!("{key} has {found:?}"));
+            };
+            self.connections.judge.check_queue(&key, left)?;
+        }
+        Ok(())
+    }
+
+    /// The replies to a transaction that only reads.
+    fn inspect(
+        &mut self,
+        node: NodeId,
+        partition: PartitionId,
+        text: &str,
+    ) -> SimResult<Vec<Reply>> {
+        let task = Task::commands(Program {
+            protocol: 2,
+            access: Access::default(),
+            may_wait: false,
+            steps: [Command::other(text).step].into(),
+        });
+        let now = self.present(node).wall;
+        let batch = Batch {
+            region: self.group_of(self.region_of(node)),
+            programs: vec![task],
+            level: LEVEL,
+            time: KeyTime { now, closed: now },
+            changed: None,
+            applied: 0,
+            sweep: None,
+            is_space_low: false,
+            key_bytes_max: usize::MAX,
+            value_bytes_max: usize::MAX,
+            effects_bytes_max: EFFECTS_BYTES_MAX,
+            cache: CacheWork::default(),
+        };
+        let disk = &self.machines.get(&node).ok_or("no such node")?.disk;
+        let outcome = self
+            .connections
+            .inspector
+            .evaluate(partition, 1, batch, disk);
+        let evaluation = outcome.map_err(|error| error.to_string())?.evaluation();
+        if let Some(Evaluated::Done(ProgramOutcome::Replies(mut replies))) =
+            evaluation.and_then(|mut it| it.results.pop())
+            && let Some(Reply::Array(found)) = replies.pop()
+        {
+            return Ok(found);
+        }
+        Err(format!("`{text}` cannot be read"))
+    }
+}
