@@ -33,6 +33,8 @@ pub(crate) struct Clients {
     requests: BTreeMap<(NodeId, RequestId), Pending>,
     last_request: u64,
     must_succeed: bool,
+    /// Clients go on only so that Redis connections have company.
+    pub(crate) is_overtime: bool,
     /// The last version of each key that clients have seen in a region.
     states: BTreeMap<(RegionId, Bytes), (Etag, Version)>,
     history: History,
@@ -45,6 +47,7 @@ impl Clients {
             requests: BTreeMap::new(),
             last_request: 0,
             must_succeed: false,
+            is_overtime: false,
             states: BTreeMap::new(),
             history: History::default(),
         }
@@ -106,7 +109,9 @@ impl Simulation {
         if self.strong.is_some() && self.rng.u8(0..16) == 0 {
             return self.send_to(id, request_id, (KEYSPACE, strong::take_lock()), None);
         }
-        if self.layout.keyspaces.contains_key(&CACHE) && self.rng.u8(0..3) == 0 {
+        // The cache has room for one write at a time, so its backlog grows for as long as clients write.
+        let has_cache = self.layout.keyspaces.contains_key(&CACHE) && !self.clients.is_overtime;
+        if has_cache && self.rng.u8(0..3) == 0 {
             let operation = cache::draw(&mut self.rng, partition_count(&self.layout, CACHE));
             return self.send_to(id, request_id, (CACHE, operation), None);
         }

@@ -143,6 +143,7 @@ pub(crate) fn run_seed(
     simulation.clients.expect_success();
     simulation.connections.expect_success();
     simulation.run(SECOND)?;
+    simulation.clients.is_overtime = true;
     simulation.wait_for_pipelines()?;
     simulation.clients.stop();
     simulation.connections.pause(true);
