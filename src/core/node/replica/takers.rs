@@ -104,7 +104,7 @@ impl Takers {
         );
     }
 
-    /// A key has changed, and has got so many new elements. Even without any, somebody must look: it may have more to take.
+    /// Wakes one program for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be left.
     pub(super) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
         let Some(lines) = self.lines.get(key) else {
             return;
@@ -245,7 +245,7 @@ impl Takers {
         self.back.drain(..self.back.partition_point(is_due))
     }
 
-    /// Takes all programs, for a leader of a later term. Their fences keep that from beginning them without their nodes.
+    /// Takes all programs. The next leader refuses their old fences, so their nodes must send them again.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
         let Self { waiting, back, .. } = std::mem::take(self);
         let waiting = waiting.into_values().map(|waiting| waiting.program);
