@@ -23,6 +23,9 @@ use clap::Parser;
 
 use simulation::Seed;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs clusters of one to five regions. Nodes crash, freeze or lose their disks, disks hang, clocks are wrong, links
 /// are cut, messages are lost. Clients send requests all the time. In each region, what they see must be linearizable.
 /// When all faults have ended, every request must succeed, and all replicas of all regions must become equal.

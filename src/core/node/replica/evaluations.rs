@@ -190,6 +190,11 @@ impl Evaluations {
         !self.running.is_empty() || !self.queue.is_empty() || are_aside
     }
 
+    /// Whether a trim is under way, which another leader would not go on with.
+    pub(super) fn is_trimming(&self) -> bool {
+        self.is_removing || !self.removing.is_empty()
+    }
+
     fn is_evaluating(&self) -> bool {
         let last = self.running.back();
         last.is_some_and(|running| running.evaluation.is_none())
