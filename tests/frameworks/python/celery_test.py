@@ -3,6 +3,7 @@
 # ///
 """Celery: a worker process, results, a group, a chord, retries, a countdown, a failure, remote control."""
 
+import os
 import time
 
 from celery import Celery, chord, group
@@ -10,6 +11,9 @@ from harness import ENDPOINT, QUEUE, wait_until, worker
 
 app = Celery("celery_test", broker=ENDPOINT, backend=ENDPOINT)
 app.conf.task_default_queue = QUEUE
+if prefix := os.environ.get("GLOBAL_KEYPREFIX"):
+    app.conf.broker_transport_options = {"global_keyprefix": prefix}
+    app.conf.result_backend_transport_options = {"global_keyprefix": prefix}
 
 
 @app.task
