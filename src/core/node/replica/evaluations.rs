@@ -190,7 +190,7 @@ impl Evaluations {
         !self.running.is_empty() || !self.queue.is_empty() || are_aside
     }
 
-    /// Whether a trim is under way, which another leader would not go on with.
+    /// Whether a trim is under way. Only this leader can finish it.
     pub(super) fn is_trimming(&self) -> bool {
         self.is_removing || !self.removing.is_empty()
     }

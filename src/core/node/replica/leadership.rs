@@ -65,9 +65,9 @@ impl Replica {
         }
         let is_strong = layout.is_strong(self.partition.keyspace);
         let is_fresh = is_strong && now.since(self.handover.followed_at) < STABLE_AFTER;
-        // The next leader would first have to find out that data is missing. And it could not say whether a trim has ended.
-        let is_needed = self.readiness.is_new() || self.evaluations.is_trimming();
-        if is_fresh || is_needed || !turn.services.may_transfer() {
+        // Only this leader knows that data is missing, or what is left of a trim.
+        let must_stay = self.readiness.is_new() || self.evaluations.is_trimming();
+        if is_fresh || must_stay || !turn.services.may_transfer() {
             return;
         }
         let is_stable = |node: &NodeId| {
