@@ -78,13 +78,15 @@ impl Inbox {
             .acquire_many_owned(count.min(self.permits_max))
             .await
             .map_err(|_closed| SessionError::ReceiverClosed)?;
-        self.send(NetEvent::Messages {
+        let event = NetEvent::Messages {
             from,
             lane,
             messages,
             permit: ReceivePermit { _permit: permit },
-        })
-        .await
+        };
+        // The event loop ends before the network. The connection must stay until the peer has its last responses.
+        _ = self.send(event).await;
+        Ok(())
     }
 }
 

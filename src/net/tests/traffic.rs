@@ -141,7 +141,10 @@ async fn fast_and_slow(received_bytes_max: usize) -> (TestNode, TestNode) {
 #[tokio::test]
 async fn slow_receiver_gets_all_responses_of_a_node_that_stops() {
     // One message at a time.
-    let (stopping, mut slow) = fast_and_slow(1).await;
+    let (mut stopping, mut slow) = fast_and_slow(1).await;
+    // Its event loop has ended, and messages still arrive.
+    stopping.events.close();
+    slow.network.send(stopping.id, Lane::Control, &small(1));
     for id in 0..10 {
         let response = large(id, vec![1; 300 << 10]);
         stopping.network.send(slow.id, Lane::Requests, &response);
