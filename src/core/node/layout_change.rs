@@ -40,6 +40,9 @@ impl Node {
             replica.on_layout(&self.context);
         }
         self.dirty.extend(self.replicas.keys());
+        if before.level != self.context.config.layout.level {
+            self.send_hello(present.time);
+        }
     }
 
     /// Adds the replicas that the layout wants here.

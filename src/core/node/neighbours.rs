@@ -17,12 +17,20 @@ use crate::{Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
 
 impl Node {
     pub(super) fn send_hello(&mut self, now: Time) {
-        let layout = &self.context.config.layout;
-        for &node in layout.nodes.keys().filter(|node| layout.greets(**node)) {
-            let hello = self.hello(now, node);
-            self.services.outputs.push(Output::Send(node, hello));
+        let nodes = self.context.config.layout.nodes.keys().copied();
+        for node in Vec::from_iter(nodes) {
+            self.greet(now, node);
+        }
+    }
+
+    /// Until a node has the report, it cannot repeat the writes that this process misses when it stops.
+    fn greet(&mut self, now: Time, node: NodeId) {
+        if self.context.config.layout.greets(node) {
+            let hello = Output::Send(node, self.hello(now, node));
             let report = self.report(now, node);
-            self.services.outputs.extend(report);
+            self.services
+                .outputs
+                .extend([hello].into_iter().chain(report));
         }
     }
 
@@ -111,10 +119,7 @@ impl Node {
 
     pub(super) fn on_connected(&mut self, now: Time, peer: NodeId) {
         self.context.connected.insert(peer);
-        if self.context.config.layout.greets(peer) {
-            let hello = self.hello(now, peer);
-            self.services.outputs.push(Output::Send(peer, hello));
-        }
+        self.greet(now, peer);
     }
 
     pub(super) fn on_hello(

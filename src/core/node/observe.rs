@@ -150,6 +150,7 @@ impl Node {
     pub fn is_needed(&self) -> bool {
         let mut replicas = self.replicas.values();
         replicas.any(|it| it.has_unanswered_requests() || it.has_successor(&self.context))
+            || self.requests.len() > 0
     }
 
     /// The partitions that this node should have, with the root hashes of their records.

@@ -37,6 +37,31 @@ fn a_node_that_stops_hands_over() {
     assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
 }
 
+#[test]
+fn a_node_that_stops_right_after_the_level_has_risen_leaves_no_write_in_doubt() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    for id in [A, B, C] {
+        let mut layout = cluster.machine(id).node.context.config.layout.clone();
+        assert!(!crate::Feature::Fences.is_in(layout.level));
+        layout.level = crate::LEVEL;
+        cluster.input(id, Input::Layout(Box::new(layout)));
+    }
+    cluster.deliver_messages();
+    cluster.put(B, "k", "1");
+    cluster.deliver_messages();
+    cluster.is_held = |message| matches!(message, Message::Forward(_));
+    let late = cluster.put(B, "k", "2");
+    cluster.deliver_messages();
+    cluster.is_held = |_| false;
+    cluster.machine(A).node.say_goodbye();
+    cluster.input(A, Input::Stopping);
+    cluster.deliver_messages();
+    cluster.stop(A);
+    cluster.advance(SECOND);
+    let outcome = cluster.outcomes.get(&late);
+    assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
+}
+
 /// The longest time in milliseconds until a client of B succeeds that repeats its write, whenever the fault happens between two
 /// heartbeats.
 fn longest_wait(inject: fn(&mut Cluster)) -> u64 {
