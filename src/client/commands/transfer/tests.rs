@@ -10,6 +10,9 @@ use serde_json::Value;
 use super::super::fake::{Fake, run};
 use super::{BackupArgs, ExportArgs, ImportArgs, WatchArgs};
 
+#[path = "../../../../tests/harness/programs.rs"]
+mod programs;
+
 /// A cluster and a directory.
 pub(super) struct Setup {
     pub(super) fake: Fake,
@@ -300,6 +303,9 @@ async fn an_export_resumes_at_its_cursor_and_drops_what_came_after() {
 
 #[tokio::test]
 async fn whoever_follows_the_hints_gets_the_values() {
+    if ["sh", "iconv", "gzip"].into_iter().any(programs::lacks) {
+        return;
+    }
     let utf16 = |text: &str| -> Vec<u8> {
         let units = format!("\u{feff}{text}");
         units.encode_utf16().flat_map(u16::to_le_bytes).collect()
