@@ -71,8 +71,10 @@ impl Clients {
         };
     }
 
-    pub(crate) fn are_answered(&self) -> bool {
-        self.requests.is_empty()
+    /// Describes one of the requests that wait for their answers.
+    pub(crate) fn unanswered(&self) -> Option<String> {
+        let ((node, id), Pending { began, request, .. }) = self.requests.first_key_value()?;
+        Some(format!("{id:?} at {} since {began}: {request:?}", node.0))
     }
 }
 

@@ -909,7 +909,7 @@ impl Simulation {
     fn wait_until_equal(&mut self) -> SimResult {
         for _ in 0..600 {
             self.run(100 * MILLISECOND)?;
-            let is_quiet = self.clients.are_answered()
+            let is_quiet = self.clients.unanswered().is_none()
                 && self.connections.are_idle()
                 && self.regions.are_complete();
             if is_quiet && self.is_equal() && self.is_within_limit() {
@@ -921,6 +921,12 @@ impl Simulation {
         }
         if !self.is_within_limit() {
             return Err("the cache stays above its limit".to_owned());
+        }
+        if let Some(request) = self.clients.unanswered() {
+            return Err(format!("never answered: {request}"));
+        }
+        if !self.connections.are_idle() {
+            return Err("a connection waits for ever".to_owned());
         }
         Err(format!("the regions still differ: {}", self.describe()))
     }

@@ -673,14 +673,11 @@ impl Evaluations {
         let is_late = |program: &Pending| {
             program.deadline <= now && (!is_leader || program.deadline_at_leader() <= now)
         };
-        for running in &mut self.running {
-            let Some(position) = running.position else {
-                continue;
-            };
+        for running in self.running.iter_mut().filter(|it| it.evaluation.is_some()) {
             // A large change takes long to apply, and its leader may have passed on its leadership because of that.
+            let is_committed = running.position.is_some_and(|it| it.index <= committed);
             let is_over = |program: &mut Pending| {
-                is_late(program)
-                    && (position.index > committed || program.deadline_at_leader() <= now)
+                is_late(program) && (!is_committed || program.deadline_at_leader() <= now)
             };
             for program in &mut running.programs {
                 // Its effects may still be committed, here or under another leader.

@@ -389,6 +389,23 @@ fn a_proposed_program_that_times_out_is_unknown() {
     assert_eq!(cluster.counter(A), 1);
 }
 
+/// Its leader never learns what became of the batches, as if it was removed from its group.
+#[test]
+fn a_program_without_effects_between_proposed_ones_times_out_too() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.cut(A, &[B, C]);
+    cluster.timeout = SECOND;
+    let requests = [adds(1), reads(1), adds(1)].map(|evaluation| {
+        let request = cluster.send_program(A);
+        cluster.evaluate(A, evaluation);
+        request
+    });
+    cluster.advance(3 * SECOND);
+    for request in requests {
+        assert_eq!(cluster.outcome(request), Some(Outcome::Unknown));
+    }
+}
+
 #[test]
 fn a_queued_program_that_times_out_is_never_evaluated() {
     let mut cluster = start(&[A], &[]);
