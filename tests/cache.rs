@@ -12,6 +12,8 @@ mod process;
 mod topology;
 #[path = "harness/wait.rs"]
 mod wait;
+#[path = "cache/whole_keys.rs"]
+mod whole_keys;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -73,10 +75,10 @@ impl Client {
         keys.for_each(|_| assert_eq!(self.receive(), "OK"));
     }
 
-    /// How many of these keys exist.
+    /// How many of these keys exist. That is a use.
     fn found(&mut self, keys: Range<u64>) -> u64 {
         let keys: Vec<String> = keys.map(|key| format!("k{key:07}")).collect();
-        let found = self.call(&format!("EXISTS {}", keys.join(" ")));
+        let found = self.call(&format!("TOUCH {}", keys.join(" ")));
         found.parse().unwrap()
     }
 
@@ -101,19 +103,31 @@ fn figure(text: &str, start: &str) -> u64 {
     found.trim().parse().unwrap()
 }
 
-/// A cluster with a node in each of two regions, and their addresses for Redis clients.
-async fn start() -> (ProcessCluster, [String; 2]) {
-    let addresses = NODES.map(|_| format!("127.0.0.1:{}", free_port()));
+/// A cluster with one node in each region, and their addresses for Redis clients. `options` follow the keyspace `cache`.
+/// With a round trip of 0, links are not emulated.
+async fn start<const N: usize>(
+    nodes: [&str; N],
+    options: &str,
+    rtt_ms: u32,
+) -> (ProcessCluster, [String; N]) {
+    let addresses = nodes.map(|_| format!("127.0.0.1:{}", free_port()));
     let keyspace =
-        format!("[[keyspace]]\nname = \"cache\"\nmerge = \"redis\"\npartitions = 2\n{OPTIONS}");
-    let text = topology("cache", &[("us", 1), ("eu", 1)], "", &keyspace);
+        format!("[[keyspace]]\nname = \"cache\"\nmerge = \"redis\"\npartitions = 2\n{options}");
+    let regions = nodes.map(|node| (node.trim_end_matches("-1"), 1));
+    let text = topology("cache", &regions, "", &keyspace);
+    let text = text.replace("rtt_ms = 4", &format!("rtt_ms = {}", rtt_ms.max(4)));
     let mut lines = addresses.iter().map(|one| format!("redis = \"{one}\"\n"));
     let parts = text.split_inclusive('\n').map(|line| {
         let added = line.starts_with("peer = ").then(|| lines.next().unwrap());
         added.unwrap_or_default() + line
     });
     let mut cluster = ProcessCluster::new(&parts.collect::<String>());
-    cluster.start_all(&NODES).await;
+    for node in nodes {
+        let mut command = cluster.serve(node, &cluster.file(), &cluster.path("certs"));
+        command.args((rtt_ms > 0).then_some("--emulate-links"));
+        cluster.spawn(node, command);
+    }
+    cluster.ready_all(&nodes).await;
     (cluster, addresses)
 }
 
@@ -143,10 +157,12 @@ fn check_monitoring(cluster: &ProcessCluster, client: &mut Client) {
 
 #[tokio::test]
 async fn a_cache_keeps_its_limit_and_what_any_region_uses_and_takes_new_options() {
-    let (mut cluster, addresses) = start().await;
+    let (mut cluster, addresses) = start(NODES, OPTIONS, 0).await;
     let [mut us, mut eu] = addresses.each_ref().map(|address| Client::new(address));
     assert_eq!(us.call("CONFIG GET maxmemory"), "maxmemory 1000000");
     assert_eq!(us.call("CONFIG SET maxmemory-policy allkeys-lru"), "OK");
+    // No node has a port for cluster clients.
+    assert_eq!(us.call("CLUSTER KEYSLOT foo"), "12182");
     assert!(us.call("CONFIG SET maxmemory 0").contains("`max_bytes`"));
 
     // One region writes five times the limit, and the other reads the first keys.
@@ -196,7 +212,7 @@ async fn a_cache_keeps_its_limit_and_what_any_region_uses_and_takes_new_options(
 
 #[tokio::test]
 async fn large_writes_neither_empty_a_full_cache_nor_hang() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start(NODES, OPTIONS, 0).await;
     let mut us = Client::new(&addresses[0]);
     (0..1_000)
         .step_by(50)

@@ -197,6 +197,10 @@ async fn ordinary_clients_use_all_partitions_in_all_regions() {
             "CROSSSLOT|CROSSSLOT|5",
         ),
         (
+            "EVAL \"#!lua flags=no-cluster\\nreturn 5\" 0|EVAL \"#!lua flags=no-writes\\nreturn 5\" 0",
+            "ERR|5",
+        ),
+        (
             "SELECT 3|SET a 3|COPY a {a}2 DB 0|FLUSHDB|SELECT 0|MGET a {a}2|FLUSHALL|DBSIZE",
             "OK|OK|1|OK|OK|1 3|OK|0",
         ),
@@ -335,6 +339,9 @@ async fn cluster_clients_are_sent_to_the_leaders() {
     }
     assert_eq!(ordinary.call("DEL a"), "1");
 
+    let lines = ordinary.call("CLUSTER NODES");
+    let short_ids: BTreeSet<_> = lines.lines().map(|line| line.get(..8)).collect();
+    assert_eq!(short_ids.len(), 3, "{lines}");
     cluster.kill(&["us-3"]);
     until("two nodes have all slots", async || {
         let lines = ordinary.call("CLUSTER NODES");

@@ -46,7 +46,9 @@ impl ClientWrite {
             | WriteOp::ResetCounter
             | WriteOp::Clear(_)
             | WriteOp::Change(_)
-            | WriteOp::Update(_) => None,
+            | WriteOp::Update(_)
+            | WriteOp::LifeUpdate(..)
+            | WriteOp::Flush(_) => None,
         }
     }
 
@@ -74,7 +76,12 @@ impl ClientWrite {
 /// Identifies the client's key for this key and its data type only.
 fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
     let data_type = match op {
-        WriteOp::Put { .. } | WriteOp::Delete { .. } | WriteOp::Change(_) | WriteOp::Update(_) => 0,
+        WriteOp::Put { .. }
+        | WriteOp::Delete { .. }
+        | WriteOp::Change(_)
+        | WriteOp::Update(_)
+        | WriteOp::LifeUpdate(..)
+        | WriteOp::Flush(_) => 0,
         WriteOp::Add(_) | WriteOp::ResetCounter => 1,
         WriteOp::ChangeSet { .. } | WriteOp::Clear(Collection::Set) => 2,
         WriteOp::ChangeMap { .. } | WriteOp::Clear(Collection::Map) => 3,
@@ -89,7 +96,11 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
 /// The label in metrics.
 pub(super) fn write_label(op: &WriteOp) -> Op {
     match op {
-        WriteOp::Put { .. } | WriteOp::Change(_) | WriteOp::Update(_) => Op::Put,
+        WriteOp::Put { .. }
+        | WriteOp::Change(_)
+        | WriteOp::Update(_)
+        | WriteOp::LifeUpdate(..)
+        | WriteOp::Flush(_) => Op::Put,
         WriteOp::Delete { .. } => Op::Delete,
         WriteOp::Add(_) | WriteOp::ResetCounter => Op::CounterWrite,
         WriteOp::ChangeSet { .. } | WriteOp::Clear(Collection::Set) => Op::SetWrite,

@@ -304,6 +304,8 @@ fn content(found: &InspectedPart, keyspace: &Keyspace) -> Option<Content> {
         Part::Clear(_)
         | Part::Conflict(_)
         | Part::Expiry
+        | Part::Floor
+        | Part::Birth(_)
         | Part::AddedScore(_)
         | Part::Score(_)
         | Part::Item(_) => return None,

@@ -36,7 +36,9 @@ impl WriteKind {
             | WriteOp::ChangeSet { .. }
             | WriteOp::Clear(_)
             | WriteOp::Change(_)
-            | WriteOp::Update(_) => false,
+            | WriteOp::Update(_)
+            | WriteOp::LifeUpdate(..)
+            | WriteOp::Flush(_) => false,
         };
         match (adds, write.condition) {
             (true, _) if write.idempotency.is_some() => Self::AddOnce,
@@ -264,7 +266,7 @@ pub(super) fn unavailable(reason: Unavailable) -> Error {
             "nothing happened: the data on the node's disk is damaged; try again"
         }
         Unavailable::Overloaded => {
-            let message = "nothing happened: too many requests are in flight at this node; try again in a second, or use another node";
+            let message = "nothing happened: too many requests are in flight at this node, or wait for room in a full cache; try again in a second, or use another node";
             return Error::new(ErrorKind::Overloaded, message);
         }
     };

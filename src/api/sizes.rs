@@ -37,7 +37,9 @@ pub(super) fn check_parts(limits: &Limits, op: &WriteOp) -> Result<(), Error> {
         | WriteOp::ResetCounter
         | WriteOp::Clear(_)
         | WriteOp::Change(_)
-        | WriteOp::Update(_) => Ok(()),
+        | WriteOp::Update(_)
+        | WriteOp::LifeUpdate(..)
+        | WriteOp::Flush(_) => Ok(()),
     }
 }
 

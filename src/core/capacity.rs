@@ -28,7 +28,7 @@ pub struct Capacity {
 /// Which keys are deleted when a keyspace is full. If there are none, writes are refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Eviction {
-    /// None.
+    /// Only those that have expired.
     #[default]
     Never,
     /// Those that no region has used lately.
@@ -38,6 +38,11 @@ pub enum Eviction {
 }
 
 impl Eviction {
+    /// Whether a key that exists may be evicted, with a time to live or without.
+    pub fn allows(self, has_deadline: bool) -> bool {
+        self == Self::AllKeys || self == Self::Volatile && has_deadline
+    }
+
     /// Why a write is refused when a keyspace with this policy is full, and what to do.
     pub fn refusal(self) -> &'static str {
         match self {

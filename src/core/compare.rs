@@ -56,7 +56,7 @@ pub enum DigestData {
     Children(Vec<Vec<u128>>),
     /// The keys and hashes of records.
     Leaves(LeafRecords),
-    /// Records. `None` for one that does not exist.
+    /// Records, after those that they [need](crate::state::read_to_send). `None` for one that does not exist.
     Records(Vec<(RecordKey, Option<Record>)>),
 }
 
@@ -198,7 +198,9 @@ impl Comparison {
                 if !records.is_empty() =>
             {
                 // The answer may have left out the last ones.
-                let left = keys.split_off(records.len().min(keys.len()));
+                let last = records.last().map(|(key, _)| key);
+                let answered = keys.iter().position(|key| Some(key) == last);
+                let left = keys.split_off(answered.map_or(keys.len(), |last| last + 1));
                 if !left.is_empty() {
                     self.todo.push(DigestRequest::Records(left));
                 }

@@ -82,6 +82,8 @@ pub enum Feature {
     Fences,
     /// With each greeting, a node reports its process, and what its replicas lack.
     NodeReports,
+    /// Redis keys have births and floors.
+    Floors,
 }
 
 impl Feature {
@@ -111,7 +113,7 @@ impl Feature {
             | Self::Tracking
             | Self::Partitions
             | Self::StageTimes => 7,
-            Self::Fences | Self::NodeReports => 8,
+            Self::Fences | Self::NodeReports | Self::Floors => 8,
         }
     }
 

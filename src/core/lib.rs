@@ -8,6 +8,7 @@ mod capacity;
 mod causality;
 pub mod codec;
 pub mod compare;
+pub mod databases;
 mod digest;
 pub mod evaluation;
 pub mod expired;

@@ -3,9 +3,12 @@
 //! Each key of a client has an independent value, counter, set and map. A set has one record for each member, a map one for
 //! each field.
 
+use std::cmp::Ordering;
+
 use bytes::{BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
 
+use crate::state::KeyType;
 use crate::{Dot, KeyspaceId, Listed, Origin, PartitionId, RegionId, Token};
 
 /// A kind of collection.
@@ -18,7 +21,7 @@ pub enum Collection {
 }
 
 /// Which part of a client's key a record has. The last ones are in `redis` keyspaces only.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Part {
     /// The value.
     Value,
@@ -42,6 +45,26 @@ pub enum Part {
     Score(Bytes),
     /// An item of the list. Its position is the name.
     Item(Bytes),
+    /// A tombstone that hides all parts whose marks are lower than its timestamp. Since level 8.
+    Floor,
+    /// In a cache: the last creation of a collection of this type. Since level 8.
+    Birth(KeyType),
+}
+
+/// The order in which they are stored.
+impl Ord for Part {
+    fn cmp(&self, other: &Self) -> Ordering {
+        match (self, other) {
+            (Self::Conflict(one), Self::Conflict(other)) => one.cmp(other),
+            _ => (self.tag(), self.stored_name()).cmp(&(other.tag(), other.stored_name())),
+        }
+    }
+}
+
+impl PartialOrd for Part {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl Part {
@@ -54,7 +77,47 @@ impl Part {
             | Self::AddedScore(name)
             | Self::Score(name)
             | Self::Item(name) => name,
-            Self::Value | Self::Clear(_) | Self::Counter | Self::Conflict(_) | Self::Expiry => &[],
+            Self::Value
+            | Self::Clear(_)
+            | Self::Counter
+            | Self::Conflict(_)
+            | Self::Expiry
+            | Self::Floor
+            | Self::Birth(_) => &[],
+        }
+    }
+
+    /// What follows [`stored_key`]. The value has nothing.
+    fn tag(&self) -> Option<u8> {
+        Some(match self {
+            Self::Value => return None,
+            Self::Floor | Self::Birth(_) => LIFE,
+            Self::Clear(Collection::Set) => CLEAR_SET,
+            Self::Clear(Collection::Map) => CLEAR_MAP,
+            Self::Counter => COUNTER,
+            Self::Conflict(_) => CONFLICT,
+            Self::FieldCounter(_) => FIELD_COUNTER,
+            Self::Field(_) => FIELD,
+            Self::Member(_) => MEMBER,
+            Self::Expiry => EXPIRY,
+            Self::AddedScore(_) => ADDED_SCORE,
+            Self::Score(_) => SCORE,
+            Self::Item(_) => ITEM,
+        })
+    }
+
+    /// What follows the tag, except in a conflict.
+    fn stored_name(&self) -> &[u8] {
+        let Self::Birth(key_type) = self else {
+            return self.name();
+        };
+        match key_type {
+            KeyType::String => &[0],
+            KeyType::Hash => &[1],
+            KeyType::Set => &[2],
+            KeyType::SortedSet => &[3],
+            KeyType::Stream => &[4],
+            KeyType::List => &[5],
         }
     }
 
@@ -65,6 +128,11 @@ impl Part {
         };
         let name_bytes = || Bytes::copy_from_slice(name);
         Some(match (tag, name.is_empty()) {
+            (LIFE, true) => Self::Floor,
+            (LIFE, false) => {
+                let mut births = KeyType::ALL.into_iter().map(Self::Birth);
+                births.find(|birth| birth.stored_name() == name)?
+            }
             (CLEAR_SET, true) => Self::Clear(Collection::Set),
             (CLEAR_MAP, true) => Self::Clear(Collection::Map),
             (COUNTER, true) => Self::Counter,
@@ -90,7 +158,8 @@ pub struct RecordKey {
     pub part: Part,
 }
 
-// Tags in stored keys. They have the order of `Part`, so that stored keys sort like [`RecordKey`].
+// Tags in stored keys.
+pub(crate) const LIFE: u8 = 0;
 const CLEAR_SET: u8 = 1;
 const CLEAR_MAP: u8 = 2;
 const COUNTER: u8 = 3;
@@ -126,24 +195,12 @@ impl RecordKey {
     pub(crate) fn stored(&self, keyspace: KeyspaceId) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.size());
         push_key(&mut out, keyspace, &self.key);
-        match &self.part {
-            Part::Value => {}
-            Part::Clear(Collection::Set) => out.push(CLEAR_SET),
-            Part::Clear(Collection::Map) => out.push(CLEAR_MAP),
-            Part::Counter => out.push(COUNTER),
-            Part::Conflict(dot) => {
-                out.push(CONFLICT);
-                out.put_u32(dot.origin.region.0);
-                out.put_u32(dot.origin.incarnation);
-                out.put_u64(dot.number);
-            }
-            Part::FieldCounter(name) => push_named(&mut out, FIELD_COUNTER, name),
-            Part::Field(name) => push_named(&mut out, FIELD, name),
-            Part::Member(name) => push_named(&mut out, MEMBER, name),
-            Part::Expiry => out.push(EXPIRY),
-            Part::AddedScore(name) => push_named(&mut out, ADDED_SCORE, name),
-            Part::Score(name) => push_named(&mut out, SCORE, name),
-            Part::Item(name) => push_named(&mut out, ITEM, name),
+        out.extend(self.part.tag());
+        out.extend_from_slice(self.part.stored_name());
+        if let Part::Conflict(dot) = &self.part {
+            out.put_u32(dot.origin.region.0);
+            out.put_u32(dot.origin.incarnation);
+            out.put_u64(dot.number);
         }
         out
     }
@@ -172,11 +229,6 @@ impl RecordKey {
             part,
         })
     }
-}
-
-fn push_named(out: &mut Vec<u8>, tag: u8, name: &[u8]) {
-    out.push(tag);
-    out.extend_from_slice(name);
 }
 
 fn parse_dot(bytes: &[u8]) -> Option<Dot> {
@@ -301,6 +353,8 @@ mod tests {
             bytes().prop_map(Part::AddedScore),
             bytes().prop_map(Part::Score),
             bytes().prop_map(Part::Item),
+            Just(Part::Floor),
+            proptest::sample::select(&KeyType::ALL).prop_map(Part::Birth),
         ];
         (bytes(), part).prop_map(|(key, part)| RecordKey { key, part })
     }

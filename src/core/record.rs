@@ -28,6 +28,9 @@ pub struct Version {
     pub expires: Option<Wall>,
     /// The value. `None` for a tombstone.
     pub value: Option<Bytes>,
+    /// In the expiry of a Redis key: when that key was born. Zero if it is not known. Since level 8.
+    #[serde(skip)]
+    pub birth: Timestamp,
 }
 
 impl Version {
@@ -473,6 +476,37 @@ impl Record {
         (!is_empty).then_some(Self::Siblings(siblings))
     }
 
+    /// The [marks](crate::state::KeyView) of what it has in a `redis` keyspace. That of a value is its timestamp.
+    pub(crate) fn marks(&self) -> impl Iterator<Item = Timestamp> {
+        let (value, versions, sums): (_, &[Version], &[Sum]) = match self {
+            Self::Latest(only) => (only.value.as_ref().map(|_| only.timestamp), &[], &[]),
+            Self::Siblings(siblings) => (None, &siblings.versions, &[]),
+            Self::Counter(sums) => (None, &[], sums),
+            Self::Clear(_) | Self::Conflict(_) | Self::Expired(_) => (None, &[], &[]),
+        };
+        let sums = sums.iter().filter(|sum| !sum.is_reset());
+        let marks = versions.iter().map(Version::mark);
+        value
+            .into_iter()
+            .chain(marks)
+            .chain(sums.map(|sum| sum.mark))
+    }
+
+    /// Whether all changes that have made it are among these.
+    pub fn is_within(&self, changes: &VersionVector) -> bool {
+        let mut is_within = match self {
+            Self::Siblings(siblings) => changes.includes(&siblings.removed),
+            Self::Counter(sums) => sums
+                .iter()
+                .filter_map(|sum| sum.reset)
+                .all(|it| changes.covers(it.by)),
+            Self::Clear(clear) => changes.includes(&clear.upto),
+            Self::Latest(_) | Self::Conflict(_) | Self::Expired(_) => true,
+        };
+        self.for_each_version(|_, dot| is_within &= changes.covers(dot));
+        is_within
+    }
+
     /// Calls `version` with the timestamp and the dot of each version.
     pub(crate) fn for_each_version(&self, mut version: impl FnMut(Timestamp, Dot)) {
         match self {
@@ -494,7 +528,7 @@ impl Record {
     }
 }
 
-/// The stored and sent form of a [`Record`]. Sums without marks and extras have the form of earlier levels.
+/// The stored and sent form of a [`Record`]. Without births, marks and extras, it is that of earlier levels.
 mod form {
     use serde::{Deserialize, Serialize, Serializer};
 
@@ -511,6 +545,7 @@ mod form {
         Expired(Expired),
         MarkedCounter(Vec<(Sum, Timestamp)>),
         ExtendedCounter(Vec<(Sum, Timestamp, Extra)>),
+        WithBirth(Version, Timestamp),
     }
 
     #[derive(Serialize)]
@@ -523,12 +558,14 @@ mod form {
         Expired(&'a Expired),
         MarkedCounter(Vec<(&'a Sum, Timestamp)>),
         ExtendedCounter(Vec<(&'a Sum, Timestamp, &'a Extra)>),
+        WithBirth(&'a Version, Timestamp),
     }
 
     impl From<Read> for Record {
         fn from(read: Read) -> Self {
             match read {
                 Read::Latest(version) => Self::Latest(version),
+                Read::WithBirth(version, birth) => Self::Latest(Version { birth, ..version }),
                 Read::Siblings(siblings) => Self::Siblings(siblings),
                 Read::Counter(sums) => Self::Counter(sums),
                 Read::Clear(clear) => Self::Clear(clear),
@@ -549,7 +586,10 @@ mod form {
     impl Serialize for Record {
         fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
             let written = match self {
-                Self::Latest(version) => Written::Latest(version),
+                Self::Latest(version) if version.birth == Timestamp::ZERO => {
+                    Written::Latest(version)
+                }
+                Self::Latest(version) => Written::WithBirth(version, version.birth),
                 Self::Siblings(siblings) => Written::Siblings(siblings),
                 Self::Counter(sums) if sums.iter().any(|sum| !sum.extra.is_empty()) => {
                     let sums = sums.iter().map(|sum| (sum, sum.mark, &sum.extra));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::evaluation::{KeyRequest, LEADER_GRACE, Program, ProgramOutcome, Task};
 use crate::state::{
-    FeedAnswer, FeedQuery, FieldValue, Inspection, KeyChange, KeyPage, KeyQuery, KeyUpdate,
+    FeedAnswer, FeedQuery, FieldValue, Inspection, KeyChange, KeyPage, KeyQuery, KeyUpdate, Life,
     ListPage, ListQuery, LiveValue, MembersPage, Value,
 };
 use crate::{
@@ -463,8 +463,12 @@ pub enum WriteOp {
     Clear(Collection),
     /// Changes parts of a key. Since level 4. Up to level 6, it is the effect of programs.
     Change(Box<KeyChange>),
-    /// The effect of programs. Since level 7.
+    /// The effect of programs at level 7.
     Update(Box<KeyUpdate>),
+    /// The effect of programs. Since level 8.
+    LifeUpdate(Box<KeyUpdate>, Life),
+    /// A database of a cache was flushed, or all of them: keys that were born before end when they arrive. Since level 8.
+    Flush(Option<u8>),
 }
 
 impl WriteOp {
@@ -480,8 +484,12 @@ impl WriteOp {
                 pairs.chain(counters).sum::<usize>() + all(remove)
             }
             Self::Change(change) => change.size(),
-            Self::Update(update) => update.parts.size(),
-            Self::Delete { .. } | Self::Add(_) | Self::ResetCounter | Self::Clear(_) => 0,
+            Self::Update(update) | Self::LifeUpdate(update, _) => update.parts.size(),
+            Self::Delete { .. }
+            | Self::Add(_)
+            | Self::ResetCounter
+            | Self::Clear(_)
+            | Self::Flush(_) => 0,
         }
     }
 
@@ -491,23 +499,26 @@ impl WriteOp {
             Self::ChangeSet { add, remove } => add.len() + remove.len(),
             Self::ChangeMap { put, add, remove } => put.len() + add.len() + remove.len(),
             Self::Change(change) => change.parts(),
-            Self::Update(update) => update.parts.parts(),
+            Self::Update(update) | Self::LifeUpdate(update, _) => update.parts.parts(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Add(_)
             | Self::ResetCounter
-            | Self::Clear(_) => 1,
+            | Self::Clear(_)
+            | Self::Flush(_) => 1,
         }
     }
 
     /// Whether it only removes data. Such a write is allowed when the disk is nearly full.
     pub fn frees_space(&self) -> bool {
         match self {
-            Self::Delete { .. } | Self::ResetCounter | Self::Clear(_) => true,
+            Self::Delete { .. } | Self::ResetCounter | Self::Clear(_) | Self::Flush(_) => true,
             Self::ChangeSet { add, .. } => add.is_empty(),
             Self::ChangeMap { put, add, .. } => put.is_empty() && add.is_empty(),
             Self::Change(change) => change.put.is_empty() && change.add.is_empty(),
-            Self::Update(update) => update.parts.put.is_empty() && update.parts.add.is_empty(),
+            Self::Update(update) | Self::LifeUpdate(update, _) => {
+                update.parts.put.is_empty() && update.parts.add.is_empty()
+            }
             Self::Put { .. } | Self::Add(_) => false,
         }
     }

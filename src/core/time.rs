@@ -52,6 +52,11 @@ impl Timestamp {
         logical: 0,
     };
 
+    /// The first timestamp at this time.
+    pub const fn at(Wall(micros): Wall) -> Self {
+        Self { micros, logical: 0 }
+    }
+
     /// The next greater timestamp.
     #[must_use]
     pub fn next(self) -> Self {

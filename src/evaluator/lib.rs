@@ -12,7 +12,6 @@ mod cache;
 mod catalog;
 mod commands;
 mod counted;
-mod databases;
 mod db;
 mod entry_id;
 mod error;
@@ -45,7 +44,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Batch, BatchOutcome, Evaluate, RESTART_TIME_MAX};
-use sterna_core::{PartitionId, Read, StoreError, Time};
+use sterna_core::state::Gaps;
+use sterna_core::{PartitionId, Read, StoreError, Time, databases};
 
 use cache::Cache;
 use db::Db;
@@ -166,6 +166,7 @@ impl Evaluate for Evaluator {
         let source = Source {
             keyspace: partition.records(),
             time: batch.time,
+            gaps: &Gaps::load(partition, store)?,
             store,
             sizes: self.sizes,
         };

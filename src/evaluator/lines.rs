@@ -75,7 +75,12 @@ fn deletion_of(part: &Part) -> Option<Deletion> {
                 None => Deletion::Item(position_text(position)),
             },
         },
-        Part::Counter | Part::FieldCounter(_) | Part::AddedScore(_) | Part::Conflict(_) => {
+        Part::Counter
+        | Part::FieldCounter(_)
+        | Part::AddedScore(_)
+        | Part::Conflict(_)
+        | Part::Floor
+        | Part::Birth(_) => {
             return None;
         }
     })

@@ -54,6 +54,8 @@ pub(crate) fn name_of(part: &mut Part) -> Option<&mut Bytes> {
         | Part::Counter
         | Part::Conflict(_)
         | Part::Expiry
+        | Part::Floor
+        | Part::Birth(_)
         | Part::Item(_) => None,
     }
 }

@@ -56,6 +56,8 @@ impl PartView {
             | Part::Conflict(_)
             | Part::FieldCounter(_)
             | Part::Expiry
+            | Part::Floor
+            | Part::Birth(_)
             | Part::AddedScore(_) => None,
         }
     }

@@ -113,6 +113,8 @@ fn decode_cursor(
             | Part::Counter
             | Part::Conflict(_)
             | Part::Expiry
+            | Part::Floor
+            | Part::Birth(_)
             | Part::AddedScore(_)
             | Part::Score(_)
             | Part::Item(_) => false,

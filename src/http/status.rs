@@ -10,9 +10,9 @@ use crate::api::{Api, NodeHandle, region_name};
 use crate::net::NetStats;
 use crate::placement::Topology;
 use sterna_core::node::METADATA;
-use sterna_core::{KeyspaceId, LEVEL, NodeId, PartitionId, RegionId};
+use sterna_core::{Eviction, KeyspaceId, LEVEL, NodeId, PartitionId, RegionId};
 use sterna_wire::json::{
-    Digests, KeyspaceEntry, Leaders, Limits, NodeEntry, PartitionDigest, PeerEntry,
+    Digests, Evicts, KeyspaceEntry, Leaders, Limits, NodeEntry, PartitionDigest, PeerEntry,
     RegionPartition, RegionState, Regions, Replication, ScrubState, Status,
 };
 use sterna_wire::{StageTotals, Utc};
@@ -120,7 +120,8 @@ fn strong_warning(topology: &Topology, view: &sterna_core::node::View) -> Option
     let names: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "replicas of strong keyspaces are down or still copy their data, on {}: do not stop another node or replace its disk yet",
+            "replicas of strong keyspaces are down or still copy their data, on {}: do not stop another node or replace its disk yet. \
+             If that lasts, ask `sterna status` there: a replica that has lost the only copy waits for you",
             names.join(", ")
         )
     })
@@ -156,6 +157,12 @@ fn keyspaces(topology: &Topology) -> Vec<KeyspaceEntry> {
             replication: keyspace.replication.into(),
             consistency: keyspace.consistency.to_string(),
             partitions: keyspace.own_partitions,
+            partition_count: keyspace.partition_count(topology.partitions),
+            evicts: keyspace.capacity.and_then(|it| match it.eviction {
+                Eviction::Never => None,
+                Eviction::Volatile if keyspace.ttl.is_none() => Some(Evicts::Expiring),
+                Eviction::Volatile | Eviction::AllKeys => Some(Evicts::All),
+            }),
         })
         .collect()
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::{Duration, Eviction, NodeId, RegionId};
+use sterna_core::{Duration, Eviction, NodeId, PartitionId, RegionId};
 
 use super::{Keyspace, MergePolicy, Placement, Topology};
 
@@ -336,7 +336,12 @@ impl Topology {
         let (before, after) = (Placement::new(self), Placement::new(next));
         let copied = next.nodes().map(|node| {
             let old = before.partitions_of(node.id);
-            let new = after.partitions_of(node.id).iter();
+            // A new keyspace has nothing to copy.
+            let is_old = |it: &&PartitionId| {
+                self.nodes()
+                    .any(|node| before.partitions_of(node.id).binary_search(it).is_ok())
+            };
+            let new = after.partitions_of(node.id).iter().filter(is_old);
             (
                 node.id,
                 new.filter(|it| old.binary_search(it).is_err()).count(),

@@ -8,6 +8,7 @@ use sterna_core::node::View;
 use sterna_core::{NodeId, SLOTS, Slot};
 use sterna_dispatch::{CLUSTER_DOWN, Slots};
 use sterna_evaluator::{Reply, keys};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::api::{Api, NodeHandle};
 
@@ -26,17 +27,17 @@ struct Master<'a> {
 }
 
 impl Master<'_> {
-    /// Its id in the form of Redis.
-    fn name(&self) -> String {
-        format!("{:040x}", self.id.0)
-    }
-
     /// Its slots, of a keyspace with `count` partitions.
     fn ranges(&self, count: u16) -> impl Iterator<Item = RangeInclusive<u16>> {
         let each = SLOTS / count;
         let runs = self.partitions.chunk_by(|one, next| one + 1 == *next);
         runs.filter_map(move |run| Some(run.first()? * each..=run.last()? * each + (each - 1)))
     }
+}
+
+/// The id of a node in the form of Redis: 40 hexadecimal digits. Tools show only the first few.
+pub(super) fn redis_id(NodeId(id): NodeId) -> String {
+    format!("{id:08x}{:032x}", xxh3_128(&id.to_be_bytes()))
 }
 
 /// The host and port at which cluster clients reach a node.
@@ -122,7 +123,11 @@ pub(super) fn command<N: NodeHandle>(
     let is_wanted =
         slots.port == Port::Cluster || keyspace.is_some_and(|it| it.own_place().is_some());
     let mut masters = masters(slots, api);
-    if !is_wanted || masters.is_empty() {
+    // Slots exist without a port for cluster clients, too.
+    let asks_for_slot = arguments
+        .first()
+        .is_some_and(|it| it.eq_ignore_ascii_case(b"keyslot"));
+    if !is_wanted || masters.is_empty() && !asks_for_slot {
         return error("ERR This instance has cluster support disabled");
     }
     let (b"cluster", Some((subcommand, rest))) = (name, arguments.split_first()) else {
@@ -141,7 +146,7 @@ pub(super) fn command<N: NodeHandle>(
         ("shards" | "slots", []) if is_down => error(CLUSTER_DOWN),
         ("info", []) => info(&masters),
         ("keyslot", [key]) => Reply::Integer(Slot::of(key).0.into()),
-        ("myid", []) => bulk(format!("{:040x}", me.0)),
+        ("myid", []) => bulk(redis_id(me)),
         ("nodes", []) => nodes(&masters, me, slots.count),
         ("shards", []) => shards(&masters, slots.count),
         ("slots", []) => slot_ranges(&masters, slots.count),
@@ -186,7 +191,7 @@ fn nodes(masters: &[Master<'_>], me: NodeId, count: u16) -> Reply {
         _ = write!(
             text,
             "{} {host}:{port}@0 {flags} - 0 0 0 {link}",
-            master.name()
+            redis_id(master.id)
         );
         for range in master.ranges(count) {
             _ = write!(text, " {}-{}", range.start(), range.end());
@@ -202,7 +207,7 @@ fn shards(masters: &[Master<'_>], count: u16) -> Reply {
             .ranges(count)
             .flat_map(|range| [*range.start(), *range.end()]);
         let node = Reply::Map(vec![
-            (bulk("id"), bulk(master.name())),
+            (bulk("id"), bulk(redis_id(master.id))),
             (bulk("port"), Reply::Integer(master.port.into())),
             (bulk("ip"), bulk(master.host)),
             (bulk("endpoint"), bulk(master.host)),
@@ -234,7 +239,7 @@ fn slot_ranges(masters: &[Master<'_>], count: u16) -> Reply {
         let node = vec![
             bulk(master.host),
             port,
-            bulk(master.name()),
+            bulk(redis_id(master.id)),
             Reply::Map(Vec::new()),
         ];
         Reply::Array(vec![first, last, Reply::Array(node)])

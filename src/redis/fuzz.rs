@@ -194,6 +194,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         changed: None,
         applied: 0,
         sweep: None,
+        is_alone: false,
         is_space_low: false,
         cache: sterna_core::evaluation::CacheWork::default(),
         key_bytes_max: 1000,

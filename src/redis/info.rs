@@ -83,7 +83,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("os", &std::env::consts::OS);
                 add("arch_bits", &usize::BITS);
                 add("process_id", &std::process::id());
-                add("run_id", &format_args!("{:040x}", api.node.node().0));
+                add("run_id", &super::cluster::redis_id(api.node.node()));
                 add("tcp_port", &tcp_port);
                 add("server_time_usec", &api.node.now().0);
                 add("uptime_in_seconds", &uptime);
@@ -166,7 +166,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("role", &"master");
                 add("connected_slaves", &0);
                 add("master_failover_state", &"no-failover");
-                add("master_replid", &format_args!("{:040x}", api.node.node().0));
+                add("master_replid", &super::cluster::redis_id(api.node.node()));
                 add("master_repl_offset", &0);
             }
             "cpu" => {

@@ -144,6 +144,7 @@ fn increment_batch(key: String) -> Box<Batch> {
         changed: Some(Vec::new()),
         applied: 0,
         sweep: None,
+        is_alone: false,
         is_space_low: false,
         key_bytes_max: 100,
         value_bytes_max: 100,

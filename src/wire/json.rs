@@ -198,6 +198,21 @@ pub struct KeyspaceEntry {
     /// Only if it has its own number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u16>,
+    /// Its number of partitions in any case. Earlier releases do not say it.
+    #[serde(default)]
+    pub partition_count: u16,
+    /// Which keys it may evict as soon as they are written. Earlier releases do not say that, either.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evicts: Option<Evicts>,
+}
+
+/// The new keys that a cache may evict.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Evicts {
+    All,
+    /// Those that their clients give a time to live.
+    Expiring,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

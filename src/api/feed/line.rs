@@ -61,7 +61,13 @@ fn deletion(part: &Part) -> Option<Deletion> {
         Part::Counter => Deletion::Counter,
         Part::FieldCounter(name) => Deletion::FieldCounter(name.clone()),
         Part::Member(member) => Deletion::Member(member.clone()),
-        Part::Conflict(_) | Part::Expiry | Part::AddedScore(_) | Part::Score(_) | Part::Item(_) => {
+        Part::Conflict(_)
+        | Part::Expiry
+        | Part::Floor
+        | Part::Birth(_)
+        | Part::AddedScore(_)
+        | Part::Score(_)
+        | Part::Item(_) => {
             return None;
         }
     })

@@ -265,7 +265,8 @@ impl State {
         let peers = peers.map(|peer| json!({"node": peer.name, "up": true, "level": known}));
         let keyspaces = [("default", "lww")].iter().chain(&self.keyspaces);
         let keyspaces = keyspaces.map(|(name, merge)| {
-            json!({"name": name, "merge": merge, "regions": self.regions(), "replication": 3, "consistency": "regional"})
+            json!({"name": name, "merge": merge, "regions": self.regions(), "replication": 3, "consistency": "regional",
+                "partition_count": PARTITIONS})
         });
         json!({"cluster": "fake", "region": node.region, "node": node.name, "ready": true, "not_ready": [],
             "partitions": PARTITIONS, "available": PARTITIONS, "leading": 1, "level": level, "level_known": known,

@@ -14,6 +14,8 @@ use super::table::{or_dash, write};
 use super::{CommandError, Exit};
 
 /// Cut, heal and shape the links between the regions of a development cluster.
+///
+/// With `sterna serve --emulate-links`, it changes only the links of the node that is asked: repeat it at each node.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:

@@ -171,6 +171,11 @@ impl History {
         });
         let mut comparison = Comparison::default();
         let mut found: BTreeMap<Name, BTreeMap<String, String>> = BTreeMap::new();
+        // Also those that no node has any more.
+        for keyspace in &status.keyspaces {
+            let names = (0..keyspace.partition_count).map(|it| (keyspace.name.clone(), it));
+            found.extend(names.map(|name| (name, BTreeMap::new())));
+        }
         for (node, reply) in futures_util::future::join_all(requests).await {
             match reply {
                 Ok(Ok(reply)) => {
@@ -406,6 +411,15 @@ mod tests {
         let fake = Fake::start(&[("eu", 2), ("us", 2)]).await;
         let wanted = "equal: 2 partitions, 8 replicas\n".to_owned();
         assert_eq!(verify(&fake).await, (Exit::Success, wanted));
+    }
+
+    #[tokio::test]
+    async fn a_partition_that_no_node_has_is_named() {
+        let fake = Fake::start(&[("eu", 1)]).await;
+        fake.state().keyspaces.push(("lost", "redis"));
+        let (exit, text) = verify(&fake).await;
+        assert_eq!(exit, Exit::Negative);
+        assert!(text.contains("lost/1: 0 of 1 replicas answer"), "{text}");
     }
 
     #[tokio::test]

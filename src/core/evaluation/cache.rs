@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Duration, Eviction, Token};
+use crate::{Duration, Eviction, Timestamp, Token};
 
 /// The part of a [`Batch`](super::Batch) for a cache. The default asks for nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -14,7 +14,16 @@ pub struct CacheWork {
     /// Which keys may be evicted.
     pub eviction: Eviction,
     /// Evict these keys first.
-    pub victims: Vec<Bytes>,
+    pub victims: Vec<Victim>,
+}
+
+/// A key that is to be evicted, unless it was made anew since it was chosen.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Victim {
+    /// The key.
+    pub key: Bytes,
+    /// Its last birth at that time.
+    pub birth: Timestamp,
 }
 
 /// How much a batch may add to a partition.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{KeyTime, Sweepable};
 use crate::{Duration, NodeId, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
 
-pub use cache::{CacheReport, CacheWork, Room};
+pub use cache::{CacheReport, CacheWork, Room, Victim};
 pub use key_request::{KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite};
 pub use reply::Reply;
 
@@ -173,6 +173,8 @@ pub struct Batch {
     pub applied: u64,
     /// Delete these expired keys.
     pub sweep: Option<Sweepable>,
+    /// Whether no other region has the partition.
+    pub is_alone: bool,
     /// Only accept what frees disk space.
     pub is_space_low: bool,
     /// The longest key or member, in bytes.

@@ -10,7 +10,7 @@ use crate::node::fence::ProcessId;
 use crate::node::layout::{DiskId, Layout};
 use crate::node::message::NodeReport;
 use crate::replicate::Settings;
-use crate::{Duration, NodeId, PartitionId, RegionId, Time};
+use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
 
 /// The default for [`NodeConfig::log_entries_max`].
 pub const LOG_ENTRIES_MAX: u64 = 4_096;
@@ -30,6 +30,8 @@ const CLOCK_UNKNOWN_TICKS: u64 = 30;
 const FULL_LOGS_MAX: u16 = 16;
 /// The least share of a partition, of Raft logs and of change logs, in bytes.
 const LOG_SHARE_BYTES_MIN: u64 = 1 << 20;
+/// A partition of a cache keeps as many bytes of tombstones for a region that is away as it may have of keys, and at least so many.
+const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 
 /// The configuration of a node.
 #[derive(Clone, Debug)]
@@ -70,7 +72,10 @@ impl NodeConfig {
 
     /// [`Self::regions`] for a partition. Those of a keyspace with `partitions` share the limit of the change log.
     pub(super) fn regions_of(&self, partition: PartitionId) -> Settings {
+        let capacity = self.layout.cache(partition).capacity;
+        let forgets = capacity.filter(|it| it.eviction == Eviction::AllKeys);
         Settings {
+            garbage_bytes_max: forgets.map(|it| it.bytes_max.max(GARBAGE_BYTES_MIN)),
             log_bytes_max: share(self.regions.log_bytes_max, partition, 1),
             place: partition.place(self.layout.partitions),
             ..self.regions.clone()

@@ -1,5 +1,6 @@
 //! Queries to the store, answered from a snapshot of it.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -215,6 +216,7 @@ fn compare(
     request: DigestRequest,
     store: &impl Read,
 ) -> Result<DigestResponse, StoreError> {
+    let state = State::load(partition, store)?;
     let found = match &request {
         DigestRequest::Children(nodes) => {
             let first = nodes.iter().map(|node| node.leaves().start).min();
@@ -235,22 +237,20 @@ fn compare(
             store,
         )?),
         DigestRequest::Records(keys) => {
-            let mut records = Vec::new();
-            let mut bytes = 0;
+            let (mut records, mut sent, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
             for key in keys {
                 if bytes >= ANSWER_BYTES {
                     break;
                 }
-                let record = state::read_record(partition.records(), key, store)?;
-                bytes += key.size() + record.as_ref().map_or(0, crate::Record::size);
-                records.push((key.clone(), record));
+                let of = (partition, state.level);
+                bytes += state::read_to_send(of, key.clone(), &mut sent, &mut records, store)?;
             }
             DigestData::Records(records)
         }
     };
     Ok(DigestResponse {
         request,
-        coverage: State::load(partition, store)?.coverage,
+        coverage: state.coverage,
         found,
     })
 }

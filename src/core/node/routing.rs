@@ -140,7 +140,9 @@ impl Node {
             | WriteOp::ResetCounter
             | WriteOp::Clear(_)
             | WriteOp::Change(_)
-            | WriteOp::Update(_) => (true, true),
+            | WriteOp::Update(_)
+            | WriteOp::LifeUpdate(..)
+            | WriteOp::Flush(_) => (true, true),
         };
         if !names_fit || !is_name(&write.key) {
             return Err(Refusal::KeySize);

@@ -114,13 +114,24 @@ impl Replicator {
         }
     }
 
+    /// Proposes the next sweeps.
+    pub(super) fn sweep(
+        &mut self,
+        now: Time,
+        is_due: bool,
+        local: &Local<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let sweeps = self.sweeps.next(now, is_due, local.sweeps);
+        effects.extend(std::iter::repeat_n(Effect::Propose(Command::Sweep), sweeps));
+    }
+
     /// Collects garbage in two steps, if there is any; see `state/collect.rs`.
     pub(super) fn collect(&mut self, moment: Moment, local: &Local<'_>, effects: &mut Vec<Effect>) {
         let own = &local.state.coverage;
         let garbage_at = local.garbage_at.unwrap_or(Wall(u64::MAX));
         let is_due = garbage_at.0 <= own.collected_at.micros;
-        let sweeps = self.sweeps.next(moment.time, is_due, local.sweeps);
-        effects.extend(std::iter::repeat_n(Effect::Propose(Command::Sweep), sweeps));
+        self.sweep(moment.time, is_due, local, effects);
         // Expired keys wait for a collection, too.
         let deadline = local.first_deadline.unwrap_or(Wall(u64::MAX));
         let due_at = garbage_at
@@ -146,7 +157,10 @@ impl Replicator {
         let (mut all_have, mut any_has) = (own.applied.clone(), own.applied.clone());
         // A time that every region has reached, so that a wrong clock expires no values. No change in `all_have` is later.
         let mut at = moment.clock;
-        for peer in self.peers.values() {
+        for (region, peer) in &self.peers {
+            if self.has_given_up(*region, local.state) {
+                continue;
+            }
             // Collect nothing until every region knows the same incarnations.
             let status = peer
                 .status
@@ -176,6 +190,7 @@ impl Replicator {
             Some(candidate) if candidate.incarnations == own.incarnations => {
                 if all_have.includes(&candidate.any_has) {
                     let (collected, at) = (candidate.all_have, candidate.at);
+                    self.given_up.clear();
                     effects.push(Effect::Propose(Command::Collect { collected, at }));
                 } else {
                     self.candidate = Some(candidate);

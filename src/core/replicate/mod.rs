@@ -6,6 +6,7 @@
 //! status is also a subscription: when region B sends one to region A, it names the origins whose changes B wants from A.
 //! A sends these changes without waiting for acknowledgements, up to a window.
 
+mod absence;
 mod anti_entropy;
 mod catch_up;
 mod garbage;
@@ -67,6 +68,8 @@ pub struct Settings {
     pub place: (u16, u16),
     /// After an outage, fewer changes than these do not wait for their partition's turn.
     pub backlog_min: u64,
+    /// In a cache that may forget any key: with more bytes of tombstones, regions that are away are given up.
+    pub garbage_bytes_max: Option<u64>,
 }
 
 impl Default for Settings {
@@ -85,6 +88,7 @@ impl Default for Settings {
             max_offset: Duration::from_millis(500),
             place: (0, 1),
             backlog_min: 64,
+            garbage_bytes_max: None,
         }
     }
 }
@@ -239,6 +243,10 @@ pub struct Replicator {
     sweeps: Sweeps,
     /// Removed regions for which this leader has proposed a new incarnation.
     retired: BTreeSet<RegionId>,
+    /// Regions that are away, with the incarnations by which this leader has ended theirs.
+    given_up: BTreeMap<RegionId, u32>,
+    /// That of the partition at the last look.
+    origin: Option<Origin>,
 }
 
 impl Replicator {
@@ -280,6 +288,8 @@ impl Replicator {
             expired: ExpiredValues::default(),
             sweeps: Sweeps::default(),
             retired: BTreeSet::new(),
+            given_up: BTreeMap::new(),
+            origin: None,
         }
     }
 
@@ -291,6 +301,10 @@ impl Replicator {
     /// Call it when time has passed, or the state has changed.
     pub fn on_state(&mut self, moment: Moment, local: &Local<'_>, effects: &mut Vec<Effect>) {
         let state = local.state;
+        self.follow_origin(moment, state);
+        if state.cache.is_emptying() {
+            return self.sweep(moment.time, true, local, effects);
+        }
         let regions: Vec<RegionId> = self.peers.keys().copied().collect();
         for &region in &regions {
             while let Some(message) = self.pop_due(moment, region) {
@@ -299,6 +313,7 @@ impl Replicator {
         }
         self.update_as_of(state);
         self.retire_regions(moment.wall, state, effects);
+        self.give_up_regions(moment, state, effects);
         self.send_status(moment, local, effects);
         for region in regions {
             self.send_changes(moment, region, state, effects);
@@ -311,6 +326,7 @@ impl Replicator {
     /// A proposed command was rejected.
     pub fn on_proposal_rejected(&mut self) {
         self.proposed.clear();
+        self.given_up.clear();
         self.trimmed = VersionVector::default();
         self.sweeps.unapplied = 0;
         self.expired = ExpiredValues::default();

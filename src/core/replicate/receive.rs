@@ -57,6 +57,9 @@ impl Replicator {
         effects: &mut Vec<Effect>,
     ) {
         let now = present.time;
+        if self.is_given_up(present, &message, state, effects) {
+            return;
+        }
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };

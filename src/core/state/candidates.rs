@@ -2,21 +2,20 @@
 
 use bytes::Bytes;
 
+use crate::databases::{DATABASES, client_key};
 use crate::part::split_stored;
 use crate::record::Record;
 use crate::store::{ColumnFamily, StoreError, decode_value};
-use crate::{Eviction, Part, PartitionId, Read, RecordKey, Wall};
+use crate::{Capacity, Part, PartitionId, Read, RecordKey, Timestamp, Wall};
 
-use super::key_view::{KeyTime, KeyView};
+use super::key_view::{Clears, KeyTime, KeyView};
 use super::live::live_bytes;
 use super::walk::{Next, walk};
 
-/// A page ends after so many records, also tombstones. A record counts once more for each KiB.
+/// A page takes no further key after so many records, also tombstones. A record counts once more for each KiB.
 const RECORDS_MAX: usize = 16_384;
-/// Of a key, only so many live records are read.
-const KEY_RECORDS_MAX: usize = 1_024;
-/// Keys that begin like this are settings of the keyspace, in a database that no client can select.
-const SETTINGS: &[u8] = b"\0db\xff";
+/// Of a key, only so many records are read. That takes about a second.
+const KEY_RECORDS_MAX: usize = 1 << 20;
 
 /// Asks for the next keys of a partition. A *position* is what follows the keyspace in the name of a record; it begins with the token.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,8 +26,8 @@ pub struct CandidatesQuery {
     pub to: Option<Vec<u8>>,
     /// The page ends when it has so many keys, and so many bytes.
     pub enough: (usize, u64),
-    /// Which keys may be evicted.
-    pub eviction: Eviction,
+    /// The share of the partition, and which keys may be evicted.
+    pub capacity: Capacity,
     /// The present time.
     pub time: KeyTime,
 }
@@ -38,10 +37,12 @@ pub struct CandidatesQuery {
 pub struct Candidate {
     /// The key.
     pub key: Bytes,
-    /// What it counts in the size of the partition. A large collection may have more.
+    /// What it counts in the size of the partition. One that is larger than the share may have more.
     pub bytes: u64,
     /// When any region last wrote it.
     pub written: Wall,
+    /// Its last birth, of any type.
+    pub birth: Timestamp,
     /// Whether it has expired, and waits for the sweep.
     pub has_expired: bool,
 }
@@ -58,6 +59,8 @@ pub struct CandidatesPage {
 /// The key that is being read.
 struct Current {
     candidate: Candidate,
+    clears: Clears,
+    greatest_mark: Timestamp,
     records: usize,
     may_expire: bool,
 }
@@ -83,18 +86,21 @@ pub fn candidates(
             bytes += candidate.bytes;
             page.candidates.push(candidate);
         }
-        if query.to.as_deref().is_some_and(|to| position >= to) {
-            return Ok(Next::Stop);
-        }
-        let has_enough = page.candidates.len() >= query.enough.0 && bytes >= query.enough.1;
-        if has_enough || cost >= RECORDS_MAX {
-            page.next = Some(position.to_vec());
-            return Ok(Next::Stop);
+        if current.is_none() {
+            if query.to.as_deref().is_some_and(|to| position >= to) {
+                return Ok(Next::Stop);
+            }
+            let has_enough = page.candidates.len() >= query.enough.0 && bytes >= query.enough.1;
+            if has_enough || cost >= RECORDS_MAX {
+                page.next = Some(position.to_vec());
+                return Ok(Next::Stop);
+            }
         }
         cost += 1 + stored.len() / 1024;
         let current = current.get_or_insert_with(|| Current::new(key.key.clone()));
-        current.add(&key, &decode_value(ColumnFamily::Records, name, stored)?);
-        if current.records < KEY_RECORDS_MAX {
+        current.add(&key, decode_value(ColumnFamily::Records, name, stored)?);
+        if current.records < KEY_RECORDS_MAX && current.candidate.bytes <= query.capacity.bytes_max
+        {
             return Ok(Next::Record);
         }
         current.may_expire = true;
@@ -113,19 +119,27 @@ impl Current {
                 key,
                 bytes: 0,
                 written: Wall(0),
+                birth: Timestamp::ZERO,
                 has_expired: false,
             },
+            clears: Clears::default(),
+            greatest_mark: Timestamp::ZERO,
             records: 0,
             may_expire: false,
         }
     }
 
-    fn add(&mut self, key: &RecordKey, record: &Record) {
-        let (bytes, candidate) = (live_bytes(key, record), &mut self.candidate);
-        candidate.bytes += bytes;
+    fn add(&mut self, key: &RecordKey, record: Record) {
+        let candidate = &mut self.candidate;
         record.for_each_version(|at, _| candidate.written = candidate.written.max(Wall(at.micros)));
-        self.records += usize::from(bytes > 0);
-        self.may_expire |= key.part == Part::Expiry;
+        self.records += 1;
+        self.may_expire |= matches!(key.part, Part::Expiry | Part::Floor);
+        if matches!(key.part, Part::Birth(_)) {
+            candidate.birth = record.marks().fold(candidate.birth, Ord::max);
+        } else if let Some((_, record)) = self.clears.live(&key.part, record) {
+            candidate.bytes += live_bytes(key, &record);
+            self.greatest_mark = record.marks().fold(self.greatest_mark, Ord::max);
+        }
     }
 
     /// The key, if it takes room and may be evicted.
@@ -136,18 +150,18 @@ impl Current {
         store: &(impl Read + ?Sized),
     ) -> Result<Option<Candidate>, StoreError> {
         let mut candidate = self.candidate;
-        if candidate.bytes == 0 || candidate.key.starts_with(SETTINGS) {
+        if candidate.bytes == 0 || client_key(&candidate.key).0 >= DATABASES {
             return Ok(None);
         }
-        let mut is_volatile = false;
+        candidate.birth = candidate.birth.max(self.greatest_mark);
+        let mut has_deadline = false;
         if self.may_expire {
             let view = KeyView::open(partition.records(), &candidate.key, query.time, store)?;
             // What was written after the deadline does not expire.
-            let mut budget = KEY_RECORDS_MAX;
-            candidate.has_expired =
-                view.has_passed() && view.type_within(&mut budget, store)?.flatten().is_none();
-            is_volatile = candidate.has_expired || view.deadline().is_some();
+            candidate.has_expired = view.has_expired(self.greatest_mark);
+            has_deadline = view.deadline().is_some();
         }
-        Ok((is_volatile || query.eviction == Eviction::AllKeys).then_some(candidate))
+        let may_go = candidate.has_expired || query.capacity.eviction.allows(has_deadline);
+        Ok(may_go.then_some(candidate))
     }
 }

@@ -61,6 +61,9 @@ impl StateMachine {
     /// Raises `Coverage::collected` and `Coverage::collected_at`.
     pub(super) fn collect(&mut self, collected: &VersionVector, at: Timestamp) {
         let coverage = &mut self.state.coverage;
+        if at > coverage.collected_at {
+            self.state.cache.garbage_bytes = 0;
+        }
         coverage.collected.join(collected);
         coverage.collected_at = coverage.collected_at.max(at);
         // No new write may be older than a collected tombstone.

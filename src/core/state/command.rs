@@ -66,6 +66,13 @@ pub enum Command {
         /// See [`LEVEL`](crate::LEVEL).
         level: u16,
     },
+    /// Another region has given up this copy of a cache. It begins anew, and sweeps delete all that it has. Since level 8.
+    Empty {
+        /// The region and its new incarnation.
+        origin: Origin,
+        /// What the other region knows.
+        sender: Coverage,
+    },
 }
 
 impl Command {
@@ -91,7 +98,8 @@ impl Command {
             | Self::Sweep
             | Self::Trim { .. }
             | Self::Incarnations(_)
-            | Self::Raise { .. } => 0,
+            | Self::Raise { .. }
+            | Self::Empty { .. } => 0,
         }
     }
 }
@@ -105,7 +113,7 @@ fn size_of_records(records: &[(RecordKey, Option<Record>)]) -> usize {
 
 /// The options of a keyspace that affect how commands are applied. Commands carry them, so that replicas with different
 /// configurations apply them in the same way.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Rules {
     /// Whether concurrent values are kept as siblings.
     pub has_siblings: bool,
@@ -163,6 +171,8 @@ pub enum Reply {
         /// The records that were compared, if programs are evaluated in the partition.
         changed: Vec<RecordKey>,
     },
+    /// Any key may have changed: after a [`Command::Empty`], or a [`Command::Adopt`] that has closed [`Gaps`](super::Gaps).
+    Revealed,
     /// The command was applied.
     Done,
 }

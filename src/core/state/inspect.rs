@@ -16,7 +16,7 @@ use crate::{
 };
 
 use super::feed::register_and_counter;
-use super::key_view::{KeyTime, KeyType, KeyView, group_record, wall};
+use super::key_view::{Gaps, KeyTime, KeyType, KeyView, group_record, wall};
 use super::read::clear_of;
 use super::{entries, load_digest, read_record};
 
@@ -85,7 +85,12 @@ pub fn inspect(
     time: KeyTime,
     store: &impl Read,
 ) -> Result<Inspection, StoreError> {
-    let mut filter = Filter::open(partition, key, time, store)?;
+    let mut filter = Filter::open(
+        partition,
+        key,
+        (time, &Gaps::load(partition, store)?),
+        store,
+    )?;
     let is_redis = filter.view.is_some();
     let mut found = Inspection::default();
     let (mut hash, mut cost, mut is_whole) = (Xxh3Default::new(), 0, true);
@@ -182,12 +187,13 @@ impl Filter {
     pub(super) fn open(
         partition: PartitionId,
         key: &Bytes,
-        time: KeyTime,
+        (time, gaps): (KeyTime, &Gaps),
         store: &(impl Read + ?Sized),
     ) -> Result<Self, StoreError> {
         let keyspace = partition.records();
         let is_redis = partition.kind() == KeyspaceKind::Redis;
-        let view = is_redis.then(|| KeyView::open(keyspace, key, time, store));
+        let view =
+            is_redis.then(|| KeyView::open(keyspace, key, time, store)?.without_early(gaps, store));
         Ok(Self {
             partition,
             key: key.clone(),
@@ -206,10 +212,14 @@ impl Filter {
             Collection::Set => self.set.as_ref(),
             Collection::Map => self.map.as_ref(),
         });
-        let has_expired = |mark| self.view.as_ref().is_some_and(|it| it.has_expired(mark));
+        let view = self.view.as_ref();
+        let has_expired =
+            |mark| view.is_some_and(|it| it.has_expired(mark) || it.is_early(key_type));
         let mut left = Visible::default();
         match record {
-            Record::Latest(version) if !has_expired(Timestamp::ZERO) => left.versions.push(version),
+            Record::Latest(version) if !has_expired(version.timestamp) => {
+                left.versions.push(version);
+            }
             Record::Siblings(siblings) => {
                 let is_cleared = |dot| clear.is_some_and(|clear| clear.covers(dot));
                 left.versions = siblings.versions;

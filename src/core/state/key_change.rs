@@ -89,7 +89,7 @@ impl StateMachine {
                     let added = (0, Addition::decode(value.clone()));
                     let _in_range = self.add_with(part.clone(), added, change, store)?;
                 }
-                Part::Clear(_) | Part::Conflict(_) => {}
+                Part::Clear(_) | Part::Conflict(_) | Part::Floor | Part::Birth(_) => {}
             }
         }
         for (part, delta) in &wanted.add {
@@ -180,7 +180,7 @@ impl StateMachine {
             Part::Counter | Part::FieldCounter(_) | Part::AddedScore(_) => {
                 self.reset(part, change, store)
             }
-            Part::Clear(_) | Part::Conflict(_) => Ok(()),
+            Part::Clear(_) | Part::Conflict(_) | Part::Floor | Part::Birth(_) => Ok(()),
         }
     }
 

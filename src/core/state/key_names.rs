@@ -10,7 +10,7 @@ use crate::store::{ColumnFamily, Span, StoreError, decode_value};
 use crate::{KeyspaceId, Part, PartitionId, Read, RecordKey, Token, VersionVector, Wall};
 
 use super::index::names_in;
-use super::key_view::{Clears, KeyTime, KeyType, KeyView, expiry, latest};
+use super::key_view::{Clears, Gaps, KeyTime, KeyType, KeyView, expiry, latest};
 use super::names;
 use super::walk::{Next, walk};
 
@@ -66,6 +66,7 @@ pub fn key_names(
     // The stored key that is being read, with what is known of it.
     let (mut current, mut clears, mut budget) = (Vec::new(), Clears::default(), 0);
     let (mut records, mut last_start) = (0, None);
+    let gaps = Gaps::load(partition, store)?;
     let from = token_name(partition.records(), query.from);
     walk((partition, partitions), &from, store, |name, stored, _| {
         let (Some((prefix, _)), Some(RecordKey { key, part })) =
@@ -92,8 +93,9 @@ pub fn key_names(
             None => None,
             Some((first, record)) => {
                 let view = KeyView::open(partition.records(), &key, time, store)?;
+                let view = view.without_early(&gaps, store)?;
                 expires = view.deadline().is_some();
-                if view.show(record).value.is_some() {
+                if view.show(first, record).value.is_some() {
                     Some(Some(first))
                 } else {
                     let mut left = query.key_records_max;

@@ -11,7 +11,8 @@ use crate::store::{ColumnFamily, Store, StoreError};
 use crate::{Collection, Dot, Feature, Origin, Part, RecordKey, Timestamp, Write, WriteOp};
 
 use super::key_change::{Deletion, FEW, KeyChange};
-use super::key_view::{Clears, KeyTime, KeyType, KeyView, latest};
+use super::key_life::Life;
+use super::key_view::{Clears, KeyTime, KeyType, KeyView, floor, latest};
 use super::merge::read_record;
 use super::write::Change;
 use super::{StateMachine, entries};
@@ -57,15 +58,19 @@ pub enum Ttl {
 }
 
 impl KeyUpdate {
-    /// The write for a partition of this level. The form of earlier levels cannot remove only what is hidden, and has no marks.
-    pub fn into_write(self, key: Bytes, level: u16) -> Write {
+    /// The write for a partition of this level. Up to level 6, it cannot remove only what is hidden, and has no marks.
+    pub fn into_write(self, key: Bytes, life: Life, level: u16) -> Write {
         if Feature::KeyLife.is_in(level) {
-            let after = Timestamp {
-                micros: self.time.now.0,
-                logical: 0,
+            let (after, update) = (Timestamp::at(self.time.now), Box::new(self));
+            let op = if Feature::Floors.is_in(level) {
+                WriteOp::LifeUpdate(update, life)
+            } else {
+                WriteOp::Update(update)
             };
-            let write = Write::new(key, WriteOp::Update(Box::new(self)));
-            return Write { after, ..write };
+            return Write {
+                after,
+                ..Write::new(key, op)
+            };
         }
         let mut change = self.parts;
         change.delete = (self.keep == Keep::Nothing).then_some(Deletion::Wanted);
@@ -79,11 +84,12 @@ impl KeyUpdate {
     }
 }
 
-fn encoded(deadline: u64) -> Bytes {
+pub(super) fn encoded(deadline: u64) -> Bytes {
     Bytes::copy_from_slice(&deadline.to_be_bytes())
 }
 
 impl StateMachine {
+    /// The rules of level 7; see [`StateMachine::update_life`] for later ones.
     pub(super) fn update_key(
         &mut self,
         update: &KeyUpdate,
@@ -91,10 +97,9 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let (keyspace, key) = (self.partition.records(), change.key);
-        match update.keep {
-            Keep::All => {}
-            Keep::Only(kept) => self.keep_only(Some(kept), update.time, change, store)?,
-            Keep::Nothing => self.keep_only(None, update.time, change, store)?,
+        if update.keep != Keep::All {
+            let view = KeyView::open(keyspace, key, update.time, store)?;
+            self.keep_only(&view, &|of| update.keep == Keep::Only(of), change, store)?;
         }
         change.mark = change.timestamp;
         match update.ttl {
@@ -107,7 +112,9 @@ impl StateMachine {
             }
             Ttl::Same => {
                 let expiry = latest(keyspace, key, Part::Expiry, store)?;
-                change.mark = expiry.map_or(change.timestamp, |expiry| expiry.timestamp);
+                let mark = expiry.map_or(change.timestamp, |expiry| expiry.timestamp);
+                // Another region may have the next level already.
+                change.mark = mark.max(floor(keyspace, key, store)?);
             }
             Ttl::Until(deadline) => {
                 self.write_latest(Part::Expiry, Some(&encoded(deadline)), change, store)?;
@@ -117,28 +124,30 @@ impl StateMachine {
         self.change_key(&update.parts, change, store)
     }
 
-    /// Removes all parts except those of one type that have not expired.
-    fn keep_only(
+    /// Removes all parts except those of some types that have not expired.
+    pub(super) fn keep_only(
         &mut self,
-        kept: Option<KeyType>,
-        time: KeyTime,
+        view: &KeyView,
+        is_kept: &dyn Fn(KeyType) -> bool,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let view = KeyView::open(self.partition.records(), change.key, time, store)?;
         let mut parts = self.first_parts(change.key, FEW + 1, store)?;
         if parts.len() > FEW {
-            let spared = kept.and_then(KeyType::collection);
+            let kept = KeyType::ALL.into_iter().filter(|of| is_kept(*of));
+            let spared: BTreeSet<Collection> = kept.filter_map(KeyType::collection).collect();
             for collection in [Collection::Set, Collection::Map] {
-                if Some(collection) != spared {
+                if !spared.contains(&collection) {
                     self.clear(collection, change, store)?;
                 }
             }
+            for &collection in &spared {
+                self.clear_before_visible(collection, (view, is_kept), change, store)?;
+            }
             parts = vec![Part::Value, Part::Counter];
-            if let Some(kept) = kept.filter(|_| spared.is_some()) {
-                self.clear_before_visible(kept, &view, change, store)?;
+            if !spared.is_empty() {
                 view.records(&view.span(), Clears::default(), store, |of, part, shown| {
-                    if shown.has_expired || of != kept {
+                    if shown.has_expired || !is_kept(of) {
                         parts.push(part);
                     }
                     ControlFlow::Continue(())
@@ -149,13 +158,15 @@ impl StateMachine {
             let Some(key_type) = KeyType::of(&part) else {
                 continue;
             };
-            let is_removed = |mark| Some(key_type) != kept || view.has_expired(mark);
             if part != Part::Value {
+                let is_removed = |mark| !is_kept(key_type) || view.has_expired(mark);
                 self.remove_marked(part, is_removed, change, store)?;
-            } else if view.has_passed() {
-                self.remove_expired(part, change, store)?;
-            } else if Some(key_type) != kept {
-                self.write_latest(part, None, change, store)?;
+            } else if let Some(value) = latest(self.partition.records(), change.key, part, store)? {
+                if view.has_expired(value.timestamp) {
+                    self.remove_expired(Part::Value, change, store)?;
+                } else if !is_kept(key_type) {
+                    self.write_latest(Part::Value, None, change, store)?;
+                }
             }
         }
         Ok(())
@@ -164,8 +175,8 @@ impl StateMachine {
     /// Clears the changes of each origin before the first one that is visible, if many parts are hidden. A key may have millions.
     fn clear_before_visible(
         &mut self,
-        kept: KeyType,
-        view: &KeyView,
+        collection: Collection,
+        (view, is_kept): (&KeyView, &dyn Fn(KeyType) -> bool),
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
@@ -179,9 +190,11 @@ impl StateMachine {
             |name, record| {
                 let live =
                     RecordKey::of_stored(name).and_then(|key| clears.live(&key.part, record));
-                if let Some((of, Record::Siblings(siblings))) = live {
+                if let Some((of, Record::Siblings(siblings))) = live
+                    && of.collection() == Some(collection)
+                {
                     for version in siblings.versions {
-                        if of != kept || view.has_expired(version.mark()) {
+                        if !is_kept(of) || view.has_expired(version.mark()) {
                             hidden += 1;
                         } else if let Some(last) = upto.get_mut(&version.dot.origin) {
                             *last = version.dot.number.saturating_sub(1).min(*last);
@@ -191,9 +204,9 @@ impl StateMachine {
                 ControlFlow::Continue(())
             },
         )?;
-        let Some(collection) = kept.collection().filter(|_| hidden > FEW) else {
+        if hidden <= FEW {
             return Ok(());
-        };
+        }
         let upto = upto
             .into_iter()
             .map(|(origin, number)| Dot { origin, number });
@@ -233,8 +246,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Removes the value or the expiry, but nothing that another region has written later.
-    fn remove_expired(
+    /// Removes the value, the expiry or a birth, but nothing that another region has written later.
+    pub(super) fn remove_expired(
         &mut self,
         part: Part,
         change: &mut Change<'_>,

@@ -5,10 +5,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::part::stored_key;
+use crate::part::{LIFE, stored_key};
 use crate::record::{Clear, Record, Version};
 use crate::store::{ColumnFamily, Span, StoreError, load};
-use crate::{Added, Collection, Duration, KeyspaceId, Part, Read, RecordKey, Timestamp, Wall};
+use crate::{
+    Added, Collection, Dot, Duration, KeyspaceId, Part, PartitionId, Read, RecordKey, Timestamp,
+    Wall,
+};
 
 use super::merge::read_record;
 use super::{State, entries};
@@ -50,6 +53,16 @@ pub fn group_record(position: &[u8]) -> Option<&[u8]> {
 }
 
 impl KeyType {
+    /// All types, in their order.
+    pub const ALL: [Self; 6] = [
+        Self::String,
+        Self::Hash,
+        Self::Set,
+        Self::SortedSet,
+        Self::Stream,
+        Self::List,
+    ];
+
     /// The collection whose clear removes its parts. A string has none.
     pub(super) fn collection(self) -> Option<Collection> {
         match self {
@@ -57,6 +70,11 @@ impl KeyType {
             Self::Set => Some(Collection::Set),
             Self::Hash | Self::SortedSet | Self::Stream | Self::List => Some(Collection::Map),
         }
+    }
+
+    /// The part that a creation writes, and that says when it was.
+    pub(super) fn creation(self) -> Part {
+        self.collection().map_or(Part::Value, |_| Part::Birth(self))
     }
 
     /// The type that a part belongs to. `None` if it belongs to none.
@@ -69,7 +87,9 @@ impl KeyType {
             Part::Item(position) if position.len() == STREAM_POSITION_BYTES => Some(Self::Stream),
             Part::Item(position) if group_record(position).is_some() => Some(Self::Stream),
             Part::Item(_) => Some(Self::List),
-            Part::Clear(_) | Part::Conflict(_) | Part::Expiry => None,
+            Part::Clear(_) | Part::Conflict(_) | Part::Expiry | Part::Floor | Part::Birth(_) => {
+                None
+            }
         }
     }
 }
@@ -106,26 +126,71 @@ impl KeyTime {
     }
 }
 
+/// The changes of which a region may have some records, but not all: of each origin, those after a dot.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Gaps(Vec<Dot>);
+
+impl Gaps {
+    /// Those of a partition that may be a cache. In others they do not matter.
+    pub fn of(partition: PartitionId, state: &State) -> Self {
+        let applied = &state.coverage.applied;
+        let early = state.ahead.iter().filter(|dot| !applied.covers(*dot));
+        let gaps = early.map(|dot| Dot {
+            number: applied.get(dot.origin),
+            ..dot
+        });
+        Self(gaps.filter(|_| partition.own_place().is_some()).collect())
+    }
+
+    /// The same from the store.
+    pub fn load(partition: PartitionId, store: &(impl Read + ?Sized)) -> Result<Self, StoreError> {
+        if partition.own_place().is_none() {
+            return Ok(Self::default());
+        }
+        Ok(Self::of(partition, &State::load(partition, store)?))
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn contains(&self, dot: Dot) -> bool {
+        let mut gaps = self.0.iter();
+        gaps.any(|gap| gap.origin == dot.origin && gap.number < dot.number)
+    }
+}
+
 /// The expiry of a key, unless a later value has cancelled it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Expiry {
     /// The deadline, in milliseconds since 1970.
     millis: u64,
     set_at: Timestamp,
+    birth: Timestamp,
     has_passed: bool,
+}
+
+impl Expiry {
+    /// Once it has passed, it hides all lower marks. The writers of higher ones did not expect it.
+    fn limit(self) -> Timestamp {
+        Timestamp::at(wall(self.millis)).max(self.set_at.next())
+    }
 }
 
 /// Decides which parts of a key are visible at some time.
 ///
-/// Each member, field, score, item and sum has a *mark*: the timestamp of the expiry if the key had a time to live after the write, or
-/// else that of the write. A deadline that has passed hides all parts except those whose writers did not expect it: their marks are
-/// later than the expiry, and not before the deadline. These have no time to live. Of the rest, the first type is visible.
+/// Each value, member, field, score, item and sum has a *mark*: the birth of its key, or the timestamp of its write. The key's *floor*
+/// hides all lower marks, and so does a deadline that has passed. What is left after that has no time to live. In a cache, a collection
+/// is also hidden while it is *early*: until all of its creation has arrived. Of the rest, the first type is visible.
 #[derive(Clone, Debug)]
 pub struct KeyView {
     keyspace: KeyspaceId,
     key: Bytes,
+    floor: Timestamp,
     expiry: Option<Expiry>,
     has_stored_expiry: bool,
+    early: Vec<KeyType>,
 }
 
 /// What a record shows.
@@ -133,7 +198,9 @@ pub struct KeyView {
 pub struct PartShown {
     /// What has not expired.
     pub value: Option<PartValue>,
-    /// Whether it has anything that has expired.
+    /// The greatest mark in that.
+    pub mark: Timestamp,
+    /// Whether it has anything that has expired, or is below the floor.
     pub has_expired: bool,
 }
 
@@ -184,18 +251,25 @@ impl Clears {
             Some(clear) => record.without_cleared(clear)?,
             None => record,
         };
-        let is_live = match &record {
-            Record::Latest(version) => version.value.is_some(),
-            Record::Siblings(siblings) => !siblings.versions.is_empty(),
-            Record::Counter(sums) => sums.iter().any(|sum| !sum.is_reset()),
-            Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => false,
-        };
+        let is_live = record.marks().next().is_some();
         is_live.then_some((key_type, record))
     }
 }
 
 impl KeyView {
-    /// Reads the expiry of a key.
+    /// The view of a key that has neither a floor nor an expiry.
+    pub fn plain(keyspace: KeyspaceId, key: &Bytes) -> Self {
+        Self {
+            keyspace,
+            key: key.clone(),
+            floor: Timestamp::ZERO,
+            expiry: None,
+            has_stored_expiry: false,
+            early: Vec::new(),
+        }
+    }
+
+    /// Reads the floor and the expiry of a key.
     pub fn open(
         keyspace: KeyspaceId,
         key: &Bytes,
@@ -215,23 +289,110 @@ impl KeyView {
         store: &(impl Read + ?Sized),
     ) -> Result<Self, StoreError> {
         let mut view = Self {
-            keyspace,
-            key: key.clone(),
-            expiry: None,
+            floor: floor(keyspace, key, store)?,
             has_stored_expiry: stored.is_some(),
+            ..Self::plain(keyspace, key)
         };
         if let Some(stored) = stored
             && let Some(millis) = stored.value.as_deref().and_then(millis)
         {
             let value = latest(keyspace, key, Part::Value, store)?;
+            let value = value.filter(|value| value.timestamp >= view.floor);
             let is_cancelled = value.is_some_and(|value| value.rank() > stored.rank());
             view.expiry = (!is_cancelled).then(|| Expiry {
                 millis,
                 set_at: stored.timestamp,
+                birth: stored.birth,
                 has_passed: time.has_passed(wall(millis), stored.timestamp),
             });
         }
         Ok(view)
+    }
+
+    /// The view of clients: it also hides the collections whose births are in these gaps.
+    pub fn without_early(
+        mut self,
+        gaps: &Gaps,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        if !gaps.is_empty() {
+            let births = self.births(store)?.into_iter();
+            let early = births.filter(|(_, birth)| gaps.contains(birth.dot));
+            let early = early.filter(|(_, birth)| birth.timestamp >= self.floor);
+            self.early = early.map(|(key_type, _)| key_type).collect();
+        }
+        Ok(self)
+    }
+
+    fn births(&self, store: &(impl Read + ?Sized)) -> Result<Vec<(KeyType, Version)>, StoreError> {
+        let (mut prefix, mut births) = (stored_key(self.keyspace, &self.key), Vec::new());
+        let part_start = prefix.len();
+        prefix.push(LIFE);
+        entries(
+            store,
+            ColumnFamily::Records,
+            &Span::prefix(&prefix),
+            |name, record| {
+                let part = name.get(part_start..).and_then(Part::of_stored);
+                if let (Some(Part::Birth(key_type)), Record::Latest(birth)) = (part, record) {
+                    births.push((key_type, birth));
+                }
+                ControlFlow::Continue(())
+            },
+        )?;
+        Ok(births)
+    }
+
+    pub(super) fn has_births(&self, store: &(impl Read + ?Sized)) -> Result<bool, StoreError> {
+        Ok(!self.births(store)?.is_empty())
+    }
+
+    /// In a cache: when the key was last made anew with this type. Zero if that is not recorded.
+    pub fn birth_of(
+        &self,
+        key_type: KeyType,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Timestamp, StoreError> {
+        let sums = (key_type == KeyType::String).then_some(Part::Counter);
+        let mut birth = Timestamp::ZERO;
+        for part in [key_type.creation()].into_iter().chain(sums) {
+            let record: Option<Record> = load(store, ColumnFamily::Records, &self.name(part))?;
+            birth = record.iter().flat_map(Record::marks).fold(birth, Ord::max);
+        }
+        Ok(birth)
+    }
+
+    /// The same with any type.
+    pub fn last_birth(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
+        let births = self.births(store)?.into_iter().map(|(_, it)| it.timestamp);
+        Ok(births.fold(self.birth_of(KeyType::String, store)?, Ord::max))
+    }
+
+    /// Whether a collection of this type is hidden until its creation has arrived.
+    pub fn is_early(&self, key_type: KeyType) -> bool {
+        self.early.contains(&key_type)
+    }
+
+    /// Whether any is.
+    pub fn has_early(&self) -> bool {
+        !self.early.is_empty()
+    }
+
+    /// The timestamp of the expiry and the birth in it, if its deadline is still ahead.
+    pub(super) fn time_to_live(&self) -> Option<(Timestamp, Timestamp)> {
+        let ahead = self.expiry.filter(|expiry| !expiry.has_passed);
+        ahead.map(|expiry| (expiry.set_at, expiry.birth))
+    }
+
+    /// The floor that has the effect of the deadline, whether that has passed or not.
+    pub(super) fn floor_of_deadline(&self) -> Option<Timestamp> {
+        self.expiry.map(Expiry::limit)
+    }
+
+    /// The lowest mark that is visible.
+    pub(super) fn lowest_mark(&self) -> Timestamp {
+        let passed = self.floor_of_deadline().filter(|_| self.has_passed());
+        self.floor.max(passed.unwrap_or_default())
     }
 
     /// When the key expires, in milliseconds since 1970, if that is still ahead.
@@ -258,25 +419,25 @@ impl KeyView {
         self
     }
 
-    /// Whether something with this mark has expired.
+    /// Whether the floor or a deadline hides this mark.
     pub(super) fn has_expired(&self, mark: Timestamp) -> bool {
-        self.expiry.is_some_and(|expiry| {
-            let is_unexpected = mark > expiry.set_at && mark.micros >= wall(expiry.millis).0;
-            expiry.has_passed && !is_unexpected
-        })
+        mark < self.lowest_mark()
     }
 
     /// What a record shows, from which everything was removed that a clear covers.
-    pub(super) fn show(&self, record: Record) -> PartShown {
-        let mut has_expired = false;
+    pub(super) fn show(&self, key_type: KeyType, record: Record) -> PartShown {
+        if self.is_early(key_type) {
+            return PartShown::default();
+        }
+        let (mut greatest, mut has_expired) = (Timestamp::ZERO, false);
         let mut is_visible = |mark| {
             has_expired |= self.has_expired(mark);
+            greatest = greatest.max(mark);
             !self.has_expired(mark)
         };
         let value = match record {
-            // A value needs no mark: a later one cancels the expiry.
             Record::Latest(version) => {
-                let value = version.value.filter(|_| is_visible(Timestamp::ZERO));
+                let value = version.value.filter(|_| is_visible(version.timestamp));
                 value.map(PartValue::Bytes)
             }
             Record::Siblings(siblings) => {
@@ -293,17 +454,23 @@ impl KeyView {
             }
             Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => None,
         };
-        PartShown { value, has_expired }
+        PartShown {
+            value,
+            mark: greatest,
+            has_expired,
+        }
     }
 
     /// What one part shows, whichever type is visible.
     pub fn part(&self, part: Part, store: &(impl Read + ?Sized)) -> Result<PartShown, StoreError> {
+        let key_type = KeyType::of(&part);
         let record = read_record(
             self.keyspace,
             &RecordKey::new(self.key.clone(), part),
             store,
         )?;
-        Ok(record.map(|record| self.show(record)).unwrap_or_default())
+        let shown = key_type.zip(record).map(|(of, it)| self.show(of, it));
+        Ok(shown.unwrap_or_default())
     }
 
     /// Visits the visible parts, until the visitor breaks.
@@ -353,7 +520,7 @@ impl KeyView {
             };
             *budget = budget.saturating_sub(1 + (name.len() + record.size()) / 1024);
             let live = clears.live(&part, record);
-            let flow = live.map(|(of, record)| visit(of, part, self.show(record)));
+            let flow = live.map(|(of, record)| visit(of, part, self.show(of, record)));
             if *budget > 0 && flow.is_none_or(|flow| flow.is_continue()) {
                 return ControlFlow::Continue(());
             }
@@ -393,10 +560,31 @@ impl KeyView {
         self.parts(store, &mut |_, _, _| ControlFlow::Break(()))
     }
 
-    /// Whether anything is hidden beside this type. Until the deadline has passed, it need not read the parts of that type.
+    /// Whether anything has expired, or is of another type than this one. What only the floor hides of this one does not count.
     pub fn has_hidden(
         &self,
         visible: Option<KeyType>,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
+        let is_hidden = |of, shown: PartShown| shown.has_expired || Some(of) != visible;
+        self.has_beside(visible, is_hidden, store)
+    }
+
+    /// Whether another type would be visible without this one.
+    pub fn has_other_type(
+        &self,
+        visible: Option<KeyType>,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
+        let is_other = |of, shown: PartShown| shown.value.is_some() && Some(of) != visible;
+        self.has_beside(visible, is_other, store)
+    }
+
+    /// Looks for a part. Until the deadline has passed, it does not read those of the visible type.
+    fn has_beside(
+        &self,
+        visible: Option<KeyType>,
+        is_wanted: impl Fn(KeyType, PartShown) -> bool,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
         let (mut span, mut clears) = (self.span(), Clears::default());
@@ -412,16 +600,16 @@ impl KeyView {
             };
             (span, clears) = (span.starting_at(&self.name(next)), self.clears(store)?);
         }
-        let mut has_hidden = false;
+        let mut is_found = false;
         self.records(&span, clears, store, |key_type, _, shown| {
-            has_hidden = shown.has_expired || Some(key_type) != visible;
-            if has_hidden {
+            is_found = is_wanted(key_type, shown);
+            if is_found {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         })?;
-        Ok(has_hidden)
+        Ok(is_found)
     }
 
     /// Visits all records that have a value or a sum, also hidden ones.
@@ -436,7 +624,7 @@ impl KeyView {
             if let Some(RecordKey { part, .. }) = RecordKey::of_stored(name)
                 && let Some((key_type, record)) = clears.live(&part, record)
             {
-                return visit(key_type, part, self.show(record));
+                return visit(key_type, part, self.show(key_type, record));
             }
             ControlFlow::Continue(())
         })
@@ -463,6 +651,19 @@ pub(super) fn latest(
     Ok(match load(store, ColumnFamily::Records, &name)? {
         Some(Record::Latest(version)) if version.value.is_some() => Some(version),
         Some(_) | None => None,
+    })
+}
+
+/// The floor of a key. Zero if it has none.
+pub(super) fn floor(
+    keyspace: KeyspaceId,
+    key: &Bytes,
+    store: &(impl Read + ?Sized),
+) -> Result<Timestamp, StoreError> {
+    let name = RecordKey::new(key.clone(), Part::Floor).stored(keyspace);
+    Ok(match load(store, ColumnFamily::Records, &name)? {
+        Some(Record::Latest(floor)) => floor.timestamp,
+        Some(_) | None => Timestamp::ZERO,
     })
 }
 

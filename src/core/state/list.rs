@@ -10,7 +10,7 @@ use crate::{Collection, Part, PartitionId, Read, RecordKey, Wall};
 
 use super::State;
 use super::inspect::Filter;
-use super::key_view::KeyTime;
+use super::key_view::{Gaps, KeyTime};
 use super::read::{Value, clear_of, etag_of, visible_counter, visible_part, visible_value};
 use super::walk::{Next, walk};
 
@@ -252,6 +252,7 @@ pub(super) struct Viewer {
     now: Wall,
     /// See [`KeyTime::closed`].
     closed: Wall,
+    gaps: Gaps,
     /// That of the last key.
     filter: Option<Filter>,
     /// The last key with a collection, and the clear of that collection.
@@ -265,11 +266,13 @@ impl Viewer {
         now: Wall,
         store: &(impl Read + ?Sized),
     ) -> Result<Self, StoreError> {
+        let state = State::load(partition, store)?;
         Ok(Self {
             partition,
             listed,
             now,
-            closed: Wall(State::load(partition, store)?.closed_timestamp.micros),
+            closed: Wall(state.closed_timestamp.micros),
+            gaps: Gaps::of(partition, &state),
             clear: None,
             filter: None,
         })
@@ -286,6 +289,7 @@ impl Viewer {
             return Ok(None);
         };
         let item = match (self.listed, record) {
+            (Listed::Values, _) if part != Part::Value => None,
             (Listed::Values, record) => {
                 let value = visible_value(&record, etag_of(stored), self.now);
                 Some(value)
@@ -310,7 +314,12 @@ impl Viewer {
                 if self.filter.as_ref().is_none_or(|filter| filter.key != key) {
                     let (now, closed) = (self.now, self.closed);
                     let time = KeyTime { now, closed };
-                    self.filter = Some(Filter::open(self.partition, &key, time, store)?);
+                    self.filter = Some(Filter::open(
+                        self.partition,
+                        &key,
+                        (time, &self.gaps),
+                        store,
+                    )?);
                 }
                 let filter = self.filter.as_mut();
                 let visible = filter.and_then(|filter| filter.visible(&part, record));

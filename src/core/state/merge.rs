@@ -15,7 +15,7 @@ use crate::{
     RecordKey, RegionId, Wall,
 };
 
-use super::key_view::{KeyTime, KeyView, expiry, latest};
+use super::key_view::{KeyTime, KeyType, KeyView, expiry, latest};
 use super::{ChangeLogEntry, ChangePage, Reply, Rules, State, StateMachine, entries, names};
 
 /// The size of the largest page that is sent, in bytes.
@@ -39,6 +39,27 @@ pub struct LeafRecords {
     pub hashes: Vec<(RecordKey, u128)>,
     /// Whether there are more.
     pub has_more: bool,
+}
+
+/// What the merge of a record has done.
+#[derive(Clone, Copy)]
+struct Merged {
+    /// More has changed than that expired values were freed.
+    has_changed: bool,
+    /// It was no mere tombstone, or is none now.
+    is_live: bool,
+}
+
+/// Each record, and whether the next one is of another key.
+fn with_ends(
+    records: &[(RecordKey, Option<Record>)],
+) -> impl Iterator<Item = (&(RecordKey, Option<Record>), bool)> {
+    let keys = records.chunk_by(|one, next| one.0.key == next.0.key);
+    keys.flat_map(|all| {
+        all.iter()
+            .zip(1..)
+            .map(|(it, number)| (it, number == all.len()))
+    })
 }
 
 impl StateMachine {
@@ -67,15 +88,35 @@ impl StateMachine {
                 changed: Vec::new(),
             });
         }
-        let mut lost = BTreeMap::new();
+        let (mut lost, mut changed) = (BTreeMap::new(), Vec::new());
+        let mut keys = Vec::with_capacity(records.len());
         let passed = self.passed_expiries(records, store)?;
-        for (key, theirs) in records {
-            self.merge_record(key, theirs.clone(), sender, rules, &mut lost, store)?;
+        let is_of_page =
+            |dot: Dot| dot.origin == *origin && dot.number > applied && dot.number <= *upto;
+        for (record, is_last) in with_ends(records) {
+            let (key, theirs) = record;
+            let merged = self.merge_part(
+                record,
+                is_last,
+                (sender, rules),
+                (&mut lost, &mut changed),
+                store,
+            )?;
+            // A floor or a birth may have come only with other records. It would make readers of the feed take the whole key again.
+            let is_beside =
+                matches!(key.part, Part::Floor | Part::Birth(_)) && !is_last && !merged.has_changed;
+            if !is_beside {
+                keys.push(key.clone());
+            } else if matches!(theirs, Some(Record::Latest(it)) if is_of_page(it.dot)) {
+                // It came early, and now the key is whole.
+                keys.push(key.clone());
+                changed.push(key.clone());
+            }
         }
         // Log the page as a whole, because a region that gets these changes from here needs all of it.
         let entry = ChangeLogEntry {
             after: *after,
-            keys: records.iter().map(|(key, _)| key.clone()).collect(),
+            keys,
         };
         self.append_change(*origin, &entry, *upto, store);
         self.log_for_readers(self.revived(&passed, store)?, store);
@@ -85,39 +126,38 @@ impl StateMachine {
         }
         self.state.coverage.raise_latest(sender.latest.clone());
         self.collect(&sender.collected, sender.collected_at);
-        Ok(Reply::Merged {
-            lost,
-            changed: self.noted(records),
-        })
+        Ok(Reply::Merged { lost, changed })
     }
 
-    /// The keys of records, for the evaluator of programs.
-    pub(super) fn noted(&self, records: &[(RecordKey, Option<Record>)]) -> Vec<RecordKey> {
-        let has_programs = self.partition.kind() == KeyspaceKind::Redis;
-        let records = records.iter().filter(|_| has_programs);
-        records.map(|(key, _)| key.clone()).collect()
-    }
-
-    /// Merges records that anti-entropy found to differ. Returns how many changed although this region already had all
-    /// their changes.
+    /// Merges records that anti-entropy found to differ.
     pub(super) fn merge_records(
         &mut self,
         records: &[(RecordKey, Option<Record>)],
         sender: &Coverage,
         rules: &Rules,
         store: &mut impl Store,
-    ) -> Result<usize, StoreError> {
+    ) -> Result<Reply, StoreError> {
         if self.is_outdated(sender) {
-            return Ok(0);
+            return Ok(Reply::Repaired {
+                records: 0,
+                changed: Vec::new(),
+            });
         }
         let (mut repaired, mut changed_keys) = (0, Vec::new());
-        let mut lost = BTreeMap::new();
+        let (mut lost, mut noted) = (BTreeMap::new(), Vec::new());
         let applied = self.state.coverage.applied.clone();
         let passed = self.passed_expiries(records, store)?;
         let has_all = applied.includes(&sender.applied);
-        for (key, theirs) in records {
-            let changed =
-                self.merge_record(key, theirs.clone(), sender, rules, &mut lost, store)?;
+        for (record, is_last) in with_ends(records) {
+            let (key, theirs) = record;
+            let merged = self.merge_part(
+                record,
+                is_last,
+                (sender, rules),
+                (&mut lost, &mut noted),
+                store,
+            )?;
+            let changed = merged.has_changed;
             // Records may differ if one region lacks some of their changes.
             let (mut is_known, mut may_arrive) = (has_all, false);
             if let Some(theirs) = theirs {
@@ -138,7 +178,44 @@ impl StateMachine {
         self.log_for_readers(changed_keys, store);
         self.state.coverage.raise_latest(sender.latest.clone());
         self.collect(&sender.collected, sender.collected_at);
-        Ok(repaired)
+        Ok(Reply::Repaired {
+            records: repaired,
+            changed: noted,
+        })
+    }
+
+    /// Merges a record, the last of its key or not, and raises the floor if it must. Notes what clients of a Redis key may see of that.
+    fn merge_part(
+        &mut self,
+        (key, theirs): &(RecordKey, Option<Record>),
+        is_last: bool,
+        (sender, rules): (&Coverage, &Rules),
+        (lost, noted): (&mut BTreeMap<RegionId, u64>, &mut Vec<RecordKey>),
+        store: &mut impl Store,
+    ) -> Result<Merged, StoreError> {
+        if self.partition.kind() != KeyspaceKind::Redis {
+            return self.merge_record(key, theirs.clone(), sender, rules, lost, store);
+        }
+        if let Some(theirs) = theirs
+            && self.raise_floor_before(key, theirs, store)?
+        {
+            noted.push(RecordKey::new(key.key.clone(), Part::Floor));
+        }
+        let merged = self.merge_record(key, theirs.clone(), sender, rules, lost, store)?;
+        // Keys that do not exist are deleted, too, and lose their expiries and births. That is no event.
+        let is_news = match (&key.part, theirs) {
+            _ if !Feature::Floors.is_in(self.state.level) => true,
+            (Part::Value, _) => merged.is_live,
+            (Part::Expiry | Part::Birth(_), Some(Record::Expired(_))) => false,
+            (Part::Floor, _) if is_last => {
+                merged.has_changed && self.is_floor_hiding(&key.key, &mut 0, store)?
+            }
+            (Part::Birth(_), _) if is_last => true,
+            (Part::Floor | Part::Birth(_), _) => merged.has_changed,
+            _ => true,
+        };
+        noted.extend(is_news.then(|| key.clone()));
+        Ok(merged)
     }
 
     /// Makes the change feed send these records again, in all regions.
@@ -223,7 +300,7 @@ impl StateMachine {
         !sender.knows_incarnations_of(&self.state.coverage)
     }
 
-    /// Merges one record. Returns whether more has changed than that expired values were freed.
+    /// Merges one record.
     fn merge_record(
         &mut self,
         key: &RecordKey,
@@ -232,7 +309,7 @@ impl StateMachine {
         rules: &Rules,
         lost: &mut BTreeMap<RegionId, u64>,
         store: &mut impl Store,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<Merged, StoreError> {
         if let (Part::Expiry, Some(Record::Latest(expiry))) = (&key.part, &mut theirs) {
             // Up to level 6: the sender has deleted the expired key. This region may have parts of it that the sender has never seen, and deletes it
             // by itself.
@@ -258,8 +335,8 @@ impl StateMachine {
         let merged = without_cleared(keyspace, key, merged, store)?;
         let collect = |record: Option<Record>| {
             let record = record?;
-            if matches!(record, Record::Clear(_)) {
-                // Only `sweep` knows whether its members are deleted.
+            if matches!(record, Record::Clear(_)) || key.part == Part::Floor {
+                // Only `sweep` knows whether what it hides is deleted.
                 return Some(record);
             }
             record.collect(&self.state.coverage)
@@ -271,6 +348,12 @@ impl StateMachine {
             record.map(|record| record.without_expired(Wall(u64::MAX)))
         };
         let has_changed = ours != merged && freed(&ours) != freed(&merged);
+        let is_live = ours
+            .iter()
+            .chain(&merged)
+            .flat_map(Record::marks)
+            .next()
+            .is_some();
         let now = Wall(self.state.closed_timestamp.micros);
         let is_stored = self.replace(key, merged.as_ref(), now, store)?;
         if let Some(Record::Clear(_)) = merged
@@ -279,7 +362,10 @@ impl StateMachine {
             let entry = names::cleared(self.partition, &key.stored(keyspace));
             self.garbage.cleared.add(entry, store);
         }
-        Ok(has_changed)
+        Ok(Merged {
+            has_changed,
+            is_live,
+        })
     }
 
     /// Counts a version of this region that loses to a concurrent one, and keeps it if the keyspace wants that. Only
@@ -379,20 +465,23 @@ impl State {
             },
         )?;
         page.after = first_after.unwrap_or(after);
-        let mut keys = BTreeSet::new();
+        let (mut keys, mut sent) = (BTreeSet::new(), BTreeSet::new());
         bytes = 0;
         for (upto, entry_keys) in log_entries {
             for key in entry_keys {
-                if !keys.insert(key.clone()) {
-                    continue;
+                if keys.insert(key.clone()) {
+                    bytes += read_to_send(
+                        (partition, self.level),
+                        key,
+                        &mut sent,
+                        &mut page.records,
+                        store,
+                    )?;
                 }
-                let record = read_record(partition.records(), &key, store)?;
-                bytes += key.size() + record.as_ref().map_or(0, Record::size);
                 if bytes > PAGE_BYTES_MAX {
                     // Too large for a message, so the other region has to run anti-entropy.
                     return Ok(None);
                 }
-                page.records.push((key, record));
             }
             page.upto = upto;
             if bytes >= bytes_max {
@@ -404,6 +493,40 @@ impl State {
         }
         Ok(Some(page))
     }
+}
+
+/// Adds a record to those for another region, in a partition of this level. Returns how many bytes that adds.
+///
+/// Before a part of a Redis key comes what it makes no sense without, unless that was `sent`: the floor, the birth of a collection, and
+/// the value that a sum adds to. They may be from changes that have not arrived.
+pub fn read_to_send(
+    (partition, level): (PartitionId, u16),
+    key: RecordKey,
+    sent: &mut BTreeSet<RecordKey>,
+    records: &mut Vec<(RecordKey, Option<Record>)>,
+    store: &(impl Read + ?Sized),
+) -> Result<usize, StoreError> {
+    let first = records.len();
+    if partition.kind() == KeyspaceKind::Redis && Feature::Floors.is_in(level) {
+        let creation = KeyType::of(&key.part).map(KeyType::creation);
+        for part in [Part::Floor].into_iter().chain(creation) {
+            let other = RecordKey::new(key.key.clone(), part);
+            if other != key && !sent.contains(&other) {
+                let record = read_record(partition.records(), &other, store)?;
+                records.extend(record.map(|record| (other.clone(), Some(record))));
+                sent.insert(other);
+            }
+        }
+    }
+    let record = read_record(partition.records(), &key, store)?;
+    if matches!(key.part, Part::Value | Part::Floor | Part::Birth(_)) {
+        sent.insert(key.clone());
+    }
+    records.push((key, record));
+    let added = records.iter().skip(first);
+    Ok(added
+        .map(|(key, it)| key.size() + it.as_ref().map_or(0, Record::size))
+        .sum())
 }
 
 /// Reads a record without the versions that a clear covers. `None` if nothing is left.

@@ -3,15 +3,18 @@
 //! [`StateMachine::apply`] is a pure function of the state and the command: no clock, no randomness, no configuration.
 //! So replicas that have applied the same log have equal state.
 
+mod cache;
 mod candidates;
 mod collect;
 mod command;
 mod estimate;
 mod feed;
+mod floors;
 mod garbage;
 mod index;
 mod inspect;
 mod key_change;
+mod key_life;
 mod key_names;
 mod key_update;
 mod key_view;
@@ -50,6 +53,7 @@ use key_names::stored_expiry;
 use live::{live_bytes, stored_live_bytes};
 use sweep::{SweptMembers, sweep_cost};
 
+pub use cache::CacheState;
 pub use candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
 pub use collect::expired_values;
 pub use command::{ChangePage, Command, Reply, Rules};
@@ -57,15 +61,16 @@ pub use estimate::{Size, estimate_size};
 pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
 pub use inspect::{InspectedPart, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};
+pub use key_life::{End, Life};
 pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_names, key_tokens};
 pub use key_update::{Keep, KeyUpdate, Ttl};
 pub use key_view::{
-    Contents, KeyTime, KeyType, KeyView, PartShown, PartValue, STREAM_POSITION_BYTES, expiry,
+    Contents, Gaps, KeyTime, KeyType, KeyView, PartShown, PartValue, STREAM_POSITION_BYTES, expiry,
     group_record,
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
-pub use merge::{LeafRecords, PageQuery, leaf_records, read_record};
+pub use merge::{LeafRecords, PageQuery, leaf_records, read_record, read_to_send};
 pub use read::{
     FieldValue, LiveValue, MembersPage, Value, counter, fields, members, part, size, value,
 };
@@ -94,6 +99,9 @@ pub struct State {
     /// The size of the live data. It is stored apart, and only where it [is kept](LiveSize::is_kept).
     #[serde(skip)]
     pub live: LiveSize,
+    /// The same holds for this.
+    #[serde(skip)]
+    pub cache: CacheState,
 }
 
 impl State {
@@ -103,7 +111,12 @@ impl State {
         let state = state.unwrap_or_else(Self::empty);
         check_level(state.level)?;
         let live = LiveSize::load(partition, store)?;
-        Ok(Self { live, ..state })
+        let cache = CacheState::load(partition, store)?;
+        Ok(Self {
+            live,
+            cache,
+            ..state
+        })
     }
 
     /// The state of a partition without data.
@@ -183,6 +196,9 @@ impl StateMachine {
     /// When [`Command::Sweep`] has something to do: once [`Coverage::collected_at`] has reached this time. `None` if there
     /// is no garbage.
     pub fn garbage_at(&self) -> Option<Wall> {
+        if self.state.cache.is_emptying() {
+            return Some(Wall(0));
+        }
         self.garbage.due_at(self.state.responses_until())
     }
 
@@ -232,17 +248,18 @@ impl StateMachine {
                 records,
                 sender,
                 rules,
-            } => {
-                let changed = self.merge_records(records, sender, rules, store)?;
-                Reply::Repaired {
-                    records: changed,
-                    changed: self.noted(records),
+            } => self.merge_records(records, sender, rules, store)?,
+            Command::Adopt(peer) => {
+                let gaps = Gaps::of(self.partition, &self.state);
+                self.adopt(peer, store)?;
+                if gaps == Gaps::of(self.partition, &self.state) {
+                    Reply::Done
+                } else {
+                    Reply::Revealed
                 }
             }
-            Command::Adopt(peer) => {
-                self.adopt(peer, store)?;
-                Reply::Done
-            }
+            Command::Empty { origin, sender } => self.begin_emptying(*origin, sender),
+            Command::Collect { .. } if self.state.cache.is_emptying() => Reply::Done,
             Command::Collect { collected, at } => {
                 self.collect(collected, *at);
                 Reply::Done
@@ -283,6 +300,7 @@ impl StateMachine {
             names::state(self.partition),
             &self.state,
         );
+        self.save_cache_state(store);
         if !self.changed_leaves.is_empty() {
             self.state.live.save(self.partition, store);
         }
@@ -357,6 +375,7 @@ impl StateMachine {
         if let Some(at) = record.and_then(|record| record.garbage_at(written)) {
             let entry = names::garbage(self.partition, at, &name);
             self.garbage.records.add(entry, store);
+            self.count_garbage(&name);
         }
         store.set(ColumnFamily::Records, name, after);
         true

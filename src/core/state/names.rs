@@ -13,6 +13,7 @@ const IDEMPOTENCY: u8 = b'I';
 const IDEMPOTENCY_EXPIRES: u8 = b'E';
 const DEADLINE: u8 = b'D';
 const LIVE_SIZE: u8 = b'S';
+const CACHE: u8 = b'F';
 /// In [`ColumnFamily::Logs`](crate::ColumnFamily::Logs).
 const CHANGE: u8 = b'c';
 
@@ -32,6 +33,11 @@ pub(super) fn state(partition: PartitionId) -> Vec<u8> {
 /// The [`LiveSize`](super::LiveSize).
 pub(super) fn live_size(partition: PartitionId) -> Vec<u8> {
     tagged(LIVE_SIZE, partition)
+}
+
+/// The [`CacheState`](super::CacheState).
+pub(super) fn cache(partition: PartitionId) -> Vec<u8> {
+    tagged(CACHE, partition)
 }
 
 /// The hash of a leaf of the digest.
@@ -169,6 +175,7 @@ pub(super) fn all_meta(partition: PartitionId) -> impl Iterator<Item = Span> {
         IDEMPOTENCY_EXPIRES,
         DEADLINE,
         LIVE_SIZE,
+        CACHE,
         STATE,
     ];
     tags.into_iter()

@@ -2,6 +2,7 @@
 //!
 //! All replicas delete the same. So what ends a sweep is counted in stored records, never in time or in what a replica remembers.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use crate::part::{cleared_tags, stored_key};
@@ -51,6 +52,20 @@ impl StateMachine {
     /// Deletes some garbage.
     pub(super) fn sweep(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
         let before = self.progress;
+        if !self.empty_some(store)? {
+            self.sweep_garbage(store)?;
+        }
+        self.garbage.refill(store)?;
+        let now = Wall(self.state.coverage.collected_at.micros);
+        self.progress = SweepProgress {
+            sweeps: before.sweeps + 1,
+            is_behind: self.garbage_at().is_some_and(|at| at <= now),
+            written: before.written,
+        };
+        Ok(())
+    }
+
+    fn sweep_garbage(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
         self.sweep_records(store)?;
         self.sweep_responses(store)?;
         let mut budget = SWEEP_BUDGET;
@@ -65,13 +80,6 @@ impl StateMachine {
                 break;
             }
         }
-        self.garbage.refill(store)?;
-        let now = Wall(self.state.coverage.collected_at.micros);
-        self.progress = SweepProgress {
-            sweeps: before.sweeps + 1,
-            is_behind: self.garbage_at().is_some_and(|at| at <= now),
-            written: before.written,
-        };
         Ok(())
     }
 
@@ -85,7 +93,7 @@ impl StateMachine {
         let now = Wall(self.state.coverage.collected_at.micros);
         let later = Wall(now.0.saturating_add(1));
         let due = names::garbage_until(self.partition, now);
-        let mut spent = 0;
+        let (mut spent, mut emptied) = (0, BTreeMap::new());
         for name in self.garbage.records.entries(due, SWEEP_BUDGET, store)? {
             if spent >= SWEEP_BUDGET && self.has_bounded_sweeps() {
                 break;
@@ -105,15 +113,28 @@ impl StateMachine {
             let is_too_new = record
                 .as_ref()
                 .is_some_and(|it| self.is_too_new_to_expire(it));
-            let left = if is_too_new || has_members {
+            let collected = &self.state.coverage.collected;
+            let is_hiding = matches!((&key.part, &record), (Part::Floor, Some(Record::Latest(it))) if collected.covers(it.dot))
+                && self.remove_below_floor(&key.key, &mut spent, store)?;
+            let left = if is_too_new || has_members || is_hiding {
                 record
             } else {
                 record.and_then(|record| record.collect(&self.state.coverage))
             };
             self.replace(&key, left.as_ref(), later, store)?;
+            let Some(left) = left else {
+                emptied.insert(key.key, stored);
+                continue;
+            };
             // Check again later what cannot be deleted yet.
-            if let Some(at) = left.and_then(|left| left.garbage_at(later)) {
+            if let Some(at) = left.garbage_at(later) {
                 let again = names::garbage(self.partition, at.max(later), &stored);
+                self.garbage.records.add(again, store);
+            }
+        }
+        for (key, stored) in emptied {
+            if !self.remove_rest(&key, store)? {
+                let again = names::garbage(self.partition, later, &stored);
                 self.garbage.records.add(again, store);
             }
         }

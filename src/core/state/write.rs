@@ -28,6 +28,8 @@ pub(super) struct Change<'a> {
     pub(super) timestamp: Timestamp,
     /// The [mark](super::KeyView) of the members, fields, scores, items and additions. Zero if they need none.
     pub(super) mark: Timestamp,
+    /// Whether an addition begins another sum if the last one has another mark.
+    pub(super) splits_sums: bool,
     /// Values that expire by this time are gone.
     expired_until: Wall,
     pub(super) dot: Dot,
@@ -38,7 +40,22 @@ pub(super) struct Change<'a> {
     etag: Option<Etag>,
 }
 
-impl Change<'_> {
+impl<'a> Change<'a> {
+    fn new(key: &'a Bytes, (timestamp, dot): (Timestamp, Dot), rules: &'a Rules) -> Self {
+        Self {
+            key,
+            timestamp,
+            mark: Timestamp::ZERO,
+            splits_sums: false,
+            expired_until: Wall(timestamp.micros),
+            dot,
+            expires: None,
+            rules,
+            changed_keys: Vec::new(),
+            etag: None,
+        }
+    }
+
     pub(super) fn version(&self, replaced: Timestamp, value: Option<Bytes>) -> Version {
         Version {
             timestamp: self.timestamp,
@@ -46,6 +63,7 @@ impl Change<'_> {
             replaced,
             expires: self.expires.filter(|_| value.is_some()),
             value,
+            birth: Timestamp::ZERO,
         }
     }
 
@@ -162,6 +180,35 @@ impl StateMachine {
         Ok(results)
     }
 
+    /// Changes a Redis key in a change of this region that no client has asked for.
+    pub(super) fn change_by_itself<S: Store>(
+        &mut self,
+        key: &Bytes,
+        store: &mut S,
+        act: impl FnOnce(&mut Self, &mut Change<'_>, &mut S) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let Some(origin) = self.state.origin else {
+            return Ok(());
+        };
+        let after = self.state.coverage.applied.get(origin);
+        let (timestamp, number) = (self.state.closed_timestamp.next(), after + 1);
+        // They concern only the values of HTTP clients.
+        let rules = Rules::default();
+        let mut change = Change::new(key, (timestamp, Dot { origin, number }), &rules);
+        act(self, &mut change, store)?;
+        let mut keys = change.changed_keys;
+        if !keys.is_empty() {
+            keys.sort_unstable();
+            keys.dedup();
+            self.state.closed_timestamp = self.state.closed_timestamp.max(timestamp);
+            self.state
+                .coverage
+                .raise_latest([(origin.region, timestamp)]);
+            self.append_change(origin, &ChangeLogEntry { after, keys }, number, store);
+        }
+        Ok(())
+    }
+
     /// Applies a write, unless its idempotency key is known. Returns the changed records.
     fn apply_write(
         &mut self,
@@ -192,15 +239,9 @@ impl StateMachine {
             timestamp
         };
         let mut change = Change {
-            key: &write.key,
-            timestamp,
-            mark: Timestamp::ZERO,
             expired_until: Wall(now.micros),
-            dot,
             expires: write.expires,
-            rules,
-            changed_keys: Vec::new(),
-            etag: None,
+            ..Change::new(&write.key, (timestamp, dot), rules)
         };
         let counter = match self.apply_op(write, &mut change, store)? {
             Ok(counter) => counter,
@@ -306,6 +347,14 @@ impl StateMachine {
             }
             WriteOp::Update(update) => {
                 self.update_key(update, change, store)?;
+                Ok(None)
+            }
+            WriteOp::LifeUpdate(update, life) => {
+                self.update_life(update, *life, change, store)?;
+                Ok(None)
+            }
+            WriteOp::Flush(database) => {
+                self.note_flush(*database, change.timestamp);
                 Ok(None)
             }
         })
@@ -466,8 +515,11 @@ impl StateMachine {
     }
 
     /// The current sum of this region. Creates it if there is none.
-    fn own_sum(sums: &mut Vec<Sum>, dot: Dot) -> Option<&mut Sum> {
-        let position = match sums.iter().rposition(|sum| sum.began.origin == dot.origin) {
+    fn own_sum<'s>(sums: &'s mut Vec<Sum>, change: &Change<'_>) -> Option<&'s mut Sum> {
+        let dot = change.dot;
+        let is_other = |sum: &Sum| change.splits_sums && !sum.is_reset() && sum.mark != change.mark;
+        let is_own = |sum: &Sum| sum.began.origin == dot.origin && !is_other(sum);
+        let position = match sums.iter().rposition(is_own) {
             Some(position) => position,
             None => {
                 sums.push(Sum {
@@ -493,7 +545,7 @@ impl StateMachine {
         store: &impl Read,
     ) -> OpResult {
         let mut sums = self.sums(&change.part(part.clone()), store)?;
-        let sum = Self::own_sum(&mut sums, change.dot).filter(|sum| !sum.is_reset());
+        let sum = Self::own_sum(&mut sums, change).filter(|sum| !sum.is_reset());
         let total = sum.map_or(0, |sum| sum.total);
         Ok(total
             .checked_add(delta)
@@ -521,7 +573,7 @@ impl StateMachine {
     ) -> OpResult<i128> {
         let key = change.part(part);
         let mut sums = self.sums(&key, store)?;
-        if let Some(sum) = Self::own_sum(&mut sums, change.dot) {
+        if let Some(sum) = Self::own_sum(&mut sums, change) {
             if let Some(addition) = addition {
                 sum.extra.add(addition);
             }

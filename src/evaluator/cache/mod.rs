@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hashlink::LinkedHashMap;
 use hashlink::linked_hash_map::RawEntryMut;
-use sterna_core::state::{Keep, KeyTime, KeyUpdate, Ttl};
-use sterna_core::{KeyChange, RecordKey};
+use sterna_core::state::{End, Keep, KeyTime, KeyUpdate, Life, Ttl};
+use sterna_core::{KeyChange, RecordKey, Timestamp};
 
 use crate::error::{Error, Result};
 use crate::flushes::Flushes;
@@ -174,6 +174,12 @@ impl Cache {
         earlier.chain(self.aside.locked()).chain(&self.changed)
     }
 
+    /// Whether the store lacks changes of a key.
+    pub(crate) fn is_unapplied(&self, key: &Bytes) -> bool {
+        let entry = self.entries.get(key);
+        entry.is_some_and(|entry| entry.written > self.applied || entry.is_in_batch)
+    }
+
     /// The size of what the current batch changes, in bytes.
     pub(crate) fn effects_bytes(&self) -> usize {
         self.effects_bytes
@@ -236,7 +242,7 @@ impl Cache {
         };
         entry.used = self.number;
         if entry.written <= self.applied && !entry.is_in_batch {
-            entry.object.forget_names();
+            entry.object.on_stored();
         }
         let most = most.saturating_add(std::mem::take(&mut entry.undone));
         let mut budget = most;
@@ -246,15 +252,15 @@ impl Cache {
         is_ready
     }
 
-    /// Deletes a key that may exist. It need not be loaded for that.
-    pub(crate) fn delete(&mut self, key: &Bytes) {
+    /// Ends a key that may exist. It need not be loaded for that.
+    pub(crate) fn end(&mut self, key: &Bytes, end: End) {
         let entry = self.entries.entry(Bytes::copy_from_slice(key));
         let unread = || Entry {
             object: Object::unread(),
             ..Entry::default()
         };
         let object = &mut entry.or_insert_with(unread).object;
-        object.delete_unread();
+        object.remove_unread(end);
         if self.watches.is_absent(key) {
             // It had only records of what is gone, so this is no change.
             object.has_changed();
@@ -287,8 +293,8 @@ impl Cache {
     pub(crate) fn end_batch(
         &mut self,
         mut written: Vec<Bytes>,
-        (level, sizes): (u16, Sizes),
-        mut visit: impl FnMut(&Bytes, Option<&Object>, Option<KeyUpdate>),
+        (level, life, sizes): (u16, Life, Sizes),
+        mut visit: impl FnMut(&Bytes, Option<&Object>, Option<(KeyUpdate, Life)>),
     ) {
         if let Some((key, remove)) = self.removal_slice(sizes.slice) {
             let parts = KeyChange {
@@ -301,7 +307,8 @@ impl Cache {
                 ttl: Ttl::Untouched,
                 parts,
             };
-            visit(&key, None, Some(update));
+            let birth = Some(Timestamp::ZERO);
+            visit(&key, None, Some((update, Life { birth, ..life })));
             written.push(key);
         }
         for key in std::mem::take(&mut self.changed) {
@@ -309,12 +316,12 @@ impl Cache {
                 continue;
             };
             (entry.is_in_batch, entry.effects_bytes) = (false, 0);
-            let mut update = entry.object.take_update(self.time, level);
+            let mut update = entry.object.take_update(self.time, (level, life));
             self.memory.count(&key, entry);
             if entry.object.value().is_some() {
                 self.flushes.on_written(&key);
             }
-            if let Some(update) = &mut update {
+            if let Some((update, _)) = &mut update {
                 self.aside.order_before(&key, &mut update.parts);
                 self.index.add(&key);
                 self.expiring.on_written();
@@ -428,6 +435,7 @@ mod tests {
             changed: None,
             applied: 0,
             sweep: None,
+            is_alone: false,
             is_space_low: false,
             cache: sterna_core::evaluation::CacheWork::default(),
             key_bytes_max: 100,

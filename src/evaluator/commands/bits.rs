@@ -187,9 +187,7 @@ fn bitop(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let texts: Vec<Bytes> = texts.collect::<Result<_>>()?;
     let length = texts.iter().map(Bytes::len).max().unwrap_or(0);
     if length == 0 {
-        if db.exists(target)? {
-            db.delete(target)?;
-        }
+        db.delete(target)?;
         return Ok(Reply::ZERO);
     }
     let mut result = vec![start; length];

@@ -103,9 +103,7 @@ fn restore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let expires = expires.to_string().into();
         commands.push(vec!["pexpireat".into(), key.clone(), expires]);
     }
-    if db.exists(key)? {
-        db.delete(key)?;
-    }
+    db.delete(key)?;
     for command in commands {
         db.settle();
         // The key has changed already, so a failure must undo that.

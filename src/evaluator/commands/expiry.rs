@@ -40,24 +40,28 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
     Command::new("ttl", 2, Effect::Read, Keys::FIRST, |db, arguments| {
         remaining(db, arguments, Clock::EX)
-    }),
+    })
+    .looking(),
     Command::new("pttl", 2, Effect::Read, Keys::FIRST, |db, arguments| {
         remaining(db, arguments, Clock::PX)
-    }),
+    })
+    .looking(),
     Command::new(
         "expiretime",
         2,
         Effect::Read,
         Keys::FIRST,
         |db, arguments| remaining(db, arguments, Clock::EXAT),
-    ),
+    )
+    .looking(),
     Command::new(
         "pexpiretime",
         2,
         Effect::Read,
         Keys::FIRST,
         |db, arguments| remaining(db, arguments, Clock::PXAT),
-    ),
+    )
+    .looking(),
     Command::new("persist", 2, Effect::Remove, Keys::FIRST, persist),
 ];
 

@@ -11,8 +11,8 @@ use crate::number::parse_integer;
 use crate::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("object", -2, Effect::Read, Keys::SECOND, object),
-    Command::new("memory", -2, Effect::Read, Keys::SECOND, memory),
+    Command::new("object", -2, Effect::Read, Keys::SECOND, object).looking(),
+    Command::new("memory", -2, Effect::Read, Keys::SECOND, memory).looking(),
 ];
 
 fn object(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

@@ -15,10 +15,11 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("unlink", -2, Effect::Remove, Keys::EACH, delete)
         .routed(Routing::Divided(Joined::Sum)),
     Command::new("exists", -2, Effect::Read, Keys::EACH, exists)
+        .looking()
         .routed(Routing::Divided(Joined::Sum)),
     Command::new("touch", -2, Effect::Read, Keys::EACH, exists)
         .routed(Routing::Divided(Joined::Sum)),
-    Command::new("type", 2, Effect::Read, Keys::FIRST, key_type),
+    Command::new("type", 2, Effect::Read, Keys::FIRST, key_type).looking(),
     Command::new(
         "rename",
         3,
@@ -43,7 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
 fn delete(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let mut count = 0;
     for key in arguments.rest() {
-        count += usize::from(db.exists(key)? && db.delete(key)?);
+        count += usize::from(db.delete(key)?);
     }
     Ok(Reply::count(count))
 }

@@ -251,7 +251,7 @@ fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let mut found: Vec<usize> = find(list, element, (from, usize::MAX)).take(most).collect();
     found.sort_unstable();
     if found.len() == list.len() {
-        db.delete(key)?;
+        db.remove_all(key)?;
     } else {
         let parts = list.cut(found.iter().rev().copied());
         db.remove_cut(key, parts)?;
@@ -266,7 +266,7 @@ fn ltrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let kept = indexes(ends, len);
     if kept.is_empty() {
         // Otherwise each item would be removed by itself.
-        db.delete(key)?;
+        db.remove_all(key)?;
     } else if kept.len() < len {
         let outside_in = (kept.end..len).rev().chain(repeat_n(0, kept.start));
         let parts = db.write::<List>(key)?.cut(outside_in);

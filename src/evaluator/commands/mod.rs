@@ -63,6 +63,8 @@ pub(crate) struct Command {
     pub(crate) keys: Keys,
     pub(crate) blocks: Blocks,
     pub(crate) routing: Routing,
+    /// Whether it keeps its keys from being evicted.
+    is_use: bool,
     /// Whether scripts may call it.
     pub(crate) in_scripts: bool,
     /// Evaluates it. The arguments come without the name.
@@ -94,6 +96,7 @@ impl Command {
             } else {
                 Routing::Slot
             },
+            is_use: true,
             in_scripts: true,
             run,
         }
@@ -121,6 +124,14 @@ impl Command {
 
     const fn routed(self, routing: Routing) -> Self {
         Self { routing, ..self }
+    }
+
+    /// One that only looks at a key, as monitors do.
+    const fn looking(self) -> Self {
+        Self {
+            is_use: false,
+            ..self
+        }
     }
 
     const fn not_in_scripts(self) -> Self {
@@ -348,12 +359,14 @@ fn run(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<Reply> {
         db.estimate_parts(arguments);
     }
     db.needs_room = found.effect == Effect::Write;
+    db.is_use = found.is_use;
     let run = |db: &mut Db<'_>| (found.run)(db, Arguments::new(arguments));
     let reply = if db.slots.is_some() && found.has_unnamed_keys() {
         db.in_slot_of(found.keys.of(command).next(), run)
     } else {
         run(db)
     };
+    db.is_use = true;
     db.settle();
     match reply {
         // Only the data could show this, such as a key that is too large to load. The command may have changed another key before.

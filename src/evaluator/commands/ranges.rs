@@ -348,7 +348,7 @@ fn remove(db: &mut Db<'_>, mut arguments: Arguments<'_>, by: By) -> Result<Reply
     let count = ranks.len();
     if count == set.len() {
         // Otherwise each member would be removed by itself.
-        db.delete(key)?;
+        db.remove_all(key)?;
     } else {
         let parts = set.cut(ranks);
         db.remove_cut(key, parts)?;

@@ -240,9 +240,7 @@ fn store(db: &mut Db<'_>, operation: Operation, mut arguments: Arguments<'_>) ->
     let key = arguments.next()?;
     let members = combine(db, operation, arguments.rest())?;
     if members.is_empty() {
-        if db.exists(key)? {
-            db.delete(key)?;
-        }
+        db.delete(key)?;
         return Ok(Reply::ZERO);
     }
     Db::check_elements(members.len())?;

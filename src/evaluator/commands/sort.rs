@@ -224,9 +224,7 @@ fn sort(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         return Ok(Reply::Array(replies));
     };
     if replies.is_empty() {
-        if db.exists(target)? {
-            db.delete(target)?;
-        }
+        db.delete(target)?;
         return Ok(Reply::ZERO);
     }
     let count = replies.len();

@@ -185,6 +185,7 @@ fn getset(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 fn getdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     let old = get(db, key)?;
+    // A client that polls must not end a value which is still on its way to it.
     if old != Reply::Null {
         db.delete(key)?;
     }

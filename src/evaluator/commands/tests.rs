@@ -130,6 +130,7 @@ fn batch(access: &Access, steps: Vec<Step>) -> Batch {
         changed: None,
         applied: 0,
         sweep: None,
+        is_alone: false,
         is_space_low: false,
         cache: sterna_core::evaluation::CacheWork::default(),
         key_bytes_max: BYTES_MAX,

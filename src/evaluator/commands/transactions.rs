@@ -10,7 +10,9 @@ use crate::error::{Error, Result};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("watch", -2, Effect::Read, Keys::EACH, watch).not_in_scripts(),
+    Command::new("watch", -2, Effect::Read, Keys::EACH, watch)
+        .looking()
+        .not_in_scripts(),
     // In a transaction it has no effect, and elsewhere the endpoint does it.
     Command::new("unwatch", 1, Effect::None, Keys::None, |_, _| Ok(Reply::OK)).not_in_scripts(),
 ];

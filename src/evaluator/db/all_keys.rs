@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::Token;
-use sterna_core::state::{KeyName, NamesPage, NamesQuery, key_names};
+use sterna_core::state::{End, KeyName, NamesPage, NamesQuery, key_names};
+use sterna_core::{Feature, Token};
 
 use super::Db;
 use crate::databases::{NOTIFY_SETTING, client_key};
@@ -51,10 +51,18 @@ impl Db<'_> {
         let found = names.into_iter().map(|name| name.key);
         let found = found.chain(unknown).chain(flush.written);
         let all: BTreeSet<Bytes> = found.chain(self.cache.unapplied().cloned()).collect();
+        // Outside caches, a flush spares what it has not seen.
+        let ends_unseen =
+            self.life.is_cache && !self.life.is_alone && Feature::Floors.is_in(self.level);
+        if ends_unseen && next.is_none() {
+            self.flushed.push(database);
+            self.changes += 1;
+        }
         for stored in all {
             let is_meant = databases == Databases::All || self.unstored(&stored).is_some();
             if is_meant && stored != NOTIFY_SETTING {
-                self.cache.delete(&stored);
+                self.cache
+                    .end(&stored, if ends_unseen { End::Deleted } else { End::None });
                 self.touch(stored);
             }
         }

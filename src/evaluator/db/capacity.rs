@@ -1,9 +1,9 @@
 //! What a cache needs: evictions, the room for writes, the keys that clients use, and the default time to live.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{CacheReport, CacheWork, Room};
-use sterna_core::state::LiveSize;
-use sterna_core::{Duration, Eviction, Token};
+use sterna_core::evaluation::{CacheReport, CacheWork, Room, Victim};
+use sterna_core::state::{End, KeyView, LiveSize};
+use sterna_core::{Duration, Eviction, Feature, Token};
 
 use super::{Class, Db};
 use crate::databases::client_key;
@@ -57,26 +57,41 @@ impl Capacity {
 
 impl Db<'_> {
     /// Deletes these stored keys. Must be called before any program has changed something.
-    pub(crate) fn evict(&mut self, victims: &[Bytes]) -> Result<()> {
-        for key in victims {
-            let any = self.capacity.eviction == Eviction::AllKeys;
+    pub(crate) fn evict(&mut self, victims: &[Victim]) -> Result<()> {
+        let (eviction, has_floors) = (self.capacity.eviction, Feature::Floors.is_in(self.level));
+        for Victim { key, birth } in victims {
+            let births = KeyView::plain(self.source.keyspace, key);
+            if self.cache.is_unapplied(key) || births.last_birth(self.source.store)? > *birth {
+                // A client has written it since it was chosen.
+                continue;
+            }
             let is_locked = self.cache.is_locked(key);
             let existed = match self.cache.object(key, Need::HEAD, &self.source) {
-                Ok(it) if any || it.value().is_none() || it.expires().is_some() => {
-                    it.evict(self.now)
+                Ok(it) if it.value().is_none() => false,
+                Ok(it) if eviction.allows(it.expires().is_some()) => {
+                    if !has_floors && it.expires().is_some() {
+                        // Its expiry would stay until the deadline.
+                        it.set_expires(Some(self.now + 1));
+                    }
+                    true
                 }
                 Err(error @ Error::Store(_)) => return Err(error),
                 // It would have to be loaded, and might be forgotten again before it is chosen next.
-                Err(_) if any && !is_locked => {
-                    self.cache.delete(key);
-                    true
-                }
+                Err(_) if eviction.allows(false) && !is_locked => true,
                 Ok(_) | Err(_) => {
                     // The next round must choose another one.
                     self.capacity.on_used(key);
                     continue;
                 }
             };
+            self.cache.end(
+                key,
+                if self.life.is_cache {
+                    End::Evicted(*birth)
+                } else {
+                    End::None
+                },
+            );
             if existed {
                 self.capacity.report.evicted += 1;
                 let (database, key) = client_key(key);

@@ -12,8 +12,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program, Wanted};
-use sterna_core::state::KeyType;
-use sterna_core::{Feature, Part, PartitionId, RegionId, Write};
+use sterna_core::state::{KeyType, Life};
+use sterna_core::{Eviction, Feature, Part, PartitionId, RegionId, Timestamp, Write, WriteOp};
 
 use crate::cache::Cache;
 use crate::databases::stored_key;
@@ -39,6 +39,7 @@ pub(crate) enum Waiting {
 }
 
 /// See the module.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Db<'a> {
     partition: PartitionId,
     /// The number of the batch.
@@ -49,6 +50,8 @@ pub(crate) struct Db<'a> {
     /// The time of the batch, in milliseconds since 1970.
     pub(crate) now: u64,
     level: u16,
+    /// What holds for the lives of all keys.
+    life: Life,
     pub(crate) region: RegionId,
     pub(crate) author: Author,
     pub(crate) rng: fastrand::Rng,
@@ -60,6 +63,8 @@ pub(crate) struct Db<'a> {
     touched: Vec<Bytes>,
     /// The deletions of expired keys.
     swept: Vec<Write>,
+    /// The databases of a cache that were flushed. `None` stands for all.
+    flushed: Vec<Option<u8>>,
     /// How often a command may have changed or published something.
     changes: usize,
     published: Vec<(Bytes, Bytes)>,
@@ -77,6 +82,8 @@ pub(crate) struct Db<'a> {
     pub(crate) waiting: Waiting,
     /// Whether the current command may make keys larger.
     pub(crate) needs_room: bool,
+    /// Whether it keeps the keys that it reads from being evicted.
+    pub(crate) is_use: bool,
     /// Its name as the client has written it.
     pub(crate) called_as: Bytes,
 }
@@ -96,6 +103,11 @@ impl<'a> Db<'a> {
             scripts,
             now: batch.time.now.0 / 1000,
             level: batch.level,
+            life: Life {
+                is_cache: batch.cache.eviction != Eviction::Never,
+                is_alone: batch.is_alone,
+                ..Life::default()
+            },
             region: batch.region,
             author: Author::new(batch.region, batch.time.now, number),
             rng: fastrand::Rng::with_seed(batch.time.now.0),
@@ -105,6 +117,7 @@ impl<'a> Db<'a> {
             effects_bytes_max: batch.effects_bytes_max,
             touched: Vec::new(),
             swept: Vec::new(),
+            flushed: Vec::new(),
             changes: 0,
             published_bytes: 0,
             published: Vec::new(),
@@ -117,6 +130,7 @@ impl<'a> Db<'a> {
             protocol: 2,
             waiting: Waiting::Never,
             needs_room: false,
+            is_use: true,
             called_as: Bytes::new(),
         }
     }
@@ -181,16 +195,21 @@ impl<'a> Db<'a> {
     fn object(&mut self, key: &Bytes, need: Need) -> Result<&mut Object> {
         self.check_key(key)?;
         let stored = self.stored(key);
-        self.capacity.on_used(&stored);
-        self.cache.object(&stored, need, &self.source)
+        let object = self.cache.object(&stored, need, &self.source)?;
+        if self.is_use && object.value().is_some() {
+            self.capacity.on_used(&stored);
+        }
+        Ok(object)
     }
 
     /// The object of a key that the current command changes.
     fn object_mut(&mut self, key: &Bytes, need: Need) -> Result<&mut Object> {
         self.check_key(key)?;
         let stored = self.stored(key);
-        self.capacity.on_used(&stored);
         let object = self.cache.object(&stored, need, &self.source)?;
+        if self.needs_room || object.value().is_some() {
+            self.capacity.on_used(&stored);
+        }
         self.touched.push(stored);
         self.changes += 1;
         Ok(object)
@@ -368,7 +387,13 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// Deletes a key. Returns whether it existed.
+    /// Removes all elements of a key at once. Unlike [`Db::delete`], that spares what other regions write meanwhile.
+    pub(crate) fn remove_all(&mut self, key: &Bytes) -> Result<()> {
+        self.object_mut(key, Need::HEAD)?.remove_all();
+        Ok(())
+    }
+
+    /// Deletes a key, also if only other regions have it yet. Returns whether it existed here.
     pub(crate) fn delete(&mut self, key: &Bytes) -> Result<bool> {
         Ok(self.object_mut(key, Need::HEAD)?.delete())
     }
@@ -451,12 +476,18 @@ impl<'a> Db<'a> {
         let cache = self.take_cache_report();
         let mut writes = std::mem::take(&mut self.swept);
         let swept = writes.iter().map(|write| write.key.clone()).collect();
+        // Before the keys that were created since.
+        let flushes = self.flushed.drain(..).map(|database| Write {
+            after: Timestamp::at(self.source.time.now),
+            ..Write::new(Bytes::new(), WriteOp::Flush(database))
+        });
+        writes.extend(flushes);
         let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
-        let rules = (self.level, self.source.sizes);
+        let rules = (self.level, self.life, self.source.sizes);
         self.cache.end_batch(swept, rules, |key, object, update| {
             let takeable = object
                 .zip(update.as_ref())
-                .and_then(|(object, update)| object.takeable(update));
+                .and_then(|(object, (update, _))| object.takeable(update));
             ready.extend(takeable.map(|count| (key.clone(), count)));
             if notifies
                 && update.is_some()
@@ -468,7 +499,9 @@ impl<'a> Db<'a> {
                     expires: object.expires(),
                 });
             }
-            writes.extend(update.map(|update| update.into_write(key.clone(), self.level)));
+            writes.extend(
+                update.map(|(update, life)| update.into_write(key.clone(), life, self.level)),
+            );
         });
         self.end_notifications(written);
         Evaluation {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::state::{Keep, KeyType, KeyUpdate, KeyView, Sweepable, Ttl};
-use sterna_core::{Feature, KeyChange};
+use sterna_core::state::{Keep, KeyType, KeyUpdate, KeyView, Life, Sweepable, Ttl};
+use sterna_core::{Feature, KeyChange, Timestamp};
 
 use super::Db;
 use crate::error::{Error, Result};
@@ -67,7 +67,12 @@ impl Db<'_> {
             parts: KeyChange::default(),
         };
         self.cache.forget(key);
-        self.swept.push(update.into_write(key.clone(), self.level));
+        let life = Life {
+            birth: Some(Timestamp::ZERO),
+            ..self.life
+        };
+        self.swept
+            .push(update.into_write(key.clone(), life, self.level));
         Ok(())
     }
 

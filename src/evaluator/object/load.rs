@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use sterna_core::state::{Keep, KeyTime, KeyType, KeyView, PartShown, PartValue};
+use sterna_core::state::{Gaps, Keep, KeyTime, KeyType, KeyView, PartShown, PartValue};
 use sterna_core::{KeyspaceId, Part, Read, StoreError};
 
-use super::Object;
+use super::{Early, Object};
 use crate::error::{Error, Result};
 use crate::long_names;
 use crate::sizes::Sizes;
@@ -18,7 +18,7 @@ use crate::value::Value;
 
 /// A key that takes more memory than this, in bytes, cannot be used as a whole.
 const OBJECT_BYTES_MAX: usize = 1 << 30;
-/// See [`Object::forget_names`].
+/// See [`Object::on_stored`].
 const NAMES_MAX: usize = 10_000;
 /// What a stale part or a known name costs in memory, in bytes.
 const NAME_BYTES: usize = 96;
@@ -28,6 +28,7 @@ const NAME_BYTES: usize = 96;
 pub(crate) struct Source<'a> {
     pub(crate) keyspace: KeyspaceId,
     pub(crate) time: KeyTime,
+    pub(crate) gaps: &'a Gaps,
     pub(crate) store: &'a dyn Read,
     pub(crate) sizes: Sizes,
 }
@@ -39,7 +40,8 @@ impl Source<'_> {
     }
 
     pub(crate) fn view(&self, key: &Bytes) -> std::result::Result<KeyView, StoreError> {
-        KeyView::open(self.keyspace, key, self.time, self.store)
+        KeyView::open(self.keyspace, key, self.time, self.store)?
+            .without_early(self.gaps, self.store)
     }
 }
 
@@ -148,6 +150,9 @@ impl Object {
         } else {
             let view = source.view(key)?;
             (self.expires, self.has_stored_expiry) = (view.deadline(), view.has_stored_expiry());
+            if view.has_early() {
+                self.early = Early::Hidden;
+            }
             view
         };
         let had_type = self.value.is_some();
@@ -157,8 +162,12 @@ impl Object {
             let is_known =
                 long_names::name_of(&mut part).is_some_and(|it| unread.known.contains(it));
             if shown.value.is_some() {
-                let visible = self.value.get_or_insert_with(|| Value::new(key_type));
+                let visible = self.value.get_or_insert_with(|| {
+                    self.birth = shown.mark;
+                    Value::new(key_type)
+                });
                 if visible.key_type() != key_type {
+                    self.has_other_type = true;
                     // Types follow each other, except that entries and items may be mixed.
                     (has_hidden, is_whole) = (true, visible.key_type() < KeyType::Stream);
                 } else if !is_known {
@@ -178,6 +187,7 @@ impl Object {
             // A write must remove what is hidden, also if it is not read.
             if !had_type && key_type.is_some() {
                 has_hidden |= view.has_passed() || view.has_hidden(key_type, source.store)?;
+                self.has_other_type |= has_hidden && view.has_other_type(key_type, source.store)?;
             }
             (unread.view, unread.after) = (Some(view), after);
             self.unread = Some(unread);
@@ -213,6 +223,9 @@ impl Object {
         let mut found = Vec::new();
         for part in value.parts_named(&name) {
             let shown = view.part(part.clone(), store)?;
+            if shown.has_expired {
+                self.keep = Keep::Only(value.key_type());
+            }
             found.extend(shown.value.map(|value| (part, value)));
         }
         if is_written || !found.is_empty() {
@@ -230,8 +243,10 @@ impl Object {
     }
 
     /// The store has all changes of the object, so it need not remember many names.
-    pub(crate) fn forget_names(&mut self) {
-        if let Some(unread) = &mut self.unread
+    pub(crate) fn on_stored(&mut self) {
+        if self.early == Early::Shown {
+            self.begin_anew();
+        } else if let Some(unread) = &mut self.unread
             && unread.known.len() > NAMES_MAX
         {
             unread.known.clear();
@@ -256,7 +271,8 @@ impl Object {
     /// visible, it begins anew.
     fn refresh(&mut self, key: &Bytes, budget: &mut usize, source: &Source<'_>) -> Result<()> {
         let view = source.view(key)?;
-        if self.stale.remove(&Part::Expiry) {
+        // Nobody reports that the sweep has removed the expiry of a deleted key.
+        if self.stale.remove(&Part::Expiry) || view.deadline() != self.expires {
             if view.has_passed() || self.keep != Keep::All {
                 self.begin_anew();
                 return Ok(());

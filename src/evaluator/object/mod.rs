@@ -5,8 +5,8 @@ mod load;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use sterna_core::state::{Keep, KeyTime, KeyType, KeyUpdate, Ttl, group_record};
-use sterna_core::{Feature, KeyChange, Part};
+use sterna_core::state::{End, Keep, KeyTime, KeyType, KeyUpdate, Life, Ttl, group_record};
+use sterna_core::{Feature, KeyChange, Part, Timestamp};
 
 use crate::long_names;
 use crate::value::{Value, removal_bytes};
@@ -19,8 +19,19 @@ const GROWS_BYTES_MAX: usize = 512 << 20;
 /// What an update takes in the log beside its key and its parts, in bytes.
 const UPDATE_BYTES: usize = 64;
 
+/// What the store has of a collection whose creation has not arrived.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Early {
+    #[default]
+    Nothing,
+    Hidden,
+    /// The key was created here, too. Once the store has that, it shows these parts, as if they had arrived just afterwards.
+    Shown,
+}
+
 /// See the module. Also exists for a key that does not.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Object {
     /// It may be empty after its last part was removed. Then the key does not exist.
     value: Option<Value>,
@@ -38,6 +49,14 @@ pub(crate) struct Object {
     has_stored_expiry: bool,
     /// Whether it was deleted, or has another expiry, since the last update.
     is_changed: bool,
+    /// How it has ended since the last update, and whether it was created after that.
+    end: End,
+    is_created: bool,
+    /// See [`Life::birth`].
+    birth: Timestamp,
+    /// Whether another type would show if it were empty.
+    has_other_type: bool,
+    early: Early,
     /// The deadline that it was given since the last update. It is written even if the key is deleted then.
     new_deadline: Option<u64>,
     /// Stored parts that the next update removes, of which the value knows nothing, and their size.
@@ -58,6 +77,7 @@ impl Object {
         if self.expires.is_some_and(|expires| expires <= now) {
             let old = std::mem::take(self);
             (self.keep, self.has_stored_expiry) = (Keep::Nothing, old.has_stored_expiry);
+            self.early = old.early;
             self.discarded = old.value.map(Box::new);
         }
     }
@@ -73,14 +93,15 @@ impl Object {
 
     /// The value, or an empty one of this type.
     pub(crate) fn value_or(&mut self, key_type: KeyType) -> &mut Value {
-        if self
-            .value
-            .as_ref()
-            .is_some_and(|value| value.key_type() != key_type)
-        {
+        let is_other = |value: &Value| value.key_type() != key_type;
+        if self.value().is_some_and(is_other) {
             self.delete();
-        } else if self.value().is_none() {
+        } else if self.value.as_ref().is_some_and(is_other) {
+            self.remove_all();
+        }
+        if self.value().is_none() {
             self.set_expires(None);
+            self.is_created = true;
         }
         self.value.get_or_insert_with(|| Value::new(key_type))
     }
@@ -88,40 +109,37 @@ impl Object {
     /// Replaces the value by a new one, which does not expire.
     pub(crate) fn replace(&mut self, value: Value) {
         self.delete();
-        self.value = Some(value);
+        (self.value, self.is_created) = (Some(value), true);
         self.set_expires(None);
     }
 
-    /// Deletes the key. Returns whether it existed.
+    /// Deletes the key, and what other regions have written to it earlier. Returns whether it existed.
     pub(crate) fn delete(&mut self) -> bool {
         let is_there = self.value().is_some();
+        self.remove_all();
+        self.end = End::Deleted;
+        is_there
+    }
+
+    /// Removes all parts that it has, as if one by one.
+    pub(crate) fn remove_all(&mut self) {
         if self.value.is_some() {
             self.replace_by_nothing();
         }
-        is_there
     }
 
-    /// Deletes the key, also what has expired of it, at this time in milliseconds since 1970. Returns whether it existed.
-    ///
-    /// The expiry of a deleted key stays until its deadline, so that what other regions add meanwhile expires. That may be far ahead, and
-    /// nothing limits the space of such records. So it is brought forward.
-    pub(crate) fn evict(&mut self, now: u64) -> bool {
-        let is_there = self.value().is_some();
-        if self.expires().is_some() {
-            self.set_expires(Some(now + 1));
-        }
-        self.replace_by_nothing();
-        is_there
-    }
-
-    /// Deletes everything that the store has of the key, whatever was read of it.
-    pub(crate) fn delete_unread(&mut self) {
+    /// Removes everything that the store has of the key, whatever was read of it.
+    pub(crate) fn remove_unread(&mut self, end: End) {
         let is_current = self.unread.is_none() && self.stale.is_empty();
-        if is_current {
-            self.delete();
-        } else {
+        let is_missing =
+            self.value.is_none() && self.keep == Keep::All && self.early == Early::Nothing;
+        let is_evicted = matches!(end, End::Evicted(_));
+        if !is_current || !is_missing || is_evicted {
             self.replace_by_nothing();
-            self.has_stored_expiry = true;
+            self.has_stored_expiry |= !is_current;
+            if self.end != End::Deleted {
+                self.end = end;
+            }
         }
     }
 
@@ -129,6 +147,7 @@ impl Object {
         let mut old = std::mem::take(self);
         (self.keep, self.is_changed, self.seen_edits) = (Keep::Nothing, true, u64::MAX);
         (self.has_stored_expiry, self.new_deadline) = (old.has_stored_expiry, old.new_deadline);
+        (self.end, self.early, self.has_other_type) = (old.end, old.early, old.has_other_type);
         let is_collection = |value: &Value| value.key_type() != KeyType::String;
         let first = old.deleted.take();
         self.deleted = first.or_else(|| {
@@ -228,6 +247,7 @@ impl Object {
         if let Some(deleted) = self.deleted.take() {
             *self = *deleted;
         }
+        (self.end, self.is_created) = (End::None, false);
         let change = self.take_change();
         if !is_changed && change.is_empty() && removed.is_empty() {
             // A command may have made an empty value before it failed.
@@ -256,23 +276,51 @@ impl Object {
     }
 
     /// What has changed since the last call, for a partition of this level. `None` if nothing has: then what is hidden stays, too.
-    pub(crate) fn take_update(&mut self, time: KeyTime, level: u16) -> Option<KeyUpdate> {
+    /// `life` says what holds for all keys.
+    pub(crate) fn take_update(
+        &mut self,
+        time: KeyTime,
+        (level, life): (u16, Life),
+    ) -> Option<(KeyUpdate, Life)> {
         let parts = self.take_change();
         self.deleted_type = None;
         if let Some(deleted) = self.deleted.take() {
             self.deleted_type = deleted.value.as_ref().map(Value::key_type);
             self.discarded = deleted.value.map(Box::new);
         }
+        let is_created = std::mem::take(&mut self.is_created) && self.value().is_some();
         if self.value().is_none() {
             (self.value, self.expires, self.seen_edits) = (None, None, 0);
-            if self.keep != Keep::All {
+            if self.keep != Keep::All || self.has_other_type {
                 self.keep = Keep::Nothing;
             }
         }
         let is_changed = std::mem::take(&mut self.is_changed);
-        if !is_changed && parts.is_empty() {
+        let (mut end, has_floors) = (std::mem::take(&mut self.end), Feature::Floors.is_in(level));
+        // A key that is missing here may exist elsewhere.
+        let ends_unseen = end == End::Deleted && has_floors && !life.is_alone;
+        if !is_changed && parts.is_empty() && !ends_unseen {
             return None;
         }
+        // A cache removes no part of a hidden type without the rest, which may be on its way.
+        if life.is_cache && self.has_other_type && self.keep == Keep::Nothing && end == End::None {
+            end = End::Deleted;
+        }
+        self.has_other_type &= life.is_cache && has_floors && self.keep != Keep::Nothing;
+        if is_created {
+            self.birth = Timestamp::at(time.now);
+        }
+        if life.is_cache && end != End::None {
+            self.early = Early::Nothing;
+        } else if is_created && self.early == Early::Hidden {
+            self.early = Early::Shown;
+        }
+        let life = Life {
+            has_expiry: self.has_stored_expiry,
+            end,
+            birth: (!is_created).then_some(self.birth),
+            ..life
+        };
         // A value that is later than the expiry would cancel it.
         let has_value = parts.put.iter().any(|(part, _)| *part == Part::Value);
         let new_deadline = self.new_deadline.take().filter(|_| self.value.is_none());
@@ -289,11 +337,14 @@ impl Object {
         if keep == Keep::Nothing || Feature::KeyLife.is_in(level) {
             self.keep = Keep::All;
         }
-        Some(KeyUpdate {
-            time,
-            keep,
-            ttl,
-            parts,
-        })
+        Some((
+            KeyUpdate {
+                time,
+                keep,
+                ttl,
+                parts,
+            },
+            life,
+        ))
     }
 }

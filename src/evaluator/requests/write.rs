@@ -69,7 +69,9 @@ pub(super) fn write(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
             }
         }
         WriteOp::ChangeMap { put, add, remove } => change_map(db, key, put, add, remove)?,
-        WriteOp::Change(_) | WriteOp::Update(_) => return Err(KeyError::Invalid.into()),
+        WriteOp::Change(_) | WriteOp::Update(_) | WriteOp::LifeUpdate(..) | WriteOp::Flush(_) => {
+            return Err(KeyError::Invalid.into());
+        }
     }
     Ok(KeyAnswer::Written {
         etag: new_etag,

@@ -69,8 +69,15 @@ pub(crate) struct Script {
     /// Not a `Function`: Lua has room for only 8,000 such handles, and the arguments of `redis.call` need them.
     function: Arc<RegistryKey>,
     text_bytes: usize,
-    /// What its first line says about writing, if it begins with `#!lua`.
-    may_write: Option<bool>,
+    /// If it begins with `#!lua`.
+    flags: Option<Flags>,
+}
+
+/// What the first line of a script says.
+#[derive(Clone, Copy, Debug, Default)]
+struct Flags {
+    no_writes: bool,
+    no_cluster: bool,
 }
 
 impl Scripts {
@@ -121,7 +128,7 @@ impl Scripts {
         if let Some(script) = self.find(&sha) {
             return Ok(script);
         }
-        let (may_write, code) = read_header(text)?;
+        let (flags, code) = read_header(text)?;
         let sandbox = self.sandbox()?;
         sandbox.guard.begin(self.script_deadline());
         let compiled = sandbox.compile(code);
@@ -141,7 +148,7 @@ impl Scripts {
             sha,
             function: Arc::new(function),
             text_bytes: text.len(),
-            may_write,
+            flags,
         };
         self.keep(script.clone());
         Ok(script)
@@ -189,7 +196,7 @@ fn sha1(text: &[u8]) -> Vec<u8> {
 }
 
 /// Reads the line `#!lua flags=…`, if there is one. Returns whether the script says that it may write, and the code after that line.
-fn read_header(text: &[u8]) -> Result<(Option<bool>, &[u8])> {
+fn read_header(text: &[u8]) -> Result<(Option<Flags>, &[u8])> {
     if !text.starts_with(b"#!") {
         return Ok((None, text));
     }
@@ -204,20 +211,21 @@ fn read_header(text: &[u8]) -> Result<(Option<bool>, &[u8])> {
     if engine != "#!lua" {
         return Err(format!("ERR Unexpected engine in script shebang: {engine}").into());
     }
-    let mut may_write = true;
+    let mut found = Flags::default();
     for part in parts {
         let Some(flags) = part.strip_prefix("flags=") else {
             return Err(format!("ERR Unknown lua shebang option: {part}").into());
         };
         for flag in flags.split(',').filter(|_| !flags.is_empty()) {
             match flag {
-                "no-writes" => may_write = false,
-                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                "no-writes" => found.no_writes = true,
+                "no-cluster" => found.no_cluster = true,
+                "allow-oom" | "allow-stale" | "allow-cross-slot-keys" => {}
                 _ => {
                     return Err(format!("ERR Unexpected flag in script shebang: {flag}").into());
                 }
             }
         }
     }
-    Ok((Some(may_write), code))
+    Ok((Some(found), code))
 }

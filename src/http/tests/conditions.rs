@@ -134,6 +134,7 @@ fn lost(number: u64, value: Option<&'static str>) -> (Bytes, Conflict) {
         dot,
         winner: version("eu", number + 10),
         loser: Version {
+            birth: Timestamp::ZERO,
             timestamp,
             dot,
             replaced: Timestamp::ZERO,

@@ -126,7 +126,13 @@ mod tests {
         let usual = (0..40)
             .chain([133, 139, 1163])
             .map(|seed| Seed::new(seed, false));
-        for seed in usual.chain((100..140).map(|seed| Seed::new(seed, true))) {
+        // A planned change of the leader interrupted a trim.
+        let trims = [
+            Seed::new(710_303, false),
+            Seed::new(720_079, false).with_connections(),
+        ];
+        let strong = (100..140).map(|seed| Seed::new(seed, true));
+        for seed in usual.chain(trims).chain(strong) {
             match simulation::run_seed(seed, false, &mut None) {
                 Ok(counts) => {
                     for (what, count) in counts {

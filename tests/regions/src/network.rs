@@ -8,7 +8,7 @@ use sterna_consensus::Position;
 use sterna_core::compare::{DigestData, DigestRequest, DigestResponse};
 use sterna_core::node::encode;
 use sterna_core::replicate::{Effect, Local, Moment, RegionMessage, Replicator, Settings};
-use sterna_core::state::{expired_values, leaf_records, read_record};
+use sterna_core::state::{expired_values, leaf_records, read_record, read_to_send};
 use sterna_core::{
     ColumnFamily, Command, Duration, KeyspaceId, Memory, Origin, PartitionId, Read as _, Record,
     RecordKey, RegionId, Reply, Rules, Span, StateMachine, Time, Timestamp, VersionVector, Wall,
@@ -345,15 +345,7 @@ impl Network {
 
     pub(crate) fn describe(&self) -> String {
         let regions = self.regions.iter().map(|region| {
-            let mut records = Vec::new();
-            let all = Span::prefix(&[]);
-            // A store in memory is never damaged.
-            _ = region
-                .store
-                .range(ColumnFamily::Records, &all, &mut |name, _| {
-                    records.push(format!("{:?}", record_named(&region.store, name)));
-                    ControlFlow::Continue(())
-                });
+            let records = region.records();
             format!(
                 "{}: {:?} {:x} {records:?}",
                 region.id.0,
@@ -391,6 +383,26 @@ fn local(machine: &StateMachine) -> Local<'_> {
 }
 
 impl Region {
+    fn records(&self) -> Vec<(RecordKey, Option<Record>)> {
+        let (all, mut records) = (Span::prefix(&[]), Vec::new());
+        // A store in memory is never damaged.
+        _ = self
+            .store
+            .range(ColumnFamily::Records, &all, &mut |name, _| {
+                records.extend(record_named(&self.store, name));
+                ControlFlow::Continue(())
+            });
+        records
+    }
+
+    /// Whether each key that has records has one from a change that has arrived only in part. No collection covers such a change.
+    pub(crate) fn has_only_lost_changes(&self) -> bool {
+        let (applied, records) = (&self.machine.state().coverage.applied, self.records());
+        let is_lost = |record: &Record| !record.is_within(applied);
+        let mut keys = records.chunk_by(|one, next| one.0.key == next.0.key);
+        keys.all(|records| records.iter().flat_map(|(_, it)| it).any(is_lost))
+    }
+
     fn next_position(&self) -> Position {
         Position {
             term: self.term,
@@ -428,8 +440,12 @@ impl Region {
                 DigestData::Leaves(records.map_err(text)?)
             }
             DigestRequest::Records(keys) => {
-                let read = |key: &RecordKey| Ok((key.clone(), load_record(&self.store, key)?));
-                DigestData::Records(keys.iter().map(read).collect::<SimResult<_>>()?)
+                let (mut records, mut sent) = (Vec::new(), BTreeSet::new());
+                let of = (self.partition, self.machine.state().level);
+                for key in keys.iter().cloned() {
+                    read_to_send(of, key, &mut sent, &mut records, &self.store).map_err(text)?;
+                }
+                DigestData::Records(records)
             }
         };
         Ok(DigestResponse {

@@ -127,7 +127,10 @@ pub(super) fn command(write: KeyWrite) -> Option<Command> {
             let changes = add.chain(put).chain(twice("HDEL", remove));
             script(CHANGE, changes.collect())
         }
-        (WriteOp::Change(_) | WriteOp::Update(_), _) => return None,
+        (
+            WriteOp::Change(_) | WriteOp::Update(_) | WriteOp::LifeUpdate(..) | WriteOp::Flush(_),
+            _,
+        ) => return None,
     })
 }
 

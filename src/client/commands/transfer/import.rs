@@ -25,11 +25,12 @@ use super::super::table::scaled;
 use super::super::{CommandError, Exit};
 use super::backoff::interrupted;
 use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
-use super::feed::{check_feed_level, find_keyspace, nearest, request_timeout};
+use super::feed::{Feed, START, check_feed_level, find_keyspace, nearest, request_timeout};
 use super::json::IF_PLAIN;
 use super::redis::{self, EndpointArgs, MoveArgs, Target};
 use super::sender::{RecordError, Row, Sender};
 use super::source::{Layout, Record, Source};
+use super::wholeness::Wholeness;
 
 /// Most records in one request of the HTTP API.
 const BATCH_MAX: i64 = 1000;
@@ -163,7 +164,10 @@ impl ImportArgs {
         let client = self.target.client()?;
         let status = client.status().await?;
         let name = self.target.keyspace.name();
-        let has_siblings = find_keyspace(&status, name)?.merge == "siblings";
+        let keyspace = find_keyspace(&status, name)?;
+        let has_siblings = keyspace.merge == "siblings";
+        let evicts = keyspace.evicts.filter(|_| self.layout.has_lines());
+        let mut wholeness = Wholeness::new(evicts);
         let (_, client) = nearest((&client, &status), name)?;
         let sender = Sender {
             // Large values may take longer than the node's default. To write them again would make the cluster slower still.
@@ -181,13 +185,33 @@ impl ImportArgs {
         let mut tracker = self.tracker(bar)?;
         let (start, written_before) = (Instant::now(), tracker.progress.written);
         let about = (has_siblings, status.limits);
-        let result = self.copy(&sender, about, &mut source, &mut tracker).await;
+        let result = self
+            .copy(&sender, about, &mut source, (&mut tracker, &mut wholeness))
+            .await;
         tracker.bar.finish_and_clear();
         if let Err(error) = result {
             let how = tracker.files.map_or("", |_| ": continue with --resume");
             let done = tracker.progress.records;
             let message = format!("{error}\n{done} records are done{how}");
             return Err(CommandError::Stopped(message));
+        }
+        if evicts.is_some() {
+            let feed = Feed::new((&sender.client, &status), name, START, self.patience)?;
+            match wholeness
+                .delete_incomplete(feed.within_region(), &sender)
+                .await
+            {
+                Ok(0) => {}
+                Ok(count) => writeln!(
+                    notes,
+                    "note: {count} collections are missing: the cache has evicted them, or they have expired"
+                )?,
+                // A token that may only write can import, too.
+                Err(error) => writeln!(
+                    notes,
+                    "note: if the cache was full, collections may lack parts. To find out has failed: {error}"
+                )?,
+            }
         }
         if let Some(files) = &tracker.files {
             if tracker.progress.errors == 0 {
@@ -281,12 +305,23 @@ impl ImportArgs {
         sender: &Sender,
         (has_siblings, limits): (bool, Limits),
         source: &mut Source,
-        tracker: &mut Tracker,
+        (tracker, wholeness): (&mut Tracker, &mut Wholeness),
     ) -> Result<(), CommandError> {
         for _ in 0..tracker.progress.records {
-            source
+            let done = source
                 .next()
                 .map_err(CommandError::file("read", &self.file))?;
+            // After errors, nobody knows which of these lines were written.
+            if let Some(Record {
+                line,
+                content: Ok((key, item)),
+            }) = done
+                && self.layout.has_lines()
+                && tracker.progress.errors == 0
+            {
+                let (key, item) = (Blob(key), String::from_utf8_lossy(&item).into_owned());
+                wholeness.add(&[Row { line, key, item }]);
+            }
         }
         let mut interrupt = Box::pin(interrupted(tracker.files.is_some()));
         loop {
@@ -302,11 +337,13 @@ impl ImportArgs {
                 rows.sort_by(|a, b| a.key.cmp(&b.key));
                 rows.dedup_by(|a, b| a.key == b.key);
             }
+            wholeness.add(&rows);
             let sent = rows.len();
             let refused = tokio::select! {
                 refused = sender.send(rows) => refused?,
                 () = &mut interrupt => return Err(CommandError::Stopped("interrupted".to_owned())),
             };
+            wholeness.on_refused(&refused);
             let written = sent - refused.len();
             errors.extend(refused);
             tracker.add(records, written, errors)?;

@@ -1,5 +1,5 @@
 //! Commands that copy whole keyspaces to files and back, and print their changes. Their memory does not grow with the data, except for the times of
-//! expiry in a live move from Redis.
+//! expiry in a live move from Redis, and the parts of collections that are written to a cache.
 
 mod backoff;
 mod backup;
@@ -19,6 +19,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod watch;
+mod wholeness;
 
 pub use backup::{BackupAction, BackupArgs, RestoreArgs};
 pub use export::ExportArgs;

@@ -42,9 +42,10 @@ impl Replica {
             time: KeyTime::new(turn.timestamp(), state, max_offset),
             capacity,
             live: state.live,
+            waiting_bytes: self.evaluations.bytes_awaiting_room(),
             // Only cleared collections are due without a collection.
             is_clearing: self.applied.garbage_at == Some(Wall(0)),
-            has_deadlines: self.applied.first_deadline.is_some(),
+            first_deadline: self.applied.first_deadline,
             is_evicting: self.evaluations.is_evicting(),
             reachable: &reachable,
             is_responsible,

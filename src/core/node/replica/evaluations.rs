@@ -96,8 +96,12 @@ impl Running {
         if hints.clone().any(|hints| hints.is_flush) {
             return Changed::All;
         }
-        let is_swept =
-            |write: &Write| matches!(&write.op, WriteOp::Update(it) if it.ttl == Ttl::Swept);
+        let is_swept = |write: &Write| {
+            let (WriteOp::Update(update) | WriteOp::LifeUpdate(update, _)) = &write.op else {
+                return false;
+            };
+            update.ttl == Ttl::Swept
+        };
         let writes = self.evaluation.iter().flat_map(|it| &it.writes);
         let keys = writes.filter(|it| !is_swept(it)).map(|write| &write.key);
         let writer = hints.next().and_then(|hints| hints.unless);
@@ -203,6 +207,12 @@ impl Evaluations {
     /// Whether evictions are in a batch that is not applied yet.
     pub(super) fn is_evicting(&self) -> bool {
         self.running.iter().any(|running| running.has_victims)
+    }
+
+    /// The size of the programs that wait for room.
+    pub(super) fn bytes_awaiting_room(&self) -> u64 {
+        let waiting = self.deferred.iter().take_while(|_| self.awaits_room);
+        waiting.map(|it| it.size() as u64).sum()
     }
 
     /// About so many bytes have clients written that are not applied yet.
@@ -325,7 +335,7 @@ impl Evaluations {
         // After any other entry, no batch begins until that is applied. So all unapplied entries are batches or cleanups.
         let cache_has_log = is_cache_valid && self.last == Some(last);
         let is_current = store_has_log || cache_has_log;
-        if is_busy || !has_work || !is_current {
+        if is_busy || !has_work || !is_current || applied.cache.is_emptying() {
             return;
         }
         let (count, may_grow) = self.next_batch(pace);
@@ -371,6 +381,7 @@ impl Evaluations {
             sweep: replicator
                 .sweepable(sweep_until, local)
                 .filter(|_| is_sweep_due || self.is_sweeping),
+            is_alone: replicator.regions().next().is_none(),
             is_space_low: turn.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
             value_bytes_max: layout.limits.value_bytes_max,
@@ -536,6 +547,9 @@ impl Evaluations {
     ) {
         if let Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } = reply {
             self.on_changed(changed, turn);
+        } else if *reply == Reply::Revealed {
+            self.changed = None;
+            self.takers.wake_all();
         }
         let is_reached = |running: &Running| {
             let own = running.position;
@@ -694,7 +708,13 @@ impl Evaluations {
         let queue = std::mem::take(&mut self.queue).into_iter();
         let (mut expired, left): (Vec<_>, Vec<_>) = queue.partition(is_late);
         self.queue = left.into();
-        expired.extend(self.deferred.extract_if(.., |program| is_late(program)));
+        for late in self.deferred.extract_if(.., |program| is_late(program)) {
+            if self.awaits_room {
+                late.fail(Unavailable::Overloaded, outputs);
+            } else {
+                expired.push(late);
+            }
+        }
         expired
     }
 

@@ -14,11 +14,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
-use crate::evaluation::Room;
+use crate::evaluation::{Room, Victim};
 use crate::state::{Candidate, CandidatesPage, CandidatesQuery, KeyTime, LiveSize};
-use crate::{Capacity, Duration, Eviction, RegionId, Time, Token};
+use crate::{Capacity, Duration, Eviction, RegionId, Time, Token, Wall};
 
 use super::last_uses::LastUses;
 
@@ -26,6 +24,8 @@ const TARGET_PERCENT: u64 = 99;
 const HELP_PERCENT: u64 = 102;
 const CLIENTS_WAIT_PERCENT: u64 = 104;
 const URGENT_PERCENT: u64 = 107;
+/// A round frees at most so much more for writes that wait.
+const LACKING_PERCENT_MAX: u64 = 25;
 
 /// A round looks for so many times the bytes that it must free.
 const SAMPLE_FACTOR: u64 = 4;
@@ -61,10 +61,12 @@ pub(super) struct Situation<'a> {
     /// The share of the partition.
     pub(super) capacity: Capacity,
     pub(super) live: LiveSize,
+    /// About so many bytes do clients want to write that wait for room.
+    pub(super) waiting_bytes: u64,
     /// Whether members of deleted collections still count.
     pub(super) is_clearing: bool,
-    /// Whether any key may have a time to live.
-    pub(super) has_deadlines: bool,
+    /// The first deadline of any key.
+    pub(super) first_deadline: Option<Wall>,
     /// Whether victims are in a batch that is not applied yet.
     pub(super) is_evicting: bool,
     /// The other regions that can be asked.
@@ -112,7 +114,7 @@ enum Phase {
     Reading(Sample),
     Asking(Question),
     /// The victims that are in no batch yet, and the size when they were chosen.
-    Deleting(Vec<Bytes>, u64),
+    Deleting(Vec<Victim>, u64),
 }
 
 impl Default for Phase {
@@ -165,7 +167,13 @@ impl Situation<'_> {
         } else {
             TARGET_PERCENT
         };
-        self.live.bytes.saturating_sub(share(self.capacity, target))
+        // A round takes a round trip. Writes that would not fit after it must not each wait for another.
+        let room = share(self.capacity, CLIENTS_WAIT_PERCENT - target);
+        let lacking = self
+            .waiting_bytes
+            .saturating_sub(room)
+            .min(share(self.capacity, LACKING_PERCENT_MAX));
+        (self.live.bytes + lacking).saturating_sub(share(self.capacity, target))
     }
 }
 
@@ -181,9 +189,9 @@ impl Evictions {
             (self.in_vain_until, self.eased) = (None, 0);
         }
         let may_evict = match at.capacity.eviction {
-            Eviction::Never => false,
+            Eviction::Never => at.first_deadline.is_some_and(|first| first <= at.time.now),
             Eviction::AllKeys => true,
-            Eviction::Volatile => at.has_deadlines,
+            Eviction::Volatile => at.first_deadline.is_some(),
         };
         if at.capacity.eviction != Eviction::Never {
             self.uses.fit(at.live.records);
@@ -259,7 +267,7 @@ impl Evictions {
             from: self.hand.clone(),
             to: (sample.ends > 0).then(|| sample.start.clone()),
             enough: lacking,
-            eviction: at.capacity.eviction,
+            capacity: at.capacity,
             time: at.time,
         };
         sample.awaits_page = true;
@@ -276,8 +284,13 @@ impl Evictions {
         }
         self.in_vain_until = None;
         let tokens = sample.candidates.iter().map(|it| Token::of(&it.key));
-        let request = (!at.reachable.is_empty()).then(|| Action::Ask(at.now.0, tokens.collect()));
-        let awaited = at.reachable.iter().filter(|it| !self.late.contains(it));
+        // Nobody uses keys that have expired.
+        let asks = !at.reachable.is_empty() && at.capacity.eviction != Eviction::Never;
+        let request = asks.then(|| Action::Ask(at.now.0, tokens.collect()));
+        let awaited = at
+            .reachable
+            .iter()
+            .filter(|it| asks && !self.late.contains(it));
         let candidates = sample.candidates.into_iter();
         let question = Question {
             candidates: candidates.map(|it| (it, u32::MAX)).collect(),
@@ -302,7 +315,7 @@ impl Evictions {
     }
 
     /// The keys that were idle for longest. Another region may have made room meanwhile.
-    fn choose(&mut self, mut candidates: Vec<(Candidate, u32)>, at: &Situation<'_>) -> Vec<Bytes> {
+    fn choose(&mut self, mut candidates: Vec<(Candidate, u32)>, at: &Situation<'_>) -> Vec<Victim> {
         for (candidate, idle_ms) in &mut candidates {
             // A write is a use that all regions know, also after their leaders have changed.
             let written = at.time.now.0.saturating_sub(candidate.written.0) / 1000;
@@ -321,7 +334,8 @@ impl Evictions {
                 break;
             }
             freed += candidate.bytes;
-            victims.push(candidate.key);
+            let Candidate { key, birth, .. } = candidate;
+            victims.push(Victim { key, birth });
         }
         self.eased = at.live.bytes.saturating_sub(freed.div_ceil(2));
         victims
@@ -384,15 +398,15 @@ impl Evictions {
     }
 
     /// The keys that the next batch evicts. If it is lost, a later round finds others.
-    pub(super) fn take_victims(&mut self) -> Vec<Bytes> {
+    pub(super) fn take_victims(&mut self) -> Vec<Victim> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Phase::Deleting(victims, _) = &mut self.phase
             && taken.len() < BATCH_VICTIMS_MAX
             && bytes < BATCH_VICTIM_BYTES_FULL
-            && let Some(key) = victims.pop()
+            && let Some(victim) = victims.pop()
         {
-            bytes += key.len();
-            taken.push(key);
+            bytes += victim.key.len();
+            taken.push(victim);
         }
         taken
     }

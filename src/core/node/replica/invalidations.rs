@@ -35,12 +35,17 @@ impl Replica {
 
     /// Reports the keys that another region has changed.
     pub(super) fn invalidate_merged(&self, reply: &Reply, turn: &mut Turn<'_>) {
-        if let Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } = reply
-            && let Some(term) = self.tracked_term(turn)
-        {
-            let changed = Changed::of(changed.iter().map(|record| &record.key), None);
-            turn.invalidate((self.partition, term), &changed);
-        }
+        let Some(term) = self.tracked_term(turn) else {
+            return;
+        };
+        let changed = match reply {
+            Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } => {
+                Changed::of(changed.iter().map(|record| &record.key), None)
+            }
+            Reply::Revealed => Changed::All,
+            Reply::Written(_) | Reply::Ignored | Reply::Done => return,
+        };
+        turn.invalidate((self.partition, term), &changed);
     }
 
     /// Reports the keys that have expired by `end`. `None` if the store has failed.

@@ -728,7 +728,10 @@ impl Replica {
         (self.evaluations.must_merges_wait() || is_overfull)
             && matches!(
                 command,
-                Command::Merge { .. } | Command::Repair { .. } | Command::Raise { .. }
+                Command::Merge { .. }
+                    | Command::Repair { .. }
+                    | Command::Raise { .. }
+                    | Command::Empty { .. }
             )
     }
 

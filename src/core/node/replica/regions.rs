@@ -121,7 +121,7 @@ impl Replica {
                 }
             }
             Reply::Ignored => replicator.on_merge_dropped(),
-            Reply::Written(_) | Reply::Done => {}
+            Reply::Written(_) | Reply::Revealed | Reply::Done => {}
         }
     }
 
@@ -200,7 +200,7 @@ impl Replica {
                     }
                 }
                 // It may have to wait for a batch of programs.
-                Effect::Propose(repair @ Command::Repair { .. })
+                Effect::Propose(repair @ (Command::Repair { .. } | Command::Empty { .. }))
                     if self.partition.kind() == KeyspaceKind::Redis =>
                 {
                     if !turn.services.merges.push(self.partition, repair)

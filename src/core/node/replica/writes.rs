@@ -135,6 +135,7 @@ impl Writes {
                 | Reply::Merged { .. }
                 | Reply::Ignored
                 | Reply::Repaired { .. }
+                | Reply::Revealed
                 | Reply::Done => applied.replaced.extend(writes.into_iter().flatten()),
             }
         }

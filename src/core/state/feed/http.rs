@@ -103,6 +103,8 @@ impl<S: Read> Page<'_, S> {
             Part::Clear(_)
             | Part::Conflict(_)
             | Part::Expiry
+            | Part::Floor
+            | Part::Birth(_)
             | Part::AddedScore(_)
             | Part::Score(_)
             | Part::Item(_) => return Ok(Shown::Nothing),

@@ -21,7 +21,7 @@ use crate::{
 
 use super::merge::partition_span;
 use super::read::LiveValue;
-use super::{ChangeLogEntry, State, entries, names};
+use super::{ChangeLogEntry, Gaps, State, entries, names};
 
 use redis::Object;
 
@@ -178,6 +178,9 @@ pub fn feed(
     store: &impl Read,
 ) -> Result<FeedAnswer, StoreError> {
     let state = State::load(partition, store)?;
+    if state.cache.is_emptying() {
+        return Ok(FeedAnswer::Behind);
+    }
     let FeedPosition { since, scan } = query.position;
     let applied = &state.coverage.applied;
     let mut since = since.unwrap_or_else(|| applied.clone());
@@ -199,6 +202,7 @@ pub fn feed(
         expiry,
         now,
         closed: Wall(state.closed_timestamp.micros),
+        gaps: Gaps::of(partition, &state),
         store,
         items: Vec::new(),
         seen: BTreeSet::new(),
@@ -249,6 +253,7 @@ struct Page<'a, S> {
     now: Wall,
     /// See [`super::KeyTime::closed`].
     closed: Wall,
+    gaps: Gaps,
     store: &'a S,
     items: Vec<(RecordKey, Shown)>,
     seen: BTreeSet<RecordKey>,

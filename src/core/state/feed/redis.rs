@@ -67,6 +67,7 @@ impl<S: Read> Page<'_, S> {
             KeyTime { now, closed },
             self.store,
         )?;
+        let view = view.without_early(&self.gaps, self.store)?;
         let mut object = Object::load(view, self.store)?;
         if object.key_type.is_none() && object.view.has_passed() && self.expiry == FeedExpiry::Key {
             // Another region may still give it more time. Then the reader must have its parts.
@@ -237,7 +238,13 @@ pub(in crate::state) fn register_and_counter(part: &Part) -> Option<(Part, Part)
         Part::Score(name) | Part::AddedScore(name) => {
             Some((Part::Score(name.clone()), Part::AddedScore(name.clone())))
         }
-        Part::Clear(_) | Part::Conflict(_) | Part::Member(_) | Part::Expiry | Part::Item(_) => None,
+        Part::Clear(_)
+        | Part::Conflict(_)
+        | Part::Member(_)
+        | Part::Expiry
+        | Part::Item(_)
+        | Part::Floor
+        | Part::Birth(_) => None,
     }
 }
 

@@ -103,7 +103,9 @@ pub(crate) fn observe_write<T>(
         | WriteOp::ResetCounter
         | WriteOp::Clear(_)
         | WriteOp::Change(_)
-        | WriteOp::Update(_) => Vec::new(),
+        | WriteOp::Update(_)
+        | WriteOp::LifeUpdate(..)
+        | WriteOp::Flush(_) => Vec::new(),
     };
     for (_, class, event) in events.into_iter().filter(|(applies, ..)| *applies) {
         call.wrote(class, event, key);

@@ -90,6 +90,7 @@ impl Region {
                 deadlines: Wall(0)..=now,
                 stable: self.machine.state().coverage.applied.clone(),
             }),
+            is_alone: false,
             is_space_low: false,
             cache: sterna_core::evaluation::CacheWork::default(),
             key_bytes_max: 1 << 13,

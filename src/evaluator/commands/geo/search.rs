@@ -249,7 +249,7 @@ impl<'a> Query<'a> {
         }
         if !found.is_empty() {
             db.replace(key, set.into_value())?;
-        } else if db.exists(key)? {
+        } else {
             db.delete(key)?;
         }
         Ok(Reply::count(found.len()))

@@ -263,6 +263,97 @@ fn expired_keys_go_first_and_evicted_ones_leave_no_expiry() {
 }
 
 #[test]
+fn a_list_that_is_larger_than_the_share_goes_alone() {
+    let mut nodes = Nodes::new(2, limit(LIMIT, Eviction::AllKeys));
+    nodes.flood(&[0], 0..KEYS / 2, set);
+    nodes.advance(Duration::from_secs(1));
+    nodes.run(0, &format!("RPUSH large{}", " v".repeat(3_000)));
+    nodes.settle();
+    assert_eq!(nodes.run(1, "EXISTS large"), "0");
+    assert_eq!(nodes.found(1, 0..KEYS / 2), KEYS / 2);
+}
+
+#[test]
+fn a_new_leader_knows_when_the_end_of_a_long_list_was_written() {
+    let mut nodes = Nodes::new(1, limit(LIMIT, Eviction::AllKeys));
+    nodes.run(0, &format!("RPUSH long{}", " v".repeat(1_100)));
+    nodes.advance(Duration::from_secs(1));
+    nodes.flood(&[0], 0..KEYS / 2, set);
+    nodes.advance(Duration::from_secs(1));
+    nodes.run(0, "RPUSH long newest");
+    nodes.restart(0);
+    nodes.advance(Duration::from_secs(2));
+    nodes.flood(&[0], KEYS..KEYS + KEYS * 35 / 100, set);
+    nodes.settle();
+    assert_eq!(nodes.run(0, "LLEN long"), "1101");
+    assert!(nodes.found(0, 0..KEYS / 2) < KEYS / 2);
+}
+
+#[test]
+fn misses_and_monitors_keep_no_key_in_the_cache() {
+    let mut nodes = Nodes::new(1, limit(LIMIT, Eviction::AllKeys));
+    nodes.flood(&[0], 0..KEYS, set);
+    for first in (KEYS..KEYS * 3 / 2).step_by(50) {
+        assert_eq!(nodes.found(0, 0..300), 300);
+        nodes.advance(Duration::from_millis(100));
+        for look in ["TTL", "TYPE", "EXISTS", "OBJECT ENCODING"] {
+            let monitor = each(300..KEYS, |key| format!("{look} k{key:07}"));
+            nodes.call_all(vec![(0, monitor)]);
+        }
+        assert_eq!(nodes.found(0, first * 1_000..first * 1_000 + 20_000), 0);
+        nodes.flood(&[0], first..first + 50, set);
+    }
+    assert_eq!(nodes.found(0, 0..300), 300);
+}
+
+#[test]
+fn expired_keys_fill_no_keyspace_while_a_region_is_away() {
+    let mut nodes = Nodes::new(2, limit(LIMIT, Eviction::Never));
+    nodes.cut_off = Some(1);
+    nodes.flood(&[0], 0..KEYS, |key| set(key) + " EX 5");
+    assert!(nodes.run(0, "SET one more").starts_with("-OOM"));
+    nodes.advance(Duration::from_secs(10));
+    nodes.flood(&[0], KEYS..2 * KEYS - 100, set);
+    nodes.settle();
+    assert_eq!(nodes.found(1, 0..2 * KEYS), KEYS - 100);
+}
+
+#[test]
+fn a_region_that_stays_away_is_given_up_and_filled_anew() {
+    let mut nodes = Nodes::new(3, limit(LIMIT, Eviction::AllKeys));
+    // The floor is not collected yet when the link is cut.
+    nodes.run(0, "DEL changed");
+    nodes.run(0, "MSET stale old changed old");
+    nodes.advance(Duration::from_millis(200));
+    assert_eq!(nodes.run(2, "GET changed"), "old");
+    nodes.cut_off = Some(2);
+    nodes.run(0, "DEL stale");
+    nodes.run(2, "STERNA.NOTIFY Ee");
+    nodes.run(2, "SET changed new");
+    nodes.advance(Duration::from_secs(11));
+    let mut most = 0;
+    for first in (0..60 * KEYS).step_by(2_000) {
+        nodes.run(0, "GET changed");
+        nodes.flood(&[0], first..first + 2_000, set);
+        most = most.max(nodes.stored_records(0));
+    }
+    // Each eviction leaves two tombstones, and 4 MiB have room for 30,000.
+    assert!(most < 40_000, "{most}");
+    // The region learns of this before it hears that it was given up.
+    nodes.configure(limit(LIMIT, Eviction::Volatile));
+    assert!(nodes.settle() > LIMIT * 9 / 10);
+    assert_eq!(nodes.run(2, "STERNA.NOTIFY"), "eE");
+    for region in nodes.regions() {
+        assert_eq!(nodes.run(region, "EXISTS stale changed"), "0");
+        assert!(nodes.found(region, 60 * KEYS - 100..60 * KEYS) > 90);
+    }
+    nodes.configure(limit(LIMIT, Eviction::AllKeys));
+    assert_eq!(nodes.run(2, "SET later value"), "OK");
+    nodes.settle();
+    assert_eq!(nodes.run(0, "GET later"), "value");
+}
+
+#[test]
 fn subscribers_and_clients_that_cache_keys_hear_of_evictions() {
     let mut nodes = Nodes::new(1, limit(LIMIT, Eviction::AllKeys));
     nodes.input(0, Input::Tracked([SIZED.keyspace].into()));

@@ -46,7 +46,7 @@ fn small_answers_read_little_of_a_large_key() {
         ("TYPE z", "zset"),
         ("EXPIRE z 100", "1"),
         ("TTL z", "100"),
-        ("MGET h", ""),
+        ("MGET h", "(nil)"),
         ("HGET h m9999", "9999"),
         ("HINCRBY h m9999 1", "10000"),
         ("HDEL h m9998 other", "1"),

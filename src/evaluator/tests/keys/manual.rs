@@ -1,14 +1,16 @@
-//! What two regions see that write at the same time: the tables of `docs/redis.md`.
+//! What two regions see that write at the same time: the tables of `docs/redis.md` and `docs/cache.md`.
 //!
 //! Both regions run the commands of a row before they exchange their changes. A text such as "after 11 s" before a command lets time
 //! pass, and `→` stands before the reply that is expected, written as `redis-cli` does it.
 
+use sterna_core::Eviction;
 use sterna_core::evaluation::{Evaluated, Program};
 use sterna_evaluator::Sizes;
 
-use crate::region::{Region, Regions, program};
+use crate::region::{Region, Regions, SIZED, program};
 
 const MANUAL: &str = include_str!("../../../../docs/redis.md");
+const CACHE_MANUAL: &str = include_str!("../../../../docs/cache.md");
 
 impl Regions {
     /// Runs the commands of a cell in some regions, and returns an error for each reply that is not as expected.
@@ -39,8 +41,8 @@ impl Regions {
 }
 
 /// The rows of the tables: what both regions have, what each of them does, and what both see in the end.
-fn rows() -> impl Iterator<Item = [&'static str; 4]> {
-    let (_, section) = MANUAL.split_once("\n## Concurrent writes\n").unwrap();
+fn rows(manual: &'static str) -> impl Iterator<Item = [&'static str; 4]> {
+    let (_, section) = manual.split_once("\n## Concurrent writes\n").unwrap();
     let section = section.split("\n## ").next().unwrap();
     section.lines().filter_map(|line| {
         let cells: Vec<&str> = line.trim_matches('|').split(" | ").collect();
@@ -49,9 +51,8 @@ fn rows() -> impl Iterator<Item = [&'static str; 4]> {
     })
 }
 
-fn check(row: [&str; 4], forgets: bool, sizes: Sizes) -> Vec<String> {
+fn check(row: [&str; 4], forgets: bool, mut regions: Regions) -> Vec<String> {
     let [before, a, b, after] = row;
-    let mut regions = Regions::new(sizes);
     let mut errors = regions.run_cell(before, (true, false));
     regions.exchange();
     errors.extend(regions.run_cell(a, (true, false)));
@@ -73,23 +74,38 @@ fn check(row: [&str; 4], forgets: bool, sizes: Sizes) -> Vec<String> {
     errors
 }
 
-#[test]
-fn regions_see_what_the_manual_says() {
+/// Returns the number of rows.
+fn check_rows(manual: &'static str, regions: fn(Sizes) -> Regions) -> usize {
     let mut wrong = String::new();
     let mut count = 0;
-    for row in rows() {
+    for row in rows(manual) {
         count += 1;
-        let mut errors = check(row, false, Sizes::DEFAULT);
-        errors.extend(check(row, true, Sizes::DEFAULT));
-        errors.extend(check(row, false, Sizes::TINY));
+        let mut errors = check(row, false, regions(Sizes::DEFAULT));
+        errors.extend(check(row, true, regions(Sizes::DEFAULT)));
+        errors.extend(check(row, false, regions(Sizes::TINY)));
         errors.sort_unstable();
         errors.dedup();
         if !errors.is_empty() {
             wrong += &format!("\n|{}\n  {}", row.join(" | "), errors.join("\n  "));
         }
     }
-    assert!(count > 40, "found only {count} rows");
     assert!(wrong.is_empty(), "{wrong}");
+    count
+}
+
+#[test]
+fn regions_see_what_the_manual_says() {
+    assert!(check_rows(MANUAL, Regions::new) > 40);
+}
+
+#[test]
+fn also_in_a_cache() {
+    let cache = |sizes| {
+        let mut regions = Regions::of(SIZED, sizes);
+        (regions.a.eviction, regions.b.eviction) = (Eviction::AllKeys, Eviction::AllKeys);
+        regions
+    };
+    assert!(check_rows(CACHE_MANUAL, cache) > 10);
 }
 
 #[test]

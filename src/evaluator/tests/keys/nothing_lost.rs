@@ -127,7 +127,7 @@ fn the_deletion_of_a_stream_wakes_its_readers() {
 fn trimmed_entries_that_another_region_has_delivered_stop_being_pending() {
     check(&format!(
         "a: XGROUP CREATE k g 0 MKSTREAM; sync; b: XADD k 1 f x; b: {READ}; sync; a: XTRIM k MAXLEN 0; \
-         a: XAUTOCLAIM k g d 0 0 → 0-0 1-0; sync; all: XPENDING k g → 0"
+         a: XAUTOCLAIM k g d 0 0 → 0-0 1-0; sync; all: XPENDING k g → 0 (nil) (nil)"
     ));
 }
 
@@ -199,7 +199,7 @@ fn a_large_backlog_is_delivered_in_parts_and_destroyed_in_slices() {
     assert_eq!(b.run(now, "XGROUP DESTROY k g"), "1");
     b.restart();
     b.run(now, "XGROUP CREATE k g $");
-    assert_eq!(b.run(now, "XPENDING k g"), "0");
+    assert_eq!(b.run(now, "XPENDING k g"), "0 (nil) (nil)");
 }
 
 #[test]

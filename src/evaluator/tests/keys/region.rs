@@ -6,13 +6,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
-    Access, Batch, BatchOutcome, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome,
-    Step, Task,
+    Access, Batch, BatchOutcome, CacheWork, Evaluate as _, Evaluated, Evaluation, Program,
+    ProgramOutcome, Step, Task,
 };
 use sterna_core::state::{KeyTime, LiveSize, Sweepable, audit, feed};
 use sterna_core::{
-    ColumnFamily, Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId, LEVEL,
-    Memory, Origin, PageQuery, PartitionId, Read, RecordKey, RegionId, Reply, Rules, Span,
+    ColumnFamily, Command, Eviction, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId,
+    LEVEL, Memory, Origin, PageQuery, PartitionId, Read, RecordKey, RegionId, Reply, Rules, Span,
     StateMachine, StoreError, Timestamp, Visit, Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes, commands_of, line_of};
@@ -70,6 +70,8 @@ pub(crate) struct Region {
     pub(crate) reads: Cell<usize>,
     /// How programs are sent.
     pub(crate) form: fn(Program) -> Task,
+    /// The policy of the keyspace. Nothing is evicted.
+    pub(crate) eviction: Eviction,
 }
 
 impl Region {
@@ -104,6 +106,7 @@ impl Region {
             changed: None,
             reads: Cell::new(0),
             form: Task::commands,
+            eviction: Eviction::Never,
         }
     }
 
@@ -224,8 +227,12 @@ impl Region {
                 deadlines: Wall(0)..=Wall(now),
                 stable: self.machine.state().coverage.applied.clone(),
             }),
+            is_alone: false,
             is_space_low: false,
-            cache: sterna_core::evaluation::CacheWork::default(),
+            cache: CacheWork {
+                eviction: self.eviction,
+                ..CacheWork::default()
+            },
             key_bytes_max: 100,
             value_bytes_max: 2 << 20,
             effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
@@ -371,7 +378,10 @@ pub(crate) fn shown(command: &str, reply: &[u8]) -> String {
         "*0" => return "(empty array)".to_owned(),
         _ => {}
     }
-    let lines = text.lines().filter(|line| !line.starts_with(['*', '$']));
+    let lines = text
+        .lines()
+        .map(|line| if line == "$-1" { "(nil)" } else { line });
+    let lines = lines.filter(|line| !line.starts_with(['*', '$']));
     let mut words: Vec<&str> = lines
         .map(|line| line.trim_start_matches([':', '+']))
         .collect();
@@ -404,6 +414,8 @@ impl Regions {
     pub(crate) fn exchange(&mut self) {
         self.a.merge(&self.b);
         self.b.merge(&self.a);
+        // A merge may raise a floor.
+        self.a.merge(&self.b);
         assert_eq!(self.a.machine.digest(), self.b.machine.digest());
     }
 }

@@ -125,6 +125,7 @@ impl Simulation {
             changed: None,
             applied: 0,
             sweep: None,
+            is_alone: false,
             is_space_low: false,
             key_bytes_max: usize::MAX,
             value_bytes_max: usize::MAX,

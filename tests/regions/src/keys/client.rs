@@ -15,9 +15,10 @@ use super::commands::{KEYS, keys_of};
 use super::history::Seen;
 use super::view::{Replies, View, Words, words};
 
+/// That of a keyspace with `partitions = 1`, which may be a cache.
 pub(super) const PARTITION: PartitionId = PartitionId {
     keyspace: KEYSPACE,
-    index: PartitionId::ONLY,
+    index: 0x8001,
 };
 
 /// A batch without programs, for an evaluator that knows nothing yet.
@@ -30,6 +31,7 @@ pub(super) fn batch(region: RegionId, time: KeyTime) -> Batch {
         changed: None,
         applied: 0,
         sweep: None,
+        is_alone: false,
         is_space_low: false,
         cache: sterna_core::evaluation::CacheWork::default(),
         key_bytes_max: 100,

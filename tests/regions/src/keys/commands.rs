@@ -24,6 +24,9 @@ const FAMILIES: [&str; 6] = [
 ];
 /// Commands for keys of any type.
 const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T NX;PERSIST K;RENAME K L;COPY K L REPLACE";
+/// Two commands that come together, between which `,` stands.
+const REFILLS: &str =
+    "DEL K, HSET K f N g N;DEL K, SADD K V V V;DEL K, ZADD K N f N g;DEL K, RPUSH K V V V";
 
 /// See the module.
 pub(super) struct Commands {
@@ -63,11 +66,26 @@ impl Commands {
         (self.keys, self.times) = (1, &[12_000, 12_000, 10_000_000]);
     }
 
+    /// Adds the commands of a cache: refills, which delete first, and flushes. With `are_unique`, no two commands write the same element.
+    pub(super) fn for_cache(&mut self, are_unique: bool) {
+        let may_repeat =
+            |form: &str| form.contains(" L ") || form.ends_with(" L") || form == "SADD K F";
+        self.forms.retain(|form| !are_unique || !may_repeat(form));
+        let refills = REFILLS.split(';').filter(|refill| {
+            let name = refill.split(' ').nth(2).unwrap_or_default();
+            self.forms.iter().any(|form| form.starts_with(name))
+        });
+        let refills: Vec<_> = refills.collect();
+        self.forms.extend(refills.repeat(2));
+        self.forms.push("FLUSHALL");
+    }
+
     /// One command, or a few.
     pub(super) fn draw(&mut self, rng: &mut Rng) -> Vec<Words> {
         let mut commands = Vec::new();
-        for _ in 0..rng.choice([1, 1, 1, 2, 3]).unwrap_or(1) {
-            let form = rng.choice(&self.forms).copied().unwrap_or_default();
+        let count = rng.choice([1, 1, 1, 2, 3]).unwrap_or(1);
+        let forms = (0..count).filter_map(|_| rng.choice(&self.forms).copied());
+        for form in forms.flat_map(|form| form.split(", ")).collect::<Vec<_>>() {
             let Some(command) = self.fill(form, rng) else {
                 continue;
             };
@@ -117,6 +135,6 @@ impl Commands {
 
 /// The keys that a command names.
 pub(super) fn keys_of(command: &Words) -> Vec<&'static str> {
-    let is_named = |key: &&str| command.iter().skip(1).any(|word| word == key);
+    let is_named = |key: &&str| command.iter().any(|word| word == key || word == "FLUSHALL");
     KEYS.into_iter().filter(is_named).collect()
 }

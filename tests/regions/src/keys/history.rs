@@ -7,6 +7,7 @@ use sterna_core::{Dot, RegionId, Timestamp, VersionVector};
 
 use crate::network::SimResult;
 
+use super::lives::Born;
 use super::view::{Element, View, Words};
 
 /// A command, with what its client saw of one of its keys.
@@ -27,24 +28,41 @@ pub(super) struct Change {
     pub(super) now: u64,
     /// The changes that the region had.
     pub(super) applied: VersionVector,
+    /// Also those of which it had some records.
+    pub(super) arrived: VersionVector,
     pub(super) commands: Vec<Seen>,
+    /// [`History::add`] finds it.
+    pub(super) born: Born,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    changes: Vec<Change>,
+    pub(super) is_cache: bool,
+    pub(super) changes: Vec<Change>,
+    /// The changes and their commands that have written each element.
+    pub(super) written: BTreeMap<Element, Vec<(usize, usize)>>,
+    /// The elements that commands have removed which do not end the key.
+    pub(super) removed_singly: BTreeSet<Element>,
+    /// The last flush of a cache.
+    pub(super) flushed: Timestamp,
+    /// When a client last deleted the key, whether its region has written anything or not.
+    pub(super) deleted: Timestamp,
+    /// The last creation that a region knew when it chose the key as a victim, if it has evicted that.
+    pub(super) evicted: Option<Timestamp>,
+    /// The latest deadline that a region saw passed when a client wrote the key there, in microseconds.
+    pub(super) written_after: u64,
     /// The latest deadline that has passed while no region had a later one, or while a client wrote the key, in microseconds.
-    passed: u64,
+    pub(super) passed: u64,
 }
 
 impl Seen {
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         self.command.first().map_or("", String::as_str)
     }
 
     /// Whether it makes this key a copy of another one.
-    fn is_copy(&self) -> bool {
+    pub(super) fn is_copy(&self) -> bool {
         matches!(self.name(), "RENAME" | "COPY") || self.name().ends_with("STORE")
     }
 
@@ -76,13 +94,13 @@ impl Change {
     }
 
     /// What its client saw at first.
-    fn before(&self) -> View {
+    pub(super) fn before(&self) -> View {
         let first = self.commands.first();
         first.map(|seen| seen.before.clone()).unwrap_or_default()
     }
 
     /// What its client saw in the end.
-    fn after(&self) -> View {
+    pub(super) fn after(&self) -> View {
         let last = self.commands.last();
         last.map(|seen| seen.after.clone()).unwrap_or_default()
     }
@@ -107,7 +125,22 @@ impl Change {
 }
 
 impl History {
-    pub(super) fn add(&mut self, change: Change) {
+    pub(super) fn add(&mut self, mut change: Change) {
+        change.born = self.birth_of(&change);
+        for (number, seen) in change.commands.iter().enumerate() {
+            for element in seen
+                .after
+                .elements()
+                .into_iter()
+                .filter(|it| seen.writes(it))
+            {
+                let writers = self.written.entry(element).or_default();
+                writers.push((self.changes.len(), number));
+            }
+            if !seen.may_delete() {
+                self.removed_singly.extend(seen.removed());
+            }
+        }
         self.changes.push(change);
     }
 
@@ -148,7 +181,7 @@ impl History {
         }
     }
 
-    fn commands(&self) -> impl Iterator<Item = (&Change, &Seen)> {
+    pub(super) fn commands(&self) -> impl Iterator<Item = (&Change, &Seen)> {
         let changes = self.changes.iter();
         changes.flat_map(|change| change.commands.iter().map(move |seen| (change, seen)))
     }
@@ -171,18 +204,24 @@ impl History {
                 && seen.before.key_type.is_some_and(|of| of < element.key_type)
         });
         // Anti-entropy brings a change part by part. To delete a large key removes all parts of the changes that it has any of.
-        let written = &change.after().elements() - &change.before().elements();
-        let is_cleared = self.commands().any(|(other, seen)| {
-            let is_deleted = seen.is_copy() || seen.before.key_type != seen.after.key_type;
-            is_deleted && other.is_concurrent_with(change) && !seen.removed().is_disjoint(&written)
-        });
+        let is_cleared = || {
+            let mut written = change.after().elements();
+            written.retain(|element| change.commands.iter().any(|seen| seen.writes(element)));
+            self.commands().any(|(other, seen)| {
+                let is_deleted = seen.is_copy() || seen.before.key_type != seen.after.key_type;
+                is_deleted
+                    && other.is_concurrent_with(change)
+                    && !seen.removed().is_disjoint(&written)
+            })
+        };
         // A writer that found a time to live expected its write to end with any expiry since that one.
         let first = self.first_with(change.after().deadline);
-        has_lost || was_hidden || is_cleared || self.passed > first.unwrap_or(change).now
+        let has_expired = self.passed > first.unwrap_or(change).now;
+        has_lost || was_hidden || has_expired || self.may_have_ended(change, seen) || is_cleared()
     }
 
     /// The change that has set a deadline.
-    fn first_with(&self, deadline: Option<u64>) -> Option<&Change> {
+    pub(super) fn first_with(&self, deadline: Option<u64>) -> Option<&Change> {
         let mut commands = self.commands();
         let first =
             commands.find(|(_, seen)| deadline.is_some() && seen.after.deadline == deadline);
@@ -251,7 +290,13 @@ impl History {
                         "stream" => seen.is_copy(),
                         _ => false,
                     };
-                later.has_seen(write) && !after.elements().contains(element) && !may_be_covered
+                // A cache removes no hidden type, nor a collection whose creation is on its way.
+                let may_be_hidden = self.is_cache
+                    && (after.key_type != Some(element.key_type) || later.arrived != later.applied);
+                later.has_seen(write)
+                    && !may_be_hidden
+                    && !after.elements().contains(element)
+                    && !may_be_covered
             })
         })
     }

@@ -5,6 +5,7 @@ mod backup;
 mod client;
 mod commands;
 mod history;
+mod lives;
 mod nothing_lost;
 mod regions;
 #[cfg(test)]
@@ -13,7 +14,7 @@ mod view;
 
 use fastrand::Rng;
 use sterna_core::replicate::Settings;
-use sterna_core::{Feature, LEVEL};
+use sterna_core::{Eviction, Feature, LEVEL};
 
 use crate::network::{Network, Output, SimResult, settings};
 
@@ -31,7 +32,7 @@ enum Plan {
     Races,
     /// A region writes only when it has all changes of the others.
     Serial,
-    /// Regions begin with the level before the rules for keys, and rise one by one.
+    /// Regions begin with earlier rules for keys, and rise one by one.
     Upgrade,
     /// There is one region, whose clocks are an hour ahead for a while.
     WrongClock,
@@ -60,7 +61,15 @@ fn run_life(seed: u64, output: Output) -> SimResult {
     } else {
         rng.u32(2..=3)
     };
+    // Half of the seeds have a cache. A judge of its keys must know who wrote each element.
+    let is_cache = seed % 20 >= 10 && plan != Plan::Upgrade;
+    let are_unique = seed % 100 >= 20;
+    let eviction = rng
+        .choice([Eviction::AllKeys, Eviction::Volatile])
+        .filter(|_| is_cache);
+    let may_forget = eviction == Some(Eviction::AllKeys) && plan != Plan::Serial && rng.bool();
     let settings = Settings {
+        garbage_bytes_max: may_forget.then(|| rng.u64(..2_000)),
         // Short logs lead to anti-entropy, and to new full backups.
         log_bytes_max: if rng.u8(0..3) == 0 { 300 } else { 1 << 20 },
         ..settings()
@@ -69,11 +78,25 @@ fn run_life(seed: u64, output: Output) -> SimResult {
     if plan == Plan::Races {
         commands.narrow(&mut rng);
     }
+    if is_cache {
+        commands.for_cache(are_unique);
+    }
     let steps = rng.u32(if plan == Plan::Races { 6..24 } else { 30..400 });
     let network = Network::new(rng, PARTITION, count, settings, output)?;
-    let old = Feature::KeyLife.level() - 1;
+    let old = if seed % 20 < 10 {
+        Feature::KeyLife
+    } else {
+        Feature::Floors
+    }
+    .level()
+        - 1;
     let mut regions = Regions::new(network, if plan == Plan::Upgrade { old } else { LEVEL })?;
     regions.has_guarantees = matches!(plan, Plan::Concurrent | Plan::Races | Plan::Serial);
+    if let Some(eviction) = eviction {
+        regions.evict_by(eviction);
+        regions.has_guarantees &= are_unique;
+        regions.may_forget = may_forget;
+    }
     if plan != Plan::Serial {
         regions.single = None;
     }
@@ -104,6 +127,9 @@ fn race(regions: &mut Regions, commands: &mut Commands) -> SimResult {
     regions.network.is_lossy = false;
     regions.wait(1_000)?;
     regions.evaluate(id, commands.draw(&mut rng), Kind::Pipeline, 0)?;
+    if rng.u8(0..6) == 0 {
+        regions.choose_victims(other)?;
+    }
     let stalled = Some(id).filter(|_| rng.u8(0..4) == 0);
     if stalled.is_none() {
         regions.commit_all(id)?;
@@ -146,6 +172,7 @@ fn step(
             };
             regions.evaluate(id, draw(&mut rng), kind, delay)?;
         }
+        850..860 if plan != Plan::Serial => regions.choose_victims(id)?,
         850..875 => regions.evaluate(id, Vec::new(), Kind::Pipeline, 0)?,
         // What a backup has read with a wrong clock may have expired too early.
         875..915 if plan != Plan::WrongClock => regions.read_feed(id)?,

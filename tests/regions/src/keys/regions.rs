@@ -3,21 +3,22 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Batch, Evaluate as _};
+use sterna_core::evaluation::{Batch, CacheWork, Evaluate as _, Victim};
 use sterna_core::replicate::Settings;
-use sterna_core::state::{KeyTime, expiry};
+use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, candidates, expiry};
 use sterna_core::{
-    Command, FeedExpiry, LEVEL, Memory, Part, Record, RecordKey, RegionId, Reply, VersionVector,
-    Wall, Write,
+    Capacity, Command, Eviction, FeedExpiry, LEVEL, Memory, Part, Record, RecordKey, RegionId,
+    Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp, Written,
 };
 use sterna_evaluator::Evaluator;
 
-use crate::network::{Network, SimResult, load_record, rules, text};
+use crate::network::{Network, Region, SimResult, load_record, rules, text};
 
 use super::backup::Backup;
 use super::client::{self, Kind, PARTITION};
 use super::commands::KEYS;
 use super::history::{Change, History, Seen};
+use super::lives::Born;
 use super::view::{View, Words};
 
 const SECOND: u64 = 1_000_000;
@@ -35,6 +36,10 @@ struct Leader {
     applied: u64,
     /// The batches whose writes are in the log.
     proposed: VecDeque<Proposed>,
+    /// What the next batch evicts.
+    victims: Vec<Victim>,
+    /// The last creation of each key that the region knew when it chose these.
+    chosen: BTreeMap<&'static str, Timestamp>,
 }
 
 struct Proposed {
@@ -44,6 +49,10 @@ struct Proposed {
     time: KeyTime,
     /// The changes that the region had.
     applied: VersionVector,
+    /// Also those of which it had some records.
+    arrived: VersionVector,
+    /// See [`Leader::chosen`].
+    chosen: BTreeMap<&'static str, Timestamp>,
     writes: Vec<Write>,
     commands: Vec<Words>,
     kind: Kind,
@@ -59,6 +68,7 @@ pub(super) struct Answered {
 }
 
 /// See the module.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Regions {
     pub(super) network: Network,
     leaders: BTreeMap<RegionId, Leader>,
@@ -70,6 +80,9 @@ pub(super) struct Regions {
     pub(super) has_guarantees: bool,
     /// Whether the regions began with an earlier level.
     is_upgrade: bool,
+    eviction: Eviction,
+    /// Whether regions that are away are given up, with their writes.
+    pub(super) may_forget: bool,
     backups: [Backup; 2],
     pub(super) answered: Vec<Answered>,
 }
@@ -85,6 +98,8 @@ impl Regions {
             single: Some(Evaluator::default()),
             has_guarantees: true,
             is_upgrade: level < LEVEL,
+            eviction: Eviction::Never,
+            may_forget: false,
             backups: [FeedExpiry::Key, FeedExpiry::Part].map(Backup::new),
             answered: Vec::new(),
         };
@@ -92,6 +107,42 @@ impl Regions {
             regions.raise(id, level)?;
         }
         Ok(regions)
+    }
+
+    /// Makes the keyspace a cache. Nothing may be written yet.
+    pub(super) fn evict_by(&mut self, eviction: Eviction) {
+        self.eviction = eviction;
+        for history in self.histories.values_mut() {
+            history.is_cache = true;
+        }
+    }
+
+    /// Lets a region choose the keys that its next batch evicts: all that it may.
+    pub(super) fn choose_victims(&mut self, id: RegionId) -> SimResult {
+        let query = CandidatesQuery {
+            from: Vec::new(),
+            to: None,
+            enough: (usize::MAX, 0),
+            capacity: Capacity {
+                bytes_max: u64::MAX,
+                eviction: self.eviction,
+            },
+            time: self.time(id)?,
+        };
+        let region = self.network.region(id)?;
+        let found = candidates(PARTITION, &query, &region.store).map_err(text)?;
+        let arrived = arrived(region.machine.state());
+        let chosen = self
+            .histories
+            .iter()
+            .map(|(key, it)| (*key, it.last_creation(&arrived)));
+        let leader = self.leaders.get_mut(&id).ok_or("no such region")?;
+        let victims = found.candidates.into_iter().map(|it| Victim {
+            key: it.key,
+            birth: it.birth,
+        });
+        (leader.victims, leader.chosen) = (victims.collect(), chosen.collect());
+        Ok(())
     }
 
     fn leader(&mut self, id: RegionId) -> SimResult<&mut Leader> {
@@ -142,12 +193,24 @@ impl Regions {
             self.commit_all(id)?;
         }
         self.make_time(delay)?;
+        if self.is_emptying(id)? {
+            return Ok(());
+        }
         if !commands.is_empty() && !self.has_all(id)? {
             self.single = None;
         }
         self.batches += 1;
         let (number, time, began) = (self.batches, self.time(id)?, self.network.now);
+        let is_alone = self.leaders.len() == 1;
         let leader = self.leaders.get_mut(&id).ok_or("no such region")?;
+        // An eviction comes some time after the choice.
+        let evicts = commands.is_empty() || self.network.rng.bool();
+        let victims = if evicts {
+            std::mem::take(&mut leader.victims)
+        } else {
+            Vec::new()
+        };
+        let has_victims = !victims.is_empty();
         let region = self.network.region(id)?;
         let state = region.machine.state();
         let batch = Batch {
@@ -156,6 +219,12 @@ impl Regions {
             applied: leader.applied,
             level: state.level,
             sweep: region.replicator.sweepable(time.now, &region.local()),
+            is_alone,
+            cache: CacheWork {
+                eviction: self.eviction,
+                victims,
+                ..CacheWork::default()
+            },
             ..client::batch(id, time)
         };
         let evaluator = &mut leader.evaluator;
@@ -170,6 +239,12 @@ impl Regions {
             began,
             time,
             applied: state.coverage.applied.clone(),
+            arrived: arrived(state),
+            chosen: if has_victims {
+                leader.chosen.clone()
+            } else {
+                BTreeMap::new()
+            },
             writes: evaluation.writes,
             seen: client::seen(&commands, kind, &reply)?,
             commands,
@@ -177,7 +252,9 @@ impl Regions {
             reply,
         };
         let is_current = leader.proposed.is_empty();
-        if is_current {
+        if has_victims {
+            self.single = None;
+        } else if is_current {
             let first = proposed.seen.iter().rev();
             let first = first.map(|seen| (seen.key, &seen.before)).collect();
             check_cache(&first, &region.store, time)?;
@@ -222,17 +299,23 @@ impl Regions {
         if let Some(first) = first {
             // A write removes what has expired in its region.
             let written = |key: &&str| first.writes.iter().any(|write| write.key == *key);
-            let keys = first.seen.iter().map(|seen| seen.key).filter(written);
+            let keys = first.seen.iter().map(|seen| seen.key);
+            let keys = keys.chain(first.chosen.keys().copied()).filter(written);
             let (keys, now): (Vec<&str>, _) = (keys.collect(), first.time.now);
+            let time = first.time;
             self.note_deadlines(now, &[id], &keys)?;
+            self.note_written_after(id, time, &keys)?;
         }
         let (now, region) = (self.time(id)?, self.network.region(id)?);
         // The time at which the command must change nothing that clients see, if it is a sweep.
         let time = match region.log.front() {
-            Some(Command::Sweep) => Some(now),
+            Some(Command::Sweep) => {
+                Some(now).filter(|_| !region.machine.state().cache.is_emptying())
+            }
             Some(Command::Write { .. }) => {
                 let first = self.leaders.get(&id).and_then(|it| it.proposed.front());
-                let sweep = first.filter(|first| first.commands.is_empty());
+                let sweep =
+                    first.filter(|it| it.commands.is_empty() && !it.writes.iter().any(is_eviction));
                 sweep.map(|sweep| sweep.time)
             }
             Some(_) | None => None,
@@ -255,35 +338,88 @@ impl Regions {
                 if let Some(known) = &mut self.leader(id)?.changed {
                     known.extend(changed);
                 }
+                self.check_meanwhile(id)?;
+            }
+            Reply::Revealed => {
+                self.forget(id)?;
+                self.check_meanwhile(id)?;
             }
             Reply::Written(results) => {
                 let leader = self.leader(id)?;
                 let proposed = leader.proposed.pop_front().ok_or("no batch")?;
                 leader.applied = proposed.number;
-                // A key may be swept, and then written.
-                let written = proposed.writes.iter().map(|write| &write.key).zip(results);
-                for (key, written) in written.collect::<BTreeMap<_, _>>() {
-                    let written = written.map_err(|denied| format!("{denied:?}"))?;
-                    let commands = proposed.seen.iter().filter(|seen| key == seen.key);
-                    let commands: Vec<Seen> = commands.cloned().collect();
-                    let history = commands
-                        .first()
-                        .and_then(|it| self.histories.get_mut(it.key));
-                    if let (Some(history), Some(dot)) = (history, written.dot) {
-                        history.add(Change {
-                            dot,
-                            timestamp: written.timestamp,
-                            now: proposed.time.now.0,
-                            applied: proposed.applied.clone(),
-                            commands,
-                        });
-                    }
-                }
+                let results = results.into_iter().collect::<Result<Vec<_>, _>>();
+                self.add_to_histories(&proposed, &results.map_err(|denied| format!("{denied:?}"))?);
                 self.answer(id, &proposed)?;
             }
             Reply::Ignored | Reply::Done => {}
         }
         Ok(true)
+    }
+
+    fn add_to_histories(&mut self, batch: &Proposed, results: &[Written]) {
+        for (key, history) in &mut self.histories {
+            let mut last = None;
+            for (write, written) in batch.writes.iter().zip(results) {
+                if matches!(write.op, WriteOp::Flush(_)) {
+                    history.flushed = history.flushed.max(written.timestamp);
+                } else if write.key == *key {
+                    // A key may be swept, and then written.
+                    last = written.dot.map(|dot| (dot, written.timestamp));
+                    let chosen = batch.chosen.get(key).filter(|_| is_eviction(write));
+                    history.evicted = history.evicted.max(chosen.copied());
+                }
+            }
+            let commands = batch.seen.iter().filter(|seen| seen.key == *key);
+            let commands: Vec<Seen> = commands.cloned().collect();
+            if let Some((dot, timestamp)) = last.filter(|_| !commands.is_empty()) {
+                history.add(Change {
+                    dot,
+                    timestamp,
+                    now: batch.time.now.0,
+                    applied: batch.applied.clone(),
+                    arrived: batch.arrived.clone(),
+                    commands,
+                    born: Born::default(),
+                });
+            }
+        }
+    }
+
+    fn is_emptying(&mut self, id: RegionId) -> SimResult<bool> {
+        Ok(self.network.region(id)?.machine.state().cache.is_emptying())
+    }
+
+    /// Judges what a cache shows while changes are under way.
+    fn check_meanwhile(&mut self, id: RegionId) -> SimResult {
+        if !self.has_guarantees || self.eviction == Eviction::Never || self.is_emptying(id)? {
+            return Ok(());
+        }
+        let views = self.stored(id)?;
+        let applied = &self.network.region(id)?.machine.state().coverage.applied;
+        let mut all = self.histories.values().zip(&views);
+        all.try_for_each(|(history, view)| history.check_meanwhile(view, applied))
+    }
+
+    /// Notes the deadlines that a region sees passed, when clients change these keys.
+    fn note_written_after(&mut self, id: RegionId, time: KeyTime, keys: &[&str]) -> SimResult {
+        let batch = self.leaders.get(&id).and_then(|it| it.proposed.front());
+        let is_changed = |key: &str| {
+            batch
+                .iter()
+                .flat_map(|it| &it.seen)
+                .any(|it| it.key == key && it.before != it.after)
+        };
+        let store = &self.network.region(id)?.store;
+        for (key, history) in &mut self.histories {
+            let name = Bytes::from_static(key.as_bytes());
+            let view = |time| KeyView::open(PARTITION.records(), &name, time, store).map_err(text);
+            if keys.contains(key) && is_changed(key) && view(time)?.has_passed() {
+                let deadline = view(KeyTime::default())?.deadline().unwrap_or(0);
+                history.written_after = history.written_after.max(deadline * 1000);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn commit_all(&mut self, id: RegionId) -> SimResult {
@@ -298,8 +434,15 @@ impl Regions {
             kind: batch.kind,
             reply: batch.reply.clone(),
         });
+        for seen in batch.seen.iter().filter(|it| it.deletes()) {
+            let history = self.histories.get_mut(seen.key).ok_or("no such key")?;
+            history.deleted = history.deleted.max(Timestamp::at(batch.time.now));
+        }
         let last = batch.seen.iter().map(|seen| (seen.key, &seen.after));
-        check_cache(&last.collect(), &self.network.region(id)?.store, batch.time)?;
+        // The creation of a key also shows what has arrived early of another one.
+        if self.eviction == Eviction::Never || batch.arrived == batch.applied {
+            check_cache(&last.collect(), &self.network.region(id)?.store, batch.time)?;
+        }
         let Some(single) = self.single.as_mut().filter(|_| !batch.commands.is_empty()) else {
             return Ok(());
         };
@@ -328,7 +471,7 @@ impl Regions {
         Ok(())
     }
 
-    /// Notes the deadlines that have passed by a time: of each key, the last one that any of `sources` has.
+    /// Notes the deadlines that have passed by a time: of each key, the last one that any of `sources` has, if a client has set it.
     fn note_deadlines(
         &mut self,
         Wall(now): Wall,
@@ -354,6 +497,7 @@ impl Regions {
                 .max_by_key(|version| (version.timestamp, version.dot))
                 && let Some(Wall(deadline)) = last.value.as_deref().and_then(expiry)
                 && deadline <= now
+                && history.first_with(Some(deadline / 1000)).is_some()
             {
                 // A short time to live may be over before it is written.
                 history.on_passed(deadline.max(last.timestamp.micros + 1));
@@ -418,6 +562,9 @@ impl Regions {
 
     /// Checks that a full backup of a region has what its clients see.
     pub(super) fn check_full_backup(&mut self, id: RegionId) -> SimResult {
+        if self.is_emptying(id)? {
+            return Ok(());
+        }
         let (time, mut rng) = (self.time(id)?, self.network.rng.fork());
         let store = &self.network.region(id)?.store;
         let mut backups = [FeedExpiry::Key, FeedExpiry::Part].map(Backup::new);
@@ -492,6 +639,9 @@ impl Regions {
         self.network.trace(|| "calm".to_owned());
         self.network.is_lossy = false;
         self.network.cuts.clear();
+        for leader in self.leaders.values_mut() {
+            leader.victims.clear();
+        }
         for region in &mut self.network.regions {
             region.skew = 0;
         }
@@ -535,7 +685,11 @@ impl Regions {
         if self.has_guarantees {
             let mut all = self.histories.iter().zip(&views);
             all.try_for_each(|((key, history), view)| {
-                history.check(view).map_err(|why| format!("{why} of {key}"))
+                let mut judged = history.check_lives(view, time.now.0);
+                if !self.may_forget {
+                    judged = judged.and(history.check(view));
+                }
+                judged.map_err(|why| format!("{why} of {key}"))
             })?;
         }
         self.delete_all(&views)?;
@@ -555,14 +709,30 @@ impl Regions {
         }
         let now = self.network.now;
         let aged: Vec<View> = views.iter().map(|view| view.clone().aged(now)).collect();
-        client::compare(&aged, &self.stored(first)?, "K1: hours later")?;
+        // After hours of silence, such regions may have given each other up.
+        if !self.may_forget {
+            client::compare(&aged, &self.stored(first)?, "K1: hours later")?;
+        }
         let delete = ["DEL"].into_iter().chain(KEYS).map(str::to_owned);
         self.evaluate(first, vec![delete.collect()], Kind::Pipeline, 0)?;
         self.exchange_until("K6: records are left", |network| {
-            let mut regions = network.regions.iter();
-            regions.all(|region| region.machine.digest().root() == 0)
+            network.regions.iter().all(Region::has_only_lost_changes)
         })
     }
+}
+
+/// The changes of which a region has any records.
+fn arrived(state: &State) -> VersionVector {
+    state
+        .coverage
+        .applied
+        .iter()
+        .chain(state.ahead.iter())
+        .collect()
+}
+
+fn is_eviction(write: &Write) -> bool {
+    matches!(&write.op, WriteOp::LifeUpdate(_, life) if matches!(life.end, End::Evicted(_)))
 }
 
 /// Checks that a new leader would show what a client saw of some keys.

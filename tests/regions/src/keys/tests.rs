@@ -16,6 +16,7 @@ fn id(name: &str) -> RegionId {
 ///
 /// `us: A, B` is a transaction in a region; after `slow us`, it is applied 20 seconds later.
 /// `sync` lets a second pass and delivers everything, `wait` only lets milliseconds pass.
+/// `allkeys` and `volatile` make the keyspace a cache; after `choose`, the next `sweep` of that region evicts.
 fn run(level: u16, events: &str) -> SimResult<String> {
     let settings = Settings::default();
     let mut network = Network::new(Rng::with_seed(1), PARTITION, 3, settings, Output::Events)?;
@@ -42,6 +43,9 @@ fn run(level: u16, events: &str) -> SimResult<String> {
             ["sync", count] => {
                 (0..count.parse().unwrap()).try_for_each(|_: u8| regions.exchange(false))?;
             }
+            ["allkeys"] => regions.evict_by(Eviction::AllKeys),
+            ["volatile"] => regions.evict_by(Eviction::Volatile),
+            ["choose", name] => regions.choose_victims(id(name))?,
             ["raise", name] => regions.raise(id(name), LEVEL)?,
             // Its last change has few records.
             ["small", name] => {
@@ -94,6 +98,75 @@ fn check_at_all_levels(events: &str, expected: &str) {
     check(events, expected);
 }
 
+/// The simulator must object to what the rules of level 7 leave.
+#[track_caller]
+fn check_since_floors(events: &str, expected: &str) {
+    let old = run(Feature::Floors.level() - 1, events);
+    assert!(old.as_ref().is_err_and(|why| why.contains('K')), "{old:?}");
+    check(events, expected);
+}
+
+#[test]
+fn an_invalidation_ends_a_value_that_it_has_not_seen() {
+    check_since_floors("eu: SET k old; wait 5; us: DEL k", "none");
+    check_since_floors("allkeys; eu: SADD k old; wait 5; us: DEL k", "none");
+    check("eu: SET k old; wait 5; us: UNLINK k", "none");
+    check("allkeys; eu: SET k old; wait 5; us: FLUSHALL", "none");
+}
+
+#[test]
+fn of_two_refills_one_stays() {
+    check_since_floors(
+        "allkeys; us: DEL k, RPUSH k a b c; eu: DEL k, RPUSH k x y z",
+        "list x y z",
+    );
+}
+
+#[test]
+fn a_cache_leaves_no_part_of_a_key() {
+    for events in [
+        "us: SET k 5000; sync; us: DEL k; eu: INCR k",
+        "us: SADD k a b; sync; us: DEL k; eu: SADD k c",
+        "us: HSET k f x g y; sync; choose us; sweep us; wait 5; eu: HSET k h z, EXPIRE k 900",
+    ] {
+        check_since_floors(&format!("allkeys; {events}"), "none");
+    }
+}
+
+#[test]
+fn a_new_key_inherits_nothing_of_an_expired_one() {
+    check_since_floors(
+        "us: HSET k user ada, EXPIRE k 10; sync; wait 8900; us: HSET k admin yes; wait 200; eu: HSET k user bob, EXPIRE k 60",
+        "hash user bob, expires",
+    );
+    check_since_floors(
+        "us: INCRBY k 4, EXPIRE k 10; sync; wait 8900; us: INCRBY k 16; wait 200; eu: INCR k, EXPIRE k 60",
+        "string 1, expires",
+    );
+}
+
+/// Both keys arrive in one page, and the first of them has the first deadline.
+#[test]
+fn nor_does_the_second_of_two_new_keys() {
+    check(
+        "cut us eu; cut us ap; cut eu ap; us: HSET m f a, EXPIRE m 1, HSET k admin yes, EXPIRE k 2; wait 5000; \
+         eu: HSET m f b, EXPIRE m 900; eu: HSET k user bob, EXPIRE k 900; sync 5; link us eu; sync 5",
+        "hash user bob, expires",
+    );
+}
+
+#[test]
+fn an_eviction_spares_a_new_key() {
+    check_since_floors(
+        "volatile; us: SET k old EX 900; sync; choose us; eu: SET k mine; wait 5; sweep us",
+        "string mine",
+    );
+    check(
+        "allkeys; us: SET k old PX 1; sync; choose us; us: SET k mine NX EX 60; sweep us",
+        "string mine, expires",
+    );
+}
+
 #[test]
 fn a_write_after_an_expiry_is_stored() {
     for (idle, write, left) in [
@@ -127,6 +200,14 @@ fn an_expired_value_does_not_return() {
 fn an_old_expiry_ends_no_new_key() {
     check(
         "us: SADD k a; sync; us: PEXPIRE k 500; wait 1500; eu: DEL k; eu: SADD k b",
+        "set b",
+    );
+}
+
+#[test]
+fn a_leader_forgets_the_deadline_of_a_key_that_was_deleted_and_swept() {
+    check(
+        "us: SADD k a, EXPIRE k 900; sync; eu: SCARD k; us: DEL k; sync 20; us: SADD k b; sync",
         "set b",
     );
 }
@@ -188,9 +269,9 @@ fn a_backup_gets_the_parts_that_a_late_renewal_brings_back() {
     check(
         &format!(
             "us: SADD k x, EXPIRE k 10; sync; cut us eu; cut us ap; cut eu ap; us: SADD k{members}; ap: PERSIST k; wait 11000; \
-             eu: SADD k y; link us eu; sync 5; backup us"
+             us: SET m 1; backup us"
         ),
-        &format!("set{members} y"),
+        &format!("set{members} x"),
     );
 }
 

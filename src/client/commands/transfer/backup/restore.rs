@@ -21,6 +21,7 @@ use super::super::super::options::{NodeArgs, duration};
 use super::super::super::{CommandError, Exit};
 use super::super::feed::{START, check_feed_level};
 use super::super::sender::{RecordError, Row, Sender};
+use super::super::wholeness::Wholeness;
 use super::catalog::{
     Keyspace, Manifest, chain, check_lines, ends, is_name, lines, load, unreadable_newest,
 };
@@ -153,8 +154,18 @@ impl RestoreArgs {
             self.make_empty(job).await?;
         }
         for (job, survey) in jobs.iter().zip(&surveys) {
-            let (count, refused) = self.write(job, survey, &bar).await?;
+            let mut wholeness = Wholeness::new(job.target.keyspace.evicts);
+            let (count, refused) = self.write(job, (survey, &mut wholeness), &bar).await?;
             writeln!(out, "{}: {count} lines", job.target.keyspace.name)?;
+            let evicted = wholeness
+                .delete_incomplete(job.target.feed(START)?, &job.sender)
+                .await?;
+            if evicted > 0 {
+                writeln!(
+                    out,
+                    "  {evicted} collections are missing: the cache has evicted them, or they have expired"
+                )?;
+            }
             errors.extend(refused.into_iter().map(|(_, reason)| reason));
         }
         bar.finish_and_clear();
@@ -410,7 +421,7 @@ impl RestoreArgs {
     async fn write(
         &self,
         job: &Job<'_>,
-        survey: &Survey,
+        (survey, wholeness): (&Survey, &mut Wholeness),
         bar: &ProgressBar,
     ) -> Result<(u64, Vec<RecordError>), CommandError> {
         let parts = job.chain.iter();
@@ -440,7 +451,10 @@ impl RestoreArgs {
             if rows.is_empty() {
                 return Ok((count, refused));
             }
-            refused.extend(job.send(rows).await?);
+            wholeness.add(&rows);
+            let errors = job.send(rows).await?;
+            wholeness.on_refused(&errors);
+            refused.extend(errors);
         }
     }
 

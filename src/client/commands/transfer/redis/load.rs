@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use sterna_wire::json::Evicts;
 use sterna_wire::rdb::{self, Element, Event, Key, Rebuild};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -26,6 +27,9 @@ const CONNECTIONS: usize = 4;
 /// Batches begin with this size, and grow while they take less than this time. So a slow cluster does not run into its timeouts.
 const BATCH_BYTES_MIN: usize = 8 << 10;
 const BATCH_TIME: Duration = Duration::from_secs(1);
+/// Deletes a key of which a cache has evicted the first elements before the last were written.
+const DELETE_INCOMPLETE: &str = "local count = redis.call(ARGV[1], KEYS[1]) \
+    if count > 0 and count < tonumber(ARGV[2]) then redis.call('DEL', KEYS[1]) end";
 
 /// What was written.
 pub(super) struct Loaded {
@@ -71,6 +75,7 @@ pub(super) async fn load(
     }
     let mut dealer = Dealer {
         queues: Queues(queues),
+        evicts: target.keyspace.evicts == Some(Evicts::All),
         unfit,
         number: 0,
         current: None,
@@ -102,6 +107,8 @@ pub(super) async fn load(
 /// Turns the events of a snapshot into commands.
 struct Dealer {
     queues: Queues,
+    /// Whether the target may evict a key before it has its deadline.
+    evicts: bool,
     unfit: BTreeSet<u64>,
     /// That of the next key.
     number: u64,
@@ -114,6 +121,10 @@ struct Current {
     key: Key,
     /// `None` before its first element.
     rebuild: Option<Rebuild>,
+    /// The command that counts its elements, and how many it has.
+    elements: (&'static str, u64),
+    /// Whether it takes more than one command.
+    has_pieces: bool,
 }
 
 impl Dealer {
@@ -144,11 +155,22 @@ impl Dealer {
             self.loaded.deadlines.is_none() && key.expires.is_some_and(|at| at <= now_ms());
         self.loaded.expired += u64::from(fits && has_expired);
         self.loaded.keys += u64::from(fits && !has_expired);
-        self.current = (fits && !has_expired).then_some(Current { key, rebuild: None });
+        self.current = (fits && !has_expired).then_some(Current {
+            key,
+            rebuild: None,
+            elements: ("XLEN", 0),
+            has_pieces: false,
+        });
     }
 
     fn add(&mut self, element: Element) {
-        let Some(Current { key, rebuild }) = &mut self.current else {
+        let Some(Current {
+            key,
+            rebuild,
+            elements,
+            has_pieces,
+        }) = &mut self.current
+        else {
             return;
         };
         let place = (key.database, &key.name);
@@ -163,23 +185,48 @@ impl Dealer {
             self.queues.push(place, &["DEL".into(), key.name.clone()]);
             Rebuild::new(key.name.clone())
         });
-        rebuild.add(element, &mut |command| self.queues.push(place, &command));
+        if let Some(counter) = counter_of(&element) {
+            *elements = (counter, elements.1 + 1);
+        }
+        rebuild.add(element, &mut |command| {
+            *has_pieces = true;
+            self.queues.push(place, &command);
+        });
     }
 
     fn end(&mut self) {
         let Some(Current {
             key,
             rebuild: Some(mut rebuild),
+            elements: (counter, count),
+            has_pieces,
         }) = self.current.take()
         else {
             return;
         };
         let place = (key.database, &key.name);
         rebuild.flush(&mut |command| self.queues.push(place, &command));
+        if self.evicts && has_pieces {
+            let script = ["EVAL", DELETE_INCOMPLETE, "1"].map(Bytes::from);
+            let arguments = [key.name.clone(), counter.into(), text(count)];
+            self.queues.push(place, &[script, arguments].concat());
+        }
         if let Some(deadline) = self.loaded.deadline_of(&key) {
             let command = ["PEXPIREAT".into(), key.name.clone(), deadline];
             self.queues.push(place, &command);
         }
+    }
+}
+
+/// The command that counts such elements.
+fn counter_of(element: &Element) -> Option<&'static str> {
+    match element {
+        Element::Item(_) => Some("LLEN"),
+        Element::Member(_) => Some("SCARD"),
+        Element::Field(..) => Some("HLEN"),
+        Element::Scored(..) => Some("ZCARD"),
+        Element::Entry(..) => Some("XLEN"),
+        Element::Text(_) | Element::History(_) | Element::Group(_) | Element::Omitted(_) => None,
     }
 }
 
@@ -211,7 +258,7 @@ impl Queues {
         };
         match command.first().map(Bytes::as_ref) {
             Some(b"DEL") => queue.has_key_start = true,
-            Some(b"SET" | b"SADD" | b"HSET" | b"ZADD" | b"PEXPIREAT") => {}
+            Some(b"SET" | b"SADD" | b"HSET" | b"ZADD" | b"PEXPIREAT" | b"EVAL") => {}
             _ => queue.batch.is_once_only |= !queue.has_key_start,
         }
         queue.batch.push(database, command);

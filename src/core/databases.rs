@@ -1,4 +1,4 @@
-//! The 16 databases share a partition. Keys of all but the first are stored behind a mark.
+//! The 16 databases of a Redis keyspace share a partition. Keys of all but the first are stored behind a mark.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ const MARK: &[u8] = b"\0db";
 /// The number of databases.
 pub const DATABASES: u8 = 16;
 /// The stored key of `notify-keyspace-events`. It is in database 255, which no client can select.
-pub(crate) const NOTIFY_SETTING: Bytes = Bytes::from_static(b"\0db\xffnotify");
+pub const NOTIFY_SETTING: Bytes = Bytes::from_static(b"\0db\xffnotify");
 
 /// A key of a database as it is stored.
 pub fn stored_key(database: u8, key: &Bytes) -> Bytes {

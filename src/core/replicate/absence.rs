@@ -1,0 +1,116 @@
+//! Bounds what a cache keeps for regions that are away. Since level 8.
+//!
+//! When tombstones take too much room, the others *give up* such a region: they end its incarnation, and collect once without it. When
+//! it learns of that, it empties its copy, and is filled like a new region.
+
+use std::collections::BTreeMap;
+
+use crate::state::{Command, State};
+use crate::{Duration, Feature, RegionId};
+
+use super::{Effect, Moment, RegionMessage, Replicator};
+
+/// No region is given up that was heard within this time.
+const SILENCE_MIN: Duration = Duration::from_secs(10);
+
+impl Replicator {
+    /// The limit of tombstones, if the partition may forget.
+    fn garbage_bytes_max(&self, state: &State) -> Option<u64> {
+        let most = self.settings.garbage_bytes_max;
+        most.filter(|_| Feature::Floors.is_in(state.level))
+    }
+
+    fn may_be_emptied(&self, state: &State) -> bool {
+        state.cache.was_cache || self.garbage_bytes_max(state).is_some()
+    }
+
+    /// Gives up the regions that are away, if that is due. Of the others, only the first does.
+    pub(super) fn give_up_regions(
+        &mut self,
+        moment: Moment,
+        state: &State,
+        effects: &mut Vec<Effect>,
+    ) {
+        let known = &state.coverage.incarnations;
+        // It has begun anew.
+        self.given_up
+            .retain(|region, ended| known.get(region) <= Some(ended));
+        let is_full = self
+            .garbage_bytes_max(state)
+            .is_some_and(|most| state.cache.garbage_bytes > most);
+        let peers = self.peers.iter();
+        let (away, present): (Vec<_>, Vec<_>) = peers
+            .filter(|_| is_full)
+            .partition(|(_, it)| moment.time.since(it.heard_at) > SILENCE_MIN);
+        if present.iter().any(|(region, _)| **region < self.region) {
+            return;
+        }
+        let next = |region| {
+            (
+                region,
+                state.coverage.new_origin(region, moment.wall).incarnation,
+            )
+        };
+        let away = away.into_iter().map(|(region, _)| *region);
+        let ended: BTreeMap<_, _> = away
+            .filter(|it| !self.given_up.contains_key(it))
+            .map(next)
+            .collect();
+        if !ended.is_empty() {
+            self.given_up.extend(&ended);
+            effects.push(Effect::Propose(Command::Incarnations(ended)));
+        }
+    }
+
+    /// Whether the next collection need not wait for a region.
+    pub(super) fn has_given_up(&self, region: RegionId, state: &State) -> bool {
+        let ended = self.given_up.get(&region);
+        ended.is_some() && ended == state.coverage.incarnations.get(&region)
+    }
+
+    /// Whether a message must be dropped because this region was given up. Then it proposes to empty the partition.
+    pub(super) fn is_given_up(
+        &self,
+        moment: Moment,
+        message: &RegionMessage,
+        state: &State,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let sender = match message {
+            _ if state.cache.is_emptying() => return true,
+            RegionMessage::Status(status) => &status.coverage,
+            RegionMessage::Page(page) => &page.sender,
+            RegionMessage::DigestResponse(answer) => &answer.coverage,
+            RegionMessage::Trimmed(_)
+            | RegionMessage::DigestRequest(_)
+            | RegionMessage::IdleRequest { .. }
+            | RegionMessage::IdleResponse { .. } => return false,
+        };
+        let is_given_up = self.may_be_emptied(state) && state.is_given_up_by(sender);
+        if is_given_up {
+            let (origin, sender) = (sender.new_origin(self.region, moment.wall), sender.clone());
+            effects.push(Effect::Propose(Command::Empty { origin, sender }));
+        }
+        is_given_up
+    }
+
+    /// Forgets all that it has sent, received and proposed, when the partition has begun anew.
+    pub(super) fn follow_origin(&mut self, moment: Moment, state: &State) {
+        let before = std::mem::replace(&mut self.origin, state.origin);
+        if before.is_some() && before != state.origin && self.may_be_emptied(state) {
+            let others = self.peers.keys().copied();
+            *self = Self {
+                origin: state.origin,
+                sweeps: std::mem::take(&mut self.sweeps),
+                ..Self::new(
+                    moment.time,
+                    self.region,
+                    self.term,
+                    others,
+                    self.rules,
+                    self.settings.clone(),
+                )
+            };
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! What a partition of a cache remembers beside its records, and how it is emptied after other regions have given it up. Since level 8.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use serde::{Deserialize, Serialize};
+
+use crate::databases::{DATABASES, client_key};
+use crate::record::Record;
+use crate::store::{ColumnFamily, Store, StoreError, load, save};
+use crate::{
+    Coverage, Feature, Origin, PartitionId, Read, RecordKey, Timestamp, VersionVector, Wall,
+};
+
+use super::index::names_in;
+use super::merge::partition_span;
+use super::sweep::{SWEEP_BUDGET, sweep_cost};
+use super::{LiveSize, Reply, State, StateMachine, entries, names};
+
+/// What a tombstone and its entry in the index take beside their names, in bytes.
+const TOMBSTONE_BYTES: usize = 100;
+
+/// See the module. Only this region has it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct CacheState {
+    /// When each database was last flushed here.
+    pub(super) flushed: BTreeMap<u8, Timestamp>,
+    /// About so many bytes of tombstones were written since the last collection.
+    pub(crate) garbage_bytes: u64,
+    /// Whether a client has written here while the keyspace evicted. Its options may change before a region hears that it was given up.
+    pub(crate) was_cache: bool,
+    emptying: Option<Emptying>,
+}
+
+/// Sweeps delete the change logs, and then the records.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Emptying {
+    /// The changes that the other regions have. Others are lost, so their keys must end everywhere.
+    known: VersionVector,
+    /// The floor of those keys.
+    floor: Timestamp,
+    has_logs: bool,
+    /// The last name that was deleted.
+    after: Vec<u8>,
+}
+
+impl CacheState {
+    pub(super) fn load(
+        partition: PartitionId,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        if !LiveSize::is_kept(partition) {
+            return Ok(Self::default());
+        }
+        Ok(load(store, ColumnFamily::Meta, &names::cache(partition))?.unwrap_or_default())
+    }
+
+    /// Whether records are left that must go before the partition serves clients or other regions.
+    pub fn is_emptying(&self) -> bool {
+        self.emptying.is_some()
+    }
+}
+
+impl StateMachine {
+    pub(super) fn has_cache_state(&self) -> bool {
+        LiveSize::is_kept(self.partition) && Feature::Floors.is_in(self.state.level)
+    }
+
+    pub(super) fn save_cache_state(&self, store: &mut impl Store) {
+        if self.has_cache_state() {
+            save(
+                store,
+                ColumnFamily::Meta,
+                names::cache(self.partition),
+                &self.state.cache,
+            );
+        }
+    }
+
+    /// A record with this name has garbage.
+    pub(super) fn count_garbage(&mut self, name: &[u8]) {
+        if self.has_cache_state() {
+            self.state.cache.garbage_bytes += (2 * name.len() + TOMBSTONE_BYTES) as u64;
+        }
+    }
+
+    /// A flush deletes the keys that this region has. Those that it lacks get their floors when they arrive.
+    pub(super) fn note_flush(&mut self, database: Option<u8>, at: Timestamp) {
+        let flushed = (0..DATABASES).filter(|it| database.is_none_or(|only| only == *it));
+        self.state
+            .cache
+            .flushed
+            .extend(flushed.map(|database| (database, at)));
+        self.state.closed_timestamp = at;
+    }
+
+    /// Applies [`Command::Empty`](super::Command::Empty).
+    pub(super) fn begin_emptying(&mut self, origin: Origin, sender: &Coverage) -> Reply {
+        if !self.state.is_given_up_by(sender) {
+            return Reply::Done;
+        }
+        self.merge_incarnations(&sender.incarnations);
+        self.merge_incarnations(&BTreeMap::from([(origin.region, origin.incarnation)]));
+        let old = std::mem::take(&mut self.state);
+        let emptying = Emptying {
+            known: sender.applied.clone(),
+            floor: old.closed_timestamp.next(),
+            has_logs: true,
+            after: Vec::new(),
+        };
+        self.state = State {
+            level: old.level,
+            last_applied: old.last_applied,
+            origin: Some(origin),
+            coverage: Coverage {
+                collected_at: old.coverage.collected_at,
+                incarnations: old.coverage.incarnations,
+                ..Coverage::default()
+            },
+            closed_timestamp: emptying.floor,
+            live: old.live,
+            cache: CacheState {
+                garbage_bytes: 0,
+                emptying: Some(emptying),
+                ..old.cache
+            },
+            ..State::default()
+        };
+        Reply::Revealed
+    }
+
+    /// Deletes the next log entries or records, if the partition is being emptied. Returns whether it was.
+    pub(super) fn empty_some(&mut self, store: &mut impl Store) -> Result<bool, StoreError> {
+        let Some(mut emptying) = self.state.cache.emptying.take() else {
+            return Ok(false);
+        };
+        let is_left = if emptying.has_logs {
+            let span = names::all_changes(self.partition).after(&emptying.after);
+            let found = names_in(ColumnFamily::Logs, &span, SWEEP_BUDGET, store)?;
+            (emptying.has_logs, emptying.after) =
+                (!found.is_empty(), found.last().cloned().unwrap_or_default());
+            for name in found {
+                store.set(ColumnFamily::Logs, name, None);
+            }
+            true
+        } else {
+            self.delete_next_records(&mut emptying, store)?
+        };
+        self.state.cache.emptying = Some(emptying).filter(|_| is_left);
+        Ok(true)
+    }
+
+    /// Returns whether there were any.
+    fn delete_next_records(
+        &mut self,
+        emptying: &mut Emptying,
+        store: &mut impl Store,
+    ) -> Result<bool, StoreError> {
+        let span = partition_span(self.partition, self.partitions).after(&emptying.after);
+        let (mut found, mut spent) = (Vec::new(), 0);
+        entries(
+            store,
+            ColumnFamily::Records,
+            &span,
+            |name, record: Record| {
+                emptying.after = name.to_vec();
+                let key = RecordKey::of_stored(name);
+                spent += key
+                    .as_ref()
+                    .map_or(1, |it| sweep_cost(&it.part, record.size()));
+                let is_new = matches!(&record, Record::Latest(it) if Some(it.dot.origin) == self.state.origin);
+                // The setting of notifications is no cached data.
+                let key = key.filter(|it| !is_new && client_key(&it.key).0 < DATABASES);
+                found.extend(key.zip(Some(record.is_within(&emptying.known))));
+                if spent < SWEEP_BUDGET {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            },
+        )?;
+        for (key, _) in &found {
+            self.replace(key, None, Wall(0), store)?;
+        }
+        // Only now, because the old floors were among them.
+        for (key, _) in found.iter().filter(|(_, is_known)| !is_known) {
+            self.change_by_itself(&key.key, store, |this, change, store| {
+                this.raise_floor(emptying.floor, change, store)
+            })?;
+        }
+        Ok(spent > 0)
+    }
+}
+
+impl State {
+    /// Whether another region has ended this incarnation, and so takes no more of its changes.
+    pub(crate) fn is_given_up_by(&self, other: &Coverage) -> bool {
+        self.origin
+            .is_some_and(|own| other.incarnations.get(&own.region) > Some(&own.incarnation))
+    }
+}

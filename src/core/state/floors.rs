@@ -1,0 +1,176 @@
+//! The floors of Redis keys: how merges raise them, and how the sweep removes what they hide. Since level 8.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use crate::databases::client_key;
+use crate::record::{Record, Version};
+use crate::store::{Store, StoreError};
+use crate::{Feature, KeyspaceKind, Part, Read, RecordKey, Timestamp};
+
+use super::StateMachine;
+use super::key_view::{Clears, KeyTime, KeyType, KeyView, floor, latest};
+use super::write::Change;
+
+impl StateMachine {
+    pub(super) fn raise_floor(
+        &mut self,
+        timestamp: Timestamp,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        if timestamp <= floor(self.partition.records(), change.key, store)? {
+            return Ok(());
+        }
+        // No later write may be below it.
+        self.state.closed_timestamp = self.state.closed_timestamp.max(timestamp);
+        let tombstone = change.version(Timestamp::ZERO, None);
+        let record = Record::Latest(Version {
+            timestamp,
+            ..tombstone
+        });
+        self.put(change.part(Part::Floor), Some(&record), change, store)
+    }
+
+    /// Raises the floor before a record of another region is merged: if that is of a key from before a flush, or of one that was born
+    /// after the deadline which it replaces. Returns whether it did.
+    pub(super) fn raise_floor_before(
+        &mut self,
+        RecordKey { key, part }: &RecordKey,
+        theirs: &Record,
+        store: &mut impl Store,
+    ) -> Result<bool, StoreError> {
+        if !Feature::Floors.is_in(self.state.level) {
+            return Ok(false);
+        }
+        // An earlier record of this command may have replaced the first deadline.
+        self.garbage.deadlines.refill(store)?;
+        let flushed = self.state.cache.flushed.get(&client_key(key).0).copied();
+        let is_flushed =
+            |at: &Timestamp| KeyType::of(part).is_some() && theirs.marks().any(|mark| mark < *at);
+        let replaced = match (part, theirs) {
+            (Part::Value, Record::Latest(it)) if it.value.is_some() => {
+                self.deadline_before(key, it, it.timestamp, store)?
+            }
+            (Part::Expiry, Record::Latest(it)) => self.deadline_before(key, it, it.birth, store)?,
+            _ => None,
+        };
+        let Some(wanted) = flushed.filter(is_flushed).max(replaced) else {
+            return Ok(false);
+        };
+        let is_raised = wanted > floor(self.partition.records(), key, store)?;
+        self.change_by_itself(key, store, |this, change, store| {
+            this.raise_floor(wanted, change, store)
+        })?;
+        Ok(is_raised)
+    }
+
+    /// The floor of the deadline that a value or an expiry replaces, if its key was born after that.
+    fn deadline_before(
+        &self,
+        key: &Bytes,
+        theirs: &Version,
+        birth: Timestamp,
+        store: &impl Read,
+    ) -> Result<Option<Timestamp>, StoreError> {
+        if self
+            .first_deadline()
+            .is_none_or(|first| first.0 > birth.micros)
+        {
+            return Ok(None);
+        }
+        let keyspace = self.partition.records();
+        let ours = latest(keyspace, key, Part::Expiry, store)?;
+        let Some(ours) = ours.filter(|ours| ours.rank() < theirs.rank()) else {
+            return Ok(None);
+        };
+        let view = KeyView::with_expiry(keyspace, key, Some(&ours), KeyTime::default(), store)?;
+        Ok(view.floor_of_deadline().filter(|floor| *floor <= birth))
+    }
+
+    /// Whether a key has anything below its floor. Counts the records that it reads.
+    pub(super) fn is_floor_hiding(
+        &self,
+        key: &Bytes,
+        records: &mut usize,
+        store: &impl Read,
+    ) -> Result<bool, StoreError> {
+        let (view, mut is_hiding) = (self.above_floor(key, store)?, false);
+        view.records(&view.span(), Clears::default(), store, |_, _, shown| {
+            (*records, is_hiding) = (*records + shown.cost(), shown.has_expired);
+            if is_hiding {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+        Ok(is_hiding)
+    }
+
+    /// Removes what the floor of a key hides. Returns whether there was anything: then the floor stays until the next collection.
+    pub(super) fn remove_below_floor(
+        &mut self,
+        key: &Bytes,
+        records: &mut usize,
+        store: &mut impl Store,
+    ) -> Result<bool, StoreError> {
+        if !self.is_floor_hiding(key, records, store)? {
+            return Ok(false);
+        }
+        let view = self.above_floor(key, store)?;
+        self.change_by_itself(key, store, |this, change, store| {
+            this.keep_only(&view, &|_| true, change, store)
+        })?;
+        Ok(true)
+    }
+
+    /// The view of a key without its expiry.
+    fn above_floor(&self, key: &Bytes, store: &impl Read) -> Result<KeyView, StoreError> {
+        KeyView::with_expiry(
+            self.partition.records(),
+            key,
+            None,
+            KeyTime::default(),
+            store,
+        )
+    }
+
+    /// Removes the expiry and the births of a key that has no other record, not even a tombstone: no region can add to it any more.
+    /// Returns false if that must wait for another collection.
+    pub(super) fn remove_rest(
+        &mut self,
+        key: &Bytes,
+        store: &mut impl Store,
+    ) -> Result<bool, StoreError> {
+        if self.partition.kind() != KeyspaceKind::Redis || !Feature::Floors.is_in(self.state.level)
+        {
+            return Ok(true);
+        }
+        let keyspace = self.partition.records();
+        // To read the first records of a key takes longer, since many may be deleted.
+        let has_birth = self.partition.own_place().is_some()
+            && KeyView::plain(keyspace, key).has_births(store)?;
+        if !has_birth && latest(keyspace, key, Part::Expiry, store)?.is_none() {
+            return Ok(true);
+        }
+        let parts = self.first_parts(key, KeyType::ALL.len() + 1, store)?;
+        if !parts
+            .iter()
+            .all(|part| matches!(part, Part::Expiry | Part::Birth(_)))
+        {
+            return Ok(true);
+        }
+        for part in &parts {
+            let version = latest(keyspace, key, part.clone(), store)?;
+            if version.is_some_and(|it| !self.state.coverage.collected.covers(it.dot)) {
+                return Ok(false);
+            }
+        }
+        self.change_by_itself(key, store, |this, change, store| {
+            let mut parts = parts.into_iter();
+            parts.try_for_each(|part| this.remove_expired(part, change, store))
+        })?;
+        Ok(true)
+    }
+}
