@@ -483,6 +483,12 @@ fn log_report(shared: &NodeState, report: &Report) {
             });
             shared.set_warning("missing data", warning);
         }
+        Report::GivenUp(partition, region) => tracing::warn!(
+            node,
+            partition = name_partition(partition),
+            region = topology.region_name(*region),
+            "a region was away for too long, and its copy of the cache is given up: see `A region that stays away` in docs/cache.md"
+        ),
         Report::Recovered(partition) => tracing::warn!(
             node,
             partition = name_partition(partition),

@@ -161,10 +161,21 @@ async fn no_read_shows_a_part_or_what_was_invalidated() {
     cluster.succeed("us-1", &["verify", "--wait", "60s"]);
 }
 
+/// How many of 16 hashes are whole. The others must be missing.
+#[track_caller]
+fn count_whole(client: &mut Client) -> usize {
+    let lengths = (0..16).map(|key| client.call(&format!("HLEN h{key}")));
+    let lengths: Vec<String> = lengths.filter(|it| it != "0").collect();
+    assert!(lengths.iter().all(|it| it == "2000"), "{lengths:?}");
+    lengths.len()
+}
+
 #[tokio::test]
 async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
     let plain = "[[keyspace]]\nname = \"plain\"\nmerge = \"redis\"\npartitions = 2\n";
-    let (cluster, [address]) = start([NODES[0]], &format!("{OPTIONS}{plain}"), 0).await;
+    let volatile = plain.replace("plain", "volatile") + &OPTIONS.replace("allkeys", "volatile");
+    let options = format!("{OPTIONS}{plain}{volatile}");
+    let (cluster, [address]) = start([NODES[0]], &options, 0).await;
     let mut client = Client::new(&address);
     assert_eq!(client.call("AUTH plain any"), "OK");
     for key in 0..16 {
@@ -183,11 +194,7 @@ async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
     ] {
         succeed(save);
         succeed(load);
-        let lengths = (0..16).map(|key| client.call(&format!("HLEN h{key}")));
-        let lengths: Vec<String> = lengths.collect();
-        let count = |length| lengths.iter().filter(|it| *it == length).count();
-        assert_eq!(count("0") + count("2000"), 16, "{load}: {lengths:?}");
-        whole += count("2000");
+        whole += count_whole(&mut client);
         assert_eq!(client.call("FLUSHALL"), "OK");
         until("the cache is empty", async || {
             client.info("used_memory") == 0
@@ -195,6 +202,13 @@ async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
         .await;
     }
     assert!(whole > 0);
+
+    // This cache can evict none of them, and refuses the last lines.
+    let restore = ["restore", "backups", "-k", "plain", "--as", "volatile"];
+    assert!(!cluster.run(NODES[0], &restore).status.success());
+    assert_eq!(client.call("AUTH volatile any"), "OK");
+    count_whole(&mut client);
+    assert_eq!(client.call("AUTH cache any"), "OK");
 
     // The lines of this key are refused, so it is not the import's to delete.
     assert_eq!(client.call("SADD h3 mine"), "1");

@@ -13,7 +13,7 @@ use crate::node::message::Message;
 use crate::node::pubsub::Publication;
 use crate::node::query::{Query, QueryAnswer};
 use crate::request::{Outcome, Request};
-use crate::{KeyspaceId, NodeId, PartitionId, Time, Wall};
+use crate::{KeyspaceId, NodeId, PartitionId, RegionId, Time, Wall};
 
 /// Identifies a request of a client of this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -139,6 +139,8 @@ pub enum Report {
     Replaced(PartitionId, NodeId),
     /// The partition had lost its quorum and was recovered from this replica alone.
     Recovered(PartitionId),
+    /// A cache has given up a region that was away: another one, or this one, whose copy is emptied now.
+    GivenUp(PartitionId, RegionId),
     /// So many partitions had data in this region, and now no node of the region has it.
     Missing(usize),
     /// So many partitions of this node have lost their quorum for good. Reported once a minute, and once when there are none left.

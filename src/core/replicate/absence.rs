@@ -58,6 +58,7 @@ impl Replicator {
             .collect();
         if !ended.is_empty() {
             self.given_up.extend(&ended);
+            effects.extend(ended.keys().copied().map(Effect::GivenUp));
             effects.push(Effect::Propose(Command::Incarnations(ended)));
         }
     }
@@ -95,9 +96,20 @@ impl Replicator {
     }
 
     /// Forgets all that it has sent, received and proposed, when the partition has begun anew.
-    pub(super) fn follow_origin(&mut self, moment: Moment, state: &State) {
+    pub(super) fn follow_origin(
+        &mut self,
+        moment: Moment,
+        state: &State,
+        effects: &mut Vec<Effect>,
+    ) {
         let before = std::mem::replace(&mut self.origin, state.origin);
         if before.is_some() && before != state.origin && self.may_be_emptied(state) {
+            effects.extend(
+                state
+                    .cache
+                    .is_emptying()
+                    .then_some(Effect::GivenUp(self.region)),
+            );
             let others = self.peers.keys().copied();
             *self = Self {
                 origin: state.origin,

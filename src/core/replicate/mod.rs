@@ -181,6 +181,8 @@ pub enum Effect {
     ReadOwn(DigestRequest),
     /// Search the store for expired values, and pass them to [`Replicator::on_expired`].
     ReadExpired(ExpiredQuery),
+    /// Tell the operator that this region was given up. It may be the own one.
+    GivenUp(RegionId),
     /// Propose a command. If it gets lost, it is proposed again.
     Propose(Command),
 }
@@ -301,7 +303,7 @@ impl Replicator {
     /// Call it when time has passed, or the state has changed.
     pub fn on_state(&mut self, moment: Moment, local: &Local<'_>, effects: &mut Vec<Effect>) {
         let state = local.state;
-        self.follow_origin(moment, state);
+        self.follow_origin(moment, state, effects);
         if state.cache.is_emptying() {
             return self.sweep(moment.time, true, local, effects);
         }

@@ -161,15 +161,24 @@ impl StateMachine {
         {
             return Ok(true);
         }
-        for part in &parts {
-            let version = latest(keyspace, key, part.clone(), store)?;
-            if version.is_some_and(|it| !self.state.coverage.collected.covers(it.dot)) {
+        let (coverage, mut rest) = (&self.state.coverage, Vec::new());
+        for part in parts {
+            let Some(version) = latest(keyspace, key, part.clone(), store)? else {
+                continue;
+            };
+            if !coverage.collected.covers(version.dot)
+                || !coverage.applied.includes(&coverage.collected)
+            {
                 return Ok(false);
+            }
+            // A region that is being filled may lack the key's other records. One whose own change was collected does not.
+            if part != Part::Expiry || self.state.origin == Some(version.dot.origin) {
+                rest.push(part);
             }
         }
         self.change_by_itself(key, store, |this, change, store| {
-            let mut parts = parts.into_iter();
-            parts.try_for_each(|part| this.remove_expired(part, change, store))
+            let mut rest = rest.into_iter();
+            rest.try_for_each(|part| this.remove_expired(part, change, store))
         })?;
         Ok(true)
     }

@@ -328,6 +328,7 @@ impl Cluster {
                     let found = self.answer(id, request);
                     more.push(Effect::Send(to, RegionMessage::DigestResponse(found)));
                 }
+                Effect::GivenUp(_) => {}
                 Effect::ReadExpired(query) => {
                     let region = self.region(id);
                     let page = expired_values(PARTITION, query, &region.store).unwrap();

@@ -511,6 +511,7 @@ impl Simulation {
             Report::FetchingSnapshot(..) => "snapshots",
             Report::Replaced(..) => "replaced",
             Report::Recovered(_) => "recovered",
+            Report::GivenUp(..) => "regions given up",
             Report::Missing(_) => "reports of missing partitions",
         });
         Ok(())

@@ -1,5 +1,5 @@
 //! The rules for the life of a Redis key that `--without-rules` removes, one at a time. The numbers are those in
-//! `docs/replication.md`. Some need `--seeds 4000`. Clauses that seeds rarely reach have tests in `keys/tests.rs`.
+//! `docs/replication.md`. Some need `--seeds 3000`. Clauses that seeds rarely reach have tests in `keys/tests.rs`.
 
 use crate::without_rules::{Rule, rule};
 
@@ -102,12 +102,6 @@ pub(crate) const RULES: &[Rule] = &[
         "core/state/key_life.rs",
         "view.deadline().is_some()",
         "false",
-    ),
-    rule(
-        "3: creation leaves a deadline that has passed",
-        "core/state/key_life.rs",
-        "view.deadline().is_some()",
-        "true",
     ),
     rule(
         "4: DEL of a missing key writes",

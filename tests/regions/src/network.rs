@@ -273,6 +273,7 @@ impl Network {
                     let answer = self.region(id)?.answer(request)?;
                     more.push(Effect::Send(to, RegionMessage::DigestResponse(answer)));
                 }
+                Effect::GivenUp(_) => {}
                 Effect::ReadExpired(query) => {
                     let Region {
                         partition,
@@ -338,9 +339,9 @@ impl Network {
 
     pub(crate) fn is_equal(&self) -> bool {
         let first = self.regions.first().map(Region::summary);
-        self.regions
-            .iter()
-            .all(|region| Some(region.summary()) == first)
+        self.regions.iter().all(|region| {
+            Some(region.summary()) == first && !region.machine.state().cache.is_emptying()
+        })
     }
 
     pub(crate) fn describe(&self) -> String {

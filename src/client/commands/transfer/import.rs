@@ -204,7 +204,7 @@ impl ImportArgs {
                 Ok(0) => {}
                 Ok(count) => writeln!(
                     notes,
-                    "note: {count} collections are missing: the cache has evicted them, or they have expired"
+                    "note: {count} collections are missing: the cache had no room for them, or they have expired"
                 )?,
                 // A token that may only write can import, too.
                 Err(error) => writeln!(

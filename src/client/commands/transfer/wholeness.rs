@@ -17,6 +17,8 @@ use super::sender::{RecordError, Row, Sender};
 
 /// The deletion of a part with a longer name has only an alias.
 const NAME_BYTES_MAX: usize = 8 << 10;
+/// Stands for the parts that were refused.
+const REFUSED_PART: u64 = 0;
 
 /// What was written to a keyspace that it may evict.
 pub(super) struct Wholeness {
@@ -75,6 +77,16 @@ impl Wholeness {
             .iter()
             .filter_map(|(line, _)| self.last_rows.get(line));
         self.refused.extend(keys);
+    }
+
+    /// The same in a restore, which has all keys to itself: their other parts must go, too.
+    pub(super) fn on_incomplete(&mut self, errors: &[RecordError]) {
+        for key in errors
+            .iter()
+            .filter_map(|(line, _)| self.last_rows.get(line))
+        {
+            self.parts.entry(*key).or_default().insert(REFUSED_PART);
+        }
     }
 
     fn remove(&mut self, key: u64, part: Option<u64>) {

@@ -420,7 +420,7 @@ impl Replica {
 
     /// Accepts a client request. Returns it if this replica does not lead, or cannot serve it yet.
     pub(super) fn submit(&mut self, pending: Pending, turn: &mut Turn<'_>) -> Option<Pending> {
-        if !self.is_leader() {
+        if !self.is_leader() || self.applied.state.cache.is_emptying() {
             return Some(pending);
         }
         self.follow_leadership(turn.present, turn.context);
@@ -506,6 +506,10 @@ impl Replica {
     /// Reads this replica's applied state. If the read is linearizable, ReadIndex must have confirmed it.
     pub(super) fn read_local(&mut self, at: Wall, pending: Pending, turn: &mut Turn<'_>) {
         if let Operation::AwaitReplication { regions, .. } = &pending.request.operation {
+            // Until then, the version vector lacks the floors that take the place of lost writes.
+            if self.applied.state.cache.is_emptying() {
+                return turn.services.to_route.push(pending);
+            }
             let applied = self.applied.state.coverage.applied.clone();
             let outcome = Outcome::Replicated(applied.clone());
             let regions = regions.clone();

@@ -7,7 +7,7 @@ use sterna_consensus::LogIndex;
 
 use crate::node::applier::encode;
 use crate::node::context::Context;
-use crate::node::event::Present;
+use crate::node::event::{Present, Report};
 use crate::node::message::Message;
 use crate::node::pending::Pending;
 use crate::node::query::{Query, QueryAnswer};
@@ -224,6 +224,7 @@ impl Replica {
                     let query = Query::Compare(request);
                     self.queries.send(QueryPurpose::Compare, query, turn);
                 }
+                Effect::GivenUp(region) => turn.report(Report::GivenUp(self.partition, region)),
                 Effect::ReadExpired(query) => {
                     let query = Query::Expired(query);
                     self.queries.send(QueryPurpose::Expired, query, turn);

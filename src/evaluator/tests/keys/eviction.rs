@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use fastrand::Rng;
 use sterna_core::evaluation::{Program, Reply};
-use sterna_core::node::Input;
-use sterna_core::{CacheOptions, Capacity, Duration, Eviction};
+use sterna_core::node::{Input, Report};
+use sterna_core::{CacheOptions, Capacity, Duration, Eviction, RegionId};
 
 use crate::nodes::Nodes;
 use crate::region::{SIZED, pipeline, transaction, words};
@@ -343,6 +343,10 @@ fn a_region_that_stays_away_is_given_up_and_filled_anew() {
     nodes.configure(limit(LIMIT, Eviction::Volatile));
     assert!(nodes.settle() > LIMIT * 9 / 10);
     assert_eq!(nodes.run(2, "STERNA.NOTIFY"), "eE");
+    for region in [0, 2] {
+        let report = Report::GivenUp(SIZED, RegionId(2));
+        assert!(nodes.reports.contains(&(region, report)));
+    }
     for region in nodes.regions() {
         assert_eq!(nodes.run(region, "EXISTS stale changed"), "0");
         assert!(nodes.found(region, 60 * KEYS - 100..60 * KEYS) > 90);

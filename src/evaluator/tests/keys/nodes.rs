@@ -7,8 +7,8 @@ use sterna_consensus::Config;
 use sterna_core::evaluation::{Evaluate as _, Program, ProgramOutcome, Reply, Task};
 use sterna_core::node::{
     Applier, DiskId, Input, Invalidation, Keyspace, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout,
-    Message, Node, NodeConfig, Output, Present, Publication, RequestId, RequestLimits, StoreOp,
-    UNAPPLIED_BYTES_MAX, answer,
+    Message, Node, NodeConfig, Output, Present, Publication, Report, RequestId, RequestLimits,
+    StoreOp, UNAPPLIED_BYTES_MAX, answer,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::audit;
@@ -53,6 +53,7 @@ pub(crate) struct Nodes {
     pub(crate) cut_off: Option<u32>,
     /// The greatest size that any region has had.
     pub(crate) peak_bytes: u64,
+    pub(crate) reports: Vec<(u32, Report)>,
     pub(crate) published: Vec<Publication>,
     pub(crate) invalidations: Vec<Invalidation>,
 }
@@ -110,6 +111,7 @@ impl Nodes {
             last_call: 0,
             cut_off: None,
             peak_bytes: 0,
+            reports: Vec::new(),
             published: Vec::new(),
             invalidations: Vec::new(),
         };
@@ -239,7 +241,7 @@ impl Nodes {
             }
             Output::Publish(publication) => self.published.push(publication),
             Output::Invalidate(_, invalidation) => self.invalidations.push(invalidation),
-            Output::Report(_) => {}
+            Output::Report(report) => self.reports.push((region, report)),
             Output::Reply(..) | Output::ReadSnapshot(..) => panic!("{output:?}"),
         }
         Vec::new()

@@ -43,6 +43,9 @@ fn run(level: u16, events: &str) -> SimResult<String> {
             ["sync", count] => {
                 (0..count.parse().unwrap()).try_for_each(|_: u8| regions.exchange(false))?;
             }
+            ["skew", name, micros] => {
+                regions.network.region(id(name))?.skew = micros.parse().unwrap();
+            }
             ["allkeys"] => regions.evict_by(Eviction::AllKeys),
             ["volatile"] => regions.evict_by(Eviction::Volatile),
             ["choose", name] => regions.choose_victims(id(name))?,
@@ -152,6 +155,53 @@ fn nor_does_the_second_of_two_new_keys() {
         "cut us eu; cut us ap; cut eu ap; us: HSET m f a, EXPIRE m 1, HSET k admin yes, EXPIRE k 2; wait 5000; \
          eu: HSET m f b, EXPIRE m 900; eu: HSET k user bob, EXPIRE k 900; sync 5; link us eu; sync 5",
         "hash user bob, expires",
+    );
+}
+
+#[test]
+fn of_two_refills_at_the_same_time_one_stays() {
+    check(
+        "allkeys; skew eu -1000; us: DEL k, RPUSH k a b; eu: DEL k, RPUSH k x y",
+        "list a b",
+    );
+}
+
+const ALL_CUT: &str = "cut us eu; cut us ap; cut eu ap";
+
+#[test]
+fn a_late_invalidation_ends_only_the_earlier_part_of_a_sum() {
+    check(
+        &format!(
+            "allkeys; {ALL_CUT}; us: INCRBY k 4; ap: DEL k; eu: INCR k; link us eu; sync 5; us: INCRBY k 16"
+        ),
+        "string 17",
+    );
+}
+
+#[test]
+fn a_later_value_cancels_a_time_to_live_unless_it_is_hidden() {
+    check(
+        "us: SET k a; sync; us: EXPIRE k 900; eu: SET k b",
+        "string b",
+    );
+    check(
+        "allkeys; us: SADD k a, EXPIRE k 900; ap: SET k v; eu: DEL k, SADD k b",
+        "set b, expires",
+    );
+}
+
+#[test]
+fn a_cache_keeps_or_ends_a_hidden_type_as_a_whole() {
+    check(
+        &format!(
+            "allkeys; {ALL_CUT}; us: HSET k f x; ap: DEL k; eu: SADD k a b; link us eu; sync 5; cut us eu; link eu ap; sync 5; \
+             us: HSET k g y; eu: SADD k c"
+        ),
+        "set a b c",
+    );
+    check(
+        "allkeys; cut us eu; cut us ap; us: HSET k f x; eu: SADD k a b; sync; cut eu ap; link us eu; sync 5; us: HDEL k f; ap: SADD k c",
+        "none",
     );
 }
 
@@ -347,7 +397,8 @@ fn a_sum_keeps_its_greatest_mark() {
 
 #[test]
 fn fixed_seeds_hold() {
-    for seed in 0..500 {
+    // In the last one, a region that was being filled removed the expiry of a key.
+    for seed in (0..500).chain([3_008_350]) {
         if let Err(why) = run_seed(seed, Output::Nothing) {
             panic!("seed {seed}: {why}");
         }

@@ -163,7 +163,7 @@ impl RestoreArgs {
             if evicted > 0 {
                 writeln!(
                     out,
-                    "  {evicted} collections are missing: the cache has evicted them, or they have expired"
+                    "  {evicted} collections are missing: the cache had no room for them, or they have expired"
                 )?;
             }
             errors.extend(refused.into_iter().map(|(_, reason)| reason));
@@ -453,7 +453,7 @@ impl RestoreArgs {
             }
             wholeness.add(&rows);
             let errors = job.send(rows).await?;
-            wholeness.on_refused(&errors);
+            wholeness.on_incomplete(&errors);
             refused.extend(errors);
         }
     }
