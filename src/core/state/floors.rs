@@ -162,16 +162,19 @@ impl StateMachine {
             return Ok(true);
         }
         let (coverage, mut rest) = (&self.state.coverage, Vec::new());
+        // What earlier incarnations have written may be lost everywhere.
+        let is_being_filled = coverage.collected.iter().any(|dot| {
+            let current = coverage.incarnations.get(&dot.origin.region);
+            current == Some(&dot.origin.incarnation) && !coverage.applied.covers(dot)
+        });
         for part in parts {
             let Some(version) = latest(keyspace, key, part.clone(), store)? else {
                 continue;
             };
-            if !coverage.collected.covers(version.dot)
-                || !coverage.applied.includes(&coverage.collected)
-            {
+            if !coverage.collected.covers(version.dot) || is_being_filled {
                 return Ok(false);
             }
-            // A region that is being filled may lack the key's other records. One whose own change was collected does not.
+            // Only a region whose own change was collected surely has all other records of the key.
             if part != Part::Expiry || self.state.origin == Some(version.dot.origin) {
                 rest.push(part);
             }

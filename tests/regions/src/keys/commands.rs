@@ -54,7 +54,8 @@ impl Commands {
             // Shorter than a message takes, about as long as a cut, or hours.
             times: &[20, 1_000, 3_000, 60_000, 10_000_000],
             always_expires,
-            numbers: 0,
+            // 1 is the score that the members of a set get in a sorted set.
+            numbers: 1,
             texts: 0,
         }
     }
