@@ -183,7 +183,8 @@ impl StateMachine {
             (Some(_), Some((_, recorded))) => recorded,
             (Some(birth), None) => match self.load(&name, store)? {
                 Some(Record::Latest(removed)) if removed.value.is_none() => removed.birth,
-                Some(_) | None => birth,
+                // Its writer knows only when the creation was evaluated, which is a little earlier.
+                Some(_) | None => birth.max(view.first_mark(store)?),
             },
         };
         let version = change.version(Timestamp::ZERO, deadline);

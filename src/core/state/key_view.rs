@@ -13,6 +13,7 @@ use crate::{
     Wall,
 };
 
+use super::key_change::FEW;
 use super::merge::read_record;
 use super::{State, entries};
 
@@ -366,6 +367,19 @@ impl KeyView {
     pub fn last_birth(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
         let births = self.births(store)?.into_iter().map(|(_, it)| it.timestamp);
         Ok(births.fold(self.birth_of(KeyType::String, store)?, Ord::max))
+    }
+
+    /// The mark of the first visible part. Zero if many deleted ones come before it.
+    pub(super) fn first_mark(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
+        let (mut mark, mut budget) = (Timestamp::ZERO, FEW);
+        self.page(None, &mut budget, store, &mut |_, _, shown| {
+            if shown.value.is_none() {
+                return ControlFlow::Continue(());
+            }
+            mark = shown.mark;
+            ControlFlow::Break(())
+        })?;
+        Ok(mark)
     }
 
     /// Whether a collection of this type is hidden until its creation has arrived.
