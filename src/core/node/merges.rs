@@ -41,7 +41,7 @@ struct Proposed {
 }
 
 impl Merges {
-    /// Queues a [`Command::Merge`]. Returns false if the queue is full.
+    /// Queues a [`Command::Merge`], or another command that must wait like one. Returns false if the queue is full.
     pub(super) fn push(&mut self, partition: PartitionId, merge: Command) -> bool {
         let is_accepted = self.waiting_bytes < WAITING_BYTES_FULL;
         if is_accepted {

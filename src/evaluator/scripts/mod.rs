@@ -195,7 +195,7 @@ fn sha1(text: &[u8]) -> Vec<u8> {
         .collect()
 }
 
-/// Reads the line `#!lua flags=…`, if there is one. Returns whether the script says that it may write, and the code after that line.
+/// Reads the line `#!lua flags=…`, if there is one. Returns its flags, and the code after that line.
 fn read_header(text: &[u8]) -> Result<(Option<Flags>, &[u8])> {
     if !text.starts_with(b"#!") {
         return Ok((None, text));
