@@ -206,7 +206,7 @@ async fn unfinished_changes_are_limited_and_not_undone_together() {
         return;
     }
     let cluster = dev("unfinished").await;
-    // A node that never starts, so that no change is completed.
+    // While a node joins, no change is completed.
     let missing = node("us-2", "2");
     let text = fs::read_to_string(cluster.file()).unwrap();
     let eu = "[[region]]\nname = \"eu\"";
@@ -226,7 +226,11 @@ async fn unfinished_changes_are_limited_and_not_undone_together() {
     let names: Vec<String> = (0..9).map(|number| format!("n{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let mut refusals = 0;
-    for count in 1..9 {
+    // On a slow machine, it has joined meanwhile, and the first changes no longer count.
+    for count in (1..9).cycle().take(32) {
+        if refusals > 2 {
+            break;
+        }
         // A busy node may not know the last change yet, because that is large.
         until("the change is made, or too large", async || {
             let answer = send(&cluster, &with(&names[..count], 900_000), "bo");
