@@ -148,7 +148,7 @@ impl StateMachine {
             return Ok(true);
         }
         let keyspace = self.partition.records();
-        // To read the first records of a key takes longer, since many may be deleted.
+        // These lookups are cheaper than the scan below, which may pass over many deleted records.
         let has_birth = self.partition.own_place().is_some()
             && KeyView::plain(keyspace, key).has_births(store)?;
         if !has_birth && latest(keyspace, key, Part::Expiry, store)?.is_none() {
@@ -162,7 +162,7 @@ impl StateMachine {
             return Ok(true);
         }
         let (coverage, mut rest) = (&self.state.coverage, Vec::new());
-        // What earlier incarnations have written may be lost everywhere.
+        // Only current incarnations count: changes of earlier ones may be lost everywhere, and never arrive.
         let is_being_filled = coverage.collected.iter().any(|dot| {
             let current = coverage.incarnations.get(&dot.origin.region);
             current == Some(&dot.origin.incarnation) && !coverage.applied.covers(dot)

@@ -183,7 +183,7 @@ impl StateMachine {
             (Some(_), Some((_, recorded))) => recorded,
             (Some(birth), None) => match self.load(&name, store)? {
                 Some(Record::Latest(removed)) if removed.value.is_none() => removed.birth,
-                // Its writer knows only when the creation was evaluated, which is a little earlier.
+                // The evaluator knows only when it created the key. The stored mark may be later.
                 Some(_) | None => birth.max(view.first_mark(store)?),
             },
         };

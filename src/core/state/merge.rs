@@ -44,10 +44,31 @@ pub struct LeafRecords {
 /// What the merge of a record has done.
 #[derive(Clone, Copy)]
 struct Merged {
-    /// More has changed than that expired values were freed.
+    /// Whether the record has changed. To free an expired value is no change.
     has_changed: bool,
-    /// It was no mere tombstone, or is none now.
+    /// Whether it had a value before, or has one now.
     is_live: bool,
+}
+
+/// The merge of a page, or of records from anti-entropy.
+struct Merging<'a> {
+    sender: &'a Coverage,
+    rules: &'a Rules,
+    /// How many writes of this region have lost to each other region.
+    lost: BTreeMap<RegionId, u64>,
+    /// The records of Redis keys whose change clients may see.
+    changed: Vec<RecordKey>,
+}
+
+impl<'a> Merging<'a> {
+    fn new(sender: &'a Coverage, rules: &'a Rules) -> Self {
+        Self {
+            sender,
+            rules,
+            lost: BTreeMap::new(),
+            changed: Vec::new(),
+        }
+    }
 }
 
 /// Each record, and whether the next one is of another key.
@@ -88,29 +109,23 @@ impl StateMachine {
                 changed: Vec::new(),
             });
         }
-        let (mut lost, mut changed) = (BTreeMap::new(), Vec::new());
+        let mut merging = Merging::new(sender, rules);
         let mut keys = Vec::with_capacity(records.len());
         let passed = self.passed_expiries(records, store)?;
         let is_of_page =
             |dot: Dot| dot.origin == *origin && dot.number > applied && dot.number <= *upto;
         for (record, is_last) in with_ends(records) {
             let (key, theirs) = record;
-            let merged = self.merge_part(
-                record,
-                is_last,
-                (sender, rules),
-                (&mut lost, &mut changed),
-                store,
-            )?;
-            // A floor or a birth may have come only with other records. It would make readers of the feed take the whole key again.
-            let is_beside =
+            let merged = self.merge_part(record, is_last, &mut merging, store)?;
+            // A floor or a birth is repeated with other records. If it were logged again, the feed would send the whole key again.
+            let is_repeated =
                 matches!(key.part, Part::Floor | Part::Birth(_)) && !is_last && !merged.has_changed;
-            if !is_beside {
+            if !is_repeated {
                 keys.push(key.clone());
             } else if matches!(theirs, Some(Record::Latest(it)) if is_of_page(it.dot)) {
                 // It came early, and now the key is whole.
                 keys.push(key.clone());
-                changed.push(key.clone());
+                merging.changed.push(key.clone());
             }
         }
         // Log the page as a whole, because a region that gets these changes from here needs all of it.
@@ -126,6 +141,7 @@ impl StateMachine {
         }
         self.state.coverage.raise_latest(sender.latest.clone());
         self.collect(&sender.collected, sender.collected_at);
+        let Merging { lost, changed, .. } = merging;
         Ok(Reply::Merged { lost, changed })
     }
 
@@ -144,19 +160,13 @@ impl StateMachine {
             });
         }
         let (mut repaired, mut changed_keys) = (0, Vec::new());
-        let (mut lost, mut noted) = (BTreeMap::new(), Vec::new());
+        let mut merging = Merging::new(sender, rules);
         let applied = self.state.coverage.applied.clone();
         let passed = self.passed_expiries(records, store)?;
         let has_all = applied.includes(&sender.applied);
         for (record, is_last) in with_ends(records) {
             let (key, theirs) = record;
-            let merged = self.merge_part(
-                record,
-                is_last,
-                (sender, rules),
-                (&mut lost, &mut noted),
-                store,
-            )?;
+            let merged = self.merge_part(record, is_last, &mut merging, store)?;
             let changed = merged.has_changed;
             // Records may differ if one region lacks some of their changes.
             let (mut is_known, mut may_arrive) = (has_all, false);
@@ -180,30 +190,31 @@ impl StateMachine {
         self.collect(&sender.collected, sender.collected_at);
         Ok(Reply::Repaired {
             records: repaired,
-            changed: noted,
+            changed: merging.changed,
         })
     }
 
-    /// Merges a record, the last of its key or not, and raises the floor if it must. Notes what clients of a Redis key may see of that.
+    /// Merges a record, and raises the floor of its key if it must. `is_last` says that no other record of that key follows.
     fn merge_part(
         &mut self,
         (key, theirs): &(RecordKey, Option<Record>),
         is_last: bool,
-        (sender, rules): (&Coverage, &Rules),
-        (lost, noted): (&mut BTreeMap<RegionId, u64>, &mut Vec<RecordKey>),
+        merging: &mut Merging<'_>,
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
         if self.partition.kind() != KeyspaceKind::Redis {
-            return self.merge_record(key, theirs.clone(), sender, rules, lost, store);
+            return self.merge_record(key, theirs.clone(), merging, store);
         }
         if let Some(theirs) = theirs
             && self.raise_floor_before(key, theirs, store)?
         {
-            noted.push(RecordKey::new(key.key.clone(), Part::Floor));
+            merging
+                .changed
+                .push(RecordKey::new(key.key.clone(), Part::Floor));
         }
-        let merged = self.merge_record(key, theirs.clone(), sender, rules, lost, store)?;
+        let merged = self.merge_record(key, theirs.clone(), merging, store)?;
         // Keys that do not exist are deleted, too, and lose their expiries and births. That is no event.
-        let is_news = match (&key.part, theirs) {
+        let is_visible = match (&key.part, theirs) {
             _ if !Feature::Floors.is_in(self.state.level) => true,
             (Part::Value, _) => merged.is_live,
             (Part::Expiry | Part::Birth(_), Some(Record::Expired(_))) => false,
@@ -214,7 +225,7 @@ impl StateMachine {
             (Part::Floor | Part::Birth(_), _) => merged.has_changed,
             _ => true,
         };
-        noted.extend(is_news.then(|| key.clone()));
+        merging.changed.extend(is_visible.then(|| key.clone()));
         Ok(merged)
     }
 
@@ -305,9 +316,12 @@ impl StateMachine {
         &mut self,
         key: &RecordKey,
         mut theirs: Option<Record>,
-        sender: &Coverage,
-        rules: &Rules,
-        lost: &mut BTreeMap<RegionId, u64>,
+        Merging {
+            sender,
+            rules,
+            lost,
+            ..
+        }: &mut Merging<'_>,
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
         if let (Part::Expiry, Some(Record::Latest(expiry))) = (&key.part, &mut theirs) {

@@ -343,7 +343,7 @@ impl ImportArgs {
                 refused = sender.send(rows) => refused?,
                 () = &mut interrupt => return Err(CommandError::Stopped("interrupted".to_owned())),
             };
-            wholeness.on_refused(&refused);
+            wholeness.spare(&refused);
             let written = sent - refused.len();
             errors.extend(refused);
             tracker.add(records, written, errors)?;

@@ -20,7 +20,7 @@ const NAME_BYTES_MAX: usize = 8 << 10;
 /// Stands for the parts that were refused.
 const REFUSED_PART: u64 = 0;
 
-/// What was written to a keyspace that it may evict.
+/// The collections that were written to a cache, if it may evict them.
 pub(super) struct Wholeness {
     evicts: Option<Evicts>,
     /// The parts of each collection. Keys and parts are hashes.
@@ -28,7 +28,7 @@ pub(super) struct Wholeness {
     /// The key of each line number among the last rows.
     last_rows: HashMap<u64, u64>,
     /// Keys of which a line was refused. They lack parts for another reason, or belong to somebody else.
-    refused: HashSet<u64>,
+    spared: HashSet<u64>,
 }
 
 impl Wholeness {
@@ -37,7 +37,7 @@ impl Wholeness {
             evicts,
             parts: HashMap::new(),
             last_rows: HashMap::new(),
-            refused: HashSet::new(),
+            spared: HashSet::new(),
         }
     }
 
@@ -71,22 +71,23 @@ impl Wholeness {
         }
     }
 
-    /// Some of the last rows were not written.
-    pub(super) fn on_refused(&mut self, errors: &[RecordError]) {
+    /// Leaves the keys of these refused rows as they are.
+    pub(super) fn spare(&mut self, errors: &[RecordError]) {
+        self.spared.extend(self.keys_of(errors));
+    }
+
+    /// Has the keys of these refused rows deleted in the end. Only for a restore, because no key there is somebody else's.
+    pub(super) fn mark_incomplete(&mut self, errors: &[RecordError]) {
+        for key in self.keys_of(errors) {
+            self.parts.entry(key).or_default().insert(REFUSED_PART);
+        }
+    }
+
+    fn keys_of(&self, errors: &[RecordError]) -> Vec<u64> {
         let keys = errors
             .iter()
             .filter_map(|(line, _)| self.last_rows.get(line));
-        self.refused.extend(keys);
-    }
-
-    /// The same in a restore, which has all keys to itself: their other parts must go, too.
-    pub(super) fn on_incomplete(&mut self, errors: &[RecordError]) {
-        for key in errors
-            .iter()
-            .filter_map(|(line, _)| self.last_rows.get(line))
-        {
-            self.parts.entry(*key).or_default().insert(REFUSED_PART);
-        }
+        keys.copied().collect()
     }
 
     fn remove(&mut self, key: u64, part: Option<u64>) {
@@ -103,7 +104,7 @@ impl Wholeness {
         sender: &Sender,
     ) -> Result<usize, CommandError> {
         self.parts
-            .retain(|key, parts| !parts.is_empty() && !self.refused.contains(key));
+            .retain(|key, parts| !parts.is_empty() && !self.spared.contains(key));
         feed.catch_up(Consistency::Regional);
         let mut found: HashMap<u64, (u8, Bytes)> = HashMap::new();
         let mut is_current = self.parts.is_empty();

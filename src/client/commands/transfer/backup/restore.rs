@@ -453,7 +453,7 @@ impl RestoreArgs {
             }
             wholeness.add(&rows);
             let errors = job.send(rows).await?;
-            wholeness.on_incomplete(&errors);
+            wholeness.mark_incomplete(&errors);
             refused.extend(errors);
         }
     }
