@@ -71,8 +71,15 @@ local function plain_results(is_ok, ...)
   return false, caught((...))
 end
 
+-- A message handler must not raise that the script is stopped: Lua would call it again for that error, until its stack is full.
 function globals.xpcall(action, handler)
-  return plain_results(xpcall(action, function(reason) return handler(caught(reason)) end))
+  return plain_results(xpcall(action, function(raised)
+    local is_running, reason = pcall(caught, raised)
+    if not is_running then
+      return reason
+    end
+    return handler(reason)
+  end))
 end
 
 function rust.redis.pcall(...)
@@ -294,8 +301,11 @@ setmetatable(globals, {
 })
 globals._G = protect(globals)
 
-local function on_error(reason)
-  reason = caught(reason)
+local function on_error(raised)
+  local is_running, reason = pcall(caught, raised)
+  if not is_running then
+    return reason
+  end
   local source, line = position()
   if type(reason) ~= 'table' then
     reason = tostring(reason)

@@ -449,3 +449,21 @@ fn old_scripts_are_forgotten() {
     let evaluation = evaluate(&mut evaluator, &[&["script", "exists", &first, &last]]);
     assert_eq!(replies(&evaluation), ["*2\r\n:0\r\n:1\r\n"]);
 }
+
+/// Each error that passes through Rust leaves a traceback in the memory of Lua.
+#[test]
+fn a_script_is_stopped_without_an_error_for_each_level_of_the_stack() {
+    let mut evaluator = Evaluator::default();
+    let sandbox = evaluator.scripts.sandbox().unwrap();
+    sandbox.lua.gc_stop();
+    for script in [
+        "while true do end",
+        "xpcall(function() while true do end end, tostring)",
+    ] {
+        let before = sandbox.lua.used_memory();
+        let reply = replies(&evaluate(&mut evaluator, &[&["EVAL", script, "0"]]));
+        assert!(reply[0].contains("ran for too long"), "{reply:?}");
+        let garbage = sandbox.lua.used_memory() - before;
+        assert!(garbage < 20_000, "{script}: {garbage}");
+    }
+}
