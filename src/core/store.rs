@@ -154,7 +154,7 @@ pub trait Store: Read {
 /// A store in memory, for tests and simulators.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Memory {
-    values: BTreeMap<(ColumnFamily, Vec<u8>), Bytes>,
+    values: BTreeMap<ColumnFamily, BTreeMap<Vec<u8>, Bytes>>,
     logs: BTreeMap<PartitionId, Saved>,
 }
 
@@ -170,13 +170,16 @@ impl Disk for Memory {
 
 impl Read for Memory {
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.values.get(&(space, name.to_vec())).cloned())
+        let values = self.values.get(&space);
+        Ok(values.and_then(|values| values.get(name)).cloned())
     }
 
     fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
-        let from = (space, span.from.clone());
-        for ((found, name), value) in self.values.range(from..) {
-            if *found != space || !span.contains(name) || visit(name, value).is_break() {
+        let Some(values) = self.values.get(&space) else {
+            return Ok(());
+        };
+        for (name, value) in values.range::<[u8], _>((span.bounds().0, Bound::Unbounded)) {
+            if !span.contains(name) || visit(name, value).is_break() {
                 break;
             }
         }
@@ -186,10 +189,15 @@ impl Read for Memory {
 
 impl Store for Memory {
     fn set(&mut self, space: ColumnFamily, name: Vec<u8>, value: Option<Bytes>) {
+        let values = self.values.entry(space).or_default();
         match value {
-            Some(value) => self.values.insert((space, name), value),
-            None => self.values.remove(&(space, name)),
+            Some(value) => values.insert(name, value),
+            None => values.remove(&name),
         };
+        // Stores with the same values must be equal.
+        if values.is_empty() {
+            self.values.remove(&space);
+        }
     }
 }
 

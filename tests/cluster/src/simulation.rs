@@ -64,7 +64,7 @@ pub(crate) struct Simulation {
     pub(crate) layout: Layout,
     pub(crate) machines: BTreeMap<NodeId, Machine>,
     /// Future events, ordered by time, then by the order of scheduling.
-    queue: BTreeMap<(u64, u64), (NodeId, Event)>,
+    queue: BTreeMap<(u64, u64), (NodeId, Box<Event>)>,
     last_event: u64,
     /// When the last message of each stream arrives. Messages of one stream stay in order.
     streams: BTreeMap<(NodeId, NodeId, u8), u64>,
@@ -316,7 +316,8 @@ impl Simulation {
 
     fn schedule(&mut self, at: u64, id: NodeId, event: Event) {
         self.last_event += 1;
-        self.queue.insert((at, self.last_event), (id, event));
+        self.queue
+            .insert((at, self.last_event), (id, Box::new(event)));
     }
 
     /// Schedules an event at a random time within `max`.
@@ -360,14 +361,14 @@ impl Simulation {
                     continue;
                 };
                 let mut later = machine.frozen_until;
-                if matches!(event, Event::Write | Event::LogSynced(_)) {
+                if matches!(*event, Event::Write | Event::LogSynced(_)) {
                     later = later.max(machine.hangs_until);
                 }
                 if later > self.now {
                     // Keep its number, so that the order remains.
                     self.queue.insert((later, order), (id, event));
                 } else {
-                    self.handle(id, event)?;
+                    self.handle(id, *event)?;
                 }
             }
         }
@@ -580,7 +581,7 @@ impl Simulation {
     /// Breaks the connection between two nodes, which they make again at once. Messages in flight are lost.
     pub(crate) fn disconnect(&mut self, one: NodeId, other: NodeId) {
         self.queue.retain(|_, (to, event)| {
-            !matches!(event, Event::Input(Input::Message(from, _))
+            !matches!(&**event, Event::Input(Input::Message(from, _))
                 if (*from, *to) == (one, other) || (*from, *to) == (other, one))
         });
         for (id, peer) in [(one, other), (other, one)] {
@@ -802,7 +803,7 @@ impl Simulation {
         // A new connection ends the old one. But its node may handle the last requests and the `Goodbye` of the old process late.
         let may_be_late = self.machines.values().all(|it| it.layout.level == LEVEL);
         self.queue.retain(|_, (_, event)| {
-            !matches!(event, Event::Input(Input::Message(from, message))
+            !matches!(&**event, Event::Input(Input::Message(from, message))
                 if *from == id && !(may_be_late && stream(message) == REQUESTS))
         });
         self.schedule(self.now, id, Event::Tick);
@@ -856,7 +857,7 @@ impl Simulation {
 
     fn lose_messages_from(&mut self, id: NodeId) {
         self.queue.retain(
-            |_, (_, event)| !matches!(event, Event::Input(Input::Message(from, _)) if *from == id),
+            |_, (_, event)| !matches!(&**event, Event::Input(Input::Message(from, _)) if *from == id),
         );
     }
 

@@ -6,7 +6,7 @@ use sterna_core::{NodeId, PartitionId};
 use super::Connection;
 use super::commands::{Command, key};
 use crate::history::SimResult;
-use crate::layout::{QUEUES, partition_count};
+use crate::layout::{QUEUES, partition_count, partitions_of};
 use crate::simulation::{MILLISECOND, SECOND, Simulation};
 
 impl Simulation {
@@ -25,6 +25,7 @@ impl Simulation {
         let node = self.rng.choice(&nodes).copied();
         match node.filter(|_| self.strong.is_none() && !self.connections.all.is_empty()) {
             Some(node) if self.rng.u8(0..3) == 0 => self.busy_leader(node),
+            Some(node) if self.rng.u8(0..4) == 0 => self.overtaken_write(node),
             Some(node) => self.wake_ups(node),
             None => Ok(()),
         }
@@ -61,6 +62,40 @@ impl Simulation {
         self.wait_for(flusher, 20 * SECOND)?;
         self.expect_item(taker, SECOND)?;
         self.count("busy leaders");
+        Ok(())
+    }
+
+    /// A transaction waits at the leader for a key, and its node gives it up. It must not follow the client's next write.
+    fn overtaken_write(&mut self, node: NodeId) -> SimResult {
+        let leaders = self.view_of(node).unwrap_or_default().leaders;
+        let partitions = partitions_of(&self.layout, QUEUES);
+        let leader = partitions.first().and_then(|first| leaders.get(first));
+        let Some(&leader) = leader.filter(|leader| **leader != node) else {
+            return Ok(());
+        };
+        let [remover, writer] = [leader, node].map(|at| self.open(at));
+        let [list, value] = ["long", "overtaken"].map(|name| self.scene_key(name));
+        self.send_text(remover, &format!("RPUSH {list} y{}", " x".repeat(14)))?;
+        self.wait_for(remover, 10 * SECOND)?;
+        // The broken connection is a fault, so commands may fail.
+        self.connections.is_calm = false;
+        self.connections.slow_batches = 50 * MILLISECOND;
+        self.send_text(remover, &format!("LREM {list} 0 x"))?;
+        self.send_text(writer, &format!("LLEN {list}|SET {value} old"))?;
+        self.run(150 * MILLISECOND)?;
+        self.disconnect(node, leader);
+        self.wait_for(writer, 40 * SECOND)?;
+        self.send_text(writer, &format!("SET {value} new"))?;
+        self.wait_for(writer, 40 * SECOND)?;
+        let is_written = self.connections.get(writer)?.last_reply == Some(Reply::OK);
+        self.wait_for(remover, 40 * SECOND)?;
+        self.send_text(writer, &format!("GET {value}"))?;
+        self.wait_for(writer, 40 * SECOND)?;
+        if is_written && self.connections.get(writer)?.last_reply == Some(Reply::Bulk("old".into()))
+        {
+            return Err("a write came late: it has waited at the leader".to_owned());
+        }
+        self.count("overtaken writes");
         Ok(())
     }
 
