@@ -358,6 +358,28 @@ fn a_region_that_stays_away_is_given_up_and_filled_anew() {
 }
 
 #[test]
+fn a_wait_for_a_write_that_was_given_up_ends_when_the_old_value_is_gone() {
+    let mut nodes = Nodes::new(2, limit(LIMIT, Eviction::AllKeys));
+    nodes.run(0, "SET changed old");
+    nodes.settle();
+    nodes.cut_off = Some(1);
+    nodes.run(1, "SET changed new");
+    nodes.advance(Duration::from_secs(11));
+    for first in (0..20 * KEYS).step_by(100) {
+        assert_eq!(nodes.run(0, "GET changed"), "old");
+        nodes.flood(&[0], first..first + 100, set);
+    }
+    nodes.when_emptying = Some(|nodes| nodes.await_replication(1, 0));
+    nodes.cut_off = None;
+    let mut steps = 0..4_000;
+    while nodes.confirmed_waits == 0 {
+        assert!(steps.next().is_some(), "the wait does not end");
+        nodes.advance(Duration::from_millis(5));
+    }
+    assert_eq!(nodes.run(0, "GET changed"), "(nil)");
+}
+
+#[test]
 fn subscribers_and_clients_that_cache_keys_hear_of_evictions() {
     let mut nodes = Nodes::new(1, limit(LIMIT, Eviction::AllKeys));
     nodes.input(0, Input::Tracked([SIZED.keyspace].into()));

@@ -14,7 +14,7 @@ use sterna_core::replicate::Settings;
 use sterna_core::state::audit;
 use sterna_core::{
     CacheOptions, ColumnFamily, Consistency, Duration, LEVEL, Memory, NodeId, Operation, Outcome,
-    Read as _, RegionId, Request, Session, Span, Time, Wall, WhenBehind,
+    Read as _, RegionId, Request, Session, Span, Time, Timestamp, Wall, WhenBehind,
 };
 use sterna_evaluator::Evaluator;
 use sterna_wire::resp::encode_all;
@@ -25,6 +25,8 @@ use crate::region::{RULES, SIZED, program, program_of, shown};
 const STEP: u64 = 5_000;
 /// A message takes so many microseconds.
 const DELAY: u64 = 40_000;
+/// Stands for all requests of [`Nodes::await_replication`].
+const WAIT: RequestId = RequestId(0);
 
 struct Machine {
     node: Node,
@@ -53,6 +55,10 @@ pub(crate) struct Nodes {
     pub(crate) cut_off: Option<u32>,
     /// The greatest size that any region has had.
     pub(crate) peak_bytes: u64,
+    /// Is called once, when a region has begun to empty its copy.
+    pub(crate) when_emptying: Option<fn(&mut Self)>,
+    /// How many waits of [`Nodes::await_replication`] have succeeded.
+    pub(crate) confirmed_waits: usize,
     pub(crate) reports: Vec<(u32, Report)>,
     pub(crate) published: Vec<Publication>,
     pub(crate) invalidations: Vec<Invalidation>,
@@ -111,6 +117,8 @@ impl Nodes {
             last_call: 0,
             cut_off: None,
             peak_bytes: 0,
+            when_emptying: None,
+            confirmed_waits: 0,
             reports: Vec::new(),
             published: Vec::new(),
             invalidations: Vec::new(),
@@ -206,6 +214,10 @@ impl Nodes {
                     .extend(inputs.into_iter().map(|it| (region, it)));
             }
             self.peak_bytes = self.peak_bytes.max(self.bytes(region));
+            let state = &self.machines[&region].node.applied(SIZED).unwrap().state;
+            if let Some(act) = self.when_emptying.take_if(|_| state.cache.is_emptying()) {
+                act(self);
+            }
         }
     }
 
@@ -235,6 +247,9 @@ impl Nodes {
                 self.calls.get_mut(&id).unwrap().replies.extend(replies);
                 return self.request(id).into_iter().collect();
             }
+            Output::Reply(WAIT, outcome) => {
+                self.confirmed_waits += usize::from(matches!(outcome, Outcome::Replicated(_)));
+            }
             Output::Send(to, message) => {
                 self.messages
                     .push_back((self.now + DELAY, region, to.0, message));
@@ -252,22 +267,36 @@ impl Nodes {
         let call = &self.calls[&id];
         let rest = &call.program.steps[call.replies.len()..];
         let task = Task::commands(program_of(rest.iter().cloned()));
+        (!rest.is_empty()).then(|| self.request_for(id, Operation::Task(0, Box::new(task))))
+    }
+
+    /// Begins to wait until another region has the writes of this one, as `STERNA.WAIT` does.
+    pub(crate) fn await_replication(&mut self, region: u32, other: u32) {
+        let operation = Operation::AwaitReplication {
+            index: 0,
+            after: Timestamp::ZERO,
+            regions: vec![RegionId(other)],
+        };
+        self.input(region, self.request_for(WAIT, operation));
+    }
+
+    fn request_for(&self, id: RequestId, operation: Operation) -> Input {
         let request = Request {
             region: None,
             keyspace: SIZED.keyspace,
-            operation: Operation::Task(0, Box::new(task)),
+            operation,
             consistency: None,
             session: Session::default(),
             fresh_as_of: None,
             wait: Duration::ZERO,
             when_behind: WhenBehind::Refuse,
         };
-        (!rest.is_empty()).then(|| Input::Request {
+        Input::Request {
             id,
             request: Box::new(request),
             arrived: Time(self.now),
             deadline: Time(self.now).after(Duration::from_secs(10)),
-        })
+        }
     }
 
     fn step(&mut self) {
