@@ -84,6 +84,10 @@ pub enum Feature {
     NodeReports,
     /// Redis keys have births and floors.
     Floors,
+    /// A version of a member or field may supersede those of its origin without a tombstone.
+    Superseding,
+    /// A clear may cover only an end of a list or stream.
+    Trims,
 }
 
 impl Feature {
@@ -113,7 +117,7 @@ impl Feature {
             | Self::Tracking
             | Self::Partitions
             | Self::StageTimes => 7,
-            Self::Fences | Self::NodeReports | Self::Floors => 8,
+            Self::Fences | Self::NodeReports | Self::Floors | Self::Superseding | Self::Trims => 8,
         }
     }
 

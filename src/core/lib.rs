@@ -6,6 +6,7 @@
 mod addition;
 mod capacity;
 mod causality;
+mod clear;
 pub mod codec;
 pub mod compare;
 pub mod databases;
@@ -32,14 +33,13 @@ mod time;
 pub use addition::{Added, Addition, Extra};
 pub use capacity::{CacheOptions, Capacity, Eviction};
 pub use causality::{Coverage, Dot, Origin, VersionVector};
+pub use clear::{Clear, Observed, Trim, TrimRange};
 pub use digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode, Tree};
 pub use ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 pub use level::{FIRST_LEVEL, Feature, LEVEL, NO_LEVEL};
 pub use limits::Limits;
 pub use part::{Collection, Part, RecordKey};
-pub use record::{
-    Clear, Conflict, Expired, Record, Reset, Siblings, Sum, Version, counter_value, merge,
-};
+pub use record::{Conflict, Expired, Record, Reset, Siblings, Sum, Version, counter_value, merge};
 pub use request::{
     Condition, Consistency, Data, Denied, Etag, IdempotencyKey, Operation, Outcome, ReadWhat,
     Refusal, Request, Seen, Session, Unavailable, WhenBehind, Write, WriteOp, Written,

@@ -5,12 +5,11 @@
 //! deleted it, or never had it.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Coverage, Dot, Extra, Timestamp, VersionVector, Wall};
+use crate::{Clear, Coverage, Dot, Extra, Part, Timestamp, VersionVector, Wall};
 
 /// A written value, or a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -31,6 +30,9 @@ pub struct Version {
     /// In the expiry of a Redis key: when that key was born. Zero if it is not known. Since level 8.
     #[serde(skip)]
     pub birth: Timestamp,
+    /// Among [`Siblings`]: it has replaced all earlier versions of its origin. That needs no tombstone while it exists. Since level 8.
+    #[serde(skip)]
+    pub supersedes: bool,
 }
 
 impl Version {
@@ -121,6 +123,14 @@ impl Siblings {
         live.max_by_key(|version| version.rank())
     }
 
+    /// Whether the version of this change, which is not among these, was replaced or removed.
+    fn has_replaced(&self, dot: Dot) -> bool {
+        let supersedes = |later: &Version| {
+            later.supersedes && later.dot.origin == dot.origin && later.dot.number > dot.number
+        };
+        self.removed.covers(dot) || self.versions.iter().any(supersedes)
+    }
+
     fn remove_expired(&mut self, now: Wall) {
         let expired = self
             .versions
@@ -134,7 +144,7 @@ impl Siblings {
         let has = |side: &Self, dot| side.versions.iter().any(|version| version.dot == dot);
         // Whether region `b` has removed a version that region `a` has.
         let is_removed = |dot, a: &Coverage, b_siblings: &Self, b: &Coverage| {
-            !has(b_siblings, dot) && (b_siblings.removed.covers(dot) || a.was_deleted_at(dot, b))
+            !has(b_siblings, dot) && (b_siblings.has_replaced(dot) || a.was_deleted_at(dot, b))
         };
         let ours = self
             .versions
@@ -228,32 +238,6 @@ impl Sum {
 /// The value of a counter.
 pub fn counter_value(sums: &[Sum]) -> i128 {
     sums.iter().map(Sum::value).sum()
-}
-
-/// A clear of a set or map. It hides the members at once. They are deleted later.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Clear {
-    /// The last change that cleared the collection.
-    pub dot: Dot,
-    /// The clear removes the versions of these changes.
-    pub upto: VersionVector,
-    /// The clear also removes these, which had arrived before earlier changes of their origin.
-    pub ahead: BTreeSet<Dot>,
-}
-
-impl Clear {
-    /// Whether the clear removes the version of this change.
-    pub fn covers(&self, dot: Dot) -> bool {
-        self.upto.covers(dot) || self.ahead.contains(&dot)
-    }
-
-    fn merge(mut self, other: Self) -> Self {
-        self.dot = self.dot.max(other.dot);
-        self.upto.join(&other.upto);
-        self.ahead.extend(other.ahead);
-        self.ahead.retain(|dot| !self.upto.covers(*dot));
-        self
-    }
 }
 
 /// A version that lost to a concurrent one. Keyspaces can keep these for some time.
@@ -373,7 +357,7 @@ impl Record {
                 let sketches = sums.iter().filter_map(|sum| sum.extra.sketch.as_ref());
                 sums.len() * 64 + sketches.map(Bytes::len).sum::<usize>()
             }
-            Self::Clear(clear) => (clear.upto.len() + clear.ahead.len()) * 16,
+            Self::Clear(clear) => clear.size(),
             Self::Conflict(conflict) => of_version(&conflict.loser) + 32,
             Self::Expired(_) => 48,
         }
@@ -408,9 +392,8 @@ impl Record {
                 (!sums.is_empty()).then_some(Self::Counter(sums))
             }
             Self::Clear(clear) => {
-                let is_garbage = at.collected.includes(&clear.upto)
-                    && at.collected.covers(clear.dot)
-                    && clear.ahead.iter().all(|dot| at.collected.covers(*dot));
+                let is_garbage = at.collected.covers(clear.dot)
+                    && clear.observed().all(|it| it.is_within(&at.collected));
                 (!is_garbage).then_some(Self::Clear(clear))
             }
             Self::Conflict(conflict) => {
@@ -461,15 +444,19 @@ impl Record {
     }
 
     /// Removes the versions of a member or field that a clear covers.
-    pub(crate) fn without_cleared(self, clear: &Clear) -> Option<Self> {
+    pub(crate) fn without_cleared(self, part: &Part, clear: &Clear) -> Option<Self> {
         let Self::Siblings(mut siblings) = self else {
             return Some(self);
         };
-        siblings
-            .versions
-            .retain(|version| !clear.covers(version.dot));
+        let is_covered = |version: &mut Version| clear.covers(part, version.dot);
+        for version in siblings.versions.extract_if(.., is_covered) {
+            if version.supersedes {
+                // If it came early, the clear does not cover what it has superseded.
+                siblings.removed.add(version.dot);
+            }
+        }
         // The clear also hides the versions that were removed before.
-        if clear.upto.includes(&siblings.removed) {
+        if clear.all.upto.includes(&siblings.removed) {
             siblings.removed = VersionVector::default();
         }
         let is_empty = siblings.versions.is_empty() && siblings.removed.is_empty();
@@ -500,7 +487,7 @@ impl Record {
                 .iter()
                 .filter_map(|sum| sum.reset)
                 .all(|it| changes.covers(it.by)),
-            Self::Clear(clear) => changes.includes(&clear.upto),
+            Self::Clear(clear) => clear.observed().all(|it| changes.includes(&it.upto)),
             Self::Latest(_) | Self::Conflict(_) | Self::Expired(_) => true,
         };
         self.for_each_version(|_, dot| is_within &= changes.covers(dot));
@@ -528,12 +515,12 @@ impl Record {
     }
 }
 
-/// The stored and sent form of a [`Record`]. Without births, marks and extras, it is that of earlier levels.
+/// The stored and sent form of a [`Record`]. It is that of the earliest level which can express the record.
 mod form {
     use serde::{Deserialize, Serialize, Serializer};
 
     use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version};
-    use crate::{Extra, Timestamp};
+    use crate::{Extra, Timestamp, Trim};
 
     #[derive(Deserialize)]
     pub(super) enum Read {
@@ -546,6 +533,8 @@ mod form {
         MarkedCounter(Vec<(Sum, Timestamp)>),
         ExtendedCounter(Vec<(Sum, Timestamp, Extra)>),
         WithBirth(Version, Timestamp),
+        Superseding(Siblings, Vec<bool>),
+        WithTrims(Clear, Vec<Trim>),
     }
 
     #[derive(Serialize)]
@@ -559,6 +548,8 @@ mod form {
         MarkedCounter(Vec<(&'a Sum, Timestamp)>),
         ExtendedCounter(Vec<(&'a Sum, Timestamp, &'a Extra)>),
         WithBirth(&'a Version, Timestamp),
+        Superseding(&'a Siblings, Vec<bool>),
+        WithTrims(&'a Clear, &'a [Trim]),
     }
 
     impl From<Read> for Record {
@@ -567,6 +558,13 @@ mod form {
                 Read::Latest(version) => Self::Latest(version),
                 Read::WithBirth(version, birth) => Self::Latest(Version { birth, ..version }),
                 Read::Siblings(siblings) => Self::Siblings(siblings),
+                Read::Superseding(mut siblings, flags) => {
+                    for (version, supersedes) in siblings.versions.iter_mut().zip(flags) {
+                        version.supersedes = supersedes;
+                    }
+                    Self::Siblings(siblings)
+                }
+                Read::WithTrims(clear, trims) => Self::Clear(Clear { trims, ..clear }),
                 Read::Counter(sums) => Self::Counter(sums),
                 Read::Clear(clear) => Self::Clear(clear),
                 Read::Conflict(conflict) => Self::Conflict(conflict),
@@ -590,6 +588,10 @@ mod form {
                     Written::Latest(version)
                 }
                 Self::Latest(version) => Written::WithBirth(version, version.birth),
+                Self::Siblings(siblings) if siblings.versions.iter().any(|it| it.supersedes) => {
+                    let flags = siblings.versions.iter().map(|it| it.supersedes);
+                    Written::Superseding(siblings, flags.collect())
+                }
                 Self::Siblings(siblings) => Written::Siblings(siblings),
                 Self::Counter(sums) if sums.iter().any(|sum| !sum.extra.is_empty()) => {
                     let sums = sums.iter().map(|sum| (sum, sum.mark, &sum.extra));
@@ -601,7 +603,8 @@ mod form {
                 Self::Counter(sums) => {
                     Written::MarkedCounter(sums.iter().map(|sum| (sum, sum.mark)).collect())
                 }
-                Self::Clear(clear) => Written::Clear(clear),
+                Self::Clear(clear) if clear.trims.is_empty() => Written::Clear(clear),
+                Self::Clear(clear) => Written::WithTrims(clear, &clear.trims),
                 Self::Conflict(conflict) => Written::Conflict(conflict),
                 Self::Expired(expired) => Written::Expired(expired),
             };

@@ -13,7 +13,8 @@ use crate::state::{
     ListPage, ListQuery, LiveValue, MembersPage, Value,
 };
 use crate::{
-    Collection, Conflict, Dot, Duration, KeyspaceId, Part, RegionId, Timestamp, VersionVector, Wall,
+    Collection, Conflict, Dot, Duration, KeyspaceId, Part, RegionId, Timestamp, TrimRange,
+    VersionVector, Wall,
 };
 
 /// A request of a client.
@@ -466,7 +467,7 @@ pub enum WriteOp {
     /// The effect of programs at level 7.
     Update(Box<KeyUpdate>),
     /// The effect of programs. Since level 8.
-    LifeUpdate(Box<KeyUpdate>, Life),
+    LifeUpdate(Box<KeyUpdate>, Life, Vec<TrimRange>),
     /// A database of a cache was flushed, or all of them: keys that were born before end when they arrive. Since level 8.
     Flush(Option<u8>),
 }
@@ -484,7 +485,7 @@ impl WriteOp {
                 pairs.chain(counters).sum::<usize>() + all(remove)
             }
             Self::Change(change) => change.size(),
-            Self::Update(update) | Self::LifeUpdate(update, _) => update.parts.size(),
+            Self::Update(update) | Self::LifeUpdate(update, ..) => update.parts.size(),
             Self::Delete { .. }
             | Self::Add(_)
             | Self::ResetCounter
@@ -499,7 +500,7 @@ impl WriteOp {
             Self::ChangeSet { add, remove } => add.len() + remove.len(),
             Self::ChangeMap { put, add, remove } => put.len() + add.len() + remove.len(),
             Self::Change(change) => change.parts(),
-            Self::Update(update) | Self::LifeUpdate(update, _) => update.parts.parts(),
+            Self::Update(update) | Self::LifeUpdate(update, ..) => update.parts.parts(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Add(_)
@@ -516,7 +517,7 @@ impl WriteOp {
             Self::ChangeSet { add, .. } => add.is_empty(),
             Self::ChangeMap { put, add, .. } => put.is_empty() && add.is_empty(),
             Self::Change(change) => change.put.is_empty() && change.add.is_empty(),
-            Self::Update(update) | Self::LifeUpdate(update, _) => {
+            Self::Update(update) | Self::LifeUpdate(update, ..) => {
                 update.parts.put.is_empty() && update.parts.add.is_empty()
             }
             Self::Put { .. } | Self::Add(_) => false,

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part, RegionId, Wall};
+use sterna_core::{KeyChange, Part, RegionId, TrimRange, Wall};
 
 use crate::sequence::Sequence;
 use crate::value::{Kind, Value, part_bytes};
@@ -130,6 +130,17 @@ impl List {
         let (position, value) = self.remove(index)?;
         self.note(position, 0);
         Some(value)
+    }
+
+    /// The positions of all items before and after these indexes.
+    pub(crate) fn ends_around(
+        &self,
+        kept: &Range<usize>,
+    ) -> impl Iterator<Item = TrimRange> + use<> {
+        let position = |index| self.items.get(index).map(|(position, _)| position.clone());
+        let left = kept.start.checked_sub(1).and_then(position);
+        let right = position(kept.end).map(TrimRange::ItemsFrom);
+        left.map(TrimRange::ItemsUpTo).into_iter().chain(right)
     }
 
     /// Removes items, each by the index that it has when it is its turn. Returns their parts, which [`Kind::take_change`] may not name.

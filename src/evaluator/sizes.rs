@@ -15,6 +15,8 @@ pub struct Sizes {
     pub(crate) slice: usize,
     /// A command that removes more records leaves them to be removed aside.
     pub(crate) bulk: usize,
+    /// A trim of more items or entries may be written as one record.
+    pub(crate) trim: usize,
 }
 
 impl Sizes {
@@ -25,6 +27,7 @@ impl Sizes {
         large: 1_024,
         slice: 2_048,
         bulk: 10_000,
+        trim: 10_000,
     };
 
     /// For tests: nearly every collection counts as large, and only a few keys stay in memory.
@@ -34,6 +37,13 @@ impl Sizes {
         large: 2,
         slice: 2,
         bulk: 2,
+        trim: 3,
+    };
+
+    /// For tests: no command waits, but each trim is written as one record.
+    pub const EAGER_TRIMS: Self = Self {
+        trim: 0,
+        ..Self::DEFAULT
     };
 
     /// The memory for keys, in bytes.

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
+use crate::clear::Clear;
 use crate::part::stored_key;
-use crate::record::{Clear, Record, Sum, Version};
+use crate::record::{Record, Sum, Version};
 use crate::store::{ColumnFamily, Span, StoreError};
 use crate::{
     Added, Collection, DIGEST_LEAVES, KeyspaceKind, Part, PartitionId, Read, RecordKey, RegionId,
@@ -221,7 +222,7 @@ impl Filter {
                 left.versions.push(version);
             }
             Record::Siblings(siblings) => {
-                let is_cleared = |dot| clear.is_some_and(|clear| clear.covers(dot));
+                let is_cleared = |dot| clear.is_some_and(|clear| clear.covers(part, dot));
                 left.versions = siblings.versions;
                 left.versions
                     .retain(|version| !is_cleared(version.dot) && !has_expired(version.mark()));

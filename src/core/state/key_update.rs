@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::{Expired, Record};
 use crate::store::{ColumnFamily, Store, StoreError};
-use crate::{Collection, Dot, Feature, Origin, Part, RecordKey, Timestamp, Write, WriteOp};
+use crate::{
+    Collection, Dot, Feature, Observed, Origin, Part, RecordKey, Timestamp, TrimRange, Write,
+    WriteOp,
+};
 
 use super::key_change::{Deletion, FEW, KeyChange};
 use super::key_life::Life;
@@ -28,6 +31,9 @@ pub struct KeyUpdate {
     pub ttl: Ttl,
     /// The changed parts, without a deletion.
     pub parts: KeyChange,
+    /// The ends of a list or stream that are removed before all else. Since level 8, whose write carries them beside the update.
+    #[serde(skip)]
+    pub trimmed: Vec<TrimRange>,
 }
 
 /// What stays of a key.
@@ -59,11 +65,12 @@ pub enum Ttl {
 
 impl KeyUpdate {
     /// The write for a partition of this level. Up to level 6, it cannot remove only what is hidden, and has no marks.
-    pub fn into_write(self, key: Bytes, life: Life, level: u16) -> Write {
+    pub fn into_write(mut self, key: Bytes, life: Life, level: u16) -> Write {
         if Feature::KeyLife.is_in(level) {
+            let trimmed = std::mem::take(&mut self.trimmed);
             let (after, update) = (Timestamp::at(self.time.now), Box::new(self));
             let op = if Feature::Floors.is_in(level) {
-                WriteOp::LifeUpdate(update, life)
+                WriteOp::LifeUpdate(update, life, trimmed)
             } else {
                 WriteOp::Update(update)
             };
@@ -210,7 +217,11 @@ impl StateMachine {
         let upto = upto
             .into_iter()
             .map(|(origin, number)| Dot { origin, number });
-        self.put_clear(collection, upto.collect(), BTreeSet::new(), change, store)
+        let all = Observed {
+            upto: upto.collect(),
+            ahead: BTreeSet::new(),
+        };
+        self.put_clear(collection, all, None, change, store)
     }
 
     /// Removes the versions or sums of a part that have certain marks.

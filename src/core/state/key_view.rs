@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::clear::Clear;
 use crate::part::{LIFE, stored_key};
-use crate::record::{Clear, Record, Version};
+use crate::record::{Record, Version};
 use crate::store::{ColumnFamily, Span, StoreError, load};
 use crate::{
     Added, Collection, Dot, Duration, KeyspaceId, Part, PartitionId, Read, RecordKey, Timestamp,
@@ -51,6 +52,11 @@ pub const STREAM_POSITION_BYTES: usize = 20;
 pub fn group_record(position: &[u8]) -> Option<&[u8]> {
     let name = position.strip_prefix(&[0; STREAM_POSITION_BYTES]);
     name.filter(|name| !name.is_empty())
+}
+
+/// Whether this is the position of an entry of a stream. Its history has a position of zeros.
+pub fn is_stream_entry(position: &[u8]) -> bool {
+    position.len() == STREAM_POSITION_BYTES && position.iter().any(|byte| *byte != 0)
 }
 
 impl KeyType {
@@ -249,7 +255,7 @@ impl Clears {
             &self.map
         };
         let record = match clear {
-            Some(clear) => record.without_cleared(clear)?,
+            Some(clear) => record.without_cleared(part, clear)?,
             None => record,
         };
         let is_live = record.marks().next().is_some();

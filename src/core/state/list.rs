@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::clear::Clear;
 use crate::part::{HASH_END, listed_tags, push_escaped, split_stored};
-use crate::record::{Clear, Conflict, Record};
+use crate::record::{Conflict, Record};
 use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Collection, Part, PartitionId, Read, RecordKey, Wall};
 

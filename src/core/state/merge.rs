@@ -570,7 +570,9 @@ pub(super) fn without_cleared(
     let clear = RecordKey::new(key.key.clone(), Part::Clear(collection));
     let clear = load(store, ColumnFamily::Records, &clear.stored(keyspace))?;
     Ok(match clear {
-        Some(Record::Clear(clear)) => record.and_then(|record| record.without_cleared(&clear)),
+        Some(Record::Clear(clear)) => {
+            record.and_then(|record| record.without_cleared(&key.part, &clear))
+        }
         Some(_) | None => record,
     })
 }

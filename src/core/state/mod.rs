@@ -5,6 +5,7 @@
 
 mod cache;
 mod candidates;
+mod clears;
 mod collect;
 mod command;
 mod estimate;
@@ -66,7 +67,7 @@ pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_nam
 pub use key_update::{Keep, KeyUpdate, Ttl};
 pub use key_view::{
     Contents, Gaps, KeyTime, KeyType, KeyView, PartShown, PartValue, STREAM_POSITION_BYTES, expiry,
-    group_record,
+    group_record, is_stream_entry,
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;

@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::clear::Clear;
 use crate::part::{collection_tags, stored_key};
-use crate::record::{Clear, Record, Sum, Version, counter_value};
+use crate::record::{Record, Sum, Version, counter_value};
 use crate::request::Etag;
 use crate::store::{ColumnFamily, Span, StoreError, decode_value, load};
 use crate::{
@@ -161,7 +162,7 @@ fn live(record: &Record, clear: Option<&Clear>, now: Wall) -> Option<LiveValue> 
     let versions = siblings
         .versions
         .iter()
-        .filter(|version| clear.is_none_or(|clear| !clear.covers(version.dot)));
+        .filter(|version| clear.is_none_or(|clear| !clear.all.covers(version.dot)));
     let live = versions.filter(|version| version.is_live(now));
     live.max_by_key(|version| (version.timestamp, version.dot))
         .map(entry)

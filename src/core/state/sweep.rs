@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use crate::clear::Clear;
 use crate::part::{cleared_tags, stored_key};
-use crate::record::{Clear, Record};
+use crate::record::Record;
 use crate::store::{ColumnFamily, Span, Store, StoreError, decode_value, save};
 use crate::{Feature, Part, RecordKey, Wall};
 
@@ -206,7 +207,7 @@ impl StateMachine {
                 let Some(member) = RecordKey::of_stored(name) else {
                     return ControlFlow::Continue(());
                 };
-                let left = record.clone().without_cleared(&clear);
+                let left = record.clone().without_cleared(&member.part, &clear);
                 let is_covered = left.as_ref() != Some(&record);
                 *budget = budget.saturating_sub(if is_bounded {
                     sweep_cost(&member.part, name.len() + record.size())

@@ -1,26 +1,21 @@
 //! Applies client writes.
 
-use std::collections::BTreeSet;
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::part::{cleared_tags, stored_key};
-use crate::record::{Clear, Record, Siblings, Sum, Version, counter_value};
+use crate::record::{Record, Siblings, Sum, Version, counter_value};
 use crate::request::{Condition, Denied, Etag, Write, WriteOp, Written};
 use crate::store::{
-    ColumnFamily, Span, Store, StoreError, decode_value, decode_version, encode_value,
-    encode_version, version_of,
+    ColumnFamily, Store, StoreError, decode_value, decode_version, encode_value, encode_version,
+    version_of,
 };
 use crate::{
-    Addition, Collection, Dot, Extra, Feature, Part, Read, RecordKey, Timestamp, VersionVector,
-    Wall, codec,
+    Addition, Dot, Extra, Feature, Part, Read, RecordKey, Timestamp, VersionVector, Wall, codec,
 };
 
 use super::merge::read_record;
 use super::read::etag_of;
-use super::{ChangeLogEntry, Rules, StateMachine, entries, names};
+use super::{ChangeLogEntry, Rules, StateMachine, names};
 
 /// A write that is being applied.
 pub(super) struct Change<'a> {
@@ -64,6 +59,7 @@ impl<'a> Change<'a> {
             expires: self.expires.filter(|_| value.is_some()),
             value,
             birth: Timestamp::ZERO,
+            supersedes: false,
         }
     }
 
@@ -349,7 +345,10 @@ impl StateMachine {
                 self.update_key(update, change, store)?;
                 Ok(None)
             }
-            WriteOp::LifeUpdate(update, life) => {
+            WriteOp::LifeUpdate(update, life, trimmed) => {
+                for range in trimmed {
+                    self.trim_items(range, change, store)?;
+                }
                 self.update_life(update, *life, change, store)?;
                 Ok(None)
             }
@@ -497,10 +496,21 @@ impl StateMachine {
             Siblings::default()
         };
         let is_there = !siblings.versions.is_empty();
-        let seen = siblings.context();
-        siblings.remove(&seen, change.dot);
+        let is_own = |version: &Version| version.dot.origin == change.dot.origin;
+        let supersedes = is_there
+            && value.is_some()
+            && siblings.versions.iter().all(is_own)
+            && Feature::Superseding.is_in(self.state.level);
+        if supersedes {
+            siblings.versions.clear();
+        } else {
+            siblings.remove(&siblings.context(), change.dot);
+        }
         match value {
-            Some(value) => siblings.add(change.version(change.mark, Some(value))),
+            Some(value) => siblings.add(Version {
+                supersedes,
+                ..change.version(change.mark, Some(value))
+            }),
             None if !is_there => return Ok(()),
             None => {}
         }
@@ -622,88 +632,5 @@ impl StateMachine {
             sum.reset_by(change.dot);
         }
         self.put(key, Some(&Record::Counter(sums)), change, store)
-    }
-
-    /// Clears a collection with a single record. [`super::Command::Sweep`] deletes its members or value fields later.
-    pub(super) fn clear(
-        &mut self,
-        collection: Collection,
-        change: &mut Change<'_>,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        let mut applied = self.state.coverage.applied.clone();
-        let has_ahead = !applied.includes(&self.state.ahead);
-        if Feature::Redis.is_in(self.state.level) {
-            // Earlier writes of the same log entry.
-            applied.add(Dot {
-                number: change.dot.number.saturating_sub(1),
-                ..change.dot
-            });
-        }
-        let prefix = stored_key(self.partition.records(), change.key);
-        let mut ahead = BTreeSet::new();
-        let mut counters = Vec::new();
-        let mut is_empty = true;
-        for &tag in cleared_tags(collection) {
-            let span = Span::prefix(&[prefix.as_slice(), &[tag]].concat());
-            entries(
-                store,
-                ColumnFamily::Records,
-                &span,
-                |name, record: Record| {
-                    is_empty = false;
-                    match &record {
-                        Record::Siblings(siblings) => {
-                            let dots = siblings.versions.iter().map(|version| version.dot);
-                            ahead.extend(dots.filter(|dot| !applied.covers(*dot)));
-                        }
-                        Record::Counter(_) => {
-                            counters.extend(RecordKey::of_stored(name).map(|key| key.part));
-                        }
-                        Record::Latest(_)
-                        | Record::Clear(_)
-                        | Record::Conflict(_)
-                        | Record::Expired(_) => {}
-                    }
-                    // Read all members only if some may have changes that arrived early.
-                    if has_ahead || matches!(record, Record::Counter(_)) {
-                        ControlFlow::Continue(())
-                    } else {
-                        ControlFlow::Break(())
-                    }
-                },
-            )?;
-        }
-        for counter in counters {
-            self.reset(counter, change, store)?;
-        }
-        if is_empty {
-            return Ok(());
-        }
-        self.put_clear(collection, applied, ahead, change, store)
-    }
-
-    /// Writes a clear of these changes, and of what the last one covers.
-    pub(super) fn put_clear(
-        &mut self,
-        collection: Collection,
-        mut upto: VersionVector,
-        mut ahead: BTreeSet<Dot>,
-        change: &mut Change<'_>,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        let key = change.part(Part::Clear(collection));
-        if let Some(Record::Clear(before)) = self.load(&key, store)? {
-            upto.join(&before.upto);
-            ahead.extend(before.ahead);
-        }
-        let clear = Clear {
-            dot: change.dot,
-            upto,
-            ahead,
-        };
-        let entry = names::cleared(self.partition, &key.stored(self.partition.records()));
-        self.garbage.cleared.add(entry, store);
-        self.put(key, Some(&Record::Clear(clear)), change, store)
     }
 }

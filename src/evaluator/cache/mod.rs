@@ -306,6 +306,7 @@ impl Cache {
                 keep: Keep::All,
                 ttl: Ttl::Untouched,
                 parts,
+                trimmed: Vec::new(),
             };
             let birth = Some(Timestamp::ZERO);
             visit(&key, None, Some((update, Life { birth, ..life })));

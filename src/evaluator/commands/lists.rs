@@ -269,8 +269,10 @@ fn ltrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         db.remove_all(key)?;
     } else if kept.len() < len {
         let outside_in = (kept.end..len).rev().chain(repeat_n(0, kept.start));
-        let parts = db.write::<List>(key)?.cut(outside_in);
-        db.remove_cut(key, parts)?;
+        let list = db.write::<List>(key)?;
+        let ends = list.ends_around(&kept);
+        let parts = list.cut(outside_in);
+        db.remove_ends(key, parts, ends)?;
     }
     Ok(Reply::OK)
 }

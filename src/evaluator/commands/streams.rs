@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Wanted};
+use sterna_core::{Part, TrimRange};
 
 use super::{Blocks, Command, Effect, Keys};
 use crate::arguments::Arguments;
@@ -188,7 +189,7 @@ fn xadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let stream = db.write::<Stream>(key)?;
     stream.add(id, fields, region);
     let removed = trim.map_or_else(Vec::new, |trim| stream.trim(trim));
-    db.remove_cut(key, removed)?;
+    remove_first(db, key, removed)?;
     Ok(Reply::Bulk(id.into()))
 }
 
@@ -207,8 +208,14 @@ fn xtrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (trim, stream) = (options.trim()?, db.edit::<Stream>(key)?);
     let removed = stream.zip(trim).map(|(stream, trim)| stream.trim(trim));
     let count = removed.as_ref().map_or(0, Vec::len);
-    db.remove_cut(key, removed.unwrap_or_default())?;
+    remove_first(db, key, removed.unwrap_or_default())?;
     Ok(Reply::count(count))
+}
+
+/// Removes the entries that were cut from the beginning of a stream.
+fn remove_first(db: &mut Db<'_>, key: &Bytes, parts: Vec<Part>) -> Result<()> {
+    let last = parts.last().map(|it| Bytes::copy_from_slice(it.name()));
+    db.remove_ends(key, parts, last.map(TrimRange::EntriesUpTo))
 }
 
 fn xdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

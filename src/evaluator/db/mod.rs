@@ -13,7 +13,9 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program, Wanted};
 use sterna_core::state::{KeyType, Life};
-use sterna_core::{Eviction, Feature, Part, PartitionId, RegionId, Timestamp, Write, WriteOp};
+use sterna_core::{
+    Eviction, Feature, Part, PartitionId, RegionId, Timestamp, TrimRange, Write, WriteOp,
+};
 
 use crate::cache::Cache;
 use crate::databases::stored_key;
@@ -27,6 +29,9 @@ pub(crate) use all_keys::Databases;
 use capacity::Capacity;
 pub(crate) use notifications::{Class, Classes, Notifier};
 use notifications::{Notifications, Written};
+
+/// The most memory that may be left of a key after a trim by one record, in bytes. It must fit into a page of the change feed.
+const TRIM_REST_BYTES_MAX: usize = 4 << 20;
 
 /// Whether a command that finds nothing to take may wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -347,6 +352,30 @@ impl<'a> Db<'a> {
             object.remove_stored(parts);
         }
         Ok(())
+    }
+
+    /// Like [`Db::remove_cut`], for parts that are exactly these ends of a list or stream. One record may remove them all.
+    ///
+    /// After that record, other regions and the change feed read the rest of the key again. So it is written if that rest is
+    /// small, or if a transaction would be refused otherwise.
+    pub(crate) fn remove_ends(
+        &mut self,
+        key: &Bytes,
+        parts: Vec<Part>,
+        ranges: impl IntoIterator<Item = TrimRange>,
+    ) -> Result<()> {
+        if parts.len() > self.source.sizes.trim && Feature::Trims.is_in(self.level) {
+            let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
+            let is_refused = self.waiting == Waiting::Never
+                && parts.iter().map(removal_bytes).sum::<usize>() > room;
+            let object = self.object_mut(key, Need::HEAD)?;
+            let rest = object.value().map_or(0, Value::size);
+            if is_refused || rest <= TRIM_REST_BYTES_MAX {
+                object.trim_stored(ranges);
+                return Ok(());
+            }
+        }
+        self.remove_cut(key, parts)
     }
 
     /// The member or field of a key that has this alias.

@@ -65,6 +65,7 @@ impl Db<'_> {
             keep: key_type.map_or(Keep::Nothing, Keep::Only),
             ttl: Ttl::Swept,
             parts: KeyChange::default(),
+            trimmed: Vec::new(),
         };
         self.cache.forget(key);
         let life = Life {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use sterna_core::state::{End, Keep, KeyTime, KeyType, KeyUpdate, Life, Ttl, group_record};
-use sterna_core::{Feature, KeyChange, Part, Timestamp};
+use sterna_core::{Feature, KeyChange, Part, Timestamp, TrimRange};
 
 use crate::long_names;
 use crate::value::{Value, removal_bytes};
@@ -60,7 +60,9 @@ pub(crate) struct Object {
     /// The deadline that it was given since the last update. It is written even if the key is deleted then.
     new_deadline: Option<u64>,
     /// Stored parts that the next update removes, of which the value knows nothing, and their size.
-    trimmed: (Vec<Part>, usize),
+    removed: (Vec<Part>, usize),
+    /// The ends of a list or stream that the next update removes as a whole.
+    trimmed: Vec<TrimRange>,
     /// [`Value::edits`] when [`Object::has_changed`] was last called.
     seen_edits: u64,
     /// What it was before the current batch deleted it, unless that is cheap to read again.
@@ -165,8 +167,13 @@ impl Object {
 
     /// Has the next update remove stored parts that were cut from the value.
     pub(crate) fn remove_stored(&mut self, mut parts: Vec<Part>) {
-        self.trimmed.1 += parts.iter().map(removal_bytes).sum::<usize>();
-        self.trimmed.0.append(&mut parts);
+        self.removed.1 += parts.iter().map(removal_bytes).sum::<usize>();
+        self.removed.0.append(&mut parts);
+    }
+
+    /// Has the next update remove ends that were cut from the value.
+    pub(crate) fn trim_stored(&mut self, ranges: impl IntoIterator<Item = TrimRange>) {
+        self.trimmed.extend(ranges);
     }
 
     pub(crate) fn expires(&self) -> Option<u64> {
@@ -218,7 +225,9 @@ impl Object {
 
     /// The size of its next update, in bytes.
     pub(crate) fn effects_bytes(&self) -> usize {
-        self.value.as_ref().map_or(0, Value::written) + self.trimmed.1 + UPDATE_BYTES
+        self.value.as_ref().map_or(0, Value::written)
+            + self.removed.1
+            + (1 + self.trimmed.len()) * UPDATE_BYTES
     }
 
     /// The parts that have changed since the last call, as they are stored.
@@ -230,7 +239,7 @@ impl Object {
         self.shorten_removed(&mut change.remove);
         change
             .remove
-            .append(&mut std::mem::take(&mut self.trimmed).0);
+            .append(&mut std::mem::take(&mut self.removed).0);
         for (part, value) in &mut change.put {
             if let Some((alias, name)) = long_names::shorten(part) {
                 *value = long_names::join(&name, value);
@@ -249,7 +258,7 @@ impl Object {
         }
         (self.end, self.is_created) = (End::None, false);
         let change = self.take_change();
-        if !is_changed && change.is_empty() && removed.is_empty() {
+        if !is_changed && change.is_empty() && removed.is_empty() && self.trimmed.is_empty() {
             // A command may have made an empty value before it failed.
             if self.value().is_none() {
                 self.value = None;
@@ -264,7 +273,7 @@ impl Object {
         let parts = put.chain(added).chain(change.remove).chain(removed);
         let mut parts = parts.chain([Part::Expiry]);
         let was_whole = !self.is_partial();
-        if !parts.all(|part| self.mark_stale(&part)) {
+        if !self.trimmed.is_empty() || !parts.all(|part| self.mark_stale(&part)) {
             self.begin_anew();
         }
         // It may have to be read anew, also later, if it turns out to be empty.
@@ -282,7 +291,7 @@ impl Object {
         time: KeyTime,
         (level, life): (u16, Life),
     ) -> Option<(KeyUpdate, Life)> {
-        let parts = self.take_change();
+        let (parts, trimmed) = (self.take_change(), std::mem::take(&mut self.trimmed));
         self.deleted_type = None;
         if let Some(deleted) = self.deleted.take() {
             self.deleted_type = deleted.value.as_ref().map(Value::key_type);
@@ -299,7 +308,7 @@ impl Object {
         let (mut end, has_floors) = (std::mem::take(&mut self.end), Feature::Floors.is_in(level));
         // A key that is missing here may exist elsewhere.
         let ends_unseen = end == End::Deleted && has_floors && !life.is_alone;
-        if !is_changed && parts.is_empty() && !ends_unseen {
+        if !is_changed && parts.is_empty() && trimmed.is_empty() && !ends_unseen {
             return None;
         }
         // A cache removes no part of a hidden type without the rest, which may be on its way.
@@ -343,6 +352,7 @@ impl Object {
                 keep,
                 ttl,
                 parts,
+                trimmed,
             },
             life,
         ))

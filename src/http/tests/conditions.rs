@@ -135,6 +135,7 @@ fn lost(number: u64, value: Option<&'static str>) -> (Bytes, Conflict) {
         winner: version("eu", number + 10),
         loser: Version {
             birth: Timestamp::ZERO,
+            supersedes: false,
             timestamp,
             dot,
             replaced: Timestamp::ZERO,

@@ -218,6 +218,18 @@ pub(crate) const RULES: &[Rule] = &[
         "0",
     ),
     rule(
+        "a version supersedes the earlier ones of its origin",
+        "core/record.rs",
+        "self.versions.iter().any(supersedes)",
+        "false",
+    ),
+    rule(
+        "a trim spares what it has not seen",
+        "core/clear.rs",
+        "trim.observed.covers(dot)",
+        "true",
+    ),
+    rule(
         "a region that is emptied ends the keys that only it has changed",
         "core/state/cache.rs",
         "!is_known",

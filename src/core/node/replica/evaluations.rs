@@ -97,7 +97,7 @@ impl Running {
             return Changed::All;
         }
         let is_swept = |write: &Write| {
-            let (WriteOp::Update(update) | WriteOp::LifeUpdate(update, _)) = &write.op else {
+            let (WriteOp::Update(update) | WriteOp::LifeUpdate(update, ..)) = &write.op else {
                 return false;
             };
             update.ttl == Ttl::Swept

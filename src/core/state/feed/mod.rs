@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::record::Clear;
+use crate::clear::Clear;
 use crate::store::{ColumnFamily, StoreError};
 use crate::{
     Collection, Dot, KeyspaceKind, Part, PartitionId, Read, RecordKey, VersionVector, Wall,

@@ -182,8 +182,10 @@ fn only_a_change_makes_a_watch_fail() {
 #[test]
 fn large_removals_are_written_in_slices_while_their_key_is_locked() {
     let mut region = large_keys(Sizes::DEFAULT);
+    // Too much of the list stays for a trim by one record.
+    fill(&mut region, "RPUSH l", &"x".repeat(50_000), 100);
     for (trim, count) in [
-        ("LTRIM l 5 104", "LLEN l"),
+        ("LTRIM l -100 -1", "LLEN l"),
         ("ZREMRANGEBYSCORE z 100 +inf", "ZCARD z"),
     ] {
         let mut evaluation = region.evaluate(NOW, vec![program(0, trim)], false);
@@ -221,7 +223,7 @@ fn a_transaction_removes_at_once_what_fits_into_its_change_or_does_nothing() {
     let exec = |command| transaction(Vec::new(), vec![words(command)]);
     assert!(
         !region
-            .evaluate(NOW, vec![exec("LTRIM l 0 0")], false)
+            .evaluate(NOW, vec![exec("ZREMRANGEBYRANK z 1 -1")], false)
             .is_removing
     );
     let (count, trim) = ("INCR done", "ZREMRANGEBYRANK jobs 1 -1");
@@ -316,7 +318,8 @@ fn a_pipeline_is_divided_and_never_refused() {
 #[test]
 fn a_small_removal_does_not_wait_for_a_large_one() {
     let mut region = large_keys(Sizes::DEFAULT);
-    region.evaluate(NOW, vec![program(0, "LTRIM l 0 0")], false);
+    fill(&mut region, "RPUSH l", "same", ELEMENTS);
+    region.evaluate(NOW, vec![program(0, "LREM l 0 same")], false);
     region.evaluate(NOW, vec![program(0, "ZREMRANGEBYRANK z 0 10999")], false);
     let small = region.batches;
     let mut slices = std::iter::repeat_with(|| region.evaluate(NOW, Vec::new(), false));

@@ -9,3 +9,4 @@ mod nodes;
 mod nothing_lost;
 mod random;
 mod region;
+mod removals;

@@ -184,6 +184,11 @@ impl Region {
         }
     }
 
+    /// Whether a sweep or a collection would find anything to delete.
+    pub(crate) fn has_garbage(&self) -> bool {
+        self.machine.garbage_at().is_some()
+    }
+
     /// The evaluator forgets everything.
     pub(crate) fn restart(&mut self) {
         (self.changed, self.lagging) = (None, None);

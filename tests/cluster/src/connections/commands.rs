@@ -12,6 +12,8 @@ use crate::simulation::Simulation;
 /// Trims a list to one item, and notes that.
 const TRIM: &str =
     "redis.call('RPUSH',KEYS[1],'x');redis.call('LTRIM',KEYS[1],-1,-1);redis.call('SET',KEYS[2],1)";
+/// Does what [`TRIM`] does, but removes each item by itself.
+const REMOVE: &str = "redis.call('LREM',KEYS[1],redis.call('RPUSH',KEYS[1],'x','x')-1,'x');redis.call('SET',KEYS[2],1)";
 
 /// A command or transaction, and how its reply is judged.
 pub(super) struct Command {
@@ -121,7 +123,9 @@ impl Simulation {
             7..9 => {
                 let text = match self.rng.u8(0..5) {
                     0 => format!("DEL {list}|DEL {length}"),
-                    1 | 2 => format!("EVAL {TRIM} 2 {list} {length}"),
+                    1 => format!("EVAL {TRIM} 2 {list} {length}"),
+                    2 => format!("EVAL {REMOVE} 2 {list} {length}"),
+                    3 => format!("RPUSH {list} y|LREM {list} 0 x|LSET {list} 0 x|SET {length} 1"),
                     _ => format!("RPUSH {list} x|LTRIM {list} -1 -1|SET {length} 1"),
                 };
                 vec![Command::new(&text, Meaning::Trim)]

@@ -53,7 +53,7 @@ impl Simulation {
         self.wait_for(trimmer, 10 * SECOND)?;
         self.connections.slow_script = 2_200 * MILLISECOND;
         self.connections.slow_batches = 250 * MILLISECOND;
-        self.send_text(trimmer, &format!("LTRIM {list} -1 -1"))?;
+        self.send_text(trimmer, &format!("LREM {list} 27 x"))?;
         self.run(600 * MILLISECOND)?;
         self.send_text(taker, &format!("BLPOP {jobs} 0.01"))?;
         self.send_pipeline(flusher, vec![Command::other("FLUSHDB").private(flusher)])?;

@@ -10,7 +10,7 @@ use sterna_core::{
     Capacity, Command, Eviction, FeedExpiry, LEVEL, Memory, Part, Record, RecordKey, RegionId,
     Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp, Written,
 };
-use sterna_evaluator::Evaluator;
+use sterna_evaluator::{Evaluator, Sizes};
 
 use crate::network::{Network, Region, SimResult, load_record, rules, text};
 
@@ -40,6 +40,21 @@ struct Leader {
     victims: Vec<Victim>,
     /// The last creation of each key that the region knew when it chose these.
     chosen: BTreeMap<&'static str, Timestamp>,
+}
+
+impl Leader {
+    /// The second region trims item by item, and the others by one record.
+    fn new(id: RegionId) -> Self {
+        let sizes = if id == RegionId(2) {
+            Sizes::DEFAULT
+        } else {
+            Sizes::EAGER_TRIMS
+        };
+        Self {
+            evaluator: Evaluator::default().with_sizes(sizes),
+            ..Self::default()
+        }
+    }
 }
 
 struct Proposed {
@@ -92,7 +107,7 @@ impl Regions {
         let ids = network.ids();
         let mut regions = Self {
             network,
-            leaders: ids.iter().map(|id| (*id, Leader::default())).collect(),
+            leaders: ids.iter().map(|id| (*id, Leader::new(*id))).collect(),
             batches: 0,
             histories: KEYS.map(|key| (key, History::default())).into(),
             single: Some(Evaluator::default()),
@@ -523,7 +538,7 @@ impl Regions {
         self.network.region(id)?.log.truncate(kept);
         self.commit_all(id)?;
         self.network.elect(id)?;
-        self.leaders.insert(id, Leader::default());
+        self.leaders.insert(id, Leader::new(id));
         Ok(())
     }
 
@@ -732,7 +747,7 @@ fn arrived(state: &State) -> VersionVector {
 }
 
 fn is_eviction(write: &Write) -> bool {
-    matches!(&write.op, WriteOp::LifeUpdate(_, life) if matches!(life.end, End::Evicted(_)))
+    matches!(&write.op, WriteOp::LifeUpdate(_, life, _) if matches!(life.end, End::Evicted(_)))
 }
 
 /// Checks that a new leader would show what a client saw of some keys.

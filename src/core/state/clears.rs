@@ -1,0 +1,145 @@
+//! Writes [clears](Clear), which remove many members with one record.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use crate::part::{cleared_tags, stored_key};
+use crate::store::{ColumnFamily, Span, Store, StoreError};
+use crate::{
+    Clear, Collection, Dot, Feature, Observed, Part, Record, RecordKey, Trim, TrimRange,
+    VersionVector,
+};
+
+use super::write::Change;
+use super::{StateMachine, entries, names};
+
+impl StateMachine {
+    /// The changes before this one that the region has applied.
+    fn applied_before(&self, change: &Change<'_>) -> VersionVector {
+        let mut applied = self.state.coverage.applied.clone();
+        if Feature::Redis.is_in(self.state.level) {
+            // Earlier writes of the same log entry.
+            applied.add(Dot {
+                number: change.dot.number.saturating_sub(1),
+                ..change.dot
+            });
+        }
+        applied
+    }
+
+    /// Whether any record has a change that has arrived before earlier ones of its origin.
+    fn has_ahead(&self) -> bool {
+        !self.state.coverage.applied.includes(&self.state.ahead)
+    }
+
+    /// Clears a collection with a single record. [`super::Command::Sweep`] deletes its members or value fields later.
+    pub(super) fn clear(
+        &mut self,
+        collection: Collection,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let (applied, has_ahead) = (self.applied_before(change), self.has_ahead());
+        let prefix = stored_key(self.partition.records(), change.key);
+        let mut ahead = BTreeSet::new();
+        let mut counters = Vec::new();
+        let mut is_empty = true;
+        for &tag in cleared_tags(collection) {
+            let span = Span::prefix(&[prefix.as_slice(), &[tag]].concat());
+            entries(
+                store,
+                ColumnFamily::Records,
+                &span,
+                |name, record: Record| {
+                    is_empty = false;
+                    match &record {
+                        Record::Siblings(siblings) => {
+                            let dots = siblings.versions.iter().map(|version| version.dot);
+                            ahead.extend(dots.filter(|dot| !applied.covers(*dot)));
+                        }
+                        Record::Counter(_) => {
+                            counters.extend(RecordKey::of_stored(name).map(|key| key.part));
+                        }
+                        Record::Latest(_)
+                        | Record::Clear(_)
+                        | Record::Conflict(_)
+                        | Record::Expired(_) => {}
+                    }
+                    // Read all members only if some may have changes that arrived early.
+                    if has_ahead || matches!(record, Record::Counter(_)) {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                },
+            )?;
+        }
+        for counter in counters {
+            self.reset(counter, change, store)?;
+        }
+        if is_empty {
+            return Ok(());
+        }
+        let all = Observed {
+            upto: applied,
+            ahead,
+        };
+        self.put_clear(collection, all, None, change, store)
+    }
+
+    /// Removes an end of a list or stream with a single record.
+    pub(super) fn trim_items(
+        &mut self,
+        range: &TrimRange,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let (upto, mut ahead) = (self.applied_before(change), BTreeSet::new());
+        if self.has_ahead() {
+            let span = Span::prefix(&stored_key(self.partition.records(), change.key));
+            entries(store, ColumnFamily::Records, &span, |name, record| {
+                if let Record::Siblings(siblings) = record
+                    && RecordKey::of_stored(name).is_some_and(|key| range.contains(&key.part))
+                {
+                    let dots = siblings.versions.iter().map(|version| version.dot);
+                    ahead.extend(dots.filter(|dot| !upto.covers(*dot)));
+                }
+                ControlFlow::Continue(())
+            })?;
+        }
+        let trim = Trim {
+            range: range.clone(),
+            observed: Observed { upto, ahead },
+        };
+        self.put_clear(
+            Collection::Map,
+            Observed::default(),
+            Some(trim),
+            change,
+            store,
+        )
+    }
+
+    /// Writes a clear that also covers what the last one does.
+    pub(super) fn put_clear(
+        &mut self,
+        collection: Collection,
+        all: Observed,
+        trim: Option<Trim>,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let key = change.part(Part::Clear(collection));
+        let mut clear = Clear {
+            dot: change.dot,
+            all,
+            trims: trim.into_iter().collect(),
+        };
+        if let Some(Record::Clear(before)) = self.load(&key, store)? {
+            clear.extend(before);
+        }
+        let entry = names::cleared(self.partition, &key.stored(self.partition.records()));
+        self.garbage.cleared.add(entry, store);
+        self.put(key, Some(&Record::Clear(clear)), change, store)
+    }
+}
