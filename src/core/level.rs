@@ -88,6 +88,8 @@ pub enum Feature {
     Superseding,
     /// A clear may cover only an end of a list or stream.
     Trims,
+    /// A replica may store the records of a Redis key in one row.
+    HeadRows,
 }
 
 impl Feature {
@@ -117,7 +119,12 @@ impl Feature {
             | Self::Tracking
             | Self::Partitions
             | Self::StageTimes => 7,
-            Self::Fences | Self::NodeReports | Self::Floors | Self::Superseding | Self::Trims => 8,
+            Self::Fences
+            | Self::NodeReports
+            | Self::Floors
+            | Self::Superseding
+            | Self::Trims
+            | Self::HeadRows => 8,
         }
     }
 

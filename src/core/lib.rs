@@ -51,5 +51,5 @@ pub use state::{
     ListQuery, Listed, LiveValue, MembersPage, PageQuery, Reply, Rules, Shown, State, StateMachine,
     Value,
 };
-pub use store::{ColumnFamily, Disk, Memory, Read, Span, Store, StoreError, Visit};
+pub use store::{ColumnFamily, Disk, Memory, Order, Read, Span, Store, StoreError, Visit, overlay};
 pub use time::{Duration, Time, Timestamp, Wall};

@@ -164,13 +164,13 @@ const CLEAR_SET: u8 = 1;
 const CLEAR_MAP: u8 = 2;
 const COUNTER: u8 = 3;
 const CONFLICT: u8 = 4;
-const FIELD_COUNTER: u8 = 5;
-const FIELD: u8 = 6;
-const MEMBER: u8 = 7;
+pub(crate) const FIELD_COUNTER: u8 = 5;
+pub(crate) const FIELD: u8 = 6;
+pub(crate) const MEMBER: u8 = 7;
 pub(crate) const EXPIRY: u8 = 8;
-const ADDED_SCORE: u8 = 9;
-const SCORE: u8 = 10;
-const ITEM: u8 = 11;
+pub(crate) const ADDED_SCORE: u8 = 9;
+pub(crate) const SCORE: u8 = 10;
+pub(crate) const ITEM: u8 = 11;
 
 /// The length of the keyspace and the token, with which all stored keys begin.
 pub(crate) const HASH_END: usize = 12;

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Clear, Coverage, Dot, Extra, Part, Timestamp, VersionVector, Wall};
 
+pub(crate) use form::has_versions;
+
 /// A written value, or a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Version {
@@ -521,6 +523,16 @@ mod form {
 
     use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version};
     use crate::{Extra, Timestamp, Trim};
+
+    /// Whether an encoded record is [`Siblings`] with any version. `None` if it is of another kind.
+    pub(crate) fn has_versions(encoded: &[u8]) -> Option<bool> {
+        const SIBLINGS: u8 = 1;
+        const SUPERSEDING: u8 = 9;
+        match encoded {
+            [SIBLINGS | SUPERSEDING, length, ..] => Some(*length != 0),
+            _ => None,
+        }
+    }
 
     #[derive(Deserialize)]
     pub(super) enum Read {

@@ -104,6 +104,22 @@ impl Span {
         self
     }
 
+    /// The part of the range before a key.
+    #[must_use]
+    pub fn before(mut self, name: &[u8]) -> Self {
+        if self.to.as_deref().is_none_or(|to| name < to) {
+            self.to = Some(name.to_vec());
+        }
+        self
+    }
+
+    /// The part of the range that is in another one.
+    #[must_use]
+    pub fn within(self, other: &Self) -> Self {
+        let span = self.starting_at(&other.from);
+        other.to.iter().fold(span, |span, to| span.before(to))
+    }
+
     /// The bounds for `BTreeMap::range`, which panics if the span [is empty](Self::is_empty).
     pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         let to = self.to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -121,6 +137,35 @@ impl Span {
     }
 }
 
+/// The direction of a scan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    /// From the lowest key on.
+    Ascending,
+    /// From the highest key on.
+    Descending,
+}
+
+impl Order {
+    /// Ascending items in this order.
+    pub fn arrange<T>(
+        self,
+        mut items: impl DoubleEndedIterator<Item = T>,
+    ) -> impl Iterator<Item = T> {
+        std::iter::from_fn(move || match self {
+            Self::Ascending => items.next(),
+            Self::Descending => items.next_back(),
+        })
+    }
+
+    fn is_before(self, one: &[u8], other: &[u8]) -> bool {
+        match self {
+            Self::Ascending => one < other,
+            Self::Descending => one > other,
+        }
+    }
+}
+
 /// Gets keys and values until it breaks.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>;
 
@@ -129,8 +174,58 @@ pub trait Read {
     /// Returns the value of a key.
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Visits keys and values in order until the visitor breaks.
-    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError>;
+    /// Visits keys and values until the visitor breaks.
+    fn scan(
+        &self,
+        space: ColumnFamily,
+        span: &Span,
+        order: Order,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError>;
+
+    /// An ascending [`Read::scan`].
+    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
+        self.scan(space, span, Order::Ascending, visit)
+    }
+
+    /// Scans the records of one key, but may skip the tombstones of its elements.
+    fn scan_live(&self, span: &Span, order: Order, visit: Visit<'_>) -> Result<(), StoreError> {
+        self.scan(ColumnFamily::Records, span, order, visit)
+    }
+}
+
+/// Visits what `base` scans, with changes on top. Both must have this order.
+pub fn overlay(
+    order: Order,
+    changes: impl Iterator<Item = (impl AsRef<[u8]>, Option<Bytes>)>,
+    visit: Visit<'_>,
+    base: impl FnOnce(Visit<'_>) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let mut changes = changes.peekable();
+    let mut flow = ControlFlow::Continue(());
+    base(&mut |name, value| {
+        while let Some((before, change)) =
+            changes.next_if(|(next, _)| order.is_before(next.as_ref(), name))
+        {
+            if let Some(value) = change {
+                flow = visit(before.as_ref(), &value);
+            }
+            flow?;
+        }
+        flow = match changes.next_if(|(next, _)| next.as_ref() == name) {
+            Some((_, Some(value))) => visit(name, &value),
+            Some((_, None)) => ControlFlow::Continue(()),
+            None => visit(name, value),
+        };
+        flow
+    })?;
+    let mut rest = changes.filter_map(|(name, change)| Some((name, change?)));
+    while flow.is_continue()
+        && let Some((name, value)) = rest.next()
+    {
+        flow = visit(name.as_ref(), &value);
+    }
+    Ok(())
 }
 
 /// The data that a process finds when it starts.
@@ -174,12 +269,18 @@ impl Read for Memory {
         Ok(values.and_then(|values| values.get(name)).cloned())
     }
 
-    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
-        let Some(values) = self.values.get(&space) else {
+    fn scan(
+        &self,
+        space: ColumnFamily,
+        span: &Span,
+        order: Order,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
+        let Some(values) = self.values.get(&space).filter(|_| !span.is_empty()) else {
             return Ok(());
         };
-        for (name, value) in values.range::<[u8], _>((span.bounds().0, Bound::Unbounded)) {
-            if !span.contains(name) || visit(name, value).is_break() {
+        for (name, value) in order.arrange(values.range::<[u8], _>(span.bounds())) {
+            if visit(name, value).is_break() {
                 break;
             }
         }
@@ -268,6 +369,18 @@ pub(crate) fn decode_version<T: DeserializeOwned>(
     name: &[u8],
     stored: &[u8],
 ) -> Result<T, StoreError> {
+    decode_with(space, name, stored, |encoded| {
+        codec::decode(version, encoded)
+    })
+}
+
+/// Checks the checksum of a stored value, and decodes what follows it.
+pub(crate) fn decode_with<'a, T>(
+    space: ColumnFamily,
+    name: &[u8],
+    stored: &'a [u8],
+    decode: impl FnOnce(&'a [u8]) -> Result<T, codec::CodingError>,
+) -> Result<T, StoreError> {
     let encoded = stored
         .split_first_chunk::<8>()
         .filter(|(sum, encoded)| **sum == checksum(space, name, encoded))
@@ -276,7 +389,7 @@ pub(crate) fn decode_version<T: DeserializeOwned>(
             space,
             name: name.to_vec(),
         })?;
-    codec::decode(version, encoded).map_err(|cause| StoreError::Newer {
+    decode(encoded).map_err(|cause| StoreError::Newer {
         what: format!("the value of {} in {space:?}", name.escape_ascii()),
         cause,
     })
@@ -296,7 +409,7 @@ pub(crate) fn load<T: DeserializeOwned>(
 
 /// Encodes and writes a value.
 pub(crate) fn save<T: Serialize + ?Sized>(
-    store: &mut impl Store,
+    store: &mut (impl Store + ?Sized),
     space: ColumnFamily,
     name: Vec<u8>,
     value: &T,

@@ -20,7 +20,6 @@ mod fraction;
 mod groups;
 mod hash;
 mod hash_ordered;
-mod key_index;
 mod lines;
 mod list;
 mod long_double;
@@ -44,7 +43,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Batch, BatchOutcome, Evaluate, RESTART_TIME_MAX};
-use sterna_core::state::Gaps;
+use sterna_core::state::{Gaps, Records};
 use sterna_core::{PartitionId, Read, StoreError, Time, databases};
 
 use cache::Cache;
@@ -167,7 +166,7 @@ impl Evaluate for Evaluator {
             keyspace: partition.records(),
             time: batch.time,
             gaps: &Gaps::load(partition, store)?,
-            store,
+            store: &Records::open(partition, store)?,
             sizes: self.sizes,
         };
         cache.load_slice(&source)?;

@@ -100,6 +100,10 @@ impl List {
         self.items.iter().map(|(_, value)| value)
     }
 
+    pub(crate) fn positions(&self) -> impl DoubleEndedIterator<Item = &Bytes> {
+        self.items.iter().map(|(position, _)| position)
+    }
+
     /// The items with these indexes. They must exist.
     pub(crate) fn range(&self, indexes: Range<usize>) -> impl DoubleEndedIterator<Item = &Bytes> {
         self.items.range(indexes).map(|(_, value)| value)

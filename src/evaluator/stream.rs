@@ -183,6 +183,10 @@ impl Stream {
         self.entries.len()
     }
 
+    pub(crate) fn positions(&self) -> impl DoubleEndedIterator<Item = Bytes> {
+        self.entries.keys().copied().map(position)
+    }
+
     pub(crate) fn history(&self) -> History {
         let stored = self.history.unwrap_or_default();
         match self.entries.last_key_value() {

@@ -1,8 +1,10 @@
 //! What the types of objects have in common.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
-use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{Addition, KeyChange, Part};
+use sterna_core::state::{KeyType, PartRange, PartValue};
+use sterna_core::{Addition, KeyChange, Order, Part};
 
 use crate::counted::Counted;
 use crate::hash::Hash;
@@ -138,9 +140,30 @@ impl Value {
             Self::Set(set) => set.len(),
             Self::SortedSet(set) => set.len(),
             Self::List(list) => list.len(),
-            // It may have only a history.
-            Self::Stream(stream) => stream.len().max(1),
+            Self::Stream(stream) => stream.len(),
         }
+    }
+
+    /// How many items or entries it has before a range, and after it. Each is counted up to `most`.
+    pub(crate) fn count_outside(&self, range: &PartRange, most: usize) -> (usize, usize) {
+        let is_before = |position: &[u8]| matches!(&range.start, Bound::Excluded(Part::Item(last)) if *position <= **last);
+        let is_after =
+            |position: &[u8]| matches!(&range.end, Some(Part::Item(first)) if *position >= **first);
+        let count = |order, is_outside: &dyn Fn(&[u8]) -> bool| match self {
+            Self::List(list) => Order::arrange(order, list.positions())
+                .take(most)
+                .take_while(|it| is_outside(it))
+                .count(),
+            Self::Stream(stream) => Order::arrange(order, stream.positions())
+                .take(most)
+                .take_while(|it| is_outside(it))
+                .count(),
+            Self::String(_) | Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) => 0,
+        };
+        (
+            count(Order::Ascending, &is_before),
+            count(Order::Descending, &is_after),
+        )
     }
 
     /// The parts of its member or field with this stored name.

@@ -261,6 +261,21 @@ impl Handle {
                 store.queries,
             ),
             (
+                "store_lookups_total",
+                "Reads of one row of the store.",
+                store.lookups,
+            ),
+            (
+                "store_scans_total",
+                "Reads of a range of rows of the store.",
+                store.scans,
+            ),
+            (
+                "store_rows_written_total",
+                "Rows of the store that were written or deleted.",
+                store.rows_written,
+            ),
+            (
                 "expired_keys_total",
                 "Expired keys of Redis clients that this node has deleted as their leader.",
                 store.expired_keys,

@@ -10,7 +10,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::{Bytes, BytesMut};
 use fjall::Slice;
-use sterna_core::{ColumnFamily, Span};
+use sterna_core::{ColumnFamily, Order, Span};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::staged::Batch;
@@ -112,26 +112,32 @@ impl WriteBuffer {
         Some(self.read(space).version(batch, name)?.value.clone())
     }
 
-    /// The changes in a span as of a batch, in order. The writer can go on meanwhile.
+    /// The changes in a span as of a batch. The writer can go on meanwhile.
     pub(super) fn range(
         &self,
         batch: u64,
         space: ColumnFamily,
         span: &Span,
+        order: Order,
     ) -> impl Iterator<Item = Change> {
-        let mut next = Some(Slice::from(span.from.as_slice()));
+        let ordered = |name: &[u8]| OrderedName::new(Slice::from(name));
+        let (from, to) = span.bounds();
+        let mut rest = (!span.is_empty()).then(|| (from.map(ordered), to.map(ordered)));
         let step = move || {
-            let from = Bound::Included(OrderedName::new(next.take()?));
+            let (from, to) = rest.take()?;
             let family = self.read(space);
-            let names = family.order.range((from, Bound::Unbounded));
-            let mut names = names
-                .map(|name| &name.1)
-                .take_while(|name| span.contains(name))
-                .fuse();
+            let names = family.order.range((from.as_ref(), to.as_ref()));
+            let mut names = order.arrange(names).map(|name| &name.1);
             let change =
                 |name: &Slice| Some((name.clone(), family.version(batch, name)?.value.clone()));
             let changes: Vec<Change> = names.by_ref().take(SCAN_STEP).filter_map(change).collect();
-            next = names.next().cloned();
+            let next = names
+                .next()
+                .map(|name| Bound::Included(OrderedName::new(name.clone())));
+            rest = next.map(|next| match order {
+                Order::Ascending => (next, to),
+                Order::Descending => (from, next),
+            });
             Some(changes)
         };
         std::iter::from_fn(step).flatten()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use fjall::Slice;
 use flume::RecvTimeoutError;
 use sterna_core::node::{Input, SyncId};
-use sterna_core::{ColumnFamily, Span};
+use sterna_core::{ColumnFamily, Order, Span};
 use tokio::time::Instant;
 
 use super::Error;
@@ -76,7 +76,9 @@ impl CheckpointThread {
             // The engine needs a change in each column family to notice that it is flushed. Then it deletes the journals and tables
             // that nobody needs any more.
             let any = is_flush.then(|| (Slice::from(UNUSED_NAME), None));
-            let changes = buffer.range(u64::MAX, space, &all).chain(any);
+            let changes = buffer
+                .range(u64::MAX, space, &all, Order::Ascending)
+                .chain(any);
             changes.map(move |change| (space, change))
         });
         self.identity.number += 1;

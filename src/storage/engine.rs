@@ -14,7 +14,7 @@ use fjall::config::PartitioningPolicy;
 use fjall::{
     AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable as _,
 };
-use sterna_core::{ColumnFamily, Read, Span, StoreError, Visit};
+use sterna_core::{ColumnFamily, Order, Read, Span, StoreError, Visit};
 
 use super::buffer::Change;
 use super::compaction::Tables;
@@ -300,12 +300,18 @@ impl Read for EngineSnapshot {
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        space: ColumnFamily,
+        span: &Span,
+        order: Order,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
         if span.is_empty() {
             return Ok(());
         }
         let keyspace = self.keyspaces.get(space);
-        for entry in self.snapshot.range::<&[u8], _>(keyspace, span.bounds()) {
+        for entry in order.arrange(self.snapshot.range::<&[u8], _>(keyspace, span.bounds())) {
             let (name, value) = entry.into_inner().map_err(unreadable(space, &span.from))?;
             // Copied: the engine's slice would keep a whole block in memory.
             if visit(&name, &Bytes::copy_from_slice(&value)).is_break() {

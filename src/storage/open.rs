@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use sterna_consensus::Saved;
 use sterna_core::node::DiskId;
-use sterna_core::{ColumnFamily, Disk, NodeId, PartitionId, Read, Span, StoreError, Visit};
+use sterna_core::{ColumnFamily, Disk, NodeId, Order, PartitionId, Read, Span, StoreError, Visit};
 
 use super::damage::STORE;
 use super::engine::{Engine, EngineSnapshot};
@@ -104,8 +104,14 @@ impl Read for StoreFiles {
         self.snapshot.get(space, name)
     }
 
-    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.snapshot.range(space, span, visit)
+    fn scan(
+        &self,
+        space: ColumnFamily,
+        span: &Span,
+        order: Order,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
+        self.snapshot.scan(space, span, order, visit)
     }
 }
 

@@ -1,14 +1,15 @@
 //! What readers see: the database with two write buffers on top, as of one batch.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use sterna_core::{ColumnFamily, Read, Span, StoreError, Visit};
+use sterna_core::{ColumnFamily, Order, Read, Span, StoreError, Visit, overlay};
 
 use super::buffer::WriteBuffer;
 use super::engine::EngineSnapshot;
-use super::staged::{Batch, overlay};
+use super::staged::Batch;
 
 /// A fixed state of the store.
 #[derive(Clone)]
@@ -20,10 +21,20 @@ pub(super) struct Snapshot {
     sealed: Arc<WriteBuffer>,
     /// Has all buffers before `sealed`, and none after it.
     pub(super) database: Arc<EngineSnapshot>,
+    pub(super) accesses: Arc<Accesses>,
+}
+
+/// What all threads have asked of the store since its start. The cost of a command follows these.
+#[derive(Default)]
+pub(super) struct Accesses {
+    pub(super) lookups: AtomicU64,
+    pub(super) scans: AtomicU64,
+    pub(super) rows_written: AtomicU64,
 }
 
 impl Read for Snapshot {
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.accesses.lookups.fetch_add(1, Relaxed);
         let get = |buffer: &WriteBuffer| buffer.get(self.batch, space, name);
         match get(&self.active).or_else(|| get(&self.sealed)) {
             Some(value) => Ok(value),
@@ -31,12 +42,19 @@ impl Read for Snapshot {
         }
     }
 
-    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        space: ColumnFamily,
+        span: &Span,
+        order: Order,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
+        self.accesses.scans.fetch_add(1, Relaxed);
         let [active, sealed] =
-            [&self.active, &self.sealed].map(|buffer| buffer.range(self.batch, space, span));
-        overlay(active, visit, |visit| {
-            overlay(sealed, visit, |visit| {
-                self.database.range(space, span, visit)
+            [&self.active, &self.sealed].map(|buffer| buffer.range(self.batch, space, span, order));
+        overlay(order, active, visit, |visit| {
+            overlay(order, sealed, visit, |visit| {
+                self.database.scan(space, span, order, visit)
             })
         })
     }
@@ -52,6 +70,7 @@ impl Published {
             active: Arc::default(),
             sealed: Arc::default(),
             database: Arc::new(database),
+            accesses: Arc::default(),
         }))
     }
 
@@ -64,6 +83,8 @@ impl Published {
         let last = self.load();
         let batch = last.batch + 1;
         for changes in parts {
+            let rows = changes.values().map(|rows| rows.len() as u64).sum();
+            last.accesses.rows_written.fetch_add(rows, Relaxed);
             last.active.write(batch, changes);
         }
         self.0.rcu(|last| Snapshot {
@@ -111,7 +132,7 @@ mod tests {
         name
     }
 
-    fn scan(store: &impl Read, span: &Span, most: usize) -> Vec<(Vec<u8>, Bytes)> {
+    fn scan(store: &impl Read, span: &Span, order: Order, most: usize) -> Vec<(Vec<u8>, Bytes)> {
         let mut found = Vec::new();
         let visit: Visit<'_> = &mut |name, value| {
             found.push((name.to_vec(), value.clone()));
@@ -121,7 +142,7 @@ mod tests {
                 ControlFlow::Break(())
             }
         };
-        store.range(SPACE, span, visit).unwrap();
+        store.scan(SPACE, span, order, visit).unwrap();
         found
     }
 
@@ -149,7 +170,7 @@ mod tests {
                 0 => match sealed.take() {
                     None => sealed = Some(published.seal()),
                     Some(sealed) => {
-                        let changes = sealed.active.range(u64::MAX, SPACE, &all);
+                        let changes = sealed.active.range(u64::MAX, SPACE, &all, Order::Ascending);
                         engine
                             .commit(changes.map(|change| (SPACE, change)), Tail::default())
                             .unwrap();
@@ -169,7 +190,11 @@ mod tests {
                     model.get(SPACE, &span.from)
                 );
                 let most = rng.usize(1..100);
-                assert_eq!(scan(&**snapshot, &span, most), scan(model, &span, most));
+                let order = rng.choice([Order::Ascending, Order::Descending]).unwrap();
+                assert_eq!(
+                    scan(&**snapshot, &span, order, most),
+                    scan(model, &span, order, most)
+                );
             }
         }
     }

@@ -2,10 +2,9 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use sterna_core::{ColumnFamily, Read, Span, Store, StoreError, Visit};
+use sterna_core::{ColumnFamily, Order, Read, Span, Store, StoreError, Visit, overlay};
 use tokio::time::Instant;
 
 use super::watchdog::BusySince;
@@ -66,14 +65,22 @@ impl<S: Read> Read for StagedStore<'_, S> {
         Ok(value)
     }
 
-    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
+    fn scan(
+        &self,
+        space: ColumnFamily,
+        span: &Span,
+        order: Order,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
         if span.is_empty() {
             return Ok(());
         }
         let staged = self.batch.get(&space).into_iter();
         let staged = staged.flat_map(|changes| changes.range::<[u8], _>(span.bounds()));
         let staged = staged.map(|(name, value)| (name, value.clone()));
-        overlay(staged, visit, |visit| self.base.range(space, span, visit))
+        overlay(order, order.arrange(staged), visit, |visit| {
+            self.base.scan(space, span, order, visit)
+        })
     }
 }
 
@@ -85,35 +92,4 @@ impl<S: Read> Store for StagedStore<'_, S> {
             self.busy.set(Some(Instant::now()));
         }
     }
-}
-
-/// Visits what `base` scans, with ordered changes on top.
-pub(super) fn overlay(
-    changes: impl Iterator<Item = (impl AsRef<[u8]>, Option<Bytes>)>,
-    visit: Visit<'_>,
-    base: impl FnOnce(Visit<'_>) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
-    let mut changes = changes.peekable();
-    let mut flow = ControlFlow::Continue(());
-    base(&mut |name, value| {
-        while let Some((before, change)) = changes.next_if(|(next, _)| next.as_ref() < name) {
-            if let Some(value) = change {
-                flow = visit(before.as_ref(), &value);
-            }
-            flow?;
-        }
-        flow = match changes.next_if(|(next, _)| next.as_ref() == name) {
-            Some((_, Some(value))) => visit(name, &value),
-            Some((_, None)) => ControlFlow::Continue(()),
-            None => visit(name, value),
-        };
-        flow
-    })?;
-    let mut rest = changes.filter_map(|(name, change)| Some((name, change?)));
-    while flow.is_continue()
-        && let Some((name, value)) = rest.next()
-    {
-        flow = visit(name.as_ref(), &value);
-    }
-    Ok(())
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use sterna_consensus::Persist;
 use sterna_core::node::{Applier, Input, Query, StoreOp};
-use sterna_core::state::{Size, estimate_size};
+use sterna_core::state::{Records, Size, estimate_size};
 use sterna_core::{Limits, NodeId, PartitionId, StoreError, Wall, evaluation};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
@@ -98,6 +98,12 @@ pub struct StoreStats {
     pub sync_micros: u64,
     /// Answered queries.
     pub queries: u64,
+    /// Reads of one row.
+    pub lookups: u64,
+    /// Reads of a range of rows.
+    pub scans: u64,
+    /// Rows that were written or deleted.
+    pub rows_written: u64,
     /// Expired keys of Redis clients that were deleted.
     pub expired_keys: u64,
     /// The size of the database's tables, without what is still in memory.
@@ -222,6 +228,7 @@ impl Store {
             checkpoints,
             checkpoint_done,
             checkpoint_at: None,
+            convert_at: Instant::now(),
             waiting: Waiting::default(),
             shared: Arc::clone(&shared),
         };
@@ -334,14 +341,17 @@ impl Store {
 
     /// Counters.
     pub fn stats(&self) -> StoreStats {
-        let counters = &self.shared.counters;
+        let (counters, snapshot) = (&self.shared.counters, self.shared.published.load());
         StoreStats {
             commits: counters.commits.load(Relaxed),
             syncs: counters.syncs.load(Relaxed),
             sync_micros: counters.sync_micros.load(Relaxed),
             queries: counters.queries.load(Relaxed),
             expired_keys: counters.expired_keys.load(Relaxed),
-            bytes: self.shared.published.load().database.disk_space(),
+            lookups: snapshot.accesses.lookups.load(Relaxed),
+            scans: snapshot.accesses.scans.load(Relaxed),
+            rows_written: snapshot.accesses.rows_written.load(Relaxed),
+            bytes: snapshot.database.disk_space(),
         }
     }
 
@@ -360,7 +370,7 @@ impl Store {
             (partition, self.shared.partitions),
             keys_max,
             now,
-            &*snapshot,
+            &Records::open(partition, &*snapshot)?,
         )
     }
 

@@ -83,6 +83,43 @@ fn contents(store: &impl Read) -> Vec<(ColumnFamily, Vec<u8>, Bytes)> {
 }
 
 #[test]
+fn an_idle_writer_converts_what_was_stored_before_head_rows() {
+    let (partition, rng) = (partitions()[0], &mut fastrand::Rng::with_seed(1));
+    let origin = Origin {
+        region: RegionId(1),
+        incarnation: 1,
+    };
+    let entry = |command| Entry {
+        term: 1,
+        payload: Payload::Command(encode(&command)),
+    };
+    let writes = (1..50).map(|micros| random_writes(rng, micros));
+    let commands = [Command::StartIncarnation { origin }]
+        .into_iter()
+        .chain(writes);
+    let entries = commands.chain([Command::Raise { level: LEVEL }]).map(entry);
+    let (ops, mut model) = (
+        vec![StoreOp::Apply(partition, 1, entries.collect())],
+        Memory::default(),
+    );
+    let (mut applier, _) = Applier::open(16, &[partition], &model).unwrap();
+    applier.stage(ops.clone(), &mut model).unwrap();
+    assert!(applier.is_converting());
+    applier.convert(usize::MAX, &mut model).unwrap();
+    with_store(|store, _| {
+        store.submit(ops);
+        let began = Instant::now();
+        while contents(&*store.shared.published.load()) != contents(&model) {
+            assert!(
+                began.elapsed() < Duration::from_secs(60),
+                "nothing is converted"
+            );
+            std::thread::yield_now();
+        }
+    });
+}
+
+#[test]
 fn several_threads_stage_the_same_as_one() {
     let seed = std::env::var("STERNA_SEED")
         .map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());

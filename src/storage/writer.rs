@@ -13,12 +13,12 @@ use sterna_core::PartitionId;
 use sterna_core::node::{Applier, Input, StoreOp};
 use tokio::time::Instant;
 
-use super::Error;
 use super::checkpoint::{Checkpoint, Waiting};
 use super::staged::{Batch, StagedStore};
 use super::stagers::Stagers;
 use super::store::StoreState;
 use super::wal::Wal;
+use super::{Error, free_bytes};
 
 /// The most submissions that share one batch or one sync.
 const GROUP_COMMIT_MAX: usize = 1024;
@@ -26,6 +26,12 @@ const GROUP_COMMIT_MAX: usize = 1024;
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(3);
 /// If a checkpoint is due while the last one runs, the writer looks again after this time.
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(5);
+/// A step of the conversion to head rows takes so many records. A record counts once more for each KiB.
+const CONVERTED_RECORDS: usize = 1_024;
+/// After a step, the conversion pauses for this multiple of its time.
+const CONVERSION_PAUSE: u32 = 3;
+/// While the disk is nearly full, the conversion looks again after this time.
+const CONVERSION_RETRY: Duration = Duration::from_secs(1);
 
 /// Work for the [`WriterThread`].
 #[derive(Debug)]
@@ -49,6 +55,8 @@ pub(super) struct WriterThread {
     pub(super) checkpoint_done: flume::Receiver<()>,
     /// When the next checkpoint is due. `None` if there is no need for one.
     pub(super) checkpoint_at: Option<Instant>,
+    /// The earliest time for the next step of the conversion to head rows.
+    pub(super) convert_at: Instant,
     pub(super) waiting: Waiting,
     pub(super) shared: Arc<StoreState>,
 }
@@ -61,7 +69,7 @@ impl WriterThread {
             let (first, mut work) = (self.next(queue), Vec::new());
             // Everything that is queued shares one batch.
             let more = queue.try_iter().take(GROUP_COMMIT_MAX);
-            for request in iter::once(first).chain(more) {
+            for request in first.into_iter().chain(more) {
                 match request {
                     WriteRequest::Ops(ops) => work.extend(ops),
                     WriteRequest::Flush(done) => {
@@ -72,7 +80,7 @@ impl WriterThread {
                 }
             }
             self.shared.watchdog.writer.set(Some(Instant::now()));
-            let result = self.write_all(work);
+            let result = self.write_all(work).and_then(|()| self.convert());
             self.shared.watchdog.writer.set(None);
             if let Err(error) = result {
                 return self.shared.fail(&error);
@@ -83,21 +91,48 @@ impl WriterThread {
         }
     }
 
-    /// Waits for a request. Meanwhile, begins the checkpoint that is due.
-    fn next(&mut self, queue: &flume::Receiver<WriteRequest>) -> WriteRequest {
-        while let Some(due) = self.checkpoint_at {
-            let left = due.saturating_duration_since(Instant::now());
-            if left.is_zero() && self.checkpoint_done.try_recv().is_ok() {
-                self.begin_checkpoint();
-                break;
-            }
-            match queue.recv_timeout(left.max(CHECKPOINT_RETRY)) {
-                Ok(request) => return request,
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
+    /// Begins the checkpoint that is due, and waits for a request. Returns `None` when a checkpoint or the conversion may be due.
+    fn next(&mut self, queue: &flume::Receiver<WriteRequest>) -> Option<WriteRequest> {
+        let now = Instant::now();
+        if self.checkpoint_at.is_some_and(|due| due <= now)
+            && self.checkpoint_done.try_recv().is_ok()
+        {
+            self.begin_checkpoint();
         }
-        queue.recv().unwrap_or(WriteRequest::Stop)
+        let checkpoint = self
+            .checkpoint_at
+            .map(|due| due.max(now + CHECKPOINT_RETRY));
+        let conversion = self.applier.is_converting().then_some(self.convert_at);
+        let Some(due) = checkpoint.into_iter().chain(conversion).min() else {
+            return Some(queue.recv().unwrap_or(WriteRequest::Stop));
+        };
+        match queue.recv_timeout(due.saturating_duration_since(now)) {
+            Ok(request) => Some(request),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => Some(WriteRequest::Stop),
+        }
+    }
+
+    /// Converts the next records to head rows, if that is due.
+    fn convert(&mut self) -> Result<(), Error> {
+        if !self.applier.is_converting() || Instant::now() < self.convert_at {
+            return Ok(());
+        }
+        let (began, shared) = (Instant::now(), &self.shared);
+        if free_bytes(&shared.data_dir).is_some_and(|free| free < shared.limits.disk_low_bytes) {
+            self.convert_at = began + CONVERSION_RETRY;
+            return Ok(());
+        }
+        let committed = shared.published.load();
+        let mut staged = StagedStore::new(&*committed, &shared.watchdog.writer);
+        self.applier.convert(CONVERTED_RECORDS, &mut staged)?;
+        self.commit(vec![staged.batch]);
+        self.make_room();
+        self.convert_at = Instant::now() + began.elapsed() * CONVERSION_PAUSE;
+        if !self.applier.is_converting() {
+            tracing::info!("all Redis keys of this node have head rows");
+        }
+        Ok(())
     }
 
     fn write_all(&mut self, work: Vec<StoreOp>) -> Result<(), Error> {

@@ -46,6 +46,13 @@ fn request(cluster: &ProcessCluster, node: &str, line: &str, body: &str) -> Stri
     response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
+/// The value of a counter without labels.
+pub(crate) fn metric(cluster: &ProcessCluster, node: &str, name: &str) -> u64 {
+    let metrics = request(cluster, node, "GET /metrics", "");
+    let line = metrics.lines().find(|line| line.starts_with(name)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
 /// Asks `us-1` until its answer satisfies a condition, and returns that answer.
 async fn answer_when(
     cluster: &ProcessCluster,

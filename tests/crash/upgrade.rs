@@ -11,6 +11,7 @@ use sterna_core::{Feature, LEVEL};
 use tokio::task::JoinSet;
 
 use crate::chaos::{ChaosClient, MANY_NODES, Workload, finish};
+use crate::cluster_state::metric;
 use crate::process::{ProcessCluster, words};
 use crate::redis_load::{RedisLoad, call};
 use crate::topology::{free_port, topology};
@@ -238,6 +239,55 @@ async fn a_cluster_with_redis_data_is_upgraded_under_load() {
     cluster.kill(&nodes);
     cluster.start_all(&nodes).await;
     written.check(&cluster, &["eu-1", "us-1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_killed_while_it_converts_its_store_loses_nothing() {
+    const DONE: &str = "have head rows";
+    let Some(program) = old_program_with_redis() else {
+        return;
+    };
+    let mut cluster = ProcessCluster::new(&with_redis(&topology("convert", &[("eu", 1)], "", "")));
+    // Runs a statement for 20,000 values of `k`.
+    let for_all = |cluster: &ProcessCluster, statement: &str| {
+        for first in (0..20_000).step_by(500) {
+            let script = format!(
+                "local c = redis.call for k = {first}, {first} + 499 do {statement} end return 1"
+            );
+            call(cluster, "eu-1", &format!("EVAL \"{script}\" 0")).unwrap();
+        }
+    };
+    start_old(&mut cluster, "eu-1", &program);
+    cluster.ready("eu-1", 0).await;
+    for_all(
+        &cluster,
+        "c('hset', k, 'a', k, 'b', k, 'c', k) c('expire', k, 9000) c('rpush', 'list', k)",
+    );
+    assert!(cluster.terminate("eu-1").await.success());
+    cluster.start_all(&["eu-1"]).await;
+    cluster.succeed("eu-1", &["upgrade", "finish"]);
+    for is_killed in [false, true] {
+        until("some rows are converted", async || {
+            metric(&cluster, "eu-1", "sterna_store_rows_written_total") > 10_000
+        })
+        .await;
+        call(&cluster, "eu-1", "RPUSH list more").unwrap();
+        if is_killed {
+            cluster.kill(&["eu-1"]);
+        } else {
+            assert!(cluster.terminate("eu-1").await.success());
+        }
+        assert!(!cluster.log("eu-1").contains(DONE));
+        cluster.start_all(&["eu-1"]).await;
+    }
+    until("all rows are converted", async || {
+        cluster.log("eu-1").contains(DONE)
+    })
+    .await;
+    for_all(
+        &cluster,
+        "assert(c('llen', 'list') == 20002 - k and c('hlen', k) == 3 and c('ttl', k) > 0 and c('hget', k, 'b') == c('lpop', 'list'))",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

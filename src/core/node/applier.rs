@@ -1,6 +1,6 @@
 //! What the writer thread does: it applies committed entries. One writer serves all partitions, so that they share batches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
 
 use crate::codec::{self, CodingError};
 use crate::replicate::Local;
-use crate::state::{Command, Reply, State, StateMachine, SweepProgress};
+use crate::state::{Command, HEAD_BYTES_MAX, Records, Reply, State, StateMachine, SweepProgress};
 use crate::store::{ColumnFamily, Disk, Read, Store, StoreError};
 use crate::{PartitionId, Wall};
 
@@ -148,6 +148,9 @@ pub struct StoredPartition {
 pub struct Applier {
     partitions: u16,
     machines: BTreeMap<PartitionId, StateMachine>,
+    /// The partitions that may have records to [convert](Self::convert).
+    converting: BTreeSet<PartitionId>,
+    head_bytes_max: usize,
 }
 
 impl Applier {
@@ -157,7 +160,7 @@ impl Applier {
         own: &[PartitionId],
         store: &impl Disk,
     ) -> Result<(Self, Vec<StoredPartition>), StoreError> {
-        let mut machines = BTreeMap::new();
+        let (mut machines, mut converting) = (BTreeMap::new(), BTreeSet::new());
         let mut found = Vec::new();
         for &partition in own {
             let machine = StateMachine::open(partition, partitions, store)?;
@@ -181,12 +184,15 @@ impl Applier {
                 saved.applied = index;
             }
             found.push(StoredPartition { saved, applied });
+            converting.extend(machine.is_converting().then_some(partition));
             machines.insert(partition, machine);
         }
         Ok((
             Self {
                 partitions,
                 machines,
+                converting,
+                head_bytes_max: HEAD_BYTES_MAX,
             },
             found,
         ))
@@ -240,6 +246,8 @@ impl Applier {
         for (partition, replies) in applied {
             if let Some(machine) = self.machines.get_mut(&partition) {
                 machine.save(store);
+                self.converting
+                    .extend(machine.is_converting().then_some(partition));
                 done.push(Applied::of(partition, machine, replies));
             }
         }
@@ -253,14 +261,41 @@ impl Applier {
             .iter()
             .filter_map(|op| self.machines.remove_entry(&op.partition()));
         Self {
-            partitions: self.partitions,
             machines: machines.collect(),
+            converting: BTreeSet::new(),
+            ..*self
         }
     }
 
     /// Takes back what was [split off](Self::split_off).
     pub fn join(&mut self, other: Self) {
         self.machines.extend(other.machines);
+        self.converting.extend(other.converting);
+    }
+
+    /// Applies [`StateMachine::limit_heads`] to all partitions.
+    pub fn limit_heads(&mut self, bytes_max: usize) {
+        self.head_bytes_max = bytes_max;
+        for machine in self.machines.values_mut() {
+            machine.limit_heads(bytes_max);
+        }
+    }
+
+    /// Whether [`Applier::convert`] has something to do.
+    pub fn is_converting(&self) -> bool {
+        !self.converting.is_empty()
+    }
+
+    /// Gives about so many records head rows that an earlier release or a snapshot has written. The caller commits that.
+    pub fn convert(&mut self, records: usize, store: &mut impl Store) -> Result<(), StoreError> {
+        if let Some(partition) = self.converting.pop_first()
+            && let Some(machine) = self.machines.get_mut(&partition)
+        {
+            machine.convert(records, store)?;
+            self.converting
+                .extend(machine.is_converting().then_some(partition));
+        }
+        Ok(())
     }
 
     /// Deletes as much of a partition's data as fits into one batch. Returns whether nothing is left.
@@ -270,7 +305,7 @@ impl Applier {
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
         let mut names = Vec::new();
-        for (space, span) in crate::state::spans(partition, self.partitions) {
+        for (space, span) in crate::state::rows_to_delete(partition, self.partitions) {
             store.range(space, &span, &mut |name, _| {
                 if names.len() == CLEARED_MAX {
                     return ControlFlow::Break(());
@@ -297,10 +332,9 @@ impl Applier {
     }
 
     fn reopen(&mut self, partition: PartitionId, store: &impl Read) -> Result<(), StoreError> {
-        self.machines.insert(
-            partition,
-            StateMachine::open(partition, self.partitions, store)?,
-        );
+        let mut machine = StateMachine::open(partition, self.partitions, store)?;
+        machine.limit_heads(self.head_bytes_max);
+        self.machines.insert(partition, machine);
         Ok(())
     }
 }
@@ -321,8 +355,9 @@ pub fn snapshot_part(
     partitions: u16,
     cursor: SnapshotCursor,
     bytes_max: usize,
-    store: &impl Read,
+    rows: &impl Read,
 ) -> Result<(Vec<SnapshotItem>, Option<SnapshotCursor>), StoreError> {
+    let store = Records::open(partition, rows)?;
     let SnapshotCursor { spans, mut after } = cursor;
     let (mut items, mut bytes) = (Vec::new(), 0);
     for (number, (space, span)) in crate::state::spans(partition, partitions)

@@ -87,8 +87,12 @@ pub fn answer(
     partition: PartitionId,
     partitions: u16,
     query: Query,
-    store: &impl Read,
+    rows: &dyn Read,
 ) -> QueryAnswer {
+    let store = &match state::Records::open(partition, rows) {
+        Ok(records) => records,
+        Err(error) => return QueryAnswer::Failed(error),
+    };
     let found = match query {
         Query::Client(keyspace, operation, now) => {
             client(partition, partitions, (keyspace, operation, now), store)

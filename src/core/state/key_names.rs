@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::part::split_stored;
 use crate::record::Record;
-use crate::store::{ColumnFamily, Span, StoreError, decode_value};
+use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{KeyspaceId, Part, PartitionId, Read, RecordKey, Token, VersionVector, Wall};
 
 use super::index::names_in;
@@ -122,30 +122,6 @@ pub fn key_names(
 /// What the names of all records with this token begin with.
 fn token_name(keyspace: KeyspaceId, token: Token) -> Vec<u8> {
     [&keyspace.0.to_be_bytes()[..], &token.0.to_be_bytes()].concat()
-}
-
-/// The tokens of all keys that have any records, from one token to another. `None` if there are more than `most` records.
-pub fn key_tokens(
-    keyspace: KeyspaceId,
-    (first, last): (Token, Token),
-    most: usize,
-    store: &(impl Read + ?Sized),
-) -> Result<Option<Vec<Token>>, StoreError> {
-    let span = Span {
-        from: token_name(keyspace, first),
-        to: Span::prefix(&token_name(keyspace, last)).to,
-    };
-    let names = names_in(ColumnFamily::Records, &span, most + 1, store)?;
-    if names.len() > most {
-        return Ok(None);
-    }
-    let tokens = names.iter().filter_map(|name| {
-        let (_, rest) = name.split_first_chunk::<4>()?;
-        Some(Token(u64::from_be_bytes(*rest.first_chunk()?)))
-    });
-    let mut tokens: Vec<Token> = tokens.collect();
-    tokens.dedup();
-    Ok(Some(tokens))
 }
 
 /// Which expired keys can be deleted.

@@ -1,6 +1,6 @@
 //! What a key of a `redis` keyspace shows. Commands, `SCAN`, the change feed and the removal of what is hidden all ask [`KeyView`].
 
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::clear::Clear;
 use crate::part::{LIFE, stored_key};
 use crate::record::{Record, Version};
-use crate::store::{ColumnFamily, Span, StoreError, load};
+use crate::store::{ColumnFamily, Order, Span, StoreError, Visit, load};
 use crate::{
     Added, Collection, Dot, Duration, KeyspaceId, Part, PartitionId, Read, RecordKey, Timestamp,
     Wall,
@@ -16,7 +16,7 @@ use crate::{
 
 use super::key_change::FEW;
 use super::merge::read_record;
-use super::{State, entries};
+use super::{Records, State, decoded, entries};
 
 /// The value of a part of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -231,6 +231,29 @@ pub struct Contents {
     pub hidden: usize,
 }
 
+/// Some parts of a key, in the order in which they are stored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PartRange {
+    /// Where they begin.
+    pub start: Bound<Part>,
+    /// The first part after them.
+    pub end: Option<Part>,
+}
+
+impl PartRange {
+    /// All parts.
+    pub const ALL: Self = Self {
+        start: Bound::Unbounded,
+        end: None,
+    };
+}
+
+impl Default for PartRange {
+    fn default() -> Self {
+        Self::ALL
+    }
+}
+
 /// The clears of a key. Their records come before those that they cover.
 #[derive(Default)]
 pub(super) struct Clears {
@@ -378,13 +401,19 @@ impl KeyView {
     /// The mark of the first visible part. Zero if many deleted ones come before it.
     pub(super) fn first_mark(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
         let (mut mark, mut budget) = (Timestamp::ZERO, FEW);
-        self.page(None, &mut budget, store, &mut |_, _, shown| {
-            if shown.value.is_none() {
-                return ControlFlow::Continue(());
-            }
-            mark = shown.mark;
-            ControlFlow::Break(())
-        })?;
+        self.page(
+            &PartRange::ALL,
+            Order::Ascending,
+            &mut budget,
+            store,
+            &mut |_, _, shown| {
+                if shown.value.is_none() {
+                    return ControlFlow::Continue(());
+                }
+                mark = shown.mark;
+                ControlFlow::Break(())
+            },
+        )?;
         Ok(mark)
     }
 
@@ -519,19 +548,28 @@ impl KeyView {
         Ok(found)
     }
 
-    /// Visits the parts after one, also hidden ones, until the visitor breaks or the budget of records is used up. Then returns the
+    /// Visits some parts, also hidden ones, until the visitor breaks or the budget of records is used up. Then returns the
     /// last part that it has read.
     pub fn page(
         &self,
-        after: Option<Part>,
+        range: &PartRange,
+        order: Order,
         budget: &mut usize,
         store: &(impl Read + ?Sized),
         visit: &mut dyn FnMut(KeyType, Part, PartShown) -> ControlFlow<()>,
     ) -> Result<Option<Part>, StoreError> {
         let (mut span, mut clears) = (self.span(), Clears::default());
         let part_start = span.from.len();
-        if let Some(after) = after {
-            (span, clears) = (span.after(&self.name(after)), self.clears(store)?);
+        match range.start.clone() {
+            Bound::Included(first) => span = span.starting_at(&self.name(first)),
+            Bound::Excluded(last) => span = span.after(&self.name(last)),
+            Bound::Unbounded => {}
+        }
+        if let Some(end) = range.end.clone() {
+            span = span.before(&self.name(end));
+        }
+        if range.start != Bound::Unbounded || order == Order::Descending {
+            clears = self.clears(store)?;
         }
         let mut last = None;
         let records = |name: &[u8], record: Record| {
@@ -547,7 +585,11 @@ impl KeyView {
             last = name.get(part_start..).and_then(Part::of_stored);
             ControlFlow::Break(())
         };
-        entries(store, ColumnFamily::Records, &span, records)?;
+        decoded(
+            ColumnFamily::Records,
+            |visit| store.scan_live(&span, order, visit),
+            records,
+        )?;
         Ok(last)
     }
 
@@ -558,10 +600,16 @@ impl KeyView {
         store: &(impl Read + ?Sized),
     ) -> Result<Option<Option<KeyType>>, StoreError> {
         let mut found = None;
-        let rest = self.page(None, budget, store, &mut |key_type, _, shown| {
-            found = shown.value.map(|_| key_type);
-            found.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
-        })?;
+        let rest = self.page(
+            &PartRange::ALL,
+            Order::Ascending,
+            budget,
+            store,
+            &mut |key_type, _, shown| {
+                found = shown.value.map(|_| key_type);
+                found.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
+            },
+        )?;
         Ok((found.is_some() || rest.is_none()).then_some(found))
     }
 
@@ -573,6 +621,18 @@ impl KeyView {
             }
         }
         Ok(clears)
+    }
+
+    /// The number of visible elements in a collection of the visible type. `None` if only reading them can tell.
+    pub fn length(
+        &self,
+        key_type: KeyType,
+        store: &Records<'_>,
+    ) -> Result<Option<u64>, StoreError> {
+        if self.lowest_mark() > Timestamp::ZERO {
+            return Ok(None);
+        }
+        store.count(&self.key, key_type)
     }
 
     /// Finds the visible type.
@@ -640,7 +700,8 @@ impl KeyView {
         store: &(impl Read + ?Sized),
         mut visit: impl FnMut(KeyType, Part, PartShown) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        entries(store, ColumnFamily::Records, span, |name, record| {
+        let scan = |visit: Visit<'_>| store.scan_live(span, Order::Ascending, visit);
+        decoded(ColumnFamily::Records, scan, |name, record| {
             if let Some(RecordKey { part, .. }) = RecordKey::of_stored(name)
                 && let Some((key_type, record)) = clears.live(&part, record)
             {

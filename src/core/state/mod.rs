@@ -12,6 +12,7 @@ mod estimate;
 mod feed;
 mod floors;
 mod garbage;
+mod heads;
 mod index;
 mod inspect;
 mod key_change;
@@ -41,15 +42,16 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::codec::CodingError;
 use crate::digest::{DIGEST_LEAVES, Tree};
 use crate::store::{
-    ColumnFamily, Span, Store, StoreError, decode_value, encode_value, has_valid_checksum, load,
-    save,
+    ColumnFamily, Span, Store, StoreError, Visit, decode_value, encode_value, has_valid_checksum,
+    load, save,
 };
 use crate::{
-    Coverage, Dot, FIRST_LEVEL, Feature, LEVEL, Origin, Part, PartitionId, Read, Record, RecordKey,
-    RegionId, Timestamp, Token, VersionVector, Wall,
+    Coverage, Dot, FIRST_LEVEL, Feature, KeyspaceKind, LEVEL, Origin, Part, PartitionId, Read,
+    Record, RecordKey, RegionId, Timestamp, Token, VersionVector, Wall,
 };
 
 use garbage::GarbageIndexes;
+use heads::{Converted, RecordWriter, Recount};
 use key_names::stored_expiry;
 use live::{live_bytes, stored_live_bytes};
 use sweep::{SweptMembers, sweep_cost};
@@ -60,14 +62,15 @@ pub use collect::expired_values;
 pub use command::{ChangePage, Command, Reply, Rules};
 pub use estimate::{Size, estimate_size};
 pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
+pub use heads::{HEAD_BYTES_MAX, Records};
 pub use inspect::{InspectedPart, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};
 pub use key_life::{End, Life};
-pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_names, key_tokens};
+pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_names};
 pub use key_update::{Keep, KeyUpdate, Ttl};
 pub use key_view::{
-    Contents, Gaps, KeyTime, KeyType, KeyView, PartShown, PartValue, STREAM_POSITION_BYTES, expiry,
-    group_record, is_stream_entry,
+    Contents, Gaps, KeyTime, KeyType, KeyView, PartRange, PartShown, PartValue,
+    STREAM_POSITION_BYTES, expiry, group_record, is_stream_entry,
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
@@ -173,6 +176,9 @@ pub struct StateMachine {
     garbage: GarbageIndexes,
     swept: Option<SweptMembers>,
     progress: SweepProgress,
+    /// These two may differ between replicas; see [`heads`].
+    converted: Converted,
+    head_bytes_max: usize,
 }
 
 impl StateMachine {
@@ -191,7 +197,33 @@ impl StateMachine {
             garbage: GarbageIndexes::load(partition, store)?,
             swept: None,
             progress: SweepProgress::default(),
+            converted: Converted::load(partition, store)?,
+            head_bytes_max: HEAD_BYTES_MAX,
         })
+    }
+
+    /// Replaces [`HEAD_BYTES_MAX`], which changes no result.
+    pub fn limit_heads(&mut self, bytes_max: usize) {
+        self.head_bytes_max = bytes_max;
+    }
+
+    /// Whether [`StateMachine::convert`] has something to do.
+    pub fn is_converting(&self) -> bool {
+        self.partition.kind() == KeyspaceKind::Redis
+            && Feature::HeadRows.is_in(self.state.level)
+            && self.converted != Converted::All
+    }
+
+    /// Gives about so many more records head rows. Each replica does this when it likes, since it changes no result.
+    pub fn convert(&mut self, records: usize, rows: &mut impl Store) -> Result<(), StoreError> {
+        if self.is_converting() {
+            self.converted = self.writer(rows).convert(self.partition, records)?;
+        }
+        Ok(())
+    }
+
+    fn writer<'a>(&self, rows: &'a mut dyn Store) -> RecordWriter<'a> {
+        RecordWriter::new(rows, self.converted.clone(), self.head_bytes_max)
     }
 
     /// When [`Command::Sweep`] has something to do: once [`Coverage::collected_at`] has reached this time. `None` if there
@@ -228,7 +260,23 @@ impl StateMachine {
         &mut self,
         at: Position,
         command: &Command,
-        store: &mut impl Store,
+        rows: &mut impl Store,
+    ) -> Result<Reply, StoreError> {
+        let mut store = self.writer(rows);
+        let reply = self.execute(command, &mut store)?;
+        store.finish()?;
+        if let Command::Raise { .. } = command {
+            // An empty partition is done at once.
+            self.convert(0, rows)?;
+        }
+        self.state.last_applied = at;
+        Ok(reply)
+    }
+
+    fn execute(
+        &mut self,
+        command: &Command,
+        store: &mut RecordWriter<'_>,
     ) -> Result<Reply, StoreError> {
         let reply = match command {
             Command::StartIncarnation { origin } => {
@@ -284,7 +332,6 @@ impl StateMachine {
             }
         };
         self.garbage.refill(store)?;
-        self.state.last_applied = at;
         Ok(reply)
     }
 
@@ -416,7 +463,7 @@ pub fn load_digest(
     Ok(digest)
 }
 
-/// Everything that a partition stores, except its Raft log. The state comes last, so that an incomplete copy has none.
+/// What each replica of a partition stores, except its Raft log. The state comes last, so that an incomplete copy has none.
 pub(crate) fn spans(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamily, Span)> {
     let records = merge::partition_span(partition, partitions);
     let mut spans = vec![
@@ -427,17 +474,27 @@ pub(crate) fn spans(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamil
     spans
 }
 
-/// Verifies the checksums, the digest and the size of a partition, of `partitions` in its keyspace. Calls `on_bytes` with the
-/// number of bytes read; it may stop the audit.
+/// All rows of a replica, in the order in which they are deleted. The state goes first, so that what is left counts as incomplete.
+pub(crate) fn rows_to_delete(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamily, Span)> {
+    let mut spans = spans(partition, partitions);
+    spans.rotate_right(1);
+    spans.push((ColumnFamily::Meta, Span::prefix(&names::heads(partition))));
+    spans
+}
+
+/// Verifies the checksums, the digest and the counts of a partition, of `partitions` in its keyspace. Of one that is being copied or
+/// deleted, it verifies only the checksums. Calls `on_bytes` with the number of bytes read; it may stop the audit.
 pub fn audit(
     partition: PartitionId,
     partitions: u16,
-    store: &impl Read,
+    rows: &impl Read,
     on_bytes: &mut dyn FnMut(usize) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     let (_, count) = partition.range(partitions);
     let mut sums = Tree::new();
     let mut live = LiveSize::default();
+    let store = &Records::open(partition, rows)?;
+    let (mut recount, mut counted) = (Recount::default(), Ok(()));
     let mut damaged = None;
     let mut is_over = false;
     for (space, span) in spans(partition, partitions) {
@@ -449,6 +506,9 @@ pub fn audit(
             if let (ColumnFamily::Records, Some(key)) = (space, RecordKey::of_stored(name)) {
                 let leaf = Token::of(&key.key).leaf_index(count, DIGEST_LEAVES);
                 sums.add(leaf, hash(name, stored));
+                if counted.is_ok() {
+                    counted = recount.add(name, stored, store);
+                }
                 if LiveSize::is_kept(partition) {
                     live.replace(0, stored_live_bytes(&key, name, stored));
                 }
@@ -465,6 +525,10 @@ pub fn audit(
         }
     }
     let machine = StateMachine::open(partition, partitions, store)?;
+    if machine.state.last_applied.index == 0 {
+        return Ok(());
+    }
+    counted.and_then(|()| recount.finish())?;
     if sums.root() == machine.digest().root() && live == machine.state().live {
         return Ok(());
     }
@@ -497,12 +561,19 @@ fn entries<T: serde::de::DeserializeOwned>(
     store: &(impl Read + ?Sized),
     space: ColumnFamily,
     span: &Span,
+    visit: impl FnMut(&[u8], T) -> ControlFlow<()>,
+) -> Result<(), StoreError> {
+    decoded(space, |visit| store.range(space, span, visit), visit)
+}
+
+/// Visits the decoded values that a scan finds.
+fn decoded<T: serde::de::DeserializeOwned>(
+    space: ColumnFamily,
+    scan: impl FnOnce(Visit<'_>) -> Result<(), StoreError>,
     mut visit: impl FnMut(&[u8], T) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     let mut damaged = Ok(());
-    store.range(
-        space,
-        span,
+    scan(
         &mut |name, stored| match decode_value(space, name, stored) {
             Ok(value) => visit(name, value),
             Err(error) => {

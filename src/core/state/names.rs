@@ -14,6 +14,7 @@ const IDEMPOTENCY_EXPIRES: u8 = b'E';
 const DEADLINE: u8 = b'D';
 const LIVE_SIZE: u8 = b'S';
 const CACHE: u8 = b'F';
+const HEADS: u8 = b'H';
 /// In [`ColumnFamily::Logs`](crate::ColumnFamily::Logs).
 const CHANGE: u8 = b'c';
 
@@ -38,6 +39,11 @@ pub(super) fn live_size(partition: PartitionId) -> Vec<u8> {
 /// The [`CacheState`](super::CacheState).
 pub(super) fn cache(partition: PartitionId) -> Vec<u8> {
     tagged(CACHE, partition)
+}
+
+/// How far this replica has [head rows](super::heads). It is no part of a snapshot.
+pub(super) fn heads(partition: PartitionId) -> Vec<u8> {
+    tagged(HEADS, partition)
 }
 
 /// The hash of a leaf of the digest.
@@ -165,7 +171,7 @@ pub(super) fn id_of(name: &[u8]) -> u128 {
         .map_or(0, |id| u128::from_be_bytes(*id))
 }
 
-/// Everything of a partition in [`ColumnFamily::Meta`](crate::ColumnFamily::Meta), its state last.
+/// Everything that all replicas of a partition have in [`ColumnFamily::Meta`](crate::ColumnFamily::Meta), its state last.
 pub(super) fn all_meta(partition: PartitionId) -> impl Iterator<Item = Span> {
     let tags = [
         LEAF,

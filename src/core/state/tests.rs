@@ -194,12 +194,14 @@ impl Read for SlowStore {
         Ok(self.values.get(&(space, name.to_vec())).cloned().flatten())
     }
 
-    fn range(
+    fn scan(
         &self,
         space: ColumnFamily,
         span: &Span,
+        order: crate::Order,
         visit: crate::Visit<'_>,
     ) -> Result<(), StoreError> {
+        assert_eq!(order, crate::Order::Ascending);
         for ((found, name), value) in self.values.range((space, span.from.clone())..) {
             if *found != space || !span.contains(name) {
                 break;
@@ -384,4 +386,27 @@ fn a_size_is_exact_while_it_is_small_and_then_estimated_from_few_records() {
     assert!((18_000..22_000).contains(&size.keys), "{size:?}");
     assert!((18_000_000..24_000_000).contains(&size.bytes), "{size:?}");
     assert!(region.store.passed.get() < 2_000);
+}
+
+#[test]
+fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
+    use std::ops::ControlFlow;
+
+    use crate::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
+    use crate::state::audit;
+
+    let mut region = Region::at_level(LEVEL);
+    region.write("set".into(), members(0..25_000), false);
+    region.machine.skip(Position { term: 1, index: 9 });
+    let store = &mut region.store;
+    region.machine.save(store);
+    let audited =
+        |store: &SlowStore| audit(PARTITION, 1, store, &mut |_| ControlFlow::Continue(()));
+    let (part, _) = snapshot_part(PARTITION, 1, SnapshotCursor::default(), 1_000, store).unwrap();
+    let (mut applier, _) = Applier::open(1, &[], &crate::Memory::default()).unwrap();
+    assert_eq!(applier.clear(PARTITION, store), Ok(false));
+    assert_eq!(audited(store), Ok(()));
+    let ops = vec![StoreOp::Clear(PARTITION), StoreOp::Install(PARTITION, part)];
+    applier.stage(ops, store).unwrap();
+    assert_eq!(audited(store), Ok(()));
 }

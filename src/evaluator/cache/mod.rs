@@ -13,7 +13,6 @@ use sterna_core::{KeyChange, RecordKey, Timestamp};
 
 use crate::error::{Error, Result};
 use crate::flushes::Flushes;
-use crate::key_index::KeyIndex;
 use crate::object::{Need, Object, Source};
 use crate::sizes::{Share, Sizes};
 use crate::watches::Watches;
@@ -42,9 +41,9 @@ struct Entry {
     written: u64,
     /// Whether the current batch may have changed it.
     is_in_batch: bool,
-    /// How many records may be read at once because changes were undone. If that deferred their program again, a transaction with
+    /// What it had before its changes were undone, which is read again at once. If that deferred their program, a transaction with
     /// several such keys might never finish.
-    undone: usize,
+    undone: Option<Need>,
 }
 
 /// The memory of all entries.
@@ -104,7 +103,6 @@ pub(crate) struct Cache {
     aside: Aside,
     expiring: Expiring,
     share: Share,
-    index: KeyIndex,
     pub(crate) flushes: Flushes,
     pub(crate) watches: Watches,
     /// The time of the last batch.
@@ -115,7 +113,6 @@ impl Cache {
     pub(crate) fn new(share: Share) -> Self {
         Self {
             share,
-            index: KeyIndex::new(share),
             ..Self::default()
         }
     }
@@ -128,7 +125,6 @@ impl Cache {
         self.unapplied.clear();
         self.aside = Aside::default();
         self.expiring = Expiring::default();
-        self.index = KeyIndex::new(self.share);
         self.flushes = Flushes::default();
         self.watches.clear();
     }
@@ -153,7 +149,6 @@ impl Cache {
             let Some(RecordKey { key, .. }) = records.first() else {
                 continue;
             };
-            self.index.add(key);
             self.flushes.on_written(key);
             self.watches.on_changed(key);
             let Some(entry) = self.entries.get_mut(key) else {
@@ -228,12 +223,8 @@ impl Cache {
                 found.into_mut()
             }
             RawEntryMut::Vacant(free) => {
-                let (unapplied, keyspace) = (self.unapplied.values().flatten(), source.keyspace);
                 let mut entry = Entry::default();
-                if self
-                    .index
-                    .may_have(keyspace, key, unapplied, source.store)?
-                {
+                if source.store.may_have(key)? {
                     entry.object = Object::unread();
                 }
                 // The key may be a part of a large buffer.
@@ -244,7 +235,11 @@ impl Cache {
         if entry.written <= self.applied && !entry.is_in_batch {
             entry.object.on_stored();
         }
-        let most = most.saturating_add(std::mem::take(&mut entry.undone));
+        if let Some(had) = entry.undone.take() {
+            let mut budget = usize::MAX;
+            entry.object.prepare(key, had, &mut budget, source)?;
+            self.records_read += usize::MAX - budget;
+        }
         let mut budget = most;
         let is_ready = entry.object.prepare(key, need, &mut budget, source);
         self.records_read += most - budget;
@@ -324,7 +319,6 @@ impl Cache {
             }
             if let Some((update, _)) = &mut update {
                 self.aside.order_before(&key, &mut update.parts);
-                self.index.add(&key);
                 self.expiring.on_written();
                 entry.written = self.number;
                 written.push(key.clone());
@@ -349,8 +343,8 @@ impl Cache {
                 continue;
             };
             (entry.is_in_batch, entry.effects_bytes) = (false, 0);
-            if let Some(cost) = entry.object.undo(self.aside.undo(&key)) {
-                entry.undone = entry.undone.saturating_add(cost);
+            if let Some(had) = entry.object.undo(self.aside.undo(&key)) {
+                entry.undone.get_or_insert(had);
                 is_stored &= entry.written <= self.applied;
             }
             self.memory.count(&key, entry);

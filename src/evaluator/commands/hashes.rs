@@ -38,8 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
     ),
     Command::new("hlen", 2, Effect::Read, Keys::FIRST, |db, mut arguments| {
-        let hash = db.read::<Hash>(arguments.next()?)?;
-        Ok(Reply::count(hash.map_or(0, Hash::len)))
+        db.len::<Hash>(arguments.next()?).map(Reply::count)
     }),
     Command::new(
         "hstrlen",

@@ -53,17 +53,17 @@ fn push(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply
     for value in arguments.rest() {
         db.check_length(value.len())?;
     }
-    let author = db.author;
-    let list = db.write::<List>(key)?;
+    let (author, before) = (db.author, db.len::<List>(key)?);
+    let list = db.write_ends::<List>(key, 0)?;
     for value in arguments.rest() {
         list.push(end, value.clone(), author);
     }
-    Ok(Reply::count(list.len()))
+    Ok(Reply::count(before + arguments.rest().len()))
 }
 
 fn push_if_exists(db: &mut Db<'_>, arguments: Arguments<'_>, end: End) -> Result<Reply> {
     let key = arguments.clone().next()?;
-    match db.read::<List>(key)? {
+    match db.read_ends::<List>(key)? {
         Some(_) => push(db, arguments, end),
         None => Ok(Reply::ZERO),
     }
@@ -72,7 +72,7 @@ fn push_if_exists(db: &mut Db<'_>, arguments: Arguments<'_>, end: End) -> Result
 fn pop(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End, name: &str) -> Result<Reply> {
     let key = arguments.next()?;
     if arguments.is_empty() {
-        let item = db.edit::<List>(key)?.and_then(|list| list.pop(end));
+        let item = take(db, key, end, 1)?.and_then(|mut items| items.pop());
         return Ok(Reply::bulk_or_null(item));
     }
     if arguments.len() > 1 {
@@ -95,16 +95,16 @@ pub(super) fn take(
     end: End,
     count: usize,
 ) -> Result<Option<Vec<Bytes>>> {
-    let Some(list) = db.edit::<List>(key)? else {
+    if !db.exists(key)? {
         return Ok(None);
-    };
+    }
+    let list = db.write_ends::<List>(key, count)?;
     Db::check_elements(count.min(list.len()))?;
     Ok(Some((0..count).map_while(|_| list.pop(end)).collect()))
 }
 
 fn llen(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let list = db.read::<List>(arguments.next()?)?;
-    Ok(Reply::count(list.map_or(0, List::len)))
+    db.len::<List>(arguments.next()?).map(Reply::count)
 }
 
 /// The indexes from `start` to `end`, of `len`. Negative numbers count from the end.
@@ -306,13 +306,17 @@ pub(super) fn move_item(
     target: &Bytes,
     (from, to): (End, End),
 ) -> Result<Option<Bytes>> {
-    let Some(item) = db.read::<List>(source)?.and_then(|list| list.last(from)) else {
+    let Some(item) = db
+        .read_ends::<List>(source)?
+        .and_then(|list| list.last(from))
+    else {
         return Ok(None);
     };
     let item = item.clone();
     let author = db.author;
     // First add it: a list that became empty in between would lose its expiry.
-    db.write::<List>(target)?.push(to, item.clone(), author);
+    db.write_ends::<List>(target, 0)?
+        .push(to, item.clone(), author);
     // A key that is too large to grow may shrink.
     db.needs_room = false;
     take(db, source, from, 1)?;

@@ -21,10 +21,7 @@ pub(super) const COMMANDS: &[Command] = &[
         2,
         Effect::Read,
         Keys::FIRST,
-        |db, mut arguments| {
-            let set = db.read::<Set>(arguments.next()?)?;
-            Ok(Reply::count(set.map_or(0, Set::len)))
-        },
+        |db, mut arguments| db.len::<Set>(arguments.next()?).map(Reply::count),
     ),
     Command::new("smembers", 2, Effect::Read, Keys::FIRST, smembers),
     Command::new(

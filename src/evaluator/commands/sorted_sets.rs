@@ -213,8 +213,7 @@ fn zrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn zcard(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let set = db.read::<SortedSet>(arguments.next()?)?;
-    Ok(Reply::count(set.map_or(0, SortedSet::len)))
+    db.len::<SortedSet>(arguments.next()?).map(Reply::count)
 }
 
 fn score(set: Option<&SortedSet>, member: &Bytes) -> Reply {

@@ -175,7 +175,7 @@ fn xadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         ));
     }
     let (now, region) = (db.now, db.region);
-    let stream = db.read::<Stream>(key)?;
+    let stream = db.read_ends::<Stream>(key)?;
     if stream.is_none() && options.needs_stream {
         return Ok(Reply::Null);
     }
@@ -186,7 +186,11 @@ fn xadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         Some(_) | None => id.choose(last, now)?,
     };
     db.check_length(fields.iter().map(Bytes::len).sum())?;
-    let stream = db.write::<Stream>(key)?;
+    let stream: &mut Stream = if trim.is_some() {
+        db.write(key)?
+    } else {
+        db.write_ends(key, 0)?
+    };
     stream.add(id, fields, region);
     let removed = trim.map_or_else(Vec::new, |trim| stream.trim(trim));
     remove_first(db, key, removed)?;
@@ -230,8 +234,7 @@ fn xdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn xlen(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let stream = db.read::<Stream>(arguments.next()?)?;
-    Ok(Reply::count(stream.map_or(0, Stream::len)))
+    db.len::<Stream>(arguments.next()?).map(Reply::count)
 }
 
 fn xsetid(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

@@ -232,7 +232,39 @@ impl<'a> Db<'a> {
         Need {
             elements: if are_few { names } else { usize::MAX },
             of: Some(K::TYPE),
+            ..Need::HEAD
         }
+    }
+
+    /// What is needed of a list or stream to add to its ends, or to take so many elements from one.
+    fn need_at_ends<K: Kind>(&self, taken: usize) -> Need {
+        Need {
+            at_ends: taken <= self.source.sizes.large,
+            ..self.need_for::<K>(taken)
+        }
+    }
+
+    /// The number of elements in a key of this type.
+    pub(crate) fn len<K: Kind>(&mut self, key: &Bytes) -> Result<usize> {
+        let object = self.object(
+            key,
+            Need {
+                length: true,
+                ..self.need_for::<K>(0)
+            },
+        )?;
+        of_type::<K>(object)?;
+        Ok(object.value().map_or(0, Value::len) + object.unread_elements())
+    }
+
+    /// Like [`Db::read`], but a list or stream may lack all between its first and its last element.
+    pub(crate) fn read_ends<K: Kind>(&mut self, key: &Bytes) -> Result<Option<&K>> {
+        of_type(self.object(key, self.need_at_ends::<K>(0))?)
+    }
+
+    /// Like [`Db::write`], only to add to the ends of a list or stream, or to take so many elements from one.
+    pub(crate) fn write_ends<K: Kind>(&mut self, key: &Bytes, taken: usize) -> Result<&mut K> {
+        self.write_with(key, self.need_at_ends::<K>(taken), [])
     }
 
     /// The type of a key, if it exists.

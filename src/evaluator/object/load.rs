@@ -1,16 +1,18 @@
 //! Reads an object from the store: no more than a command needs, and only so much at once.
 //!
-//! A large key is *partial* until a command needs all of it. Then its value has the parts up to some point, and the members or fields that
+//! A large key is *partial* until a command needs all of it. Then its value has the parts at its ends, and the members or fields that
 //! commands have named. Parts that other regions have changed are *stale*, and are read again before the next command.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow, RangeBounds as _};
 
 use bytes::Bytes;
-use sterna_core::state::{Gaps, Keep, KeyTime, KeyType, KeyView, PartShown, PartValue};
-use sterna_core::{KeyspaceId, Part, Read, StoreError};
+use sterna_core::state::{
+    Gaps, Keep, KeyTime, KeyType, KeyView, PartRange, PartShown, PartValue, Records,
+};
+use sterna_core::{KeyspaceId, Order, Part, Read, StoreError};
 
-use super::{Early, Object};
+use super::{Early, GROWS_BYTES_MAX, Object};
 use crate::error::{Error, Result};
 use crate::long_names;
 use crate::sizes::Sizes;
@@ -29,7 +31,7 @@ pub(crate) struct Source<'a> {
     pub(crate) keyspace: KeyspaceId,
     pub(crate) time: KeyTime,
     pub(crate) gaps: &'a Gaps,
-    pub(crate) store: &'a dyn Read,
+    pub(crate) store: &'a Records<'a>,
     pub(crate) sizes: Sizes,
 }
 
@@ -52,26 +54,35 @@ pub(crate) struct Need {
     pub(crate) elements: usize,
     /// Only of a key with this type.
     pub(crate) of: Option<KeyType>,
+    /// Whether it needs these elements at each end of a list or stream. Otherwise any will do.
+    pub(crate) at_ends: bool,
+    /// Whether it needs the number of all elements.
+    pub(crate) length: bool,
 }
 
 impl Need {
     pub(crate) const HEAD: Self = Self {
         elements: 0,
         of: None,
+        at_ends: false,
+        length: false,
     };
     pub(crate) const ALL: Self = Self {
         elements: usize::MAX,
-        of: None,
+        ..Self::HEAD
     };
 
-    /// Whether a partial value is enough.
-    fn is_met_by(self, value: Option<&Value>) -> bool {
-        value.is_some_and(|value| {
-            let is_other = self.of.is_some_and(|of| of != value.key_type());
-            let is_enough = is_other || value.len() > self.elements;
-            value.key_type() != KeyType::String && is_enough
-        })
+    /// Whether its command fails with a collection of this type.
+    fn rejects(self, key_type: KeyType) -> bool {
+        key_type != KeyType::String && self.of.is_some_and(|of| of != key_type)
     }
+}
+
+/// The next read of a partial object: so many more elements from one end.
+#[derive(Clone, Copy)]
+struct NextRead {
+    order: Order,
+    elements: usize,
 }
 
 /// What is known about the parts of a partial object that were not read yet.
@@ -79,8 +90,10 @@ impl Need {
 pub(super) struct Unread {
     /// How to judge them, since the first were read. The store's expiry may lag behind the object's.
     view: Option<KeyView>,
-    /// The last part that was read.
-    after: Option<Part>,
+    /// Where they are. Commands change no item or entry in there, so it does not matter if the store lags.
+    range: PartRange,
+    /// How many elements the value lacks, if the store has counted them.
+    elements: Option<usize>,
     /// The stored names of the members or fields that were read by themselves. The store may not have their changes yet.
     known: BTreeSet<Bytes>,
 }
@@ -96,6 +109,11 @@ impl Object {
 
     pub(crate) fn is_partial(&self) -> bool {
         self.unread.is_some()
+    }
+
+    /// How many elements its value lacks, after it was prepared with [`Need::length`].
+    pub(crate) fn unread_elements(&self) -> usize {
+        self.unread.as_ref().and_then(|it| it.elements).unwrap_or(0)
     }
 
     /// The memory for knowing what to read, in bytes.
@@ -119,19 +137,78 @@ impl Object {
             }
         }
         self.expire(source.now());
-        if !self.has(need) && *budget > 0 {
+        while let Some(next) = self.next_read(need) {
+            if *budget == 0 {
+                return Ok(false);
+            }
             if self.size() > OBJECT_BYTES_MAX {
                 return Err(Error::refused(
                     "ERR the key takes more than 1 GiB of memory, which is too much for this command: divide it among several keys",
                 ));
             }
-            self.read_on(key, need, budget, source)?;
+            self.read_on(key, need, next, budget, source)?;
         }
-        Ok(self.has(need))
+        Ok(true)
     }
 
-    fn has(&self, need: Need) -> bool {
-        self.unread.is_none() || need.is_met_by(self.value())
+    /// `None` if it has what is needed.
+    fn next_read(&self, need: Need) -> Option<NextRead> {
+        let unread = self.unread.as_ref()?;
+        let lacking = |order, has: usize| {
+            let elements = need.elements.checked_sub(has)?.saturating_add(1);
+            Some(NextRead { order, elements })
+        };
+        match self.value() {
+            None => lacking(Order::Ascending, 0),
+            Some(value) if need.rejects(value.key_type()) => None,
+            Some(value)
+                if value.key_type() == KeyType::String
+                    || need.length && unread.elements.is_none()
+                    || need.at_ends && need.elements == 0 && self.seems_too_large(value) =>
+            {
+                Some(NextRead {
+                    order: Order::Ascending,
+                    elements: usize::MAX,
+                })
+            }
+            Some(value) if need.at_ends => {
+                let (first, last) =
+                    value.count_outside(&unread.range, need.elements.saturating_add(1));
+                lacking(Order::Ascending, first).or(lacking(Order::Descending, last))
+            }
+            // A stream may have only a history.
+            Some(value) => lacking(Order::Ascending, value.len().max(1)),
+        }
+    }
+
+    /// Whether it could not grow if its unread elements were like those of its value. Only reading them tells.
+    fn seems_too_large(&self, value: &Value) -> bool {
+        let each = value.size() / value.len().max(1);
+        value.size() + each * self.unread_elements() >= GROWS_BYTES_MAX
+    }
+
+    /// Learns how many elements the value lacks. The store must have all changes of the object.
+    fn count_unread(&mut self, source: &Source<'_>) -> Result<()> {
+        if let (Some(unread), Some(value)) = (&mut self.unread, &self.value)
+            && let Some(view) = &unread.view
+        {
+            let stored = view.length(value.key_type(), source.store)?;
+            unread.elements =
+                stored.and_then(|all| usize::try_from(all).ok()?.checked_sub(value.len()));
+        }
+        Ok(())
+    }
+
+    /// Notes that elements were read since the value had so many.
+    fn count_read(&mut self, before: usize) {
+        let read = self
+            .value
+            .as_ref()
+            .map_or(0, Value::len)
+            .saturating_sub(before);
+        if let Some(unread) = &mut self.unread {
+            unread.elements = unread.elements.and_then(|left| left.checked_sub(read));
+        }
     }
 
     /// Reads the next parts.
@@ -139,6 +216,7 @@ impl Object {
         &mut self,
         key: &Bytes,
         need: Need,
+        mut next: NextRead,
         budget: &mut usize,
         source: &Source<'_>,
     ) -> Result<()> {
@@ -155,7 +233,10 @@ impl Object {
             }
             view
         };
-        let had_type = self.value.is_some();
+        let (had_type, before) = (
+            self.value.is_some(),
+            self.value.as_ref().map_or(0, Value::len),
+        );
         let (mut count, mut has_hidden, mut is_whole) = (0, false, false);
         let mut visit = |key_type, mut part: Part, shown: PartShown| {
             has_hidden |= shown.has_expired;
@@ -172,25 +253,39 @@ impl Object {
                     (has_hidden, is_whole) = (true, visible.key_type() < KeyType::Stream);
                 } else if !is_known {
                     self.load(part, shown.value);
+                    next.elements = if need.rejects(key_type) {
+                        0
+                    } else {
+                        next.elements.saturating_sub(1)
+                    };
                 }
             }
             count += 1;
-            if is_whole || count >= source.sizes.small && need.is_met_by(self.value()) {
+            if is_whole || count >= source.sizes.small && next.elements == 0 {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         };
-        let after = view.page(unread.after.take(), budget, source.store, &mut visit)?;
+        let last = view.page(&unread.range, next.order, budget, source.store, &mut visit)?;
         let key_type = self.value.as_ref().map(Value::key_type);
-        if after.is_some() && !is_whole {
+        if let Some(last) = last.filter(|_| !is_whole) {
             // A write must remove what is hidden, also if it is not read.
             if !had_type && key_type.is_some() {
                 has_hidden |= view.has_passed() || view.has_hidden(key_type, source.store)?;
                 self.has_other_type |= has_hidden && view.has_other_type(key_type, source.store)?;
             }
-            (unread.view, unread.after) = (Some(view), after);
+            match next.order {
+                Order::Ascending => unread.range.start = Bound::Excluded(last),
+                Order::Descending => unread.range.end = Some(last),
+            }
+            unread.view = Some(view);
             self.unread = Some(unread);
+            if had_type {
+                self.count_read(before);
+            } else {
+                self.count_unread(source)?;
+            }
         } else if key_type.is_none() {
             self.expires = None;
         }
@@ -220,7 +315,7 @@ impl Object {
         };
         // The name may be a part of a large buffer.
         let name = Bytes::copy_from_slice(&name);
-        let mut found = Vec::new();
+        let (mut found, before) = (Vec::new(), value.len());
         for part in value.parts_named(&name) {
             let shown = view.part(part.clone(), store)?;
             if shown.has_expired {
@@ -234,6 +329,7 @@ impl Object {
         for (part, value) in found {
             self.load(part, Some(value));
         }
+        self.count_read(before);
         Ok(())
     }
 
@@ -255,12 +351,18 @@ impl Object {
 
     /// The store has this part in another state. Returns false if it is better to forget the object.
     pub(crate) fn mark_stale(&mut self, part: &Part) -> bool {
-        let Some(value) = self.value.as_ref() else {
-            return false;
+        let key_type = KeyType::of(part);
+        let fits = match (&self.value, &self.unread) {
+            (Some(Value::String(_)), _) | (None, None) => false,
+            (Some(value), _) => key_type == Some(value.key_type()) || *part == Part::Expiry,
+            // Only tombstones were read so far. If each merge made that begin anew, it might never end.
+            (None, Some(unread)) => {
+                let is_element = key_type.is_some_and(|it| it != KeyType::String);
+                unread.view.is_some() && (is_element || *part == Part::Expiry)
+            }
         };
-        let is_own = KeyType::of(part) == Some(value.key_type()) || *part == Part::Expiry;
-        let is_worth_it = self.stale.len() <= value.len().max(1 << 16);
-        let is_kept = value.key_type() != KeyType::String && is_own && is_worth_it;
+        let elements = self.value.as_ref().map_or(0, Value::len);
+        let is_kept = fits && self.stale.len() <= elements.max(1 << 16);
         if is_kept {
             self.stale.insert(part.clone());
         }
@@ -289,14 +391,26 @@ impl Object {
             let shown = view.part(part.clone(), source.store)?;
             *budget = budget.saturating_sub(shown.cost());
             if shown.has_expired {
-                self.keep = KeyType::of(&part).map_or(self.keep, Keep::Only);
+                self.keep = self
+                    .value
+                    .as_ref()
+                    .map_or(Keep::Nothing, |it| Keep::Only(it.key_type()));
             }
-            self.load(part, shown.value);
+            if let (None, Some(unread), Some(_)) = (&self.value, &mut self.unread, &shown.value) {
+                // Reading goes on with this part at the latest, and finds the other stale ones after it.
+                if !(unread.range.start.as_ref(), Bound::Unbounded).contains(&part) {
+                    unread.range.start = Bound::Included(part);
+                }
+                self.stale.clear();
+            } else {
+                self.load(part, shown.value);
+            }
         }
-        if self.stale.is_empty() && self.value().is_none() {
+        if self.stale.is_empty() && self.value.as_ref().is_some_and(Value::is_empty) {
             self.begin_anew();
         } else if let Some(unread) = &mut self.unread {
             unread.view = Some(view);
+            self.count_unread(source)?;
         }
         Ok(())
     }

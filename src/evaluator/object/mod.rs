@@ -249,9 +249,9 @@ impl Object {
         change
     }
 
-    /// Undoes what has changed since the last update, and the removal of these stored parts: they will be read again. Returns how many
-    /// records that may take. `None` if nothing has changed.
-    pub(crate) fn undo(&mut self, removed: Vec<Part>) -> Option<usize> {
+    /// Undoes what has changed since the last update, and the removal of these stored parts: they will be read again. Returns how much
+    /// of the key it had. `None` if nothing has changed.
+    pub(crate) fn undo(&mut self, removed: Vec<Part>) -> Option<Need> {
         let is_changed = self.is_changed;
         if let Some(deleted) = self.deleted.take() {
             *self = *deleted;
@@ -267,7 +267,6 @@ impl Object {
         }
         (self.is_changed, self.new_deadline) = (false, None);
         self.has_changed();
-        let bytes: usize = change.put.iter().map(|(_, value)| value.len()).sum();
         let put = change.put.into_iter().map(|(part, _)| part);
         let added = change.add.into_iter().map(|(part, _)| part);
         let parts = put.chain(added).chain(change.remove).chain(removed);
@@ -277,11 +276,7 @@ impl Object {
             self.begin_anew();
         }
         // It may have to be read anew, also later, if it turns out to be empty.
-        Some(if was_whole {
-            usize::MAX
-        } else {
-            self.stale.len() + bytes / 1024
-        })
+        Some(if was_whole { Need::ALL } else { Need::HEAD })
     }
 
     /// What has changed since the last call, for a partition of this level. `None` if nothing has: then what is hidden stays, too.

@@ -482,7 +482,8 @@ impl Simulation {
                 .ok_or("no replica evaluates programs")?;
             let (number, count) = partition.place(self.layout.partitions);
             for key in programs::keys(number, count).map(Bytes::from) {
-                let stored = &holder.disk;
+                let stored = sterna_core::state::Records::open(partition, &holder.disk);
+                let stored = &stored.map_err(|error| error.to_string())?;
                 let value =
                     sterna_core::state::counter(partition.records(), &key, Part::Counter, stored);
                 let value = value.map_err(|error| error.to_string())?.unwrap_or(0);

@@ -7,7 +7,8 @@ use fastrand::Rng;
 use sterna_consensus::{Persist, Saved};
 use sterna_core::node::{Applier, DiskId, Layout, Node, SnapshotCursor, StoreOp};
 use sterna_core::{
-    ColumnFamily, Memory, NodeId, PartitionId, Read, RegionId, Span, Store, StoreError, Visit,
+    ColumnFamily, Memory, NodeId, Order, PartitionId, Read, RegionId, Span, Store, StoreError,
+    Visit,
 };
 
 use sterna_evaluator::Evaluator;
@@ -89,8 +90,14 @@ impl Read for Disk {
         self.written.get(space, name)
     }
 
-    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.written.range(space, span, visit)
+    fn scan(
+        &self,
+        space: ColumnFamily,
+        span: &Span,
+        order: Order,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
+        self.written.scan(space, span, order, visit)
     }
 }
 

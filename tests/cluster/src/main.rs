@@ -162,6 +162,7 @@ mod tests {
             "frozen processes",
             "full disks",
             "hanging disks",
+            "interrupted conversions",
             "locks",
             "lost regions",
             "moved partitions",

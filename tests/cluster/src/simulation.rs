@@ -12,7 +12,7 @@ use sterna_core::node::{
     Present, ProcessId, Query, QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId, TICK,
 };
 use sterna_core::replicate::Settings;
-use sterna_core::state::audit;
+use sterna_core::state::{HEAD_BYTES_MAX, audit};
 use sterna_core::{LEVEL, NodeId, PartitionId, RegionId, Time, Wall};
 use sterna_evaluator::{Evaluator, Sizes};
 
@@ -629,6 +629,8 @@ impl Simulation {
     fn write(&mut self, id: NodeId) -> SimResult {
         let process = self.machines.get(&id).and_then(|it| it.process.as_ref());
         let trimmed = self.trimmed_by(id, process.map_or(&[], |it| &it.tasks));
+        // So slowly that faults meet keys which are half converted.
+        let converted_records = usize::from(self.rng.u8(..32) == 0);
         let machine = self.machine(id)?;
         let (region, disk) = (machine.region, &mut machine.disk);
         let Some(process) = &mut machine.process else {
@@ -638,7 +640,8 @@ impl Simulation {
         process.writer_busy_since = None;
         let syncs: Vec<SyncId> = ops.iter().filter_map(StoreOp::sync).collect();
         disk.begin_batch();
-        let applied = process.applier.stage(ops, disk);
+        let converted = process.applier.convert(converted_records, disk);
+        let applied = converted.and_then(|()| process.applier.stage(ops, disk));
         if !syncs.is_empty() {
             disk.sync_values();
         }
@@ -765,8 +768,9 @@ impl Simulation {
         };
         let machine = self.machine(id)?;
         let opened = Node::open(present, config, &machine.disk);
-        let (node, applier) = opened.map_err(|error| error.to_string())?;
+        let (node, mut applier) = opened.map_err(|error| error.to_string())?;
         let region = machine.region;
+        applier.limit_heads(self.rng.choice([0, 100, 300, HEAD_BYTES_MAX]).unwrap_or(0));
         let found: Vec<_> = partitions(&self.layout)
             .filter_map(|partition| node.applied(partition).cloned())
             .collect();
@@ -863,6 +867,12 @@ impl Simulation {
 
     /// Ends a process. Its disk loses what was not synced.
     pub(crate) fn end(&mut self, id: NodeId) -> SimResult {
+        if self
+            .process(id)
+            .is_some_and(|it| it.applier.is_converting())
+        {
+            self.count("interrupted conversions");
+        }
         let mut rng = self.rng.fork();
         let machine = self.machine(id)?;
         machine.process = None;

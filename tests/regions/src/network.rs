@@ -8,9 +8,11 @@ use sterna_consensus::Position;
 use sterna_core::compare::{DigestData, DigestRequest, DigestResponse};
 use sterna_core::node::encode;
 use sterna_core::replicate::{Effect, Local, Moment, RegionMessage, Replicator, Settings};
-use sterna_core::state::{expired_values, leaf_records, read_record, read_to_send};
+use sterna_core::state::{
+    HEAD_BYTES_MAX, Records, expired_values, leaf_records, read_record, read_to_send,
+};
 use sterna_core::{
-    ColumnFamily, Command, Duration, KeyspaceId, Memory, Origin, PartitionId, Read as _, Record,
+    ColumnFamily, Command, Duration, KeyspaceId, Memory, Origin, PartitionId, Read, Record,
     RecordKey, RegionId, Reply, Rules, Span, StateMachine, Time, Timestamp, VersionVector, Wall,
 };
 
@@ -214,6 +216,11 @@ impl Network {
             return Ok(None);
         };
         let at = region.next_position();
+        // Each region has another layout of rows.
+        region
+            .machine
+            .limit_heads(HEAD_BYTES_MAX >> (3 * (id.0 - 1)));
+        region.machine.convert(1, &mut region.store).map_err(text)?;
         let reply = region.machine.apply(at, &command, &mut region.store);
         let reply = reply.map_err(text)?;
         region.machine.save(&mut region.store);
@@ -266,7 +273,9 @@ impl Network {
                         ..
                     } = self.region(id)?;
                     let state = machine.state();
-                    let page = state.page(*partition, query, store).map_err(text)?;
+                    let page = state
+                        .page(*partition, query, &records(*partition, store)?)
+                        .map_err(text)?;
                     replicator.on_page(now, to, query, page, state, &mut more);
                 }
                 Effect::ReadAnswer(to, request) => {
@@ -282,7 +291,8 @@ impl Network {
                         replicator,
                         ..
                     } = self.region(id)?;
-                    let page = expired_values(*partition, query, store).map_err(text)?;
+                    let page = expired_values(*partition, query, &records(*partition, store)?)
+                        .map_err(text)?;
                     replicator.on_expired(now.time, page, machine.state(), &mut more);
                 }
                 Effect::ReadOwn(request) => {
@@ -363,13 +373,18 @@ pub(crate) fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-fn record_named(store: &Memory, name: &[u8]) -> Option<(RecordKey, Option<Record>)> {
+/// The records in the rows of a store.
+pub(crate) fn records(partition: PartitionId, rows: &Memory) -> SimResult<Records<'_>> {
+    Records::open(partition, rows).map_err(text)
+}
+
+fn record_named(store: &impl Read, name: &[u8]) -> Option<(RecordKey, Option<Record>)> {
     let key = RecordKey::of_stored(name)?;
     let record = load_record(store, &key).ok()?;
     Some((key, record))
 }
 
-pub(crate) fn load_record(store: &Memory, key: &RecordKey) -> SimResult<Option<Record>> {
+pub(crate) fn load_record(store: &impl Read, key: &RecordKey) -> SimResult<Option<Record>> {
     read_record(KEYSPACE, key, store).map_err(text)
 }
 
@@ -385,15 +400,15 @@ fn local(machine: &StateMachine) -> Local<'_> {
 
 impl Region {
     fn records(&self) -> Vec<(RecordKey, Option<Record>)> {
-        let (all, mut records) = (Span::prefix(&[]), Vec::new());
-        // A store in memory is never damaged.
-        _ = self
-            .store
-            .range(ColumnFamily::Records, &all, &mut |name, _| {
-                records.extend(record_named(&self.store, name));
+        let mut found = Vec::new();
+        let read = Records::open(self.partition, &self.store).and_then(|store| {
+            store.range(ColumnFamily::Records, &Span::prefix(&[]), &mut |name, _| {
+                found.extend(record_named(&store, name));
                 ControlFlow::Continue(())
-            });
-        records
+            })
+        });
+        assert_eq!(read, Ok(()), "a store in memory is never damaged");
+        found
     }
 
     /// Whether each key that has records has one from a change that has arrived only in part. No collection covers such a change.
@@ -428,6 +443,7 @@ impl Region {
     }
 
     fn answer(&self, request: DigestRequest) -> SimResult<DigestResponse> {
+        let store = &records(self.partition, &self.store)?;
         let found = match &request {
             DigestRequest::Children(nodes) => {
                 let children = nodes
@@ -436,15 +452,14 @@ impl Region {
                 DigestData::Children(children.collect())
             }
             DigestRequest::Leaves { ranges, after } => {
-                let records =
-                    leaf_records(self.partition, 1, ranges, after.as_ref(), 2, &self.store);
+                let records = leaf_records(self.partition, 1, ranges, after.as_ref(), 2, store);
                 DigestData::Leaves(records.map_err(text)?)
             }
             DigestRequest::Records(keys) => {
                 let (mut records, mut sent) = (Vec::new(), BTreeSet::new());
                 let of = (self.partition, self.machine.state().level);
                 for key in keys.iter().cloned() {
-                    read_to_send(of, key, &mut sent, &mut records, &self.store).map_err(text)?;
+                    read_to_send(of, key, &mut sent, &mut records, store).map_err(text)?;
                 }
                 DigestData::Records(records)
             }

@@ -7,7 +7,7 @@
 mod http;
 mod redis;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -209,7 +209,7 @@ pub fn feed(
         bytes: 0,
         repeated: (0, 0),
         clear: None,
-        object: None,
+        objects: BTreeMap::new(),
         plain: BTreeSet::new(),
     };
     // The scan gets at least half of the page, so that it ends however much changes.
@@ -263,8 +263,8 @@ struct Page<'a, S> {
     repeated: (usize, usize),
     /// The last collection whose clear was read.
     clear: Option<((Bytes, Collection), Option<Clear>)>,
-    /// The last key in a `redis` keyspace.
-    object: Option<(Bytes, Object)>,
+    /// The keys in a `redis` keyspace that were read. After a trim that takes long, until it is swept.
+    objects: BTreeMap<Bytes, Object>,
     /// The keys in a `redis` keyspace of which it is known that they hide nothing.
     plain: BTreeSet<Bytes>,
 }

@@ -55,9 +55,7 @@ impl Object {
 impl<S: Read> Page<'_, S> {
     /// The type and the expiry of a key in a `redis` keyspace.
     fn object(&mut self, key: &Bytes) -> Result<Object, StoreError> {
-        if let Some((known, object)) = &self.object
-            && known == key
-        {
+        if let Some(object) = self.objects.get(key) {
             return Ok(object.clone());
         }
         let (now, closed) = (self.now, self.closed);
@@ -73,7 +71,7 @@ impl<S: Read> Page<'_, S> {
             // Another region may still give it more time. Then the reader must have its parts.
             object = Object::load(object.view.before_deadline(), self.store)?;
         }
-        self.object = Some((key.clone(), object.clone()));
+        self.objects.insert(key.clone(), object.clone());
         Ok(object)
     }
 

@@ -177,10 +177,7 @@ impl<'a, 'db> Call<'a, 'db> {
     fn count(&mut self, name: &str, key: &Bytes) -> Result<Option<usize>> {
         let group = match name {
             _ if !self.db.notifies_of(Class::Stream) => None,
-            "xadd" => {
-                let length = self.db.read::<Stream>(key);
-                return unless_failed(length.map(|stream| stream.map_or(0, Stream::len)));
-            }
+            "xadd" => return unless_failed(self.db.len::<Stream>(key)),
             "xclaim" | "xautoclaim" => self.command.get(2),
             "xgroup" => self.command.get(3),
             "xreadgroup" => {

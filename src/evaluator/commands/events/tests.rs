@@ -5,7 +5,7 @@ use sterna_consensus::Position;
 use sterna_core::evaluation::{
     Access, Batch, EFFECTS_BYTES_MAX, Evaluate as _, KeyRequest, KeyWrite, Program, Step, Task,
 };
-use sterna_core::state::{KeyTime, Sweepable};
+use sterna_core::state::{KeyTime, Records, Sweepable};
 use sterna_core::{
     Command, KeyspaceId, LEVEL, Memory, Origin, PageQuery, PartitionId, RecordKey, RegionId, Reply,
     Rules, StateMachine, Timestamp, Wall, Write, WriteOp,
@@ -143,7 +143,8 @@ impl Region {
             after: self.machine.state().coverage.applied.get(other.origin),
             bytes_max: usize::MAX,
         };
-        let page = other.machine.state().page(PARTITION, query, &other.store);
+        let records = Records::open(PARTITION, &other.store).unwrap();
+        let page = other.machine.state().page(PARTITION, query, &records);
         let page = page.unwrap().unwrap();
         let merged = self.apply(&Command::Merge { page, rules: RULES });
         let Reply::Merged { changed, .. } = merged else {

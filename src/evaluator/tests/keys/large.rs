@@ -8,7 +8,7 @@ use crate::region::{Region, Regions, pipeline, program, shown, transaction, word
 
 pub(crate) const NOW: u64 = 1_000_000_000_000;
 const ELEMENTS: usize = 20_000;
-/// Far fewer than [`ELEMENTS`]. A range of the index of keys is listed, too.
+/// Far fewer than [`ELEMENTS`].
 const FEW_READS: usize = 1_200;
 
 /// Repeats the arguments of a command, with a number for each `#`.
@@ -41,7 +41,22 @@ fn reads(region: &mut Region, command: &str) -> (String, usize) {
 fn small_answers_read_little_of_a_large_key() {
     let mut region = large_keys(Sizes::DEFAULT);
     region.run(NOW, "SADD small m5 other");
+    region.run(NOW, "XGROUP CREATE x workers 0 MKSTREAM");
+    let entries = (1..=ELEMENTS).map(|id| words(&format!("XADD x {id} f v")));
+    region.finish(NOW, &pipeline(entries));
     for (command, expected) in [
+        ("HLEN h", "20000"),
+        ("SCARD s", "20000"),
+        ("ZCARD z", "20000"),
+        ("XADD x 20000-* f v", "20000-1"),
+        ("XLEN x", "20001"),
+        ("LPOP l", "0"),
+        ("RPOP l 2", "19999 19998"),
+        ("RPUSH l last", "19998"),
+        ("LPUSH l first", "19999"),
+        ("LMOVE l l RIGHT LEFT", "last"),
+        ("BLPOP l 0", "l last"),
+        ("LLEN l", "19998"),
         ("EXISTS l", "1"),
         ("TYPE z", "zset"),
         ("EXPIRE z 100", "1"),
@@ -96,7 +111,7 @@ fn few_large_elements_are_scanned_in_pages() {
 fn only_the_clients_of_a_large_key_wait_while_it_is_loaded() {
     let mut region = large_keys(Sizes::DEFAULT);
     region.restart();
-    let both = vec![program(0, "ZCARD z"), program(0, "INCR n")];
+    let both = vec![program(0, "ZCOUNT z -inf +inf"), program(0, "INCR n")];
     let mut evaluation = region.evaluate(NOW, both, false);
     let one = Evaluated::Done(ProgramOutcome::Replies(vec![Reply::ONE]));
     assert_eq!(evaluation.results, [Evaluated::Deferred, one]);
@@ -106,7 +121,10 @@ fn only_the_clients_of_a_large_key_wait_while_it_is_loaded() {
         assert!(matches!(evaluation.results[..], [Evaluated::Done(_)]));
         assert!(region.reads.get() < 2 * FEW_READS);
     }
-    assert_eq!(reads(&mut region, "ZCARD z"), ("19999".to_owned(), 0));
+    assert_eq!(
+        reads(&mut region, "ZCOUNT z -inf +inf"),
+        ("19999".to_owned(), 0)
+    );
 }
 
 #[test]
@@ -114,8 +132,8 @@ fn a_key_is_loaded_once() {
     // Each key is larger than the cache.
     let mut region = large_keys(Sizes::DEFAULT.with_cache(1 << 20));
     let mut other = Region::new("eu-west", Sizes::DEFAULT);
-    region.run(NOW, "ZCARD z");
-    region.run(NOW, "SCARD s");
+    region.run(NOW, "ZCOUNT z -inf +inf");
+    region.run(NOW, "SINTERCARD 1 s");
     fill(&mut other, "SADD s", "other#", 500);
     fill(&mut other, "ZADD z", "# other#", 1);
     other.run(NOW, "EXPIRE z 100");
@@ -129,7 +147,11 @@ fn a_key_is_loaded_once() {
             .run(NOW, &format!("EVAL {refused} 0"))
             .contains("too long")
     );
-    for (command, expected) in [("ZCARD z", "20001"), ("SCARD s", "20500"), ("TTL z", "100")] {
+    for (command, expected) in [
+        ("ZCOUNT z -inf +inf", "20001"),
+        ("SINTERCARD 1 s", "20500"),
+        ("TTL z", "100"),
+    ] {
         let (reply, reads) = reads(&mut region, command);
         assert_eq!(reply, expected);
         assert!(reads < FEW_READS, "{command} has read {reads} records");
@@ -330,7 +352,7 @@ fn a_small_removal_does_not_wait_for_a_large_one() {
 fn a_script_that_is_loaded_again_waits_at_the_leader() {
     let mut region = large_keys(Sizes::DEFAULT);
     region.restart();
-    let script = "return(redis.call('llen','l'))";
+    let script = "return(redis.call('lindex','l',9999))";
     let steps = [format!("SCRIPT LOAD {script}"), format!("EVAL {script} 0")];
     assert_eq!(
         region.attempt(NOW, &pipeline(steps.map(|it| words(&it)))),
@@ -372,10 +394,56 @@ fn an_interrupted_removal_leaves_no_half_member() {
     for member in ["b", "c", "d"] {
         region.run(NOW, &format!("ZINCRBY z 1 {member}"));
     }
-    region.run(NOW, "ZCARD z");
+    region.run(NOW, "ZCOUNT z 0 9");
     region.evaluate(NOW, vec![program(0, "ZREMRANGEBYSCORE z 0 2")], false);
     assert!(region.evaluate(NOW, Vec::new(), false).is_removing);
     region.restart();
     assert_eq!(region.run(NOW, "ZRANGEBYSCORE z 0 2"), "c d");
     assert_eq!(region.run(NOW, "ZCOUNT z 2 2"), "2");
+}
+
+/// A queue through which many items have passed from `a` to `b`. Nobody collects their tombstones, as while a region is away.
+fn worn_queue(left: usize) -> Regions {
+    let mut regions = Regions::new(Sizes::DEFAULT);
+    fill(&mut regions.a, "RPUSH q", "#", ELEMENTS + left);
+    regions.exchange();
+    for _ in 0..ELEMENTS / 100 {
+        regions.b.run(NOW, "LPOP q 100");
+    }
+    regions.exchange();
+    regions
+}
+
+#[test]
+fn tombstones_at_the_start_of_a_key_are_not_read() {
+    for (left, first) in [(0, "new"), (1, "20000")] {
+        let Regions { mut a, mut b, .. } = worn_queue(left);
+        a.run(NOW, "RPUSH q new");
+        b.merge(&a);
+        for (command, expected) in [
+            ("EXISTS q", "1"),
+            ("SCAN 0", "0 q"),
+            ("DBSIZE", "1"),
+            ("LPOP q", first),
+        ] {
+            b.restart();
+            let (reply, reads) = reads(&mut b, command);
+            assert_eq!(reply, expected, "{command}");
+            assert!(reads < 2 * FEW_READS, "{command} has read {reads} records");
+        }
+    }
+}
+
+#[test]
+fn a_key_without_a_head_is_loaded_while_another_region_writes_to_it() {
+    for (push, first) in [("RPUSH q new", "20000"), ("LPUSH q new", "new")] {
+        let Regions { mut a, b, .. } = worn_queue(1);
+        let mut b = b.replica(Sizes::DEFAULT);
+        let popped = (0..20).find_map(|_| {
+            a.run(NOW, push);
+            b.merge(&a);
+            b.attempt(NOW, &program(0, "LPOP q"))
+        });
+        assert_eq!(shown("", &popped.expect("the load ends").1), first);
+    }
 }

@@ -1,6 +1,8 @@
 //! Tests the evaluator together with the state machine.
 #![cfg(test)]
 
+mod costs;
+mod counting;
 mod eviction;
 mod garbage;
 mod large;

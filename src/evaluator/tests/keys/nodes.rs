@@ -11,7 +11,7 @@ use sterna_core::node::{
     StoreOp, UNAPPLIED_BYTES_MAX, answer,
 };
 use sterna_core::replicate::Settings;
-use sterna_core::state::audit;
+use sterna_core::state::{Records, audit};
 use sterna_core::{
     CacheOptions, ColumnFamily, Consistency, Duration, LEVEL, Memory, NodeId, Operation, Outcome,
     Read as _, RegionId, Request, Session, Span, Time, Timestamp, Wall, WhenBehind,
@@ -369,7 +369,10 @@ impl Nodes {
 
     /// How many records a region stores, also tombstones.
     pub(crate) fn stored_records(&self, region: u32) -> usize {
-        let (mut count, store) = (0, &self.machines[&region].store);
+        let (mut count, store) = (
+            0,
+            Records::open(SIZED, &self.machines[&region].store).unwrap(),
+        );
         let mut visit = |_: &[u8], _: &bytes::Bytes| {
             count += 1;
             ControlFlow::Continue(())

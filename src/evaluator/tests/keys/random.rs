@@ -49,6 +49,7 @@ const COMMANDS: [(&str, &[&str]); 5] = [
             "ZADD K XX N M",
             "ZREMRANGEBYSCORE K 0 N",
             "ZREVRANK K M",
+            "ZCARD K",
         ],
     ),
     (
@@ -56,7 +57,11 @@ const COMMANDS: [(&str, &[&str]); 5] = [
         &[
             "RPUSH K N N N N",
             "LPUSH K N N",
+            "RPUSH K N N N N N N N N N",
             "LPOP K",
+            "RPOP K",
+            "RPOP K 2",
+            "LLEN K",
             "LTRIM K N -2",
             "LTRIM K 0 N",
             "LREM K 0 N",
@@ -72,6 +77,7 @@ const COMMANDS: [(&str, &[&str]); 5] = [
             "XADD K * f N",
             "XTRIM K MAXLEN 1",
             "XLEN K",
+            "XGROUP CREATE K M 0",
         ],
     ),
 ];
@@ -205,6 +211,10 @@ fn run(seed: u64) {
                 12..15 => region.catch_up(),
                 15 => drop(region.evaluate(now, Vec::new(), true)),
                 16..20 if attempt > 0 => break,
+                20 if attempt == 0 => *region = region.replica(sizes),
+                21..36 => region.convert(rng.usize(..40)),
+                36..40 => region.machine.limit_heads(rng.usize(..400)),
+                40..46 => region.sweep_cleared(),
                 _ => {}
             }
             let mut whole = region.copy();

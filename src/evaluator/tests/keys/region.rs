@@ -1,6 +1,6 @@
 //! Regions with one replica each, in memory.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -9,14 +9,17 @@ use sterna_core::evaluation::{
     Access, Batch, BatchOutcome, CacheWork, Evaluate as _, Evaluated, Evaluation, Program,
     ProgramOutcome, Step, Task,
 };
-use sterna_core::state::{KeyTime, LiveSize, Sweepable, audit, feed};
+use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
+use sterna_core::state::{KeyTime, LiveSize, Records, Sweepable, audit, feed};
 use sterna_core::{
-    ColumnFamily, Command, Eviction, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId,
-    LEVEL, Memory, Origin, PageQuery, PartitionId, Read, RecordKey, RegionId, Reply, Rules, Span,
-    StateMachine, StoreError, Timestamp, Visit, Wall,
+    Command, Eviction, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId, LEVEL, Memory,
+    Origin, PageQuery, PartitionId, RecordKey, RegionId, Reply, Rules, StateMachine, Timestamp,
+    Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes, commands_of, line_of};
 use sterna_wire::resp::encode_all;
+
+use crate::counting::{Cost, Counting};
 
 const REGIONS: [&str; 2] = ["us-east", "eu-west"];
 const PARTITION: PartitionId = PartitionId {
@@ -35,29 +38,12 @@ pub(crate) const RULES: Rules = Rules {
     conflicts_kept_s: 0,
 };
 
-/// Counts the records that are read.
-struct Counting<'a>(&'a Memory, &'a Cell<usize>);
-
-impl Read for Counting<'_> {
-    fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.1.set(self.1.get() + 1);
-        self.0.get(space, name)
-    }
-
-    fn range(&self, space: ColumnFamily, span: &Span, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.0.range(space, span, &mut |name, value| {
-            self.1.set(self.1.get() + 1);
-            visit(name, value)
-        })
-    }
-}
-
 /// A region with one replica.
 pub(crate) struct Region {
     partition: PartitionId,
     origin: Origin,
     store: Memory,
-    machine: StateMachine,
+    pub(crate) machine: StateMachine,
     pub(crate) evaluator: Evaluator,
     index: u64,
     /// The number of the last batch.
@@ -68,6 +54,8 @@ pub(crate) struct Region {
     changed: Option<Vec<RecordKey>>,
     /// How many records the evaluator has read.
     pub(crate) reads: Cell<usize>,
+    /// What the evaluator and the state machine have asked of the store.
+    pub(crate) cost: RefCell<Cost>,
     /// How programs are sent.
     pub(crate) form: fn(Program) -> Task,
     /// The policy of the keyspace. Nothing is evicted.
@@ -105,6 +93,7 @@ impl Region {
             lagging: None,
             changed: None,
             reads: Cell::new(0),
+            cost: RefCell::default(),
             form: Task::commands,
             eviction: Eviction::Never,
         }
@@ -118,6 +107,45 @@ impl Region {
             self.store.clone(),
             Sizes::DEFAULT,
         )
+    }
+
+    fn records(&self) -> Records<'_> {
+        Records::open(self.partition, &self.store).unwrap()
+    }
+
+    /// A replica that has got a snapshot of this one, and so has no head rows yet.
+    pub(crate) fn replica(&self, sizes: Sizes) -> Self {
+        let all = snapshot_part(
+            self.partition,
+            1,
+            SnapshotCursor::default(),
+            usize::MAX,
+            &self.store,
+        );
+        let (install, mut store) = (
+            StoreOp::Install(self.partition, all.unwrap().0),
+            Memory::default(),
+        );
+        let (mut applier, _) = Applier::open(1, &[], &store).unwrap();
+        applier.stage(vec![install], &mut store).unwrap();
+        Self::open(self.partition, self.origin, store, sizes)
+    }
+
+    /// Gives so many more records head rows.
+    pub(crate) fn convert(&mut self, records: usize) {
+        self.machine.convert(records, &mut self.store).unwrap();
+    }
+
+    /// Deletes all garbage, as if all regions had everything by this time.
+    pub(crate) fn collect(&mut self, now: u64) {
+        let collected = self.machine.state().coverage.applied.clone();
+        self.apply(&Command::Collect {
+            collected,
+            at: Timestamp::at(Wall(now)),
+        });
+        while self.machine.garbage_at().is_some_and(|at| at <= Wall(now)) {
+            self.apply(&Command::Sweep);
+        }
     }
 
     /// A new region to which the change feed of this one was written.
@@ -134,7 +162,7 @@ impl Region {
             1,
             (query, FeedExpiry::Key),
             Wall(now),
-            &self.store,
+            &self.records(),
         );
         let FeedAnswer::Page(page) = answer.unwrap() else {
             panic!("no page");
@@ -159,7 +187,7 @@ impl Region {
             bytes_max: usize::MAX,
         };
         let page = state
-            .page(self.partition, query, &other.store)
+            .page(self.partition, query, &other.records())
             .unwrap()
             .unwrap();
         self.apply(&Command::Repair {
@@ -209,8 +237,9 @@ impl Region {
             term: 1,
             index: self.index,
         };
-        let applied = self.machine.apply(position, command, &mut self.store);
-        self.machine.save(&mut self.store);
+        let store = &mut Counting::new(&mut self.store, &self.cost);
+        let applied = self.machine.apply(position, command, store);
+        self.machine.save(store);
         applied.unwrap()
     }
 
@@ -243,10 +272,11 @@ impl Region {
             effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
         };
         self.batches += 1;
-        let store = Counting(store, &self.reads);
+        let store = Counting::new(store, &self.cost);
         let outcome = self
             .evaluator
             .evaluate(self.partition, self.batches, batch, &store);
+        self.reads.update(|reads| reads + store.reads.get());
         let BatchOutcome::Evaluated(mut evaluation) = outcome.unwrap() else {
             assert!(self.lagging.take().is_some(), "postponed without a reason");
             return self.evaluate(now, programs, sweep);
@@ -322,7 +352,7 @@ impl Region {
         let page = other
             .machine
             .state()
-            .page(self.partition, query, &other.store);
+            .page(self.partition, query, &other.records());
         let page = page.unwrap().unwrap();
         let merged = self.apply(&Command::Merge { page, rules: RULES });
         let Reply::Merged { changed, .. } = merged else {

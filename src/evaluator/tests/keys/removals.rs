@@ -105,3 +105,17 @@ fn a_transaction_may_trim_more_than_fits_into_a_change() {
     region.restart();
     assert_eq!(region.run(NOW, "LRANGE q 0 1"), "new 400000");
 }
+
+#[test]
+fn a_transaction_that_trims_many_cold_keys_loads_each_aside_once() {
+    const STREAMS: u64 = 8;
+    let mut region = Region::new("us-east", Sizes::EAGER_TRIMS);
+    let entries = (0..STREAMS * 1_500).map(|n| words(&format!("XADD x{} * f v", n % STREAMS)));
+    region.finish(NOW, &pipeline(entries));
+    region.restart();
+    let before = region.batches;
+    let trims = (0..STREAMS).map(|n| words(&format!("XTRIM x{n} MAXLEN 100")));
+    let replies = region.finish(NOW, &transaction(Vec::new(), trims.collect()));
+    assert_eq!(shown("", &replies), ["1400"; 8].join(" "));
+    assert!(region.batches - before <= 4 * STREAMS);
+}

@@ -11,7 +11,7 @@ use sterna_core::{
 use sterna_evaluator::{Evaluator, commands_of, line_of};
 use sterna_wire::line::{Line, Renewals};
 
-use crate::network::{SimResult, rules, text};
+use crate::network::{SimResult, records, rules, text};
 
 use super::client::{self, Kind, PARTITION};
 
@@ -41,7 +41,15 @@ impl Backup {
             bytes_max: 10_000,
             visits_max: rng.usize(1..60),
         };
-        match feed(PARTITION, 1, (query, self.expiry), now, store).map_err(text)? {
+        match feed(
+            PARTITION,
+            1,
+            (query, self.expiry),
+            now,
+            &records(PARTITION, store)?,
+        )
+        .map_err(text)?
+        {
             FeedAnswer::Page(page) => {
                 let items = page.items.into_iter();
                 let lines = items.filter_map(|(key, shown)| line_of(&key, shown));

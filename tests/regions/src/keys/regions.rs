@@ -1,18 +1,19 @@
 //! Regions whose leaders evaluate commands. What they show is checked all the time.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Batch, CacheWork, Evaluate as _, Victim};
 use sterna_core::replicate::Settings;
-use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, candidates, expiry};
+use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, audit, candidates, expiry};
 use sterna_core::{
     Capacity, Command, Eviction, FeedExpiry, LEVEL, Memory, Part, Record, RecordKey, RegionId,
     Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp, Written,
 };
 use sterna_evaluator::{Evaluator, Sizes};
 
-use crate::network::{Network, Region, SimResult, load_record, rules, text};
+use crate::network::{Network, Region, SimResult, load_record, records, rules, text};
 
 use super::backup::Backup;
 use super::client::{self, Kind, PARTITION};
@@ -145,7 +146,8 @@ impl Regions {
             time: self.time(id)?,
         };
         let region = self.network.region(id)?;
-        let found = candidates(PARTITION, &query, &region.store).map_err(text)?;
+        let found =
+            candidates(PARTITION, &query, &records(PARTITION, &region.store)?).map_err(text)?;
         let arrived = arrived(region.machine.state());
         let chosen = self
             .histories
@@ -425,7 +427,7 @@ impl Regions {
                 .flat_map(|it| &it.seen)
                 .any(|it| it.key == key && it.before != it.after)
         };
-        let store = &self.network.region(id)?.store;
+        let store = &records(PARTITION, &self.network.region(id)?.store)?;
         for (key, history) in &mut self.histories {
             let name = Bytes::from_static(key.as_bytes());
             let view = |time| KeyView::open(PARTITION.records(), &name, time, store).map_err(text);
@@ -501,9 +503,10 @@ impl Regions {
             let name = RecordKey::new(Bytes::from_static(key.as_bytes()), Part::Expiry);
             let mut versions = Vec::new();
             for source in sources {
-                if let Some(Record::Latest(version)) =
-                    load_record(&self.network.region(*source)?.store, &name)?
-                {
+                if let Some(Record::Latest(version)) = load_record(
+                    &records(PARTITION, &self.network.region(*source)?.store)?,
+                    &name,
+                )? {
                     versions.push(version);
                 }
             }
@@ -682,6 +685,7 @@ impl Regions {
                 ..client::batch(id, time)
             };
             let store = &self.network.region(id)?.store;
+            audit(PARTITION, 1, store, &mut |_| ControlFlow::Continue(())).map_err(text)?;
             let cached = client::views(&mut leader.evaluator, batch, store)?;
             client::compare(&views, &cached, "K1: in the cache")?;
         }

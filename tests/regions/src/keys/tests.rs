@@ -4,6 +4,7 @@ use sterna_core::{PageQuery, RegionId};
 
 use super::view::words;
 use super::*;
+use crate::network::records;
 
 const REGIONS: [&str; 3] = ["us", "eu", "ap"];
 
@@ -61,7 +62,7 @@ fn run(level: u16, events: &str) -> SimResult<String> {
                     bytes_max: usize::MAX,
                 };
                 let page = state
-                    .page(PARTITION, query, &region.store)
+                    .page(PARTITION, query, &records(PARTITION, &region.store)?)
                     .unwrap()
                     .unwrap();
                 assert!(page.records.len() < 10, "{}", page.records.len());

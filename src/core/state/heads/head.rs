@@ -1,0 +1,217 @@
+//! The head row of one key. A *key* is the common prefix of the names of its records here, and a *part* is the rest of a name.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::CodingError;
+use crate::part::split_stored;
+use crate::store::{ColumnFamily, Span, StoreError, decode_with, encode_version};
+
+use super::section::Section;
+
+/// The format version of heads.
+const VERSION: u8 = 4;
+/// The bounds of live records have at most so many bytes of their parts.
+const BOUND_BYTES_MAX: usize = 64;
+
+/// The records of a key that share a row, and what is known of its others.
+#[derive(Clone, Debug)]
+pub(super) struct Head {
+    pub(super) key: Vec<u8>,
+    /// Parts and their stored records, in order.
+    pub(super) inline: Vec<(Bytes, Bytes)>,
+    pub(super) spilled: BTreeMap<Section, Spilled>,
+}
+
+/// A section whose records have rows of their own.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Spilled {
+    pub(super) rows: u64,
+    /// How many of them [are live](Section::is_live).
+    pub(super) live: u64,
+    /// The [`bound`] of each live record is between these two, or one of them.
+    pub(super) first: Bytes,
+    pub(super) last: Bytes,
+    /// How many live records have gone since those were last moved closer together.
+    pub(super) removals: u64,
+}
+
+/// The beginning of a part, which sorts like it.
+pub(super) fn bound(part: &[u8]) -> &[u8] {
+    part.get(..BOUND_BYTES_MAX).unwrap_or(part)
+}
+
+/// The name of the head of a key, which ends with 0 0 where the key has 0 1. So it comes just before the key's other rows.
+pub(super) fn head_name(key: &[u8]) -> Vec<u8> {
+    with_last_byte(key, 0)
+}
+
+/// The key of a row, if that is a head.
+pub(super) fn key_of_head(name: &[u8]) -> Option<Vec<u8>> {
+    (name.ends_with(&[0, 0]) && split_stored(name).is_none()).then(|| with_last_byte(name, 1))
+}
+
+/// The lowest name after all those of a key.
+pub(super) fn end_of(key: &[u8]) -> Vec<u8> {
+    with_last_byte(key, 2)
+}
+
+fn with_last_byte(name: &[u8], byte: u8) -> Vec<u8> {
+    let mut name = name.to_vec();
+    name.pop();
+    name.push(byte);
+    name
+}
+
+impl Head {
+    /// The head of a key without records, which has no row.
+    pub(super) fn empty(key: Vec<u8>) -> Self {
+        Self {
+            key,
+            inline: Vec::new(),
+            spilled: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn decode(key: Vec<u8>, name: &[u8], row: &Bytes) -> Result<Self, StoreError> {
+        let (spilled, inline): (_, Vec<(&[u8], &[u8])>) =
+            decode_with(ColumnFamily::Records, name, row, |encoded| match encoded {
+                [VERSION, body @ ..] => postcard::from_bytes(body).map_err(CodingError::Garbled),
+                [found, ..] => Err(CodingError::Version {
+                    expected: VERSION,
+                    found: *found,
+                }),
+                [] => Err(CodingError::Empty),
+            })?;
+        let shared = |(part, record)| (row.slice_ref(part), row.slice_ref(record));
+        let inline = inline.into_iter().map(shared).collect();
+        Ok(Self {
+            key,
+            inline,
+            spilled,
+        })
+    }
+
+    /// The name of its row, and the value unless it is empty.
+    pub(super) fn encode(&self) -> (Vec<u8>, Option<Bytes>) {
+        let (name, body) = (head_name(&self.key), (&self.spilled, &self.inline));
+        let row = (!self.is_empty())
+            .then(|| encode_version(VERSION, ColumnFamily::Records, &name, &body));
+        (name, row)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.inline.is_empty() && self.spilled.is_empty()
+    }
+
+    pub(super) fn is_spilled(&self, part: &[u8]) -> bool {
+        self.spilled.contains_key(&Section::of(part))
+    }
+
+    pub(super) fn name_of(&self, part: &[u8]) -> Vec<u8> {
+        [&self.key, part].concat()
+    }
+
+    fn find(&self, part: &[u8]) -> Result<usize, usize> {
+        self.inline
+            .binary_search_by(|(other, _)| (**other).cmp(part))
+    }
+
+    /// A record in the head itself.
+    pub(super) fn get(&self, part: &[u8]) -> Option<Bytes> {
+        let (_, record) = self.inline.get(self.find(part).ok()?)?;
+        Some(record.clone())
+    }
+
+    /// Writes or deletes a record in the head itself.
+    pub(super) fn set(&mut self, part: &[u8], record: Option<Bytes>) {
+        let (index, known) = match self.find(part) {
+            Ok(index) => (index, Some(self.inline.remove(index).0)),
+            Err(index) => (index, None),
+        };
+        if let Some(record) = record {
+            let part = known.unwrap_or_else(|| Bytes::copy_from_slice(part));
+            self.inline.insert(index, (part, record));
+        }
+    }
+
+    /// Takes out the largest sections until at most so many bytes are left. The caller must give their records rows.
+    pub(super) fn spill(&mut self, bytes_max: usize) -> Vec<(Bytes, Bytes)> {
+        let size = |(part, record): &(Bytes, Bytes)| part.len() + record.len();
+        let mut spilled = Vec::new();
+        while self.inline.iter().map(size).sum::<usize>() > bytes_max {
+            let mut sizes: BTreeMap<Section, usize> = BTreeMap::new();
+            for entry in &self.inline {
+                *sizes.entry(Section::of(&entry.0)).or_default() += size(entry);
+            }
+            if let Some((largest, _)) = sizes.into_iter().max_by_key(|(_, bytes)| *bytes) {
+                spilled.extend(
+                    self.inline
+                        .extract_if(.., |(part, _)| Section::of(part) == largest),
+                );
+            }
+        }
+        for (part, record) in &spilled {
+            self.count(part, None, Some(record));
+        }
+        spilled
+    }
+
+    /// Notes that the row of a spilled record changes. Returns whether that changes the head.
+    pub(super) fn count(
+        &mut self,
+        part: &[u8],
+        before: Option<&Bytes>,
+        after: Option<&Bytes>,
+    ) -> bool {
+        let section = Section::of(part);
+        let [was_live, is_live] = [before, after].map(|row| row.map(|it| section.is_live(it)));
+        if was_live == is_live {
+            return false;
+        }
+        let spilled = self.spilled.entry(section).or_default();
+        spilled.rows =
+            (spilled.rows + u64::from(after.is_some())).saturating_sub(before.is_some().into());
+        if is_live == Some(true) {
+            spilled.add_live(bound(part));
+        } else if was_live == Some(true) {
+            spilled.live = spilled.live.saturating_sub(1);
+            spilled.removals += 1;
+        }
+        if spilled.rows == 0 {
+            self.spilled.remove(&section);
+        }
+        true
+    }
+
+    /// The number of live records in a section.
+    pub(super) fn live(&self, section: Section) -> u64 {
+        let is_live = |(part, record): &&(Bytes, Bytes)| {
+            Section::of(part) == section && section.is_live(record)
+        };
+        let inline = || self.inline.iter().filter(is_live).count() as u64;
+        self.spilled.get(&section).map_or_else(inline, |it| it.live)
+    }
+}
+
+impl Spilled {
+    fn add_live(&mut self, bound: &[u8]) {
+        if self.live == 0 || *bound < *self.first {
+            self.first = Bytes::copy_from_slice(bound);
+        }
+        if self.live == 0 || *bound > *self.last {
+            self.last = Bytes::copy_from_slice(bound);
+        }
+        self.live += 1;
+    }
+
+    /// Names among which all its live records are, if it has any.
+    pub(super) fn live_span(&self, key: &[u8]) -> Option<Span> {
+        (self.live > 0).then(|| Span {
+            from: [key, &self.first].concat(),
+            to: Span::prefix(&[key, &self.last].concat()).to,
+        })
+    }
+}

@@ -1,0 +1,23 @@
+//! Head rows: a replica stores the records of a small Redis key in one row, so that one lookup finds them all. Since level 8.
+//!
+//! What does not fit into its key's head is *spilled*: each such record has a row under its own name, and the head counts them. Earlier
+//! releases, snapshots and HTTP keyspaces have only *plain* rows, one for each record. Redis partitions convert these in the background.
+//!
+//! The layout is local to a replica. [`Records`] and [`RecordWriter`] show the same names and bytes whatever it is, so digests, snapshots
+//! and messages do not depend on it. Nothing else may read the rows of records.
+
+mod head;
+mod layout;
+mod reader;
+mod section;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub(super) use layout::Converted;
+pub use reader::Records;
+pub(super) use reader::Recount;
+pub(super) use writer::RecordWriter;
+
+/// The most bytes of records in a head. A change of any of them writes all again.
+pub const HEAD_BYTES_MAX: usize = 1 << 10;

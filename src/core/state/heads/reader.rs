@@ -1,0 +1,164 @@
+//! Reads the records of a partition, and what their heads have counted.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use crate::part::stored_key;
+use crate::state::{KeyType, names};
+use crate::store::{ColumnFamily, Order, Read, Span, StoreError, Visit};
+use crate::{Part, PartitionId, RecordKey};
+
+use super::head::{Head, Spilled, end_of, head_name};
+use super::layout::{Converted, RowLayout, Scan};
+use super::section::Section;
+
+/// A store in which each record of a partition seems to have a row of its own.
+pub struct Records<'a> {
+    partition: PartitionId,
+    rows: &'a dyn Read,
+    layout: RowLayout,
+}
+
+impl<'a> Records<'a> {
+    /// Reads how a partition is stored.
+    pub fn open(partition: PartitionId, rows: &'a dyn Read) -> Result<Self, StoreError> {
+        let layout = RowLayout::new(Converted::load(partition, rows)?);
+        Ok(Self {
+            partition,
+            rows,
+            layout,
+        })
+    }
+
+    /// The head of a client's key, unless the key may have plain rows.
+    fn head(&self, key: &[u8]) -> Result<Option<Rc<Head>>, StoreError> {
+        let (key, converted) = (
+            stored_key(self.partition.records(), key),
+            &self.layout.converted,
+        );
+        let is_converted = *converted == Converted::All || converted.contains(&end_of(&key));
+        is_converted
+            .then(|| self.layout.head(&key, self.rows))
+            .transpose()
+    }
+
+    /// Whether a key may have any record.
+    pub fn may_have(&self, key: &[u8]) -> Result<bool, StoreError> {
+        Ok(self.head(key)?.is_none_or(|head| !head.is_empty()))
+    }
+
+    /// How many elements of a type a key has that are not removed, whatever their marks. `None` if only reading them can tell.
+    pub(in crate::state) fn count(
+        &self,
+        key: &Bytes,
+        key_type: KeyType,
+    ) -> Result<Option<u64>, StoreError> {
+        let (Some(head), Some(collection)) = (self.head(key)?, key_type.collection()) else {
+            return Ok(None);
+        };
+        let clear = RecordKey::new(key.clone(), Part::Clear(collection));
+        let unswept = names::cleared(self.partition, &clear.stored(self.partition.records()));
+        if self.rows.get(ColumnFamily::Meta, &unswept)?.is_some() {
+            return Ok(None);
+        }
+        let counts = Section::of_elements(key_type)
+            .iter()
+            .map(|it| head.live(*it));
+        let mut counts = counts.filter(|count| *count > 0);
+        let count = counts.next().unwrap_or(0);
+        Ok(counts.next().is_none().then_some(count))
+    }
+}
+
+impl Read for Records<'_> {
+    fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.layout.get(space, name, self.rows)
+    }
+
+    fn scan(
+        &self,
+        space: ColumnFamily,
+        span: &Span,
+        order: Order,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
+        self.layout
+            .scan(space, Scan::all(span, order), self.rows, visit)
+    }
+
+    fn scan_live(&self, span: &Span, order: Order, visit: Visit<'_>) -> Result<(), StoreError> {
+        let scan = Scan {
+            span,
+            order,
+            may_skip_tombstones: true,
+        };
+        self.layout
+            .scan(ColumnFamily::Records, scan, self.rows, visit)
+    }
+}
+
+/// Counts the spilled records of each key again, and compares that with its head.
+#[derive(Default)]
+pub(in crate::state) struct Recount {
+    /// The stored head of the current key, and one that has counted its rows so far.
+    heads: Option<(Rc<Head>, Head)>,
+}
+
+impl Recount {
+    /// Takes the next record of a partition.
+    pub(in crate::state) fn add(
+        &mut self,
+        name: &[u8],
+        record: &Bytes,
+        records: &Records<'_>,
+    ) -> Result<(), StoreError> {
+        let Some((key, part)) = records.layout.split(name) else {
+            return Ok(());
+        };
+        if self
+            .heads
+            .as_ref()
+            .is_none_or(|(stored, _)| stored.key != key)
+        {
+            self.finish()?;
+            self.heads = Some((
+                records.layout.head(key, records.rows)?,
+                Head::empty(key.to_vec()),
+            ));
+        }
+        if let Some((_, counted)) = self
+            .heads
+            .as_mut()
+            .filter(|(stored, _)| stored.get(part).is_none())
+        {
+            counted.count(part, None, Some(record));
+        }
+        Ok(())
+    }
+
+    /// Ends the current key.
+    pub(in crate::state) fn finish(&mut self) -> Result<(), StoreError> {
+        let Some((stored, counted)) = self.heads.take() else {
+            return Ok(());
+        };
+        let agree = |(stored, counted): (&Spilled, &Spilled)| {
+            let is_within = stored.first <= counted.first && counted.last <= stored.last;
+            (stored.rows, stored.live) == (counted.rows, counted.live)
+                && (is_within || counted.live == 0)
+        };
+        if stored.spilled.keys().eq(counted.spilled.keys())
+            && stored
+                .spilled
+                .values()
+                .zip(counted.spilled.values())
+                .all(agree)
+        {
+            return Ok(());
+        }
+        Err(StoreError::Damaged {
+            space: ColumnFamily::Records,
+            name: head_name(&stored.key),
+        })
+    }
+}

@@ -1,0 +1,209 @@
+//! Writes records into heads and spilled rows, and converts plain rows.
+
+use std::ops::ControlFlow;
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use crate::PartitionId;
+use crate::part::split_stored;
+use crate::state::merge::partition_span;
+use crate::state::names;
+use crate::store::ColumnFamily::{self, Meta, Records};
+use crate::store::{Order, Read, Span, Store, StoreError, Visit, save};
+
+use super::head::{Head, Spilled, bound};
+use super::layout::{Converted, RowLayout, Scan};
+use super::section::Section;
+
+/// The bounds of live records are narrowed after one removal for so many bytes that a head may have.
+const HEAD_BYTES_PER_REMOVAL: usize = 8;
+
+/// The store of a state machine. It never [skips tombstones](Read::scan_live), so that all replicas read the same.
+///
+/// A head is written when another key is changed, and by [`RecordWriter::finish`].
+pub(in crate::state) struct RecordWriter<'a> {
+    rows: &'a mut dyn Store,
+    layout: RowLayout,
+    head_bytes_max: usize,
+    /// Whether [`RowLayout::edited`] differs from its row.
+    is_dirty: bool,
+    /// The first failure of a write, which must read before.
+    outcome: Result<(), StoreError>,
+}
+
+impl<'a> RecordWriter<'a> {
+    pub(in crate::state) fn new(
+        rows: &'a mut dyn Store,
+        converted: Converted,
+        head_bytes_max: usize,
+    ) -> Self {
+        Self {
+            rows,
+            layout: RowLayout::new(converted),
+            head_bytes_max,
+            is_dirty: false,
+            outcome: Ok(()),
+        }
+    }
+
+    /// Writes the last head. If this fails, nothing that was written may be committed.
+    pub(in crate::state) fn finish(mut self) -> Result<(), StoreError> {
+        self.flush()?;
+        self.outcome
+    }
+
+    /// Converts about so many plain rows of a Redis partition; one counts once more for each KiB. Returns what is converted then.
+    pub(in crate::state) fn convert(
+        mut self,
+        partition: PartitionId,
+        mut budget: usize,
+    ) -> Result<Converted, StoreError> {
+        let span = match &self.layout.converted {
+            Converted::Nothing => partition_span(partition, 1),
+            Converted::Before(next) => partition_span(partition, 1).starting_at(next),
+            Converted::All => return Ok(Converted::All),
+        };
+        let (mut plain, mut converted) = (Vec::new(), Converted::All);
+        self.rows.range(Records, &span, &mut |name, record| {
+            if budget == 0 {
+                converted = Converted::Before(Bytes::copy_from_slice(name));
+                return ControlFlow::Break(());
+            }
+            budget = budget.saturating_sub(1 + (name.len() + record.len()) / 1024);
+            plain.push((name.to_vec(), record.clone()));
+            ControlFlow::Continue(())
+        })?;
+        for (name, record) in plain {
+            let Some((key, part)) = split_stored(&name) else {
+                return Err(StoreError::Damaged {
+                    space: Records,
+                    name,
+                });
+            };
+            let is_large_value = part.is_empty() && record.len() > self.head_bytes_max;
+            let head = self.edit(key)?;
+            if is_large_value || head.is_spilled(part) {
+                self.is_dirty |= head.count(part, None, Some(&record));
+            } else {
+                self.rows.set(Records, name.clone(), None);
+                self.write_inline(key, part, Some(record))?;
+            }
+        }
+        save(self.rows, Meta, names::heads(partition), &converted);
+        self.finish().map(|()| converted)
+    }
+
+    fn write(&mut self, name: Vec<u8>, record: Option<Bytes>) -> Result<(), StoreError> {
+        if let Some((key, part)) = self.layout.split(&name) {
+            if !self.edit(key)?.is_spilled(part) {
+                return self.write_inline(key, part, record);
+            }
+            let before = self.rows.get(Records, &name)?;
+            self.is_dirty |= self
+                .edit(key)?
+                .count(part, before.as_ref(), record.as_ref());
+        }
+        self.rows.set(Records, name, record);
+        Ok(())
+    }
+
+    fn write_inline(
+        &mut self,
+        key: &[u8],
+        part: &[u8],
+        record: Option<Bytes>,
+    ) -> Result<(), StoreError> {
+        let bytes_max = self.head_bytes_max;
+        let head = self.edit(key)?;
+        head.set(part, record);
+        for (part, record) in head.spill(bytes_max) {
+            self.rows.set(Records, [key, &part].concat(), Some(record));
+        }
+        self.is_dirty = true;
+        Ok(())
+    }
+
+    fn edit(&mut self, key: &[u8]) -> Result<&mut Head, StoreError> {
+        let head = self.layout.head(key, self.rows)?;
+        if self.layout.edited.as_ref().is_some_and(|it| it.key != key) {
+            self.flush()?;
+        }
+        // It may be this head, or the one that was just written.
+        self.layout.cached.take();
+        Ok(Rc::make_mut(self.layout.edited.insert(head)))
+    }
+
+    fn flush(&mut self) -> Result<(), StoreError> {
+        let (edited, is_dirty) = (
+            self.layout.edited.take(),
+            std::mem::take(&mut self.is_dirty),
+        );
+        let Some(mut head) = edited.filter(|_| is_dirty).map(Rc::unwrap_or_clone) else {
+            return Ok(());
+        };
+        for (section, spilled) in &mut head.spilled {
+            if spilled.removals > (self.head_bytes_max / HEAD_BYTES_PER_REMOVAL) as u64 {
+                self.narrow(&head.key, *section, spilled)?;
+            }
+        }
+        let (name, row) = head.encode();
+        self.rows.set(Records, name, row);
+        Ok(())
+    }
+
+    /// Moves the bounds of live records past the tombstones at both ends. It reads at most two rows at each end for each removal.
+    fn narrow(
+        &self,
+        key: &[u8],
+        section: Section,
+        spilled: &mut Spilled,
+    ) -> Result<(), StoreError> {
+        let removals = std::mem::take(&mut spilled.removals);
+        let Some(span) = spilled.live_span(key) else {
+            return Ok(());
+        };
+        for (order, end) in [
+            (Order::Ascending, &mut spilled.first),
+            (Order::Descending, &mut spilled.last),
+        ] {
+            let mut left = 2 * removals;
+            self.rows.scan(Records, &span, order, &mut |name, record| {
+                left -= 1;
+                if left > 0 && !section.is_live(record) {
+                    return ControlFlow::Continue(());
+                }
+                *end = Bytes::copy_from_slice(bound(name.get(key.len()..).unwrap_or_default()));
+                ControlFlow::Break(())
+            })?;
+        }
+        Ok(())
+    }
+}
+
+impl Read for RecordWriter<'_> {
+    fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.layout.get(space, name, self.rows)
+    }
+
+    fn scan(
+        &self,
+        space: ColumnFamily,
+        span: &Span,
+        order: Order,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
+        self.layout
+            .scan(space, Scan::all(span, order), self.rows, visit)
+    }
+}
+
+impl Store for RecordWriter<'_> {
+    fn set(&mut self, space: ColumnFamily, name: Vec<u8>, value: Option<Bytes>) {
+        if space != Records {
+            self.rows.set(space, name, value);
+        } else if self.outcome.is_ok() {
+            self.outcome = self.write(name, value);
+        }
+    }
+}

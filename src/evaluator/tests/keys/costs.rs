@@ -1,0 +1,69 @@
+//! Holds common commands to their lookups, scans and rows, with the sweeps that follow. These do not depend on the machine.
+
+use sterna_evaluator::Sizes;
+
+use crate::counting::Cost;
+use crate::large::NOW;
+use crate::region::{Region, pipeline, words};
+
+/// A command is sent for so many keys in one pipeline, so that what a batch costs is rounded away.
+const KEYS: usize = 200;
+const NINE_FIELDS: &str = "HSET k# a 1 b 2 c 3 d 4 e 5 f 6 g 7 h 8 i 9";
+
+/// Sends a command for each key, lets deadlines pass, and deletes all garbage. Returns the lookups, scans and rows for one key.
+fn cost_of(region: &mut Region, now: u64, command: &str) -> [usize; 3] {
+    region.cost.take();
+    let commands = (0..KEYS).map(|key| words(&command.replace('#', &key.to_string())));
+    region.finish(now, &pipeline(commands));
+    region.sweep_cleared();
+    region.evaluate(now + 2_000_000, Vec::new(), true);
+    region.collect(now + 3_000_000);
+    assert!(!region.has_garbage(), "{command}");
+    let Cost {
+        lookups,
+        scans,
+        rows,
+    } = region.cost.take();
+    [lookups, scans, rows].map(|all| (all + KEYS / 2) / KEYS)
+}
+
+#[test]
+fn common_commands_keep_their_counts() {
+    // Each changed key also writes a leaf of the digest. A new key is looked up by the evaluator, too.
+    let cases = [
+        ("SET k# v", "GET k#", [0, 0, 0]),
+        ("PING", "GET k#", [1, 0, 0]),
+        ("PING", "SET k# v", [2, 0, 2]),
+        ("SET k# v", "SET k# w", [1, 0, 2]),
+        ("INCR k#", "INCR k#", [1, 0, 2]),
+        ("PING", "SET k# v EX 1", [6, 0, 12]),
+        ("SET k# v", "DEL k#", [3, 0, 6]),
+        ("PING", NINE_FIELDS, [2, 0, 2]),
+        (NINE_FIELDS, "HSET k# e new", [1, 0, 2]),
+        (NINE_FIELDS, "DEL k#", [6, 0, 12]),
+        ("SADD k# a", "SADD k# a b", [1, 0, 2]),
+        ("ZADD k# 1 m", "ZADD k# 2 m", [1, 0, 2]),
+        ("LPUSH k# a", "LPUSH k# b", [1, 0, 2]),
+        ("LPUSH k# a b", "RPOP k#", [3, 0, 6]),
+        ("XADD k# * f v", "XADD k# * f v", [1, 0, 2]),
+    ];
+    let found = cases.map(|(before, command, _)| {
+        let mut region = Region::new("us-east", Sizes::DEFAULT);
+        cost_of(&mut region, NOW, before);
+        (before, command, cost_of(&mut region, 2 * NOW, command))
+    });
+    assert_eq!(found, cases);
+}
+
+#[test]
+fn a_new_leader_reads_a_small_key_with_one_lookup_also_after_a_snapshot() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    cost_of(&mut region, NOW, NINE_FIELDS);
+    let mut replica = region.replica(Sizes::DEFAULT);
+    while replica.machine.is_converting() {
+        replica.convert(100);
+    }
+    for mut leader in [region.copy(), replica] {
+        assert_eq!(cost_of(&mut leader, 2 * NOW, "HGETALL k#"), [1, 0, 0]);
+    }
+}
