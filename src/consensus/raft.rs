@@ -553,6 +553,11 @@ impl Raft {
         matches!(self.role, Role::Leader(_))
     }
 
+    /// Whether this replica leads, but is handing over.
+    pub fn is_transferring(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some())
+    }
+
     /// The leader, as far as this replica knows.
     pub fn leader(&self) -> Option<ReplicaId> {
         match &self.role {

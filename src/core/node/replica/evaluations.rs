@@ -196,7 +196,8 @@ impl Evaluations {
 
     /// Whether a trim is under way. Only this leader can finish it.
     pub(super) fn is_trimming(&self) -> bool {
-        self.is_removing || !self.removing.is_empty()
+        let has_slice = self.running.iter().any(|running| running.has_slice);
+        self.is_removing || has_slice || !self.removing.is_empty()
     }
 
     fn is_evaluating(&self) -> bool {
@@ -442,6 +443,10 @@ impl Evaluations {
             "each result is that of a program"
         );
         assert!(running.evaluation.is_none(), "a batch is evaluated once");
+        if evaluation.is_removing && raft.is_transferring() {
+            // Raft would refuse its slices.
+            return self.take_back_running();
+        }
         if !evaluation.writes.is_empty() {
             if running.dismiss_late_takers(&evaluation, turn) {
                 return self.take_back_running();
@@ -678,14 +683,14 @@ impl Evaluations {
     pub(super) fn expire(
         &mut self,
         now: Time,
-        is_leader: bool,
+        keeps_commands: bool,
         committed: LogIndex,
         outputs: &mut Vec<Output>,
     ) -> Vec<Pending> {
         self.takers.expire(now, outputs);
         self.queue.extend(self.takers.take_due(now));
         let is_late = |program: &Pending| {
-            program.deadline <= now && (!is_leader || program.deadline_at_leader() <= now)
+            program.deadline <= now && (!keeps_commands || program.deadline_at_leader() <= now)
         };
         for running in self.running.iter_mut().filter(|it| it.evaluation.is_some()) {
             // A large change takes long to apply, and its leader may have passed on its leadership because of that.

@@ -16,17 +16,27 @@ use super::Replica;
 const STABLE_AFTER: Duration = Duration::from_secs(3);
 /// A strong partition is handed to a region only so often without success. That region may reach the leader, but no majority.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
+/// After it has begun to hand over, a replica keeps its commands for so long, unless it learns who leads.
+const SUCCESSOR_WITHIN: Duration = Duration::from_secs(1);
 
-/// What the replica of a strong partition remembers about its leaderships.
+/// What a replica remembers about its leaderships.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     /// When it last did not lead.
     followed_at: Time,
-    /// The regions to which it has handed over, and when, unless it has seen them lead.
+    /// When it has begun a planned transfer, for [`SUCCESSOR_WITHIN`].
+    began_at: Option<Time>,
+    /// For a strong partition: the regions to which it has handed over, and when, unless it has seen them lead.
     failed: Vec<(RegionId, Time)>,
 }
 
 impl Replica {
+    /// Whether this replica leads, or its chosen successor is being elected. A command may have waited here beyond its deadline, and
+    /// would fail if it were given back while there is no leader.
+    pub(super) fn keeps_commands(&self) -> bool {
+        self.is_leader() || self.handover.began_at.is_some() && self.leader().is_none()
+    }
+
     /// Whether this replica leads and another one could take over.
     pub(in crate::node) fn has_successor(&self, context: &Context) -> bool {
         let mut followers = self.raft.iter().flat_map(Raft::followers);
@@ -59,6 +69,9 @@ impl Replica {
             Some(*region) != leading && now.since(*at) < RETRY_AFTER
         };
         self.handover.failed.retain(is_recent);
+        self.handover
+            .began_at
+            .take_if(|at| now.since(*at) > SUCCESSOR_WITHIN);
         if !self.is_leader() {
             self.handover.followed_at = now;
             return;
@@ -89,6 +102,7 @@ impl Replica {
             && raft.transfer_leadership(Some(successor)).is_ok()
         {
             turn.services.count_transfer();
+            self.handover.began_at = Some(now);
             if is_strong {
                 self.handover
                     .failed

@@ -689,8 +689,12 @@ impl Replica {
             return Vec::new();
         }
         let writes = self.writes.take_queued().into_iter();
+        let programs = if self.keeps_commands() {
+            Vec::new()
+        } else {
+            self.evaluations.take_unserved()
+        };
         let reads = self.reads.take();
-        let programs = self.evaluations.take_unserved();
         let waiting = self.region_waits.take_incoming();
         writes.chain(reads).chain(programs).chain(waiting).collect()
     }
@@ -862,7 +866,7 @@ impl Replica {
         let writes = self.writes.expire(now, outputs).into_iter();
         let programs =
             self.evaluations
-                .expire(now, self.is_leader(), self.given_to_applier, outputs);
+                .expire(now, self.keeps_commands(), self.given_to_applier, outputs);
         for pending in writes.chain(self.reads.expire(now)).chain(programs) {
             pending.fail(Unavailable::NoLeader, outputs);
         }

@@ -821,3 +821,75 @@ fn a_node_that_may_have_missed_a_change_invalidates_everything() {
     let expected = [Invalidation::Suspended, Invalidation::Resumed];
     assert_eq!(after(&mut cluster, 5 * SECOND), expected);
 }
+
+impl Cluster {
+    /// Lets A begin to hand over to B. The messages that `is_held` names keep that from ending.
+    fn begin_handover(&mut self, is_held: fn(&Message) -> bool) {
+        let keyspace = self.layout.keyspaces.get_mut(&PROGRAMS.keyspace).unwrap();
+        keyspace
+            .replicas
+            .insert(PROGRAMS.index, [(US, vec![B, A, C])].into());
+        self.layout.epoch += 1;
+        self.is_held = is_held;
+        for me in [A, B, C] {
+            self.input(
+                me,
+                Input::Layout(Box::new(Layout {
+                    me,
+                    ..self.layout.clone()
+                })),
+            );
+        }
+        self.advance(200 * MILLISECOND);
+        assert!(!self.held.is_empty());
+    }
+}
+
+fn has_body(message: &Message, is_wanted: fn(&Body) -> bool) -> bool {
+    matches!(message, Message::Consensus(all) if all.messages.iter().any(|(_, it)| is_wanted(&it.body)))
+}
+
+#[test]
+fn a_removal_in_slices_does_not_begin_during_a_handover() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.begin_handover(|it| has_body(it, |body| matches!(body, Body::TimeoutNow)));
+    let request = cluster.send_program(A);
+    let begun = Evaluation {
+        results: vec![Evaluated::Removing(REPLY)],
+        is_removing: true,
+        ..Evaluation::default()
+    };
+    cluster.evaluate(A, begun);
+    cluster.release();
+    cluster.advance(100 * MILLISECOND);
+    cluster.evaluate(B, adds(1));
+    assert_eq!(cluster.outcome(request), Some(DONE));
+}
+
+#[test]
+fn a_command_that_has_waited_at_the_leader_follows_a_handover() {
+    for asked in [A, B, C] {
+        let mut cluster = start(&[A, B, C], &[]);
+        cluster.timeout = SECOND;
+        let request = cluster.request(
+            asked,
+            Operation::Task(0, Box::new(Task::commands(program()))),
+        );
+        cluster.deliver_messages();
+        let results = vec![Evaluated::Deferred];
+        cluster.evaluate(
+            A,
+            Evaluation {
+                results,
+                ..reads(0)
+            },
+        );
+        cluster.advance(2 * SECOND);
+        cluster.begin_handover(|it| has_body(it, |body| matches!(body, Body::VoteGranted { .. })));
+        cluster.release();
+        cluster.advance(100 * MILLISECOND);
+        assert_eq!(cluster.outcome(request), None);
+        cluster.evaluate(B, adds(1));
+        assert_eq!(cluster.outcome(request), Some(DONE));
+    }
+}

@@ -10,7 +10,7 @@ fn is_forward(message: &Message) -> bool {
 
 impl Cluster {
     /// Delivers the held messages now.
-    fn release(&mut self) {
+    pub(super) fn release(&mut self) {
         self.is_held = |_| false;
         self.sent.extend(self.held.drain(..));
         self.deliver_messages();
