@@ -71,7 +71,7 @@ pub(crate) fn evaluate(
         if has_many_effects(db) || number > last_stopped && run.has_run_long(db) {
             break;
         }
-        db.measure_room();
+        db.begin_step();
         let result = match task {
             Task::Commands { program, .. } => run.first_steps(db, program)?,
             Task::Level6(program) => run.all_steps(db, program)?,
@@ -112,7 +112,7 @@ impl Run<'_> {
     fn first_steps(&self, db: &mut Db<'_>, program: &Program) -> Result<Evaluated, Stop> {
         db.begin(program);
         let (mut replies, mut bytes) = (Vec::with_capacity(program.steps.len()), 0);
-        let unchanged = db.changes();
+        let (unchanged, mut has_used_keys) = (db.changes(), false);
         let last_stopped = self.stopped.steps.keys().next_back().copied();
         for (index, step) in program.steps.iter().enumerate() {
             let is_full = has_many_effects(db) || bytes > REPLY_BYTES_FULL;
@@ -120,15 +120,18 @@ impl Run<'_> {
             if is_full || db.has_left_removals() || has_run_long() {
                 break;
             }
-            db.measure_room();
+            db.begin_step();
             match self.step(db, index, step, db.changes())? {
                 Ok(reply) => {
                     bytes += reply.size();
                     replies.push(reply);
+                    has_used_keys |= db.has_step_used_keys();
                 }
                 Err(unfinished) if index == 0 => return Ok(unfinished),
-                // Nothing has changed, so the whole program waits here. After a partial reply, its node would resend it at once.
-                Err(Evaluated::Deferred) if db.changes() == unchanged && last_stopped.is_none() => {
+                // The earlier steps may only have loaded scripts. After a partial reply, their node would resend them at once.
+                Err(Evaluated::Deferred)
+                    if db.changes() == unchanged && !has_used_keys && last_stopped.is_none() =>
+                {
                     return Ok(Evaluated::Deferred);
                 }
                 Err(_) => break,

@@ -10,12 +10,15 @@ use crate::error::{Error, Result};
 use crate::object::{Need, Source};
 use crate::value::removal_bytes;
 
+/// While another key is loaded, a key gets slices until it takes this part of the cache.
+const SMALL_LOAD_DIVISOR: usize = 64;
+
 /// A key that a deferred program needs.
 #[derive(Debug)]
 struct Load {
     key: Bytes,
     need: Need,
-    /// The keys that were used with it. They stay in memory, or a program with several large keys might never have all.
+    /// The keys of its command or transaction. They stay in memory, or one with several large keys might never have all.
     beside: Vec<Bytes>,
 }
 
@@ -31,11 +34,13 @@ struct Removal {
 /// The loads and removals that are under way.
 #[derive(Debug, Default)]
 pub(super) struct Aside {
-    /// They take turns.
+    /// In the order in which they were wanted. Only the keys of the first one may exceed the memory of the cache.
     loads: VecDeque<Load>,
+    /// Whether the first load has had the last slice.
+    was_first: bool,
     /// Those that this batch has finished.
     loaded: Vec<Load>,
-    /// They take turns, too.
+    /// They take turns.
     removals: VecDeque<Removal>,
     /// The number of the batch with the last slice of a removal.
     sliced_at: u64,
@@ -55,7 +60,7 @@ impl Aside {
 
     /// The keys that must stay in memory.
     pub(super) fn pinned(&self) -> BTreeSet<&Bytes> {
-        let loads = self.loads.iter().chain(&self.loaded);
+        let loads = self.loads.iter().take(1).chain(&self.loaded);
         let needed = loads.flat_map(|load| &load.beside);
         needed.chain(self.locked()).collect()
     }
@@ -89,7 +94,7 @@ impl Cache {
     /// Has a key loaded for a program that is deferred.
     pub(super) fn load_aside(&mut self, key: &Bytes, need: Need) {
         let used = self.entries.iter().rev();
-        let used = used.take_while(|(_, entry)| entry.used == self.number);
+        let used = used.take_while(|(_, entry)| entry.step == self.step);
         let beside = used.map(|(key, _)| key.clone()).collect();
         let loads = &mut self.aside.loads;
         match loads.iter_mut().find(|it| it.key == key && it.need == need) {
@@ -106,19 +111,28 @@ impl Cache {
         }
     }
 
-    /// Loads a slice of a key.
+    /// Loads a slice of a key. The first load takes turns with one that is still small, so that small keys need not wait for a huge one.
     pub(crate) fn load_slice(
         &mut self,
         source: &Source<'_>,
     ) -> std::result::Result<(), StoreError> {
         self.aside.loaded.clear();
-        let Some(load) = self.aside.loads.pop_front() else {
+        let is_small = |load: &Load| {
+            let bytes = self.entries.get(&load.key).map_or(0, |entry| entry.bytes);
+            bytes < source.sizes.cache_bytes / SMALL_LOAD_DIVISOR
+        };
+        let small = self.aside.loads.iter().skip(1).position(is_small);
+        let index = small
+            .filter(|_| self.aside.was_first)
+            .map_or(0, |index| index + 1);
+        let Some(load) = self.aside.loads.remove(index) else {
             return Ok(());
         };
+        self.aside.was_first = index == 0;
         let prepared = self.prepare(&load.key, load.need, source.sizes.slice, source);
         match prepared {
             Err(Error::Store(error)) => return Err(error),
-            Ok(false) => self.aside.loads.push_back(load),
+            Ok(false) => self.aside.loads.insert(index, load),
             // Its programs will get the error.
             Ok(true) | Err(_) => {
                 self.aside.loaded.push(load);
@@ -208,8 +222,14 @@ impl Cache {
         !self.aside.removals.is_empty()
     }
 
-    /// Whether something was finished since the last call, so that deferred programs should be tried again.
+    /// Whether something was finished since the last call, so that deferred programs should be tried again. Those that still wait
+    /// ask for their keys again, so only a load that is under way goes on for nobody.
     pub(crate) fn take_retry(&mut self) -> bool {
-        std::mem::take(&mut self.aside.has_finished)
+        let aside = &mut self.aside;
+        if aside.has_finished {
+            let is_first_done = aside.was_first && !aside.loaded.is_empty();
+            aside.loads.truncate(usize::from(!is_first_done));
+        }
+        std::mem::take(&mut aside.has_finished)
     }
 }

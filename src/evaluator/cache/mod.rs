@@ -39,6 +39,8 @@ struct Entry {
     /// The numbers of the last batches that have used it, and that have written it.
     used: u64,
     written: u64,
+    /// The last [step](Cache::begin_step) that has used it.
+    step: u64,
     /// Whether the current batch may have changed it.
     is_in_batch: bool,
     /// What it had before its changes were undone, which is read again at once. If that deferred their program, a transaction with
@@ -90,6 +92,8 @@ pub(crate) struct Cache {
     memory: Memory,
     /// The number of the current batch.
     number: u64,
+    /// The number of the current [step](Cache::begin_step).
+    step: u64,
     /// The store has the changes of the batches up to this number.
     applied: u64,
     /// The keys that later batches have changed, by the numbers of these batches.
@@ -139,8 +143,21 @@ impl Cache {
     /// Begins the batch with this number.
     pub(crate) fn begin_batch(&mut self, number: u64, applied: u64, sizes: Sizes) {
         (self.number, self.applied, self.records_read) = (number, applied, 0);
+        self.begin_step();
         self.unapplied = self.unapplied.split_off(&(applied + 1));
         self.memory.entry_bytes_max = sizes.cache_bytes / LARGEST_SHARE;
+    }
+
+    /// Begins a command, a transaction or a request, whose keys must be in memory together.
+    pub(crate) fn begin_step(&mut self) {
+        self.step += 1;
+    }
+
+    /// Whether the current step has used a key.
+    pub(crate) fn has_step_used_keys(&self) -> bool {
+        self.entries
+            .back()
+            .is_some_and(|(_, entry)| entry.step == self.step)
     }
 
     /// Others have changed these records. The store has them, and all changes of earlier batches.
@@ -231,7 +248,7 @@ impl Cache {
                 free.insert(Bytes::copy_from_slice(key), entry).1
             }
         };
-        entry.used = self.number;
+        (entry.used, entry.step) = (self.number, self.step);
         if entry.written <= self.applied && !entry.is_in_batch {
             entry.object.on_stored();
         }

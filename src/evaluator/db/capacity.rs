@@ -104,8 +104,8 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// Begins a command, a transaction or a request, which has room or not as a whole.
-    pub(crate) fn measure_room(&mut self) {
+    /// A command, a transaction or a request has room or not as a whole.
+    pub(super) fn measure_room(&mut self) {
         let written = self.written_bytes();
         self.capacity.is_used_up =
             matches!(self.capacity.room, Room::Bytes(room) if written >= room);

@@ -152,6 +152,17 @@ impl<'a> Db<'a> {
         };
     }
 
+    /// Begins a command, a transaction or a request.
+    pub(crate) fn begin_step(&mut self) {
+        self.measure_room();
+        self.cache.begin_step();
+    }
+
+    /// Whether the current step has used a key.
+    pub(crate) fn has_step_used_keys(&self) -> bool {
+        self.cache.has_step_used_keys()
+    }
+
     /// Begins a request of another client than those of Redis.
     pub(crate) fn begin_request(&mut self) {
         (self.access, self.waiting, self.database) = (Access::default(), Waiting::Never, 0);
@@ -565,17 +576,19 @@ impl<'a> Db<'a> {
             );
         });
         self.end_notifications(written);
+        // This may end loads.
+        let retries_deferred = self.cache.take_retry();
         Evaluation {
             results,
             writes,
             ready,
             published: self.published,
             shard_published: self.shard_published,
+            retries_deferred,
             is_loading: self.cache.is_loading(),
             is_removing: self.cache.is_removing(),
             removed: self.cache.take_removed(),
             is_sweeping: self.cache.is_sweeping(),
-            retries_deferred: self.cache.take_retry(),
             cache,
         }
     }

@@ -447,3 +447,71 @@ fn a_key_without_a_head_is_loaded_while_another_region_writes_to_it() {
         assert_eq!(shown("", &popped.expect("the load ends").1), first);
     }
 }
+
+/// The memory for the keys of [`many_large_keys`]. It has room for about five of them.
+const CACHE_BYTES: usize = 4 << 20;
+
+/// A new leader with 20 lists, and a command for each that needs all of it.
+fn many_large_keys() -> (Region, Vec<Vec<Bytes>>) {
+    let mut region = Region::new("us-east", Sizes::DEFAULT.with_cache(CACHE_BYTES));
+    (0..20).for_each(|key| fill(&mut region, &format!("RPUSH l{key}"), "#", 7_000));
+    region.restart();
+    (
+        region,
+        (0..20)
+            .map(|key| words(&format!("LINDEX l{key} 3500")))
+            .collect(),
+    )
+}
+
+#[test]
+fn loads_keep_to_the_size_of_the_cache() {
+    for pipelined in [1, 20] {
+        let (mut region, commands) = many_large_keys();
+        let mut queue: Vec<&[Vec<Bytes>]> = commands.chunks(pipelined).collect();
+        let (mut deferred, mut replies) = (Vec::new(), Vec::new());
+        while replies.len() < commands.len() {
+            let programs = queue.iter().map(|it| pipeline(it.to_vec())).collect();
+            let evaluation = region.evaluate(NOW, programs, false);
+            for result in evaluation.results {
+                let commands = queue.remove(0);
+                if let Evaluated::Done(ProgramOutcome::Replies(done)) = result {
+                    queue.extend(Some(&commands[done.len()..]).filter(|rest| !rest.is_empty()));
+                    replies.extend(done);
+                } else {
+                    deferred.push(commands);
+                }
+            }
+            if evaluation.retries_deferred {
+                queue.splice(..0, deferred.drain(..));
+            }
+            assert!(region.evaluator.cached_bytes() <= CACHE_BYTES && region.batches < 1_000);
+        }
+        assert_eq!(replies, vec![Reply::Bulk("3500".into()); 20]);
+    }
+}
+
+#[test]
+fn at_most_one_key_is_loaded_for_commands_that_were_given_up() {
+    let (mut region, commands) = many_large_keys();
+    let programs = commands.into_iter().map(|it| pipeline([it])).collect();
+    assert!(region.evaluate(NOW, programs, false).results.len() > 3);
+    region.reads.set(0);
+    while region.evaluate(NOW, Vec::new(), false).is_loading {}
+    assert!(region.reads.get() < 7_000, "{:?}", region.reads);
+}
+
+#[test]
+fn a_small_load_does_not_wait_for_a_large_one() {
+    let mut region = large_keys(Sizes::DEFAULT);
+    fill(&mut region, "RPUSH short", "#", 3_000);
+    region.restart();
+    let both = ["l", "short"].map(|key| program(0, &format!("LINDEX {key} 1500")));
+    region.evaluate(NOW, both.to_vec(), false);
+    while !region.evaluate(NOW, Vec::new(), false).retries_deferred {}
+    let results = region.evaluate(NOW, both.into(), false).results;
+    assert!(matches!(
+        results[..],
+        [Evaluated::Deferred, Evaluated::Done(_)]
+    ));
+}
