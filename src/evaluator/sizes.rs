@@ -17,6 +17,8 @@ pub struct Sizes {
     pub(crate) bulk: usize,
     /// A trim of more items or entries may be written as one record.
     pub(crate) trim: usize,
+    /// A pipeline that has begun goes on until its batch changes so many bytes. The rest costs its client another commit.
+    pub(crate) pipeline_bytes: usize,
 }
 
 impl Sizes {
@@ -28,6 +30,7 @@ impl Sizes {
         slice: 2_048,
         bulk: 10_000,
         trim: 10_000,
+        pipeline_bytes: 1 << 20,
     };
 
     /// For tests: nearly every collection counts as large, and only a few keys stay in memory.
@@ -38,6 +41,7 @@ impl Sizes {
         slice: 2,
         bulk: 2,
         trim: 3,
+        pipeline_bytes: 0,
     };
 
     /// For tests: no command waits, but each trim is written as one record.

@@ -13,7 +13,7 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE, commands, requests};
 
-/// A batch gets no further steps if its effects are larger than those that a step may have, divided by this.
+/// A batch gets no further programs if its effects are larger than those that a step may have, divided by this.
 const EFFECTS_FULL_DIVISOR: usize = 12;
 /// Nor does one that has read so many records.
 const RECORDS_READ_FULL: usize = 4_096;
@@ -115,7 +115,7 @@ impl Run<'_> {
         let (unchanged, mut has_used_keys) = (db.changes(), false);
         let last_stopped = self.stopped.steps.keys().next_back().copied();
         for (index, step) in program.steps.iter().enumerate() {
-            let is_full = has_many_effects(db) || bytes > REPLY_BYTES_FULL;
+            let is_full = has_many_effects(db) && db.is_pipeline_full() || bytes > REPLY_BYTES_FULL;
             let has_run_long = || index > last_stopped.unwrap_or(0) && self.has_run_long(db);
             if is_full || db.has_left_removals() || has_run_long() {
                 break;

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use sterna_core::evaluation::{Reply, Step};
+use sterna_core::node::Publication;
 use sterna_wire::resp::encode;
 
 use super::all_keys::OnAllKeys;
@@ -42,13 +43,22 @@ pub(super) enum Special {
     Remote(Remote),
 }
 
+/// The reply to a command that needs no data.
+#[derive(Debug)]
+struct LocalReply {
+    /// The number of steps before it.
+    steps: usize,
+    reply: Bytes,
+    /// A message to publish when those steps are done. Then the reply is the number of its receivers.
+    publication: Option<Box<Publication>>,
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     /// For the leader of the data.
     pub(super) steps: Vec<Step>,
-    /// Replies that need no data, with the number of steps before each.
-    replies: Vec<(usize, Bytes)>,
+    replies: Vec<LocalReply>,
     bytes: usize,
     pub(super) special: Special,
     /// If its last step is a transaction: the commands that the endpoint does after it, such as `INFO`, with their places.
@@ -56,7 +66,7 @@ pub(super) struct Batch {
     /// The keys that its steps read, and that the client caches.
     pub(super) cached: Vec<Bytes>,
     pub(super) next: Next,
-    /// One of its commands has published a message from this node.
+    /// One of its commands publishes a message from this node.
     pub(super) has_published: bool,
     /// The client wants no replies.
     pub(super) is_silent: bool,
@@ -92,34 +102,63 @@ impl Batch {
 
     pub(super) fn reply(&mut self, reply: Bytes) {
         self.bytes += reply.len();
-        self.replies.push((self.steps.len(), reply));
+        let steps = self.steps.len();
+        self.replies.push(LocalReply {
+            steps,
+            reply,
+            publication: None,
+        });
+    }
+
+    /// Publishes a message after the steps so far. Until then, the command counts as successful.
+    pub(super) fn publish_later(&mut self, publication: Publication) {
+        self.bytes += publication.channel.len() + publication.message.len();
+        self.has_published = true;
+        self.replies.push(LocalReply {
+            steps: self.steps.len(),
+            reply: Bytes::from_static(b":0\r\n"),
+            publication: Some(Box::new(publication)),
+        });
+    }
+
+    /// Whether [`Batch::publish_later`] was called.
+    pub(super) fn has_unpublished(&self) -> bool {
+        self.has_published && self.replies.iter().any(|it| it.publication.is_some())
     }
 
     /// The reply to the last command, unless that is a step.
     pub(super) fn last_reply(&self) -> Option<&Bytes> {
-        let (steps, reply) = self.replies.last()?;
-        (*steps == self.steps.len()).then_some(reply)
+        let last = self.replies.last()?;
+        (last.steps == self.steps.len()).then_some(&last.reply)
     }
 
-    /// Puts the replies to the first steps between the others. What comes after them stays.
-    pub(super) fn join(&mut self, evaluated: &[Reply], protocol: u8) -> Bytes {
+    /// Puts the replies to the first steps between the others, and publishes what has waited for them. What comes after them stays.
+    pub(super) fn join(
+        &mut self,
+        evaluated: &[Reply],
+        protocol: u8,
+        publish: impl Fn(Publication) -> usize,
+    ) -> Bytes {
         let mut out =
             BytesMut::with_capacity(evaluated.iter().map(Reply::size).sum::<usize>() + 32);
         let due = self
             .replies
-            .partition_point(|(steps, _)| *steps <= evaluated.len());
+            .partition_point(|it| it.steps <= evaluated.len());
         let mut own = self.replies.drain(..due).peekable();
         for done in 0..=evaluated.len() {
-            while let Some((_, reply)) = own.next_if(|(steps, _)| *steps == done) {
-                out.extend_from_slice(&reply);
+            while let Some(local) = own.next_if(|it| it.steps == done) {
+                match local.publication {
+                    Some(message) => encode(&Reply::count(publish(*message)), protocol, &mut out),
+                    None => out.extend_from_slice(&local.reply),
+                }
             }
             if let Some(reply) = evaluated.get(done) {
                 encode(reply, protocol, &mut out);
             }
         }
         drop(own);
-        for (steps, _) in &mut self.replies {
-            *steps -= evaluated.len();
+        for local in &mut self.replies {
+            local.steps -= evaluated.len();
         }
         out.freeze()
     }

@@ -168,7 +168,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                     break;
                 }
             };
-            if !self.session.fits(&command, &batch) {
+            if !self.session.fits(&command, &batch, api) {
                 self.held = Some(command);
                 break;
             }
@@ -279,11 +279,12 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Bytes {
+        let publish = |publication| api.node.publish(publication);
         if batch.has_published {
             self.dispatcher.on_effect();
         }
         if batch.steps.is_empty() {
-            return batch.join(&[], self.session.protocol);
+            return batch.join(&[], self.session.protocol, publish);
         }
         let program = self.session.program(std::mem::take(&mut batch.steps));
         let steps = Arc::clone(&program.steps);
@@ -332,7 +333,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 }
             }
         }
-        batch.join(&replies, self.session.protocol)
+        batch.join(&replies, self.session.protocol, publish)
     }
 
     /// Does one of [`Batch::postponed`].

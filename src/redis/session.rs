@@ -136,11 +136,26 @@ impl Session {
     }
 
     /// Whether this command may be added to a batch.
-    pub(super) fn fits(&self, command: &[Bytes], batch: &Batch) -> bool {
+    pub(super) fn fits<N: NodeHandle>(
+        &self,
+        command: &[Bytes],
+        batch: &Batch,
+        api: &Api<N>,
+    ) -> bool {
         let mut buffer = [0; 24];
         let name = lowercase(command, &mut buffer);
         let is_caching = |word: &Bytes| word.eq_ignore_ascii_case(b"caching");
+        let is_strong = || {
+            api.program_keyspace(&self.caller)
+                .is_ok_and(|it| it.is_strong)
+        };
         let place = match own::find(name) {
+            // Each batch costs a round trip between regions.
+            _ if matches!(name, b"publish" | b"spublish") && is_strong() => Place::Any,
+            // Their messages would overtake it.
+            _ if (name == b"exec" || name.starts_with(b"eval")) && batch.has_unpublished() => {
+                return false;
+            }
             // Libraries send it before each read.
             _ if name == b"client" && command.get(1).is_some_and(is_caching) => Place::Any,
             _ if matches!(name, b"keys" | b"dbsize" | b"info") => Place::BeforeSteps,
@@ -216,6 +231,12 @@ impl Session {
                     b"exec" => self.execute(batch),
                     b"discard" => self.discard(batch),
                     b"watch" => self.watch(command, batch),
+                    b"publish" | b"spublish" if !batch.steps.is_empty() => {
+                        match self.publication(name, command.get(1..).unwrap_or_default(), api) {
+                            Ok(publication) => batch.publish_later(publication),
+                            Err(refusal) => self.reply(&refusal, batch),
+                        }
+                    }
                     b"quit" => {
                         self.reply(&Reply::OK, batch);
                         batch.next = Next::Close;

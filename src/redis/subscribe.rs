@@ -154,18 +154,28 @@ impl Session {
         arguments: &[Bytes],
         api: &Api<N>,
     ) -> Reply {
-        let [channel, message] = arguments else {
-            return error(wrong_count("publish"));
-        };
-        match self.may_use(TopicKind::Channel, [channel], Need::Write, api) {
-            Ok(keyspace) => Reply::count(api.node.publish(Publication {
-                keyspace,
-                is_sharded: name == b"spublish",
-                channel: channel.clone(),
-                message: message.clone(),
-            })),
-            Err(reply) => reply,
+        match self.publication(name, arguments, api) {
+            Ok(publication) => Reply::count(api.node.publish(publication)),
+            Err(refusal) => refusal,
         }
+    }
+
+    /// The message of `PUBLISH` or `SPUBLISH`, if the client may send it.
+    pub(super) fn publication<N: NodeHandle>(
+        &self,
+        name: &[u8],
+        arguments: &[Bytes],
+        api: &Api<N>,
+    ) -> Result<Publication, Reply> {
+        let [channel, message] = arguments else {
+            return Err(error(wrong_count("publish")));
+        };
+        Ok(Publication {
+            keyspace: self.may_use(TopicKind::Channel, [channel], Need::Write, api)?,
+            is_sharded: name == b"spublish",
+            channel: channel.clone(),
+            message: message.clone(),
+        })
     }
 
     /// `PUBSUB`.

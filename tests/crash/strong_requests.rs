@@ -4,9 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::{Consistency, Limits};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::strong_cluster::{File, LOCKS, REGIONS, STRONG, ask, log_in, wait_for_strong};
+use crate::cluster_state::metric;
+use crate::strong_cluster::{
+    File, LOCKS, REGIONS, STRONG, ask, log_in, redis_address, wait_for_strong,
+};
 use crate::topology::KEYSPACE;
 use crate::wait::until;
 
@@ -166,5 +171,52 @@ async fn a_region_without_replicas_serves_the_keyspaces_and_their_messages() {
         // An empty line has no reply of its own.
         let message = timeout(Duration::from_secs(20), ask(&mut subscriber, "")).await;
         assert_eq!(message.unwrap(), format!("message news {number}"));
+    }
+}
+
+/// Sends commands, and expects exactly these replies.
+async fn exchange(stream: &mut TcpStream, commands: &str, expected: &str) {
+    let mut replies = vec![0; expected.len()];
+    stream.write_all(commands.as_bytes()).await.unwrap();
+    let read = timeout(Duration::from_secs(60), stream.read_exact(&mut replies));
+    read.await.unwrap().unwrap();
+    assert_eq!(String::from_utf8_lossy(&replies), expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pipeline_takes_few_commits_and_keeps_the_order_of_its_messages() {
+    let cluster = File::new(&["us"], 1).start().await;
+    let connect = async || {
+        let mut stream = TcpStream::connect(redis_address(&cluster, "us-1"))
+            .await
+            .unwrap();
+        exchange(&mut stream, "AUTH strong any\r\n", "+OK\r\n").await;
+        stream
+    };
+    let (mut writer, mut subscriber) = (connect().await, connect().await);
+    exchange(
+        &mut subscriber,
+        "SUBSCRIBE c\r\n",
+        "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n",
+    )
+    .await;
+    let commands = "SET k v\r\nPUBLISH c 1\r\nEVAL \"redis.call('publish','c',2)\" 0\r\n";
+    exchange(&mut writer, commands, "+OK\r\n:1\r\n$-1\r\n").await;
+    let messages = [1, 2].map(|it| format!("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n{it}\r\n"));
+    exchange(&mut subscriber, "", &messages.concat()).await;
+    let large = |key| format!("{}\r\n", set(10_000).replace("large", &format!("{key:05}")));
+    for (commands, replies) in [
+        (
+            "SET k v\r\nPUBLISH c m\r\n".repeat(100),
+            "+OK\r\n:1\r\n".repeat(100),
+        ),
+        ((0..500).map(large).collect(), "+OK\r\n".repeat(500)),
+    ] {
+        let syncs = || metric(&cluster, "us-1", "sterna_fsyncs_total");
+        let before = syncs();
+        exchange(&mut writer, &commands, &replies).await;
+        // Sweeps sync, too, and TCP may deliver the commands in small pieces.
+        let taken = syncs() - before;
+        assert!(taken < 25, "{taken}");
     }
 }

@@ -188,6 +188,11 @@ impl<'a> Db<'a> {
         self.cache.effects_bytes() + self.published_bytes
     }
 
+    /// Whether this batch changes as much as a pipeline may at once.
+    pub(crate) fn is_pipeline_full(&self) -> bool {
+        self.effects_bytes() > self.source.sizes.pipeline_bytes
+    }
+
     /// How many records this batch has read.
     pub(crate) fn records_read(&self) -> usize {
         self.cache.records_read()
