@@ -3,7 +3,6 @@
 //! A leaf is the wrapping sum of the hashes of all records in its range of tokens. Every other node is the sum of its
 //! children.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -38,7 +37,7 @@ impl DigestNode {
 pub struct Tree {
     root: u128,
     /// The sums of the leaves, by the index of their parent. The nodes between them and the root are rarely needed.
-    leaves: BTreeMap<u16, Box<[u128; DIGEST_FANOUT as usize]>>,
+    leaves: Vec<Option<Box<[u128; DIGEST_FANOUT as usize]>>>,
 }
 
 impl Tree {
@@ -50,11 +49,17 @@ impl Tree {
     /// Adds a hash to a leaf, wrapping. To remove a hash, add its negative.
     pub fn add(&mut self, leaf: u16, delta: u128) {
         self.root = self.root.wrapping_add(delta);
-        let sums = self.leaves.entry(leaf / DIGEST_FANOUT).or_default();
-        if let Some(sum) = sums.get_mut(usize::from(leaf % DIGEST_FANOUT)) {
+        let parent = usize::from(leaf / DIGEST_FANOUT);
+        self.leaves.resize(self.leaves.len().max(parent + 1), None);
+        if let Some(sums) = self.leaves.get_mut(parent)
+            && let Some(sum) = sums
+                .get_or_insert_default()
+                .get_mut(usize::from(leaf % DIGEST_FANOUT))
+        {
             *sum = sum.wrapping_add(delta);
-            if *sum == 0 && sums.iter().all(|sum| *sum == 0) {
-                self.leaves.remove(&(leaf / DIGEST_FANOUT));
+            if *sum == 0 {
+                sums.take_if(|sums| sums.iter().all(|sum| *sum == 0));
+                while self.leaves.pop_if(|last| last.is_none()).is_some() {}
             }
         }
     }
@@ -66,8 +71,8 @@ impl Tree {
 
     /// The sum of one leaf.
     pub fn leaf(&self, leaf: u16) -> u128 {
-        let sums = self.leaves.get(&(leaf / DIGEST_FANOUT));
-        let sum = sums.and_then(|sums| sums.get(usize::from(leaf % DIGEST_FANOUT)));
+        let sums = self.leaves.get(usize::from(leaf / DIGEST_FANOUT));
+        let sum = sums.and_then(|sums| sums.as_ref()?.get(usize::from(leaf % DIGEST_FANOUT)));
         sum.copied().unwrap_or_default()
     }
 

@@ -260,6 +260,9 @@ fn push_key(out: &mut Vec<u8>, keyspace: KeyspaceId, key: &[u8]) {
 
 /// Appends a key, or the beginning of one, as it is in stored keys.
 pub(crate) fn push_escaped(out: &mut Vec<u8>, key: &[u8]) {
+    if !key.contains(&0) {
+        return out.extend_from_slice(key);
+    }
     for &byte in key {
         out.push(byte);
         if byte == 0 {

@@ -13,6 +13,8 @@ use crate::{PartitionId, codec};
 
 /// The format version of stored values, unless they have one of their own.
 const VERSION: u8 = 2;
+/// A stored value of up to so many bytes is encoded on the stack.
+const SHORT_VALUE_BYTES: usize = 640;
 
 /// Kinds of data. The storage engine keeps each in its own column family (fjall calls it a keyspace; it is not a
 /// [`KeyspaceId`](crate::KeyspaceId)).
@@ -333,12 +335,22 @@ pub(crate) fn encode_version<T: Serialize + ?Sized>(
     name: &[u8],
     value: &T,
 ) -> Bytes {
-    let mut stored = bytes::BytesMut::with_capacity(256);
+    let seal = |stored: &mut [u8]| {
+        let (sum, encoded) = stored.split_at_mut(8);
+        sum.copy_from_slice(&checksum(space, name, encoded));
+    };
+    // Most values are short, and then take one allocation of their own size.
+    if let Ok(stored) =
+        postcard::to_slice(&([0_u8; 8], version, value), &mut [0; SHORT_VALUE_BYTES])
+    {
+        seal(stored);
+        return Bytes::copy_from_slice(stored);
+    }
+    let mut stored = bytes::BytesMut::with_capacity(2 * SHORT_VALUE_BYTES);
     stored.put_u64(0);
     // All stored types can be encoded. If one could not, the value would read as damaged.
     drop(codec::encode_into(version, value, &mut stored));
-    let (sum, encoded) = stored.split_at_mut(8);
-    sum.copy_from_slice(&checksum(space, name, encoded));
+    seal(&mut stored);
     stored.freeze()
 }
 

@@ -11,6 +11,8 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 /// The most arguments of a command or a transaction. Each needs 32 bytes in memory, and a message between nodes may need 16 MiB more
 /// than it is long.
 pub(super) const ARGUMENTS_MAX: usize = 1 << 18;
+/// Between two commands, the parser keeps room for so many arguments.
+const ARGUMENTS_IDLE: usize = 8;
 /// The most arguments, and the longest one, of a client that has not said who it is.
 const STRANGER_MAX: (i64, i64) = (10, 16 << 10);
 
@@ -150,8 +152,13 @@ impl Parser {
     /// Takes the command out of the buffer.
     fn take(&mut self, buffer: &mut BytesMut) -> Vec<Bytes> {
         let bytes = buffer.split_to(std::mem::take(&mut self.at)).freeze();
-        let arguments = std::mem::take(&mut self.arguments).into_iter();
-        arguments.map(|range| bytes.slice(range)).collect()
+        let command = self
+            .arguments
+            .drain(..)
+            .map(|range| bytes.slice(range))
+            .collect();
+        self.arguments.shrink_to(ARGUMENTS_IDLE);
+        command
     }
 }
 

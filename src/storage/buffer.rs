@@ -13,7 +13,7 @@ use fjall::Slice;
 use sterna_core::{ColumnFamily, Order, Span};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::staged::Batch;
+use super::staged::{Batch, OrderedName};
 
 /// What a name takes in the indexes, in bytes.
 const NAME_BYTES: usize = 200;
@@ -33,7 +33,7 @@ pub(super) struct WriteBuffer([RwLock<Family>; 3]);
 #[derive(Default)]
 struct Family {
     newest: HashMap<Slice, Version, NameHasher>,
-    order: BTreeSet<OrderedName>,
+    order: BTreeSet<OrderedName<Slice>>,
     /// Replaced versions, for readers of earlier batches.
     replaced: Vec<Version>,
     /// What is left of the memory that the last value was put into. One allocation for each value would scatter them.
@@ -71,33 +71,34 @@ impl Hasher for NameHasher {
         self.0 = xxh3_64_with_seed(bytes, self.0);
     }
 
+    /// The length before a name, which the hash of its bytes includes.
+    fn write_usize(&mut self, _: usize) {}
+
     fn finish(&self) -> u64 {
         self.0
     }
 }
 
-/// Sorts like the name. Most comparisons need only its first bytes, and follow no pointer.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct OrderedName([u64; 3], Slice);
-
-impl OrderedName {
-    fn new(name: Slice) -> Self {
-        let mut head = [[0; 8]; 3];
-        for (to, byte) in head.as_flattened_mut().iter_mut().zip(&*name) {
-            *to = *byte;
-        }
-        Self(head.map(u64::from_be_bytes), name)
-    }
-}
-
 impl WriteBuffer {
+    /// An empty one with room for as many changes as this one has. To grow, it would move all of them several times.
+    pub(super) fn successor(&self) -> Self {
+        Self(ColumnFamily::ALL.map(|space| {
+            let last = self.read(space);
+            RwLock::new(Family {
+                newest: HashMap::with_capacity_and_hasher(last.newest.len(), NameHasher::default()),
+                replaced: Vec::with_capacity(last.replaced.len()),
+                ..Family::default()
+            })
+        }))
+    }
+
     /// Adds the batch with this number.
     pub(super) fn write(&self, number: u64, batch: Batch) {
         for (space, changes) in batch {
             let family = self.family(space).write();
             let mut family = family.unwrap_or_else(PoisonError::into_inner);
             for (name, value) in changes {
-                family.set(number, &name, value.as_deref());
+                family.set(number, &name.1, value.as_deref());
             }
         }
     }

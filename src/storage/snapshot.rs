@@ -96,7 +96,7 @@ impl Published {
     /// Begins a new write buffer. The database must have the last sealed one. Returns the snapshot before.
     pub(super) fn seal(&self) -> Arc<Snapshot> {
         self.0.rcu(|last| Snapshot {
-            active: Arc::default(),
+            active: Arc::new(last.active.successor()),
             sealed: Arc::clone(&last.active),
             ..Snapshot::clone(last)
         })
@@ -122,6 +122,7 @@ mod tests {
     use super::super::engine::Engine;
     use super::super::tail::Tail;
     use super::*;
+    use crate::storage::staged::OrderedName;
 
     const SPACE: ColumnFamily = ColumnFamily::Records;
 
@@ -163,7 +164,10 @@ mod tests {
             for _ in 0..rng.usize(..8) {
                 let (name, value) = (name(rng), rng.bool().then(|| Bytes::from(step.to_string())));
                 model.set(SPACE, name.clone(), value.clone());
-                batch.entry(SPACE).or_default().insert(name, value);
+                batch
+                    .entry(SPACE)
+                    .or_default()
+                    .insert(OrderedName::new(name), value);
             }
             published.commit(vec![batch]);
             match rng.u8(..30) {

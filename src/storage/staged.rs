@@ -13,10 +13,24 @@ use super::watchdog::BusySince;
 pub(super) const CHANGES_PER_STEP: usize = 1024;
 
 /// Changes by space and name; `None` deletes.
-pub(super) type Batch = BTreeMap<ColumnFamily, BTreeMap<Vec<u8>, Option<Bytes>>>;
+pub(super) type Batch = BTreeMap<ColumnFamily, BTreeMap<OrderedName, Option<Bytes>>>;
+
+/// Sorts like the name. Most comparisons need only its first bytes, and follow no pointer.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct OrderedName<N = Vec<u8>>([u64; 3], pub(super) N);
+
+impl<N: AsRef<[u8]>> OrderedName<N> {
+    pub(super) fn new(name: N) -> Self {
+        let mut head = [[0; 8]; 3];
+        for (to, byte) in head.as_flattened_mut().iter_mut().zip(name.as_ref()) {
+            *to = *byte;
+        }
+        Self(head.map(u64::from_be_bytes), name)
+    }
+}
 
 /// A value that was read: its space and name, and the value.
-type Found = (ColumnFamily, Vec<u8>, Option<Bytes>);
+type Found = (ColumnFamily, OrderedName, Option<Bytes>);
 
 /// A store with a batch on top.
 #[derive(Debug)]
@@ -45,17 +59,22 @@ impl<'a, S> StagedStore<'a, S> {
 
 impl<S: Read> Read for StagedStore<'_, S> {
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        if let Some(staged) = self.batch.get(&space).and_then(|changes| changes.get(name)) {
+        let ordered = OrderedName::new(name.to_vec());
+        if let Some(staged) = self
+            .batch
+            .get(&space)
+            .and_then(|changes| changes.get(&ordered))
+        {
             return Ok(staged.clone());
         }
         let mut last_read = self.last_read.borrow_mut();
-        let is_wanted = |found: &mut Found| found.0 == space && found.1 == name;
+        let is_wanted = |found: &mut Found| found.0 == space && found.1 == ordered;
         let known = last_read
             .iter_mut()
             .find_map(|found| found.take_if(is_wanted));
         let found = match known {
             Some(found) => found,
-            None => (space, name.to_vec(), self.base.get(space, name)?),
+            None => (space, ordered, self.base.get(space, name)?),
         };
         let value = found.2.clone();
         // It becomes the first. The others move up to its old place, or the last one is dropped.
@@ -75,9 +94,11 @@ impl<S: Read> Read for StagedStore<'_, S> {
         if span.is_empty() {
             return Ok(());
         }
+        let (from, to) = span.bounds();
+        let [from, to] = [from, to].map(|bound| bound.map(|name| OrderedName::new(name.to_vec())));
         let staged = self.batch.get(&space).into_iter();
-        let staged = staged.flat_map(|changes| changes.range::<[u8], _>(span.bounds()));
-        let staged = staged.map(|(name, value)| (name, value.clone()));
+        let staged = staged.flat_map(|changes| changes.range((from.as_ref(), to.as_ref())));
+        let staged = staged.map(|(name, value)| (&name.1, value.clone()));
         overlay(order, order.arrange(staged), visit, |visit| {
             self.base.scan(space, span, order, visit)
         })
@@ -86,7 +107,10 @@ impl<S: Read> Read for StagedStore<'_, S> {
 
 impl<S: Read> Store for StagedStore<'_, S> {
     fn set(&mut self, space: ColumnFamily, name: Vec<u8>, value: Option<Bytes>) {
-        self.batch.entry(space).or_default().insert(name, value);
+        self.batch
+            .entry(space)
+            .or_default()
+            .insert(OrderedName::new(name), value);
         self.changes += 1;
         if self.changes.is_multiple_of(CHANGES_PER_STEP) {
             self.busy.set(Some(Instant::now()));

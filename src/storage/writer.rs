@@ -14,7 +14,7 @@ use sterna_core::node::{Applier, Input, StoreOp};
 use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, Waiting};
-use super::staged::{Batch, StagedStore};
+use super::staged::{Batch, OrderedName, StagedStore};
 use super::stagers::Stagers;
 use super::store::StoreState;
 use super::wal::Wal;
@@ -186,8 +186,8 @@ impl WriterThread {
         if parts.iter().all(Batch::is_empty) {
             return;
         }
-        let size = |(name, value): (&Vec<u8>, &Option<Bytes>)| {
-            name.len() + value.as_ref().map_or(0, Bytes::len)
+        let size = |(name, value): (&OrderedName, &Option<Bytes>)| {
+            name.1.len() + value.as_ref().map_or(0, Bytes::len)
         };
         let bytes: usize = parts
             .iter()

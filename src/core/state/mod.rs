@@ -31,7 +31,7 @@ mod tests;
 mod walk;
 mod write;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
@@ -171,8 +171,8 @@ pub struct StateMachine {
     partitions: u16,
     state: State,
     digest: Tree,
-    /// Leaves of the digest that must be saved.
-    changed_leaves: BTreeSet<u16>,
+    /// Leaves of the digest that must be saved, with repetitions.
+    changed_leaves: Vec<u16>,
     garbage: GarbageIndexes,
     swept: Option<SweptMembers>,
     progress: SweepProgress,
@@ -193,7 +193,7 @@ impl StateMachine {
             partitions: partition.range(partitions).1,
             state: State::load(partition, store)?,
             digest: load_digest(partition, &(0..DIGEST_LEAVES), store)?,
-            changed_leaves: BTreeSet::new(),
+            changed_leaves: Vec::new(),
             garbage: GarbageIndexes::load(partition, store)?,
             swept: None,
             progress: SweepProgress::default(),
@@ -352,6 +352,8 @@ impl StateMachine {
         if !self.changed_leaves.is_empty() {
             self.state.live.save(self.partition, store);
         }
+        self.changed_leaves.sort_unstable();
+        self.changed_leaves.dedup();
         for leaf in std::mem::take(&mut self.changed_leaves) {
             let sum = self.digest.leaf(leaf);
             let name = names::leaf(self.partition, leaf);
@@ -401,7 +403,7 @@ impl StateMachine {
         let hash = |stored: &Option<Bytes>| stored.as_ref().map_or(0, |stored| hash(&name, stored));
         self.digest
             .add(leaf, hash(&after).wrapping_sub(hash(&before)));
-        self.changed_leaves.insert(leaf);
+        self.changed_leaves.push(leaf);
         if LiveSize::is_kept(self.partition) {
             let stored = before.as_ref();
             self.state.live.replace(
