@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::StoreError;
-use sterna_core::evaluation::Wanted;
+use sterna_core::evaluation::{Awaited, Wanted};
 
 /// The result of a command, or of a part of one.
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -19,8 +19,8 @@ pub(crate) enum Error {
     Wait(Vec<Bytes>, Wanted),
     /// The command has done a part of its work, and goes on when its client sends it again.
     Again,
-    /// The command needs a key that is being loaded or trimmed aside. Its program must be evaluated again after that.
-    Deferred,
+    /// The command must be evaluated again after this.
+    Deferred(Awaited),
     /// The client gets this error, and nothing that its command or transaction has changed is written.
     Stopped(Bytes),
     /// The data cannot be read.

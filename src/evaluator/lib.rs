@@ -169,7 +169,7 @@ impl Evaluate for Evaluator {
             store: &Records::open(partition, store)?,
             sizes: self.sizes,
         };
-        cache.load_slice(&source)?;
+        cache.schedule(&batch, &source)?;
         // The batch is evaluated again without what was stopped, so that has changed nothing.
         let mut stopped = BTreeMap::new();
         let began = self.scripts.now();
@@ -191,9 +191,9 @@ impl Evaluate for Evaluator {
             };
             let text = match stop.error {
                 Error::Store(error) => return Err(error),
-                Error::Deferred => None,
-                Error::Stopped(text) | Error::Refused(text) | Error::Reply(text) => Some(text),
-                Error::Wait(..) | Error::Again => Some(Bytes::from_static(
+                Error::Deferred(awaited) => Err(awaited),
+                Error::Stopped(text) | Error::Refused(text) | Error::Reply(text) => Ok(text),
+                Error::Wait(..) | Error::Again => Ok(Bytes::from_static(
                     b"ERR a command cannot wait in a transaction",
                 )),
             };
@@ -203,9 +203,9 @@ impl Evaluate for Evaluator {
             let has_time = self.scripts.now() < began.after(RESTART_TIME_MAX);
             let program: &mut Stopped = stopped.entry(stop.program).or_default();
             match (text, stop.step.filter(|_| has_time)) {
-                (None, _) => program.deferred_at = stop.step,
-                (Some(text), Some(step)) => drop(program.steps.insert(step, text)),
-                (Some(text), None) => program.all = Some(text),
+                (Err(awaited), _) => program.deferred = stop.step.zip(Some(awaited)),
+                (Ok(text), Some(step)) => drop(program.steps.insert(step, text)),
+                (Ok(text), None) => program.all = Some(text),
             }
         }
     }

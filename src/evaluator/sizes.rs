@@ -9,11 +9,11 @@ pub struct Sizes {
     pub(crate) cache_bytes: usize,
     /// A key with at most so many records is always read as a whole.
     pub(crate) small: usize,
-    /// A command reads at most so many records of a key. Then it is deferred, and the key is loaded aside.
+    /// A command reads at most so many records of a key. Then it is deferred, and a job loads the key.
     pub(crate) large: usize,
-    /// So many records are loaded or removed aside with each batch.
+    /// So many records are loaded or removed in one slice of a job.
     pub(crate) slice: usize,
-    /// A command that removes more records leaves them to be removed aside.
+    /// A command that removes more records leaves them to a job.
     pub(crate) bulk: usize,
     /// A trim of more items or entries may be written as one record.
     pub(crate) trim: usize,

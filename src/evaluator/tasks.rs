@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use sterna_core::evaluation::{
-    Batch, Evaluated, KeyAnswer, KeyError, KeyRequest, Program, ProgramOutcome, Reply, Step, Task,
+    Awaited, Batch, Evaluated, KeyAnswer, KeyError, KeyRequest, Program, ProgramOutcome, Reply,
+    Step, Task,
 };
 use sterna_core::{Duration, Time};
 use sterna_wire::resp;
@@ -37,8 +38,8 @@ pub(crate) struct Stopped {
     pub(crate) steps: BTreeMap<usize, Bytes>,
     /// The error for all other steps, if the program was stopped as a whole.
     pub(crate) all: Option<Bytes>,
-    /// The step that was deferred after something had changed.
-    pub(crate) deferred_at: Option<usize>,
+    /// The step that was deferred after something had changed, and what it waits for.
+    pub(crate) deferred: Option<(usize, Awaited)>,
 }
 
 /// Evaluates the tasks of a batch that has begun at this time, without the steps that were stopped.
@@ -129,10 +130,10 @@ impl Run<'_> {
                 }
                 Err(unfinished) if index == 0 => return Ok(unfinished),
                 // The earlier steps may only have loaded scripts. After a partial reply, their node would resend them at once.
-                Err(Evaluated::Deferred)
+                Err(deferred @ Evaluated::Deferred(_))
                     if db.changes() == unchanged && !has_used_keys && last_stopped.is_none() =>
                 {
-                    return Ok(Evaluated::Deferred);
+                    return Ok(deferred);
                 }
                 Err(_) => break,
             }
@@ -142,8 +143,8 @@ impl Run<'_> {
 
     /// Evaluates all steps or none, and replies in RESP.
     fn all_steps(&self, db: &mut Db<'_>, program: &Program) -> Result<Evaluated, Stop> {
-        if self.stopped.deferred_at.is_some() {
-            return Ok(Evaluated::Deferred);
+        if let Some((_, awaited)) = self.stopped.deferred {
+            return Ok(Evaluated::Deferred(awaited));
         }
         db.begin(program);
         let (before, changes) = (db.effects_bytes(), db.changes());
@@ -173,15 +174,13 @@ impl Run<'_> {
         let Stopped {
             steps,
             all,
-            deferred_at,
+            deferred,
         } = self.stopped;
         if let Some(text) = steps.get(&index).or(all.as_ref()) {
             return Ok(Ok(Reply::Error(text.clone())));
         }
-        if *deferred_at == Some(index) {
-            // If it lacked room, the leader must learn that: what the first attempt has noted is gone.
-            _ = db.await_room();
-            return Ok(Err(Evaluated::Deferred));
+        if let Some((_, awaited)) = deferred.filter(|(at, _)| *at == index) {
+            return Ok(Err(Evaluated::Deferred(awaited)));
         }
         let (changes, waiting) = (db.changes(), db.waiting);
         let result = run_step(db, step);
@@ -194,11 +193,15 @@ impl Run<'_> {
             Err(Error::Reply(text) | Error::Refused(text)) => Ok(Reply::Error(text)),
             // There is nothing to undo.
             Err(Error::Stopped(text)) if db.changes() == changes => Ok(Reply::Error(text)),
-            Err(Error::Deferred) if db.changes() == kept => Err(Evaluated::Deferred),
+            Err(Error::Deferred(awaited)) if db.changes() == kept => {
+                Err(Evaluated::Deferred(awaited))
+            }
             Err(Error::Wait(keys, wanted)) if step.watched.is_none() => {
                 Err(Evaluated::Waits(keys, wanted))
             }
-            Err(Error::Again) if step.watched.is_none() => Err(Evaluated::Continues),
+            Err(Error::Again) if step.watched.is_none() => {
+                Err(Evaluated::Done(ProgramOutcome::SendAgain))
+            }
             Err(error) => return Err(self.stop(Some(index), error)),
         })
     }
@@ -212,7 +215,7 @@ impl Run<'_> {
         };
         let answer = match answer {
             Ok(answer) => answer,
-            Err(Error::Deferred) => return Ok(Evaluated::Deferred),
+            Err(Error::Deferred(awaited)) => return Ok(Evaluated::Deferred(awaited)),
             Err(Error::Refused(text)) => {
                 let text = String::from_utf8_lossy(&text);
                 KeyAnswer::Failed(KeyError::TooLarge(

@@ -193,6 +193,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         time: KeyTime::default(),
         changed: None,
         applied: 0,
+        cancelled: Vec::new(),
         sweep: None,
         is_alone: false,
         is_space_low: false,

@@ -180,6 +180,7 @@ fn increment_batch(key: String) -> Box<Batch> {
         time: KeyTime::default(),
         changed: Some(Vec::new()),
         applied: 0,
+        cancelled: Vec::new(),
         sweep: None,
         is_alone: false,
         is_space_low: false,

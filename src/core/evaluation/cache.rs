@@ -47,6 +47,4 @@ pub struct CacheReport {
     pub evicted: u64,
     /// About so many bytes have clients written.
     pub written_bytes: usize,
-    /// Whether a program was deferred for lack of [`Room`].
-    pub awaits_room: bool,
 }

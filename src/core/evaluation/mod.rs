@@ -4,6 +4,7 @@
 //! depend on the commands, and this crate does not know them.
 
 mod cache;
+mod jobs;
 mod key_request;
 mod reply;
 
@@ -17,6 +18,7 @@ use crate::state::{KeyTime, Sweepable};
 use crate::{Duration, NodeId, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
 
 pub use cache::{CacheReport, CacheWork, Room, Victim};
+pub use jobs::{Awaited, Job, Jobs};
 pub use key_request::{KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite};
 pub use reply::Reply;
 
@@ -171,6 +173,8 @@ pub struct Batch {
     pub changed: Option<Vec<RecordKey>>,
     /// The store has the effects of the batches up to this number. Only the evaluator knows later ones.
     pub applied: u64,
+    /// Loads that no program waits for any more.
+    pub cancelled: Vec<Job>,
     /// Delete these expired keys.
     pub sweep: Option<Sweepable>,
     /// Whether no other region has the partition.
@@ -210,7 +214,6 @@ impl BatchOutcome {
 
 /// The result of a [`Batch`].
 #[derive(Clone, PartialEq, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Evaluation {
     /// For the first programs, in order. The others were not evaluated.
     pub results: Vec<Evaluated>,
@@ -222,17 +225,8 @@ pub struct Evaluation {
     pub published: Vec<(Bytes, Bytes)>,
     /// The same for the channels of `SPUBLISH`.
     pub shard_published: Vec<(Bytes, Bytes)>,
-    /// Whether a large key is being loaded. Each batch loads a slice of it.
-    pub is_loading: bool,
-    /// Whether parts of a key are left to be removed. A batch removes a slice of them if the last slice is applied. Nothing may be merged
-    /// meanwhile.
-    pub is_removing: bool,
-    /// The number of an earlier batch whose last such parts this one removes.
-    pub removed: Option<u64>,
-    /// Whether expired keys are left. A batch with [`Batch::sweep`] deletes the next ones.
-    pub is_sweeping: bool,
-    /// Whether deferred programs may find what they need now.
-    pub retries_deferred: bool,
+    /// The jobs that are left for the next batches.
+    pub jobs: Jobs,
     /// What the leader needs to keep the limit of the keyspace.
     pub cache: CacheReport,
 }
@@ -242,14 +236,12 @@ pub struct Evaluation {
 pub enum Evaluated {
     /// What its client gets.
     Done(ProgramOutcome),
-    /// The same, but it holds only after a later batch has named this one in [`Evaluation::removed`].
+    /// The same, but it holds only when the [`Job::Removal`] of its batch is finished.
     Removing(ProgramOutcome),
-    /// It has had no effect, and must be evaluated again after [`Evaluation::retries_deferred`].
-    Deferred,
+    /// It has had no effect, and must be evaluated again.
+    Deferred(Awaited),
     /// There is nothing to take: ask again when one of these keys has something.
     Waits(Vec<Bytes>, Wanted),
-    /// It has done a part of its work: its client must send it again.
-    Continues,
 }
 
 /// What a program waits for in a key. Those that want the same compete for it.

@@ -1,13 +1,13 @@
 //! The objects of a partition that were used last, and what the store does not have of them yet.
 
-mod aside;
-mod expiring;
+mod jobs;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use hashlink::LinkedHashMap;
 use hashlink::linked_hash_map::RawEntryMut;
+use sterna_core::evaluation::Awaited;
 use sterna_core::state::{End, Keep, KeyTime, KeyUpdate, Life, Ttl};
 use sterna_core::{KeyChange, RecordKey, Timestamp};
 
@@ -17,8 +17,7 @@ use crate::object::{Need, Object, Source};
 use crate::sizes::{Share, Sizes};
 use crate::watches::Watches;
 
-use aside::Aside;
-use expiring::Expiring;
+use jobs::JobQueue;
 
 /// To free more memory than this, in bytes, takes long.
 const DISCARDED_BYTES_MIN: usize = 1 << 20;
@@ -104,8 +103,7 @@ pub(crate) struct Cache {
     effects_bytes: usize,
     /// How many records the current batch has read.
     records_read: usize,
-    aside: Aside,
-    expiring: Expiring,
+    pub(crate) jobs: JobQueue,
     share: Share,
     pub(crate) flushes: Flushes,
     pub(crate) watches: Watches,
@@ -127,8 +125,7 @@ impl Cache {
         let entries = std::mem::take(&mut self.entries);
         self.memory.discard(bytes, entries);
         self.unapplied.clear();
-        self.aside = Aside::default();
-        self.expiring = Expiring::default();
+        self.jobs.clear();
         self.flushes = Flushes::default();
         self.watches.clear();
     }
@@ -183,7 +180,7 @@ impl Cache {
     /// The keys that this and earlier batches have changed, and whose changes the store does not have yet.
     pub(crate) fn unapplied(&self) -> impl Iterator<Item = &Bytes> {
         let earlier = self.unapplied.values().flatten();
-        earlier.chain(self.aside.locked()).chain(&self.changed)
+        earlier.chain(self.jobs.locked()).chain(&self.changed)
     }
 
     /// Whether the store lacks changes of a key.
@@ -214,16 +211,22 @@ impl Cache {
         need: Need,
         source: &Source<'_>,
     ) -> Result<&mut Object> {
-        if self.is_locked(key) {
-            return Err(Error::Deferred);
-        }
+        self.jobs.check_unlocked(|locked| locked == key)?;
         if !self.prepare(key, need, source.sizes.large, source)? {
-            self.load_aside(key, need);
-            return Err(Error::Deferred);
+            let used = self
+                .entries
+                .iter()
+                .rev()
+                .take_while(|(_, entry)| entry.step == self.step);
+            let load = self
+                .jobs
+                .add_load(key, need, used.map(|(key, _)| key.clone()));
+            return Err(Error::Deferred(Awaited::Job(load)));
         }
         // It is the one that was used last.
         let last = self.entries.values_mut().next_back();
-        last.map(|entry| &mut entry.object).ok_or(Error::Deferred)
+        last.map(|entry| &mut entry.object)
+            .ok_or(Error::NO_SUCH_KEY)
     }
 
     /// See [`Object::prepare`].
@@ -308,7 +311,10 @@ impl Cache {
         (level, life, sizes): (u16, Life, Sizes),
         mut visit: impl FnMut(&Bytes, Option<&Object>, Option<(KeyUpdate, Life)>),
     ) {
-        if let Some((key, remove)) = self.removal_slice(sizes.slice) {
+        if let Some((key, remove)) = self.jobs.removal_slice(sizes.slice) {
+            if let Some(entry) = self.entries.get_mut(&key) {
+                entry.written = self.number;
+            }
             let parts = KeyChange {
                 remove,
                 ..KeyChange::default()
@@ -335,8 +341,7 @@ impl Cache {
                 self.flushes.on_written(&key);
             }
             if let Some((update, _)) = &mut update {
-                self.aside.order_before(&key, &mut update.parts);
-                self.expiring.on_written();
+                self.jobs.on_written(&key, &mut update.parts);
                 entry.written = self.number;
                 written.push(key.clone());
             }
@@ -346,7 +351,7 @@ impl Cache {
             self.unapplied.insert(self.number, written);
         }
         self.effects_bytes = 0;
-        self.aside.end_batch();
+        self.jobs.end_batch();
         self.flushes.commit();
         self.watches.commit(self.share);
     }
@@ -360,7 +365,7 @@ impl Cache {
                 continue;
             };
             (entry.is_in_batch, entry.effects_bytes) = (false, 0);
-            if let Some(had) = entry.object.undo(self.aside.undo(&key)) {
+            if let Some(had) = entry.object.undo(self.jobs.undo(&key)) {
                 entry.undone.get_or_insert(had);
                 is_stored &= entry.written <= self.applied;
             }
@@ -390,7 +395,7 @@ impl Cache {
 
     /// Forgets the objects that were not used for longest, to free so many bytes. Returns how many it could not free.
     pub(crate) fn evict(&mut self, mut bytes: usize) -> usize {
-        let pinned = self.aside.pinned();
+        let pinned = self.jobs.pinned();
         for _ in 0..self.entries.len() {
             let Some((key, entry)) = self.entries.pop_front() else {
                 break;
@@ -446,6 +451,7 @@ mod tests {
             time: KeyTime::default(),
             changed: None,
             applied: 0,
+            cancelled: Vec::new(),
             sweep: None,
             is_alone: false,
             is_space_low: false,

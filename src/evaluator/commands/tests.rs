@@ -129,6 +129,7 @@ fn batch(access: &Access, steps: Vec<Step>) -> Batch {
         },
         changed: None,
         applied: 0,
+        cancelled: Vec::new(),
         sweep: None,
         is_alone: false,
         is_space_low: false,

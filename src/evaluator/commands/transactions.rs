@@ -49,7 +49,7 @@ pub(crate) fn transaction(
     for command in commands {
         match known(command).and_then(|found| admit(db, found, command)) {
             Err(Error::Refused(text)) => return Err(Error::Refused(aborted(&text))),
-            Err(Error::Deferred) => return Err(Error::Deferred),
+            Err(deferred @ Error::Deferred(_)) => return Err(deferred),
             Ok(()) | Err(_) => {}
         }
     }

@@ -30,7 +30,7 @@ impl Db<'_> {
     /// Deletes up to `most` keys of the current database, or of all. Returns whether there may be more.
     pub(crate) fn clear(&mut self, databases: Databases, most: usize) -> Result<bool> {
         self.check_all_keys()?;
-        self.cache.check_unlocked()?;
+        self.cache.jobs.check_unlocked(|_| true)?;
         let database = (databases == Databases::Current).then_some(self.database);
         let flush = self.cache.flushes.resume(database);
         let mut page = self.stored_names(flush.next, most)?;
@@ -93,7 +93,7 @@ impl Db<'_> {
         self.cache
             .count_read(page.names.len() * RECORDS_PER_LISTED_KEY);
         let is_in_page = |token: Token| token >= from && next.is_none_or(|next| token < next);
-        // The cache knows these, or loads them aside.
+        // The cache knows these, or has them loaded.
         let unapplied = self.cache.unapplied().cloned();
         let cached: BTreeSet<Bytes> = unapplied.chain(page.unknown).collect();
         let mut names = page.names;

@@ -1,7 +1,7 @@
 //! What a cache needs: evictions, the room for writes, the keys that clients use, and the default time to live.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{CacheReport, CacheWork, Room, Victim};
+use sterna_core::evaluation::{Awaited, CacheReport, CacheWork, Room, Victim};
 use sterna_core::state::{End, KeyView, LiveSize};
 use sterna_core::{Duration, Eviction, Feature, Token};
 
@@ -65,7 +65,11 @@ impl Db<'_> {
                 // A client has written it since it was chosen.
                 continue;
             }
-            let is_locked = self.cache.is_locked(key);
+            let is_locked = self
+                .cache
+                .jobs
+                .check_unlocked(|locked| locked == key)
+                .is_err();
             let existed = match self.cache.object(key, Need::HEAD, &self.source) {
                 Ok(it) if it.value().is_none() => false,
                 Ok(it) if eviction.allows(it.expires().is_some()) => {
@@ -112,11 +116,10 @@ impl Db<'_> {
     }
 
     /// Defers a write until there is room. Returns the policy if none can be made.
-    pub(crate) fn await_room(&mut self) -> Result<Option<Eviction>> {
-        let capacity = &mut self.capacity;
+    pub(crate) fn await_room(&self) -> Result<Option<Eviction>> {
+        let capacity = &self.capacity;
         if capacity.is_used_up {
-            capacity.report.awaits_room = true;
-            return Err(Error::Deferred);
+            return Err(Error::Deferred(Awaited::Room));
         }
         Ok((capacity.room == Room::Full).then_some(capacity.eviction))
     }

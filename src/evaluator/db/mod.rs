@@ -203,9 +203,9 @@ impl<'a> Db<'a> {
         self.changes
     }
 
-    /// Whether a command has left parts to be removed aside. Its reply must wait for that.
+    /// Whether a command has left parts to be removed by a job. Its reply must wait for that.
     pub(crate) fn has_left_removals(&self) -> bool {
-        self.cache.has_new_removals()
+        self.cache.jobs.has_new_removals()
     }
 
     /// A key as it is stored.
@@ -382,7 +382,7 @@ impl<'a> Db<'a> {
 
     /// Removes parts that were cut from the value of a key.
     ///
-    /// Many are removed aside, in their order, and some stay if the leader fails meanwhile. A transaction or script is whole or
+    /// Many are removed by a job, in their order, and some stay if the leader fails meanwhile. A transaction or script is whole or
     /// nothing: it removes them at once, and is refused if that is too large a change.
     pub(crate) fn remove_cut(&mut self, key: &Bytes, mut parts: Vec<Part>) -> Result<()> {
         if parts.is_empty() {
@@ -395,7 +395,9 @@ impl<'a> Db<'a> {
         let object = self.object_mut(key, Need::HEAD)?;
         object.shorten_removed(&mut parts);
         if is_alone && (is_bulk || parts.iter().map(removal_bytes).sum::<usize>() > room) {
-            self.cache.remove_aside(self.stored(key), parts);
+            self.cache
+                .jobs
+                .add_removal(self.number, self.stored(key), parts);
         } else {
             object.remove_stored(parts);
         }
@@ -581,19 +583,13 @@ impl<'a> Db<'a> {
             );
         });
         self.end_notifications(written);
-        // This may end loads.
-        let retries_deferred = self.cache.take_retry();
         Evaluation {
             results,
             writes,
             ready,
             published: self.published,
             shard_published: self.shard_published,
-            retries_deferred,
-            is_loading: self.cache.is_loading(),
-            is_removing: self.cache.is_removing(),
-            removed: self.cache.take_removed(),
-            is_sweeping: self.cache.is_sweeping(),
+            jobs: self.cache.jobs.unfinished(),
             cache,
         }
     }

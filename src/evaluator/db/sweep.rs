@@ -17,13 +17,16 @@ const RECORDS_PER_KEY: usize = 16;
 impl Db<'_> {
     /// Deletes the next expired keys. Must be called before any program has changed something.
     pub(crate) fn sweep(&mut self, sweepable: &Sweepable) -> Result<()> {
-        let (mut after, most) = self.cache.resume_sweep();
+        let (mut after, most) = self.cache.jobs.sweep_slice();
+        if most == 0 {
+            return Ok(());
+        }
         let (keyspace, store) = (self.partition.records(), self.source.store);
         // One more shows whether any are left.
         let due = sweepable.due(self.partition, after.as_ref(), most + 1, store)?;
         // Perhaps these no longer expire.
         let mut unapplied = BTreeSet::new();
-        if most > 0 && !due.is_empty() {
+        if !due.is_empty() {
             unapplied.extend(self.cache.unapplied().cloned());
         }
         let mut records = 0;
@@ -31,8 +34,8 @@ impl Db<'_> {
         for (number, deadline) in due.into_iter().enumerate() {
             let is_full = number == most || records + self.cache.records_read() >= records_full;
             if let Some(after) = after.take_if(|_| is_full) {
-                self.cache.pause_sweep(after);
-                break;
+                self.cache.jobs.pause_sweep(after);
+                return Ok(());
             }
             let key = &deadline.key;
             if !unapplied.contains(key) && sweepable.is_stable(keyspace, key, store)? {
@@ -41,6 +44,7 @@ impl Db<'_> {
             }
             after = Some(deadline);
         }
+        self.cache.jobs.end_sweep();
         Ok(())
     }
 
@@ -53,7 +57,7 @@ impl Db<'_> {
     fn sweep_key(&mut self, key: &Bytes, records: &mut usize) -> Result<()> {
         let view = self.source.view(key)?;
         let key_type = match self.visible_type(key, &view, records) {
-            Err(Error::Deferred) => return Ok(()),
+            Err(Error::Deferred(_)) => return Ok(()),
             found => found?,
         };
         if view.has_passed() && key_type.is_some() && !Feature::KeyLife.is_in(self.level) {

@@ -90,7 +90,7 @@ impl Caller<'_, '_> {
                 );
                 return Err(self.guard.stop(Error::Stopped(text.into())));
             }
-            Err(error @ (Error::Stopped(_) | Error::Deferred | Error::Store(_))) => {
+            Err(error @ (Error::Stopped(_) | Error::Deferred(_) | Error::Store(_))) => {
                 return Err(self.guard.stop(error));
             }
         };

@@ -41,6 +41,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
         time: KeyTime::default(),
         changed: None,
         applied: 0,
+        cancelled: Vec::new(),
         sweep: None,
         is_alone: false,
         is_space_low: false,

@@ -164,7 +164,7 @@ pub(crate) const RULES: &[Rule] = &[
     ),
     rule(
         "replies: a slice ends with a whole member",
-        "../evaluator/cache/aside.rs",
+        "../evaluator/cache/jobs.rs",
         "cost < most || is_same_member(&parts, next)",
         "cost < most",
     ),

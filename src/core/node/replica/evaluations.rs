@@ -11,7 +11,8 @@ use bytes::Bytes;
 use sterna_consensus::{LogIndex, PendingRead, Position, Raft, ReadState, Term};
 
 use crate::evaluation::{
-    Batch, BatchOutcome, COMMAND_MICROS_MAX, CacheWork, Evaluated, Evaluation, ProgramOutcome, Room,
+    Awaited, Batch, BatchOutcome, COMMAND_MICROS_MAX, CacheWork, Evaluated, Evaluation, Job, Jobs,
+    ProgramOutcome, Room,
 };
 use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
@@ -28,6 +29,7 @@ use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
 use crate::{Duration, Part, PartitionId, RecordKey, Time, Wall};
 
 use super::evictions::Evictions;
+use super::parked::{Parked, Reason};
 use super::takers::{SEND_AGAIN, Takers, since};
 
 /// The most programs in a batch.
@@ -112,32 +114,17 @@ impl Running {
     }
 }
 
-/// A program whose reply holds when the evaluator has removed what it has left to be removed.
-#[derive(Debug)]
-struct Removing {
-    program: Pending,
-    outcome: ProgramOutcome,
-    /// The number of its batch.
-    batch: u64,
-}
-
 /// The programs of a partition.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Evaluations {
     partition: PartitionId,
     queue: VecDeque<Pending>,
     /// In order. Only the last one may still be evaluated.
     running: VecDeque<Running>,
     takers: Takers,
-    /// They need keys that the evaluator loads or trims aside, or room.
-    deferred: Vec<Pending>,
-    /// Whether some of these need room.
-    awaits_room: bool,
-    removing: Vec<Removing>,
-    /// See [`Evaluation`].
-    is_loading: bool,
-    is_removing: bool,
+    parked: Parked,
+    /// What the last evaluated batch has left.
+    jobs: Jobs,
     /// The number of the last batch with which the evaluator has forgotten everything, and so what was left to be removed.
     first_remembered: u64,
     /// What other regions have changed since the last batch. `None` if the evaluator has to read everything again.
@@ -153,8 +140,6 @@ pub(super) struct Evaluations {
     swept_at: Time,
     /// Keys with later deadlines are not swept yet.
     sweep_limit: Option<Wall>,
-    /// See [`Evaluation`].
-    is_sweeping: bool,
     /// Merges since the last batch began.
     merges: usize,
 }
@@ -166,11 +151,8 @@ impl Evaluations {
             queue: VecDeque::new(),
             running: VecDeque::new(),
             takers: Takers::default(),
-            deferred: Vec::new(),
-            awaits_room: false,
-            removing: Vec::new(),
-            is_loading: false,
-            is_removing: false,
+            parked: Parked::default(),
+            jobs: Jobs::default(),
             first_remembered: 0,
             changed: None,
             term: 0,
@@ -179,7 +161,6 @@ impl Evaluations {
             cleanups: None,
             swept_at: Time(0),
             sweep_limit: None,
-            is_sweeping: false,
             merges: 0,
         }
     }
@@ -190,14 +171,13 @@ impl Evaluations {
 
     /// Whether any may still take effect.
     pub(super) fn are_open(&self) -> bool {
-        let are_aside = !self.deferred.is_empty() || !self.removing.is_empty();
-        !self.running.is_empty() || !self.queue.is_empty() || are_aside
+        !self.running.is_empty() || !self.queue.is_empty() || !self.parked.is_empty()
     }
 
     /// Whether a trim is under way. Only this leader can finish it.
     pub(super) fn is_trimming(&self) -> bool {
         let has_slice = self.running.iter().any(|running| running.has_slice);
-        self.is_removing || has_slice || !self.removing.is_empty()
+        self.jobs.has_removal() || has_slice || self.parked.has_removals()
     }
 
     fn is_evaluating(&self) -> bool {
@@ -212,7 +192,7 @@ impl Evaluations {
 
     /// The size of the programs that wait for room.
     pub(super) fn bytes_awaiting_room(&self) -> u64 {
-        let waiting = self.deferred.iter().take_while(|_| self.awaits_room);
+        let waiting = self.parked.awaiting(Awaited::Room);
         waiting.map(|it| it.size() as u64).sum()
     }
 
@@ -224,8 +204,9 @@ impl Evaluations {
 
     /// Whether changes of other regions must wait: effects are not in the log yet, or a batch has waited for many of them.
     pub(super) fn must_merges_wait(&self) -> bool {
-        let has_waited = (!self.queue.is_empty() || self.is_loading) && self.merges >= MERGES_MAX;
-        self.is_evaluating() || self.is_removing || has_waited || self.has_many_changes()
+        let has_waited =
+            (!self.queue.is_empty() || self.jobs.has_load()) && self.merges >= MERGES_MAX;
+        self.is_evaluating() || self.jobs.has_removal() || has_waited || self.has_many_changes()
     }
 
     fn has_many_changes(&self) -> bool {
@@ -298,7 +279,7 @@ impl Evaluations {
             }
         }
         let is_small = steps < pace.batch_steps_full && bytes < pace.entry_bytes_full;
-        (count, is_small && !self.is_loading)
+        (count, is_small && !self.jobs.has_load())
     }
 
     /// Begins the next batch, if there is something to do, and the evaluator knows or can read everything in the log.
@@ -313,13 +294,12 @@ impl Evaluations {
         let now = turn.present.time;
         self.queue.extend(self.takers.take_due(now));
         let room = evictions.room(self.unapplied_bytes());
-        if room != Room::Bytes(0) && std::mem::take(&mut self.awaits_room) {
-            let deferred = std::mem::take(&mut self.deferred);
-            self.requeue(deferred.into_iter());
+        if room != Room::Bytes(0) {
+            self.release(|awaited| awaited == Awaited::Room);
         }
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
-        let has_slice =
-            self.is_loading || (self.is_removing || self.is_sweeping) && self.running.is_empty();
+        // The other jobs write, so their next slice follows when the last is applied.
+        let has_slice = self.jobs.has_load() || !self.jobs.0.is_empty() && self.running.is_empty();
         let is_resting = self.may_rest(raft.term(), local, turn.present);
         let has_work = !self.queue.is_empty()
             || is_sweep_due && !is_resting
@@ -379,9 +359,10 @@ impl Evaluations {
             time,
             changed,
             applied: self.applied,
+            cancelled: self.parked.take_cancelled(),
             sweep: replicator
                 .sweepable(sweep_until, local)
-                .filter(|_| is_sweep_due || self.is_sweeping),
+                .filter(|_| is_sweep_due || self.jobs.contains(Job::Sweep)),
             is_alone: replicator.regions().next().is_none(),
             is_space_low: turn.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
@@ -405,7 +386,7 @@ impl Evaluations {
             read,
             evaluation: None,
             position: None,
-            has_slice: self.is_removing,
+            has_slice: self.jobs.has_removal(),
             has_victims: !batch.cache.victims.is_empty(),
             times: EntryTimes::begin(now),
         });
@@ -443,7 +424,7 @@ impl Evaluations {
             "each result is that of a program"
         );
         assert!(running.evaluation.is_none(), "a batch is evaluated once");
-        if evaluation.is_removing && raft.is_transferring() {
+        if evaluation.jobs.has_removal() && raft.is_transferring() {
             // Raft would refuse its slices.
             return self.take_back_running();
         }
@@ -476,8 +457,10 @@ impl Evaluations {
         }
         let (now, outputs) = (turn.present.time, &mut turn.services.outputs);
         for (result, program) in evaluation.results.iter().zip(&mut running.programs) {
-            if *result == Evaluated::Deferred {
-                self.deferred.extend(program.take());
+            if let Evaluated::Deferred(awaited) = *result
+                && let Some(program) = program.take()
+            {
+                self.parked.push(Reason::Deferred(awaited), program);
             }
             if let Some(since) = program.as_ref().and_then(since) {
                 // If it has changed the key, the evaluator says whether more is left.
@@ -495,11 +478,10 @@ impl Evaluations {
                 self.takers.wait(program, keys.clone(), wanted.clone(), now);
             }
         }
-        (self.is_loading, self.is_removing) = (evaluation.is_loading, evaluation.is_removing);
-        self.is_sweeping = evaluation.is_sweeping;
-        self.awaits_room |= evaluation.cache.awaits_room;
-        let retried = evaluation.retries_deferred.then_some(&mut self.deferred);
-        let retried = retried.map(std::mem::take).unwrap_or_default();
+        self.jobs.clone_from(&evaluation.jobs);
+        let retried = self
+            .parked
+            .release(|awaited| matches!(awaited, Awaited::Job(job) if !self.jobs.contains(job)));
         // Those that were not evaluated need not wait for the effects of the others.
         let done = evaluation.results.len().min(running.programs.len());
         let left = running.programs.split_off(done).into_iter().flatten();
@@ -514,6 +496,12 @@ impl Evaluations {
                 running.times.follow_log(position.index, raft, now);
             }
         }
+    }
+
+    /// Has the deferred programs whose wait is over evaluated next.
+    fn release(&mut self, is_over: impl Fn(Awaited) -> bool) {
+        let released = self.parked.release(is_over);
+        self.requeue(released.into_iter());
     }
 
     /// Puts programs before those in the queue.
@@ -616,27 +604,17 @@ impl Evaluations {
                     }
                     turn.reply_after(program, Outcome::Evaluated(outcome), times);
                 }
-                Evaluated::Removing(outcome) => self.removing.push(Removing {
-                    program,
-                    outcome,
-                    batch: running.number,
-                }),
-                Evaluated::Deferred | Evaluated::Waits(..) | Evaluated::Continues => {
-                    assert_eq!(
-                        result,
-                        Evaluated::Continues,
-                        "the others have left their batch"
-                    );
-                    // Its client sends it again, so it has no deadline for all of its work.
-                    program.reply(SEND_AGAIN, &mut turn.services.outputs);
+                Evaluated::Removing(reply) => {
+                    let batch = running.number;
+                    self.parked.push(Reason::Removing { batch, reply }, program);
                 }
+                // These have left their batch.
+                Evaluated::Deferred(_) | Evaluated::Waits(..) => {}
             }
         }
-        let is_done = |removing: &mut Removing| Some(removing.batch) == evaluation.removed;
-        for done in self.removing.extract_if(.., is_done) {
-            let outcome = Outcome::Evaluated(done.outcome);
-            done.program.reply(outcome, &mut turn.services.outputs);
-        }
+        let outputs = &mut turn.services.outputs;
+        self.parked.forget_removals(self.first_remembered, outputs);
+        self.parked.finish_removals(&evaluation.jobs, outputs);
         let plain = evaluation.published.into_iter().zip(repeat(false));
         let sharded = evaluation.shard_published.into_iter().zip(repeat(true));
         for ((channel, message), is_sharded) in plain.chain(sharded) {
@@ -666,10 +644,10 @@ impl Evaluations {
         // The evaluator remembers changes that were not written.
         self.changed = None;
         self.takers.wake_all();
-        (self.is_loading, self.is_removing) = (false, false);
-        let deferred = std::mem::take(&mut self.deferred).into_iter();
+        self.jobs = Jobs::default();
         let programs = lost.into_iter().flat_map(|running| running.programs);
-        self.requeue(deferred.chain(programs.flatten()));
+        self.requeue(programs.flatten());
+        self.release(|_| true);
     }
 
     /// Takes back those that had no effect, and never will.
@@ -705,21 +683,13 @@ impl Evaluations {
                 }
             }
         }
-        let is_forgotten = |batch| self.changed.is_none() || batch < self.first_remembered;
-        let is_unknown = |it: &mut Removing| is_late(&it.program) || is_forgotten(it.batch);
-        for removing in self.removing.extract_if(.., is_unknown) {
-            removing.program.reply_unknown(outputs);
+        if self.changed.is_none() {
+            self.parked.forget_removals(u64::MAX, outputs);
         }
+        self.parked.expire(is_late, outputs);
         let queue = std::mem::take(&mut self.queue).into_iter();
-        let (mut expired, left): (Vec<_>, Vec<_>) = queue.partition(is_late);
+        let (expired, left): (Vec<_>, Vec<_>) = queue.partition(is_late);
         self.queue = left.into();
-        for late in self.deferred.extract_if(.., |program| is_late(program)) {
-            if self.awaits_room {
-                late.fail(Unavailable::Overloaded, outputs);
-            } else {
-                expired.push(late);
-            }
-        }
         expired
     }
 

@@ -14,6 +14,7 @@ mod level;
 mod log_compaction;
 mod log_marks;
 mod members;
+mod parked;
 mod queries;
 mod readiness;
 mod reads;

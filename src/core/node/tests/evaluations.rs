@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::evaluation::{
-    Access, COMMAND_MICROS_MAX, CacheHints, Evaluated, Program, ProgramOutcome, Step, Task, Wanted,
+    Access, Awaited, COMMAND_MICROS_MAX, CacheHints, Evaluated, Job, Jobs, Program, ProgramOutcome,
+    Step, Task, Wanted,
 };
 
 const PROGRAMS: PartitionId = PartitionId {
@@ -512,7 +513,7 @@ fn a_program_that_waits_follows_the_leader() {
 fn a_program_that_has_done_a_part_is_sent_again() {
     let mut cluster = start(&[A], &[]);
     let request = cluster.send_taker(A);
-    let results = vec![Evaluated::Continues];
+    let results = vec![Evaluated::Done(ProgramOutcome::SendAgain)];
     cluster.evaluate(A, Evaluation { results, ..adds(1) });
     assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
     assert_eq!(cluster.counter(A), 1);
@@ -579,13 +580,24 @@ fn no_status_overtakes_a_command_of_an_earlier_leader() {
     assert_eq!(cluster.counter(D), 1);
 }
 
-/// A batch that removes a slice. The last one names the batch that has left it.
-fn slice(removed: Option<u64>) -> Evaluation {
+/// A batch that removes a slice. Unless that is the last one, it leaves the removal of the batch with this number.
+fn slice(left: Option<u64>) -> Evaluation {
     Evaluation {
         results: Vec::new(),
-        is_removing: removed.is_none(),
-        removed,
+        jobs: Jobs(left.map(Job::Removal).into_iter().collect()),
         ..adds(1)
+    }
+}
+
+const LOAD: Job = Job::Load(1);
+pub(super) const DEFERRED: Evaluated = Evaluated::Deferred(Awaited::Job(LOAD));
+
+/// A batch that leaves a key to be loaded.
+pub(super) fn loading(results: Vec<Evaluated>) -> Evaluation {
+    Evaluation {
+        results,
+        jobs: Jobs([LOAD].into()),
+        ..Evaluation::default()
     }
 }
 
@@ -599,7 +611,7 @@ fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
         A,
         Evaluation {
             results,
-            ..slice(None)
+            ..slice(Some(number))
         },
     );
     (request, number)
@@ -608,14 +620,9 @@ fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
 #[test]
 fn a_deferred_program_waits_for_its_key_and_others_do_not() {
     let mut cluster = start(&[A, B, C], &[]);
-    let loading = |results| Evaluation {
-        results,
-        is_loading: true,
-        ..Evaluation::default()
-    };
     cluster.machine(A).works_aside = true;
     let deferred = cluster.send_program(A);
-    cluster.evaluate(A, loading(vec![Evaluated::Deferred]));
+    cluster.evaluate(A, loading(vec![DEFERRED]));
     let other = cluster.send_program(A);
     assert!(cluster.evaluate(A, loading(Vec::new())).programs.is_empty());
     let batch = cluster.evaluate(A, loading(vec![Evaluated::Done(REPLY)]));
@@ -624,22 +631,39 @@ fn a_deferred_program_waits_for_its_key_and_others_do_not() {
         (cluster.outcome(deferred), cluster.outcome(other)),
         (None, Some(DONE))
     );
-    let loaded = Evaluation {
-        retries_deferred: true,
-        ..Evaluation::default()
-    };
-    cluster.evaluate(A, loaded);
+    cluster.evaluate(A, Evaluation::default());
     cluster.evaluate(A, reads(1));
     assert_eq!(cluster.outcome(deferred), Some(DONE));
+}
+
+#[test]
+fn a_load_ends_when_the_last_of_its_programs_has_timed_out() {
+    let mut cluster = start(&[A], &[]);
+    cluster.machine(A).works_aside = true;
+    cluster.timeout = SECOND;
+    let first = cluster.send_program(A);
+    cluster.timeout = 3 * SECOND;
+    let second = cluster.send_program(A);
+    cluster.evaluate(A, loading(vec![DEFERRED]));
+    cluster.evaluate(A, loading(vec![DEFERRED]));
+    for (request, cancelled) in [(first, vec![]), (second, vec![LOAD])] {
+        cluster.advance(2 * SECOND);
+        assert_eq!(
+            cluster.outcome(request),
+            Some(Outcome::Unavailable(Unavailable::Overloaded))
+        );
+        cluster.evaluate(A, loading(Vec::new()));
+        assert_eq!(cluster.machine(A).batches[0].1.cancelled, cancelled);
+    }
 }
 
 #[test]
 fn a_removal_is_acknowledged_when_its_last_slice_is_applied() {
     let mut cluster = start(&[A, B, C], &[]);
     let (request, number) = trim(&mut cluster);
-    cluster.evaluate(A, slice(None));
-    cluster.pause_writer(A);
     cluster.evaluate(A, slice(Some(number)));
+    cluster.pause_writer(A);
+    cluster.evaluate(A, slice(None));
     assert_eq!(cluster.outcome(request), None);
     cluster.resume_writer(A);
     assert_eq!(cluster.outcome(request), Some(DONE));
@@ -687,7 +711,7 @@ fn a_batch_follows_at_once_while_expired_keys_are_left() {
     cluster.send_program(A);
     let (first, _) = cluster.machine(A).batches[0];
     let evaluation = Evaluation {
-        is_sweeping: true,
+        jobs: Jobs([Job::Sweep].into()),
         ..adds(1)
     };
     cluster.evaluate(A, evaluation);
@@ -856,7 +880,7 @@ fn a_removal_in_slices_does_not_begin_during_a_handover() {
     let request = cluster.send_program(A);
     let begun = Evaluation {
         results: vec![Evaluated::Removing(REPLY)],
-        is_removing: true,
+        jobs: Jobs([Job::Removal(1)].into()),
         ..Evaluation::default()
     };
     cluster.evaluate(A, begun);
@@ -876,14 +900,8 @@ fn a_command_that_has_waited_at_the_leader_follows_a_handover() {
             Operation::Task(0, Box::new(Task::commands(program()))),
         );
         cluster.deliver_messages();
-        let results = vec![Evaluated::Deferred];
-        cluster.evaluate(
-            A,
-            Evaluation {
-                results,
-                ..reads(0)
-            },
-        );
+        cluster.machine(A).works_aside = true;
+        cluster.evaluate(A, loading(vec![DEFERRED]));
         cluster.advance(2 * SECOND);
         cluster.begin_handover(|it| has_body(it, |body| matches!(body, Body::VoteGranted { .. })));
         cluster.release();

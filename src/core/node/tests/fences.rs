@@ -1,6 +1,6 @@
 //! Requests that come late, and answers that do.
 
-use super::evaluations::{adds, reads, send_taker_since, start};
+use super::evaluations::{DEFERRED, adds, loading, reads, send_taker_since, start};
 use super::*;
 use crate::evaluation::{Evaluated, ProgramOutcome, Wanted};
 
@@ -78,24 +78,14 @@ fn a_deferred_command_that_was_given_up_is_not_begun_after_a_later_one() {
     let mut cluster = start(&[A, B, C], &[]);
     let request = cluster.send_program(B);
     cluster.deliver_messages();
-    let results = vec![Evaluated::Deferred];
-    cluster.evaluate(
-        A,
-        Evaluation {
-            results,
-            ..reads(0)
-        },
-    );
+    cluster.machine(A).works_aside = true;
+    cluster.evaluate(A, loading(vec![DEFERRED]));
     cluster.stall(|_| request);
     cluster.send_program(B);
     cluster.deliver_messages();
-    cluster.evaluate(
-        A,
-        Evaluation {
-            retries_deferred: true,
-            ..reads(1)
-        },
-    );
+    cluster.evaluate(A, loading(Vec::new()));
+    cluster.machine(A).works_aside = false;
+    cluster.evaluate(A, reads(1));
     assert!(cluster.machine(A).batches.is_empty());
 }
 
@@ -273,12 +263,11 @@ fn a_command_that_was_evaluated_during_a_pause_is_not_begun_again() {
     let request = cluster.send_program(A);
     cluster.now += 3 * SECOND;
     cluster.send_program(A);
-    let results = vec![Evaluated::Deferred];
+    let results = vec![DEFERRED];
     cluster.evaluate(
         A,
         Evaluation {
             results,
-            retries_deferred: true,
             ..reads(0)
         },
     );

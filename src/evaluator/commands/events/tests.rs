@@ -86,6 +86,7 @@ impl Region {
             },
             changed: self.changed.replace(Vec::new()),
             applied: self.applied,
+            cancelled: Vec::new(),
             sweep: self.sweeps.then(|| Sweepable {
                 deadlines: Wall(0)..=now,
                 stable: self.machine.state().coverage.applied.clone(),

@@ -114,7 +114,7 @@ impl Db<'_> {
                 // Another region has swept it.
                 Ok(None) if self.is_gone(&key) => {}
                 Ok(None) => self.notify_stored(Class::Generic, "del", &key),
-                Err(Error::Deferred) => self.notifications.unloaded.push(key),
+                Err(Error::Deferred(_)) => self.notifications.unloaded.push(key),
                 Err(error @ Error::Store(_)) => return Err(error),
                 Err(_too_large) => {}
             }

@@ -1,6 +1,6 @@
 //! How fast expired keys go, and what deleted and expired data costs a scan.
 
-use sterna_core::evaluation::Program;
+use sterna_core::evaluation::{Job, Program};
 use sterna_evaluator::Sizes;
 
 use crate::large::{NOW, fill};
@@ -39,13 +39,27 @@ fn expired_keys_go_in_short_steps_and_as_fast_as_keys_are_written() {
     region.lag();
     for round in 0..3 {
         let programs = vec![expiring(&format!("new{round}-"), 1_000)];
-        assert!(region.evaluate(LATER, programs, true).is_sweeping);
+        assert!(
+            region
+                .evaluate(LATER, programs, true)
+                .jobs
+                .contains(Job::Sweep)
+        );
     }
-    assert!(!region.evaluate(LATER, Vec::new(), true).is_sweeping);
+    assert!(
+        !region
+            .evaluate(LATER, Vec::new(), true)
+            .jobs
+            .contains(Job::Sweep)
+    );
     region.catch_up();
     assert_eq!(region.copy().run(NOW, "DBSIZE"), "3000", "only new ones");
     let mut steps = 1;
-    while region.evaluate(2 * LATER, Vec::new(), true).is_sweeping {
+    while region
+        .evaluate(2 * LATER, Vec::new(), true)
+        .jobs
+        .contains(Job::Sweep)
+    {
         steps += 1;
     }
     assert_eq!(steps, 3_000_usize.div_ceil(256));

@@ -1,7 +1,7 @@
 //! What large keys and long names cost, in records that are read and in batches.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Evaluated, ProgramOutcome, Reply};
+use sterna_core::evaluation::{Awaited, Evaluated, Job, ProgramOutcome, Reply};
 use sterna_evaluator::Sizes;
 
 use crate::region::{Region, Regions, pipeline, program, shown, transaction, words};
@@ -114,8 +114,11 @@ fn only_the_clients_of_a_large_key_wait_while_it_is_loaded() {
     let both = vec![program(0, "ZCOUNT z -inf +inf"), program(0, "INCR n")];
     let mut evaluation = region.evaluate(NOW, both, false);
     let one = Evaluated::Done(ProgramOutcome::Replies(vec![Reply::ONE]));
-    assert_eq!(evaluation.results, [Evaluated::Deferred, one]);
-    while !evaluation.retries_deferred {
+    assert_eq!(
+        evaluation.results,
+        [Evaluated::Deferred(Awaited::Job(Job::Load(1))), one]
+    );
+    while evaluation.jobs.has_load() {
         region.reads.set(0);
         evaluation = region.evaluate(NOW, vec![program(0, "ZREM z m9999")], false);
         assert!(matches!(evaluation.results[..], [Evaluated::Done(_)]));
@@ -213,12 +216,12 @@ fn large_removals_are_written_in_slices_while_their_key_is_locked() {
         let mut evaluation = region.evaluate(NOW, vec![program(0, trim)], false);
         assert!(matches!(evaluation.results[..], [Evaluated::Removing(_)]));
         let mut slices = 0;
-        while evaluation.is_removing {
+        while evaluation.jobs.has_removal() {
             let both = vec![program(0, count), program(0, "GET other")];
             evaluation = region.evaluate(NOW, both, false);
             assert!(matches!(
                 evaluation.results[..],
-                [Evaluated::Deferred, Evaluated::Done(_)]
+                [Evaluated::Deferred(_), Evaluated::Done(_)]
             ));
             slices += 1;
         }
@@ -246,7 +249,8 @@ fn a_transaction_removes_at_once_what_fits_into_its_change_or_does_nothing() {
     assert!(
         !region
             .evaluate(NOW, vec![exec("ZREMRANGEBYRANK z 1 -1")], false)
-            .is_removing
+            .jobs
+            .has_removal()
     );
     let (count, trim) = ("INCR done", "ZREMRANGEBYRANK jobs 1 -1");
     let script = "redis.call('incr','done');redis.call('zremrangebyrank','jobs',1,-1)";
@@ -345,7 +349,8 @@ fn a_small_removal_does_not_wait_for_a_large_one() {
     region.evaluate(NOW, vec![program(0, "ZREMRANGEBYRANK z 0 10999")], false);
     let small = region.batches;
     let mut slices = std::iter::repeat_with(|| region.evaluate(NOW, Vec::new(), false));
-    assert_eq!(slices.find_map(|slice| slice.removed), Some(small));
+    let last = slices.find(|slice| !slice.jobs.contains(Job::Removal(small)));
+    assert!(last.unwrap().jobs.contains(Job::Removal(small - 1)));
 }
 
 #[test]
@@ -396,7 +401,7 @@ fn an_interrupted_removal_leaves_no_half_member() {
     }
     region.run(NOW, "ZCOUNT z 0 9");
     region.evaluate(NOW, vec![program(0, "ZREMRANGEBYSCORE z 0 2")], false);
-    assert!(region.evaluate(NOW, Vec::new(), false).is_removing);
+    assert!(region.evaluate(NOW, Vec::new(), false).jobs.has_removal());
     region.restart();
     assert_eq!(region.run(NOW, "ZRANGEBYSCORE z 0 2"), "c d");
     assert_eq!(region.run(NOW, "ZCOUNT z 2 2"), "2");
@@ -478,13 +483,12 @@ fn loads_keep_to_the_size_of_the_cache() {
                 if let Evaluated::Done(ProgramOutcome::Replies(done)) = result {
                     queue.extend(Some(&commands[done.len()..]).filter(|rest| !rest.is_empty()));
                     replies.extend(done);
-                } else {
-                    deferred.push(commands);
+                } else if let Evaluated::Deferred(Awaited::Job(job)) = result {
+                    deferred.push((job, commands));
                 }
             }
-            if evaluation.retries_deferred {
-                queue.splice(..0, deferred.drain(..));
-            }
+            let released = deferred.extract_if(.., |(job, _)| !evaluation.jobs.contains(*job));
+            queue.splice(..0, released.map(|(_, commands)| commands));
             assert!(region.evaluator.cached_bytes() <= CACHE_BYTES && region.batches < 1_000);
         }
         assert_eq!(replies, vec![Reply::Bulk("3500".into()); 20]);
@@ -492,13 +496,45 @@ fn loads_keep_to_the_size_of_the_cache() {
 }
 
 #[test]
-fn at_most_one_key_is_loaded_for_commands_that_were_given_up() {
+fn nothing_is_loaded_for_commands_that_were_given_up() {
     let (mut region, commands) = many_large_keys();
     let programs = commands.into_iter().map(|it| pipeline([it])).collect();
-    assert!(region.evaluate(NOW, programs, false).results.len() > 3);
+    region.cancelled = Vec::from_iter(region.evaluate(NOW, programs, false).jobs.0);
+    assert!(region.cancelled.len() > 3);
     region.reads.set(0);
-    while region.evaluate(NOW, Vec::new(), false).is_loading {}
-    assert!(region.reads.get() < 7_000, "{:?}", region.reads);
+    assert!(!region.evaluate(NOW, Vec::new(), false).jobs.has_load());
+    assert_eq!(region.reads.get(), 0);
+}
+
+#[test]
+fn a_load_a_removal_and_a_sweep_take_turns() {
+    let mut region = large_keys(Sizes::DEFAULT);
+    region.finish(
+        NOW,
+        &pipeline((0..3_000).map(|key| words(&format!("SET k{key} v PX 1")))),
+    );
+    region.restart();
+    region.run(NOW, "ZCOUNT z 0 1");
+    let commands = ["LINDEX l 9999", "ZREMRANGEBYRANK z 1 -1"];
+    region.evaluate(NOW, commands.map(|it| program(0, it)).into(), false);
+    let progress = |region: &Region| {
+        (
+            region.evaluator.expired_keys(),
+            region.copy().run(NOW, "ZCARD z"),
+        )
+    };
+    for turn in 0..9 {
+        let before = progress(&region);
+        region.reads.set(0);
+        assert_eq!(region.evaluate(2 * NOW, Vec::new(), true).jobs.0.len(), 3);
+        let after = progress(&region);
+        let has_run = [
+            region.reads.get() > FEW_READS,
+            after.1 != before.1,
+            after.0 != before.0,
+        ];
+        assert_eq!(has_run, [0, 1, 2].map(|job| job == turn % 3));
+    }
 }
 
 #[test]
@@ -508,10 +544,10 @@ fn a_small_load_does_not_wait_for_a_large_one() {
     region.restart();
     let both = ["l", "short"].map(|key| program(0, &format!("LINDEX {key} 1500")));
     region.evaluate(NOW, both.to_vec(), false);
-    while !region.evaluate(NOW, Vec::new(), false).retries_deferred {}
+    while region.evaluate(NOW, Vec::new(), false).jobs.0.len() == 2 {}
     let results = region.evaluate(NOW, both.into(), false).results;
     assert!(matches!(
         results[..],
-        [Evaluated::Deferred, Evaluated::Done(_)]
+        [Evaluated::Deferred(_), Evaluated::Done(_)]
     ));
 }

@@ -4,7 +4,7 @@
 //! pass, and `→` stands before the reply that is expected, written as `redis-cli` does it.
 
 use sterna_core::Eviction;
-use sterna_core::evaluation::{Evaluated, Program};
+use sterna_core::evaluation::{Evaluated, Program, ProgramOutcome};
 use sterna_evaluator::Sizes;
 
 use crate::region::{Region, Regions, SIZED, program};
@@ -134,7 +134,7 @@ fn a_flush_ends_beside_a_large_database_and_misses_nothing_written_meanwhile() {
     let mut pages = 1;
     while matches!(
         a.evaluate(now, vec![flush.clone()], false).results[..],
-        [Evaluated::Continues]
+        [Evaluated::Done(ProgramOutcome::SendAgain)]
     ) {
         pages += 1;
         assert!(pages <= 3);

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
-    Access, Batch, BatchOutcome, CacheWork, Evaluate as _, Evaluated, Evaluation, Program,
+    Access, Batch, BatchOutcome, CacheWork, Evaluate as _, Evaluated, Evaluation, Job, Program,
     ProgramOutcome, Step, Task,
 };
 use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
@@ -56,6 +56,8 @@ pub(crate) struct Region {
     pub(crate) reads: Cell<usize>,
     /// What the evaluator and the state machine have asked of the store.
     pub(crate) cost: RefCell<Cost>,
+    /// The loads that the next batch ends.
+    pub(crate) cancelled: Vec<Job>,
     /// How programs are sent.
     pub(crate) form: fn(Program) -> Task,
     /// The policy of the keyspace. Nothing is evicted.
@@ -94,6 +96,7 @@ impl Region {
             changed: None,
             reads: Cell::new(0),
             cost: RefCell::default(),
+            cancelled: Vec::new(),
             form: Task::commands,
             eviction: Eviction::Never,
         }
@@ -257,6 +260,7 @@ impl Region {
             },
             changed: self.changed.replace(Vec::new()),
             applied,
+            cancelled: std::mem::take(&mut self.cancelled),
             sweep: sweep.then(|| Sweepable {
                 deadlines: Wall(0)..=Wall(now),
                 stable: self.machine.state().coverage.applied.clone(),
@@ -304,12 +308,12 @@ impl Region {
         {
             Some(Evaluated::Done(outcome)) => outcome,
             Some(Evaluated::Removing(outcome)) => {
-                while self.evaluate(now, Vec::new(), false).is_removing {
+                while self.evaluate(now, Vec::new(), false).jobs.has_removal() {
                     self.catch_up();
                 }
                 outcome
             }
-            Some(Evaluated::Deferred) => return None,
+            Some(Evaluated::Deferred(_)) => return None,
             other => panic!("{program:?}: {other:?}"),
         };
         match outcome {
@@ -325,7 +329,7 @@ impl Region {
         for _ in 0..1_000 {
             let rest = program_of(program.steps[done..].iter().cloned());
             let Some((steps, replies)) = self.attempt(now, &rest) else {
-                while !self.evaluate(now, Vec::new(), false).retries_deferred {}
+                while self.evaluate(now, Vec::new(), false).jobs.has_load() {}
                 continue;
             };
             done += steps;

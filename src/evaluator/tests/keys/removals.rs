@@ -59,7 +59,11 @@ fn a_large_trim_is_done_at_once_and_spares_concurrent_writes() {
         regions.a.run(NOW, "EXPIRE l 100");
         regions.exchange();
         let Regions { a, b, .. } = &mut regions;
-        assert!(!a.evaluate(NOW, vec![program(0, trim)], false).is_removing);
+        assert!(
+            !a.evaluate(NOW, vec![program(0, trim)], false)
+                .jobs
+                .has_removal()
+        );
         assert_eq!(a.copy().run(NOW, "LLEN l"), "2");
         for command in ["LSET l 5 changed", "LPUSH l first", "RPUSH l last"] {
             b.run(NOW, command);
@@ -85,7 +89,7 @@ fn a_trimmed_stream_keeps_its_groups_and_its_last_id() {
     region.finish(NOW, &pipeline(entries));
     region.run(NOW, "XREADGROUP GROUP workers ada COUNT 1 STREAMS x >");
     let trim = vec![program(0, "XTRIM x MAXLEN 0")];
-    assert!(!region.evaluate(NOW, trim, false).is_removing);
+    assert!(!region.evaluate(NOW, trim, false).jobs.has_removal());
     let unswept = region.copy();
     region.sweep_cleared();
     for mut region in [unswept, region.copy(), region.restored(NOW)] {

@@ -124,6 +124,7 @@ impl Simulation {
             time: KeyTime { now, closed: now },
             changed: None,
             applied: 0,
+            cancelled: Vec::new(),
             sweep: None,
             is_alone: false,
             is_space_low: false,

@@ -30,6 +30,7 @@ pub(super) fn batch(region: RegionId, time: KeyTime) -> Batch {
         time,
         changed: None,
         applied: 0,
+        cancelled: Vec::new(),
         sweep: None,
         is_alone: false,
         is_space_low: false,

@@ -1,0 +1,44 @@
+//! Work that the evaluator spreads over many batches, and why a program must wait.
+
+use std::collections::BTreeSet;
+
+/// Background work of the evaluator. Each batch does a slice of one job.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Job {
+    /// Reads a large key. Later loads have greater numbers.
+    Load(u64),
+    /// Removes the parts that the batch with this number has cut from a key. Meanwhile the key is locked, and nothing is merged.
+    Removal(u64),
+    /// Deletes the expired keys.
+    Sweep,
+}
+
+/// The jobs that are not finished.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Jobs(pub BTreeSet<Job>);
+
+impl Jobs {
+    /// Whether this one is among them.
+    pub fn contains(&self, job: Job) -> bool {
+        self.0.contains(&job)
+    }
+
+    /// Whether any is a [`Job::Load`].
+    pub fn has_load(&self) -> bool {
+        self.0.iter().any(|job| matches!(job, Job::Load(_)))
+    }
+
+    /// Whether any is a [`Job::Removal`].
+    pub fn has_removal(&self) -> bool {
+        self.0.iter().any(|job| matches!(job, Job::Removal(_)))
+    }
+}
+
+/// What a program waits for before it is evaluated again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Awaited {
+    /// The end of a job.
+    Job(Job),
+    /// [`Room`](super::Room) in a full cache.
+    Room,
+}
