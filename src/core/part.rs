@@ -160,9 +160,9 @@ pub struct RecordKey {
 
 // Tags in stored keys.
 pub(crate) const LIFE: u8 = 0;
-const CLEAR_SET: u8 = 1;
-const CLEAR_MAP: u8 = 2;
-const COUNTER: u8 = 3;
+pub(crate) const CLEAR_SET: u8 = 1;
+pub(crate) const CLEAR_MAP: u8 = 2;
+pub(crate) const COUNTER: u8 = 3;
 const CONFLICT: u8 = 4;
 pub(crate) const FIELD_COUNTER: u8 = 5;
 pub(crate) const FIELD: u8 = 6;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Clear, Coverage, Dot, Extra, Part, Timestamp, VersionVector, Wall};
 
-pub(crate) use form::has_versions;
+pub(crate) use form::{has_value, has_versions};
 
 /// A written value, or a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -522,7 +522,7 @@ mod form {
     use serde::{Deserialize, Serialize, Serializer};
 
     use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version};
-    use crate::{Extra, Timestamp, Trim};
+    use crate::{Dot, Extra, Timestamp, Trim, Wall};
 
     /// Whether an encoded record is [`Siblings`] with any version. `None` if it is of another kind.
     pub(crate) fn has_versions(encoded: &[u8]) -> Option<bool> {
@@ -530,6 +530,18 @@ mod form {
         const SUPERSEDING: u8 = 9;
         match encoded {
             [SIBLINGS | SUPERSEDING, length, ..] => Some(*length != 0),
+            _ => None,
+        }
+    }
+
+    /// Whether the encoded record of a string has a value, without a copy of that. `None` if it is of another kind.
+    pub(crate) fn has_value(encoded: &[u8]) -> Option<bool> {
+        const LATEST: u8 = 0;
+        const EXPIRED: u8 = 5;
+        type VersionStart = (Timestamp, Dot, Timestamp, Option<Wall>, bool);
+        match encoded {
+            [LATEST, version @ ..] => Some(postcard::from_bytes::<VersionStart>(version).ok()?.4),
+            [EXPIRED, ..] => Some(false),
             _ => None,
         }
     }

@@ -22,7 +22,7 @@ use super::info;
 use super::reply::{error, is_retryable};
 use super::session::Session;
 
-/// `DBSIZE` counts so many keys of its database. If there are more, it estimates how many.
+/// Where a leader must list keys to count them, `DBSIZE` counts so many of its database. If there are more, it estimates how many.
 const DBSIZE_COUNTED_MAX: u64 = 100_000;
 /// `INFO keyspace` counts so many keys of all databases, so that it does not miss a small one beside a large one.
 const INFO_COUNTED_MAX: u64 = 2_000_000;

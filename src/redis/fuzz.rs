@@ -194,6 +194,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         changed: None,
         applied: 0,
         cancelled: Vec::new(),
+        first_deadline: sterna_core::Wall(0),
         sweep: None,
         is_alone: false,
         is_space_low: false,

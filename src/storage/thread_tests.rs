@@ -181,6 +181,7 @@ fn increment_batch(key: String) -> Box<Batch> {
         changed: Some(Vec::new()),
         applied: 0,
         cancelled: Vec::new(),
+        first_deadline: sterna_core::Wall(0),
         sweep: None,
         is_alone: false,
         is_space_low: false,

@@ -175,6 +175,8 @@ pub struct Batch {
     pub applied: u64,
     /// Loads that no program waits for any more.
     pub cancelled: Vec<Job>,
+    /// No key in the store has an earlier deadline, unless later batches than [`Batch::applied`] have written it.
+    pub first_deadline: Wall,
     /// Delete these expired keys.
     pub sweep: Option<Sweepable>,
     /// Whether no other region has the partition.

@@ -62,7 +62,7 @@ pub use collect::expired_values;
 pub use command::{ChangePage, Command, Reply, Rules};
 pub use estimate::{Size, estimate_size};
 pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
-pub use heads::{HEAD_BYTES_MAX, Records};
+pub use heads::{Census, HEAD_BYTES_MAX, Presence, Records};
 pub use inspect::{InspectedPart, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};
 pub use key_life::{End, Life};
@@ -217,13 +217,18 @@ impl StateMachine {
     /// Gives about so many more records head rows. Each replica does this when it likes, since it changes no result.
     pub fn convert(&mut self, records: usize, rows: &mut impl Store) -> Result<(), StoreError> {
         if self.is_converting() {
-            self.converted = self.writer(rows).convert(self.partition, records)?;
+            self.converted = self.writer(rows).convert(records)?;
         }
         Ok(())
     }
 
     fn writer<'a>(&self, rows: &'a mut dyn Store) -> RecordWriter<'a> {
-        RecordWriter::new(rows, self.converted.clone(), self.head_bytes_max)
+        RecordWriter::new(
+            self.partition,
+            rows,
+            self.converted.clone(),
+            self.head_bytes_max,
+        )
     }
 
     /// When [`Command::Sweep`] has something to do: once [`Coverage::collected_at`] has reached this time. `None` if there
@@ -530,7 +535,7 @@ pub fn audit(
     if machine.state.last_applied.index == 0 {
         return Ok(());
     }
-    counted.and_then(|()| recount.finish())?;
+    counted.and_then(|()| recount.finish(store))?;
     if sums.root() == machine.digest().root() && live == machine.state().live {
         return Ok(());
     }

@@ -46,6 +46,13 @@ pub(super) fn heads(partition: PartitionId) -> Vec<u8> {
     tagged(HEADS, partition)
 }
 
+/// The [`Census`](super::Census) of these heads. It begins like [`heads`], and is deleted with that.
+pub(super) fn census(partition: PartitionId) -> Vec<u8> {
+    let mut out = heads(partition);
+    out.push(b'K');
+    out
+}
+
 /// The hash of a leaf of the digest.
 pub(super) fn leaf(partition: PartitionId, leaf: u16) -> Vec<u8> {
     let mut out = tagged(LEAF, partition);

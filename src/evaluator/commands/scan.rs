@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 const PAGE: usize = 10_000;
 /// `RANDOMKEY` chooses one of so many neighbours.
 const NEIGHBOURS: usize = 64;
-/// `DBSIZE` counts so many keys. If there are more, it estimates how many.
+/// Without a census, `DBSIZE` counts so many keys. If there are more, it estimates how many.
 const COUNTED_MAX: usize = 100_000;
 /// The most keys that are deleted in one batch.
 const CLEARED_MAX: usize = 5_000;
@@ -169,6 +169,13 @@ fn randomkey(db: &mut Db<'_>, _: Arguments<'_>) -> Result<Reply> {
 }
 
 fn dbsize(db: &mut Db<'_>, _: Arguments<'_>) -> Result<Reply> {
+    if let Some(census) = db.census()? {
+        let keys = census
+            .databases
+            .get(&db.database())
+            .map_or(0, |count| count.keys);
+        return Ok(Reply::Integer(keys.cast_signed()));
+    }
     let (mut count, mut next) = (0, Some(Token(0)));
     while let Some(from) = next {
         if count >= COUNTED_MAX {

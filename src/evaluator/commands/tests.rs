@@ -130,6 +130,7 @@ fn batch(access: &Access, steps: Vec<Step>) -> Batch {
         changed: None,
         applied: 0,
         cancelled: Vec::new(),
+        first_deadline: Wall(0),
         sweep: None,
         is_alone: false,
         is_space_low: false,

@@ -1,10 +1,12 @@
-//! Lists and deletes all keys of a database, page by page.
+//! Counts, lists and deletes all keys of a database.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::state::{End, KeyName, NamesPage, NamesQuery, key_names};
-use sterna_core::{Feature, Token};
+use sterna_core::state::{
+    Census, End, KeyName, NamesPage, NamesQuery, Presence, Sweepable, key_names,
+};
+use sterna_core::{Feature, Token, VersionVector};
 
 use super::Db;
 use crate::databases::{NOTIFY_SETTING, client_key};
@@ -18,6 +20,8 @@ const RECORDS_PER_KEY: usize = 10;
 const RECORDS_MIN: usize = 1_024;
 /// To list a key costs as much as to read so many records.
 const RECORDS_PER_LISTED_KEY: usize = 4;
+/// A count looks at no more expired keys than these.
+const EXPIRED_KEYS_MAX: usize = 4_096;
 
 /// Which databases a command means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +31,49 @@ pub(crate) enum Databases {
 }
 
 impl Db<'_> {
+    /// The numbers of keys: those in the store, corrected for what has expired or is not applied yet. `None` if only a listing can tell.
+    pub(crate) fn census(&mut self) -> Result<Option<Census>> {
+        self.check_all_keys()?;
+        let (time, store) = (self.source.time, self.source.store);
+        // A cache hides a collection until all of its creation has arrived.
+        let may_hide = !self.source.gaps.is_empty() && self.life.is_cache;
+        let would_wait = self.cache.jobs.unfinished().has_removal();
+        let Some(mut census) = store.census()?.filter(|_| !may_hide && !would_wait) else {
+            return Ok(None);
+        };
+        let passed = Sweepable {
+            deadlines: self.first_deadline..=time.now.max(time.closed),
+            stable: VersionVector::default(),
+        };
+        let expired = passed.due(self.partition, None, EXPIRED_KEYS_MAX + 1, store)?;
+        self.cache.count_read(expired.len());
+        if expired.len() > EXPIRED_KEYS_MAX {
+            return Ok(None);
+        }
+        let unapplied: BTreeSet<Bytes> = self.cache.unapplied().cloned().collect();
+        for key in &unapplied {
+            let object = self.cache.object(key, Need::HEAD, &self.source)?;
+            let actual = object.value().map(|_| Presence::existing(object.expires()));
+            census.replace(key, store.presence(key)?, actual.unwrap_or_default());
+        }
+        let mut records = 0;
+        for key in expired
+            .iter()
+            .map(|it| &it.key)
+            .filter(|key| !unapplied.contains(*key))
+        {
+            let view = self.source.view(key)?;
+            let actual = self
+                .visible_type(key, &view, &mut records)?
+                .map(|_| Presence::existing(view.deadline()));
+            census.replace(key, store.presence(key)?, actual.unwrap_or_default());
+            if records + self.cache.records_read() > EXPIRED_KEYS_MAX * RECORDS_PER_KEY {
+                return Ok(None);
+            }
+        }
+        Ok(Some(census))
+    }
+
     /// Deletes up to `most` keys of the current database, or of all. Returns whether there may be more.
     pub(crate) fn clear(&mut self, databases: Databases, most: usize) -> Result<bool> {
         self.check_all_keys()?;

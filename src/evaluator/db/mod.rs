@@ -14,7 +14,7 @@ use sterna_core::evaluation::Reply;
 use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program, Wanted};
 use sterna_core::state::{KeyType, Life};
 use sterna_core::{
-    Eviction, Feature, Part, PartitionId, RegionId, Timestamp, TrimRange, Write, WriteOp,
+    Eviction, Feature, Part, PartitionId, RegionId, Timestamp, TrimRange, Wall, Write, WriteOp,
 };
 
 use crate::cache::Cache;
@@ -54,6 +54,8 @@ pub(crate) struct Db<'a> {
     pub(crate) scripts: &'a mut Scripts,
     /// The time of the batch, in milliseconds since 1970.
     pub(crate) now: u64,
+    /// See [`Batch::first_deadline`].
+    first_deadline: Wall,
     level: u16,
     /// What holds for the lives of all keys.
     life: Life,
@@ -107,6 +109,7 @@ impl<'a> Db<'a> {
             cache,
             scripts,
             now: batch.time.now.0 / 1000,
+            first_deadline: batch.first_deadline,
             level: batch.level,
             life: Life {
                 is_cache: batch.cache.eviction != Eviction::Never,

@@ -139,6 +139,11 @@ pub(super) fn list(db: &mut Db<'_>, query: &KeyQuery) -> Result<Data> {
 }
 
 pub(super) fn count(db: &mut Db<'_>, from: Token) -> Result<KeyAnswer> {
+    if from == Token(0)
+        && let Some(census) = db.census()?
+    {
+        return Ok(KeyAnswer::Counted(census.databases, None));
+    }
     let (names, next) = db.all_names(from, COUNTED_STEP)?;
     let mut counts: BTreeMap<u8, KeyCount> = BTreeMap::new();
     for name in names {

@@ -42,6 +42,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
         changed: None,
         applied: 0,
         cancelled: Vec::new(),
+        first_deadline: sterna_core::Wall(0),
         sweep: None,
         is_alone: false,
         is_space_low: false,

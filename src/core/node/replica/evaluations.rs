@@ -360,6 +360,7 @@ impl Evaluations {
             changed,
             applied: self.applied,
             cancelled: self.parked.take_cancelled(),
+            first_deadline: local.first_deadline.unwrap_or(Wall(u64::MAX)),
             sweep: replicator
                 .sweepable(sweep_until, local)
                 .filter(|_| is_sweep_due || self.jobs.contains(Job::Sweep)),

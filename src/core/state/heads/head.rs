@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::RecordKey;
 use crate::codec::CodingError;
-use crate::part::split_stored;
+use crate::part::{CLEAR_MAP, CLEAR_SET, LIFE, split_stored};
 use crate::store::{ColumnFamily, Span, StoreError, decode_with, encode_version};
 
+use super::census::Presence;
 use super::section::Section;
 
 /// The format version of heads.
@@ -23,6 +25,7 @@ pub(super) struct Head {
     /// Parts and their stored records, in order.
     pub(super) inline: Vec<(Bytes, Bytes)>,
     pub(super) spilled: BTreeMap<Section, Spilled>,
+    pub(super) presence: Presence,
 }
 
 /// A section whose records have rows of their own.
@@ -72,11 +75,12 @@ impl Head {
             key,
             inline: Vec::new(),
             spilled: BTreeMap::new(),
+            presence: Presence::Absent,
         }
     }
 
     pub(super) fn decode(key: Vec<u8>, name: &[u8], row: &Bytes) -> Result<Self, StoreError> {
-        let (spilled, inline): (_, Vec<(&[u8], &[u8])>) =
+        let (presence, spilled, inline): (_, _, Vec<(&[u8], &[u8])>) =
             decode_with(ColumnFamily::Records, name, row, |encoded| match encoded {
                 [VERSION, body @ ..] => postcard::from_bytes(body).map_err(CodingError::Garbled),
                 [found, ..] => Err(CodingError::Version {
@@ -91,12 +95,16 @@ impl Head {
             key,
             inline,
             spilled,
+            presence,
         })
     }
 
     /// The name of its row, and the value unless it is empty.
     pub(super) fn encode(&self) -> (Vec<u8>, Option<Bytes>) {
-        let (name, body) = (head_name(&self.key), (&self.spilled, &self.inline));
+        let (name, body) = (
+            head_name(&self.key),
+            (self.presence, &self.spilled, &self.inline),
+        );
         let row = (!self.is_empty())
             .then(|| encode_version(VERSION, ColumnFamily::Records, &name, &body));
         (name, row)
@@ -110,13 +118,44 @@ impl Head {
         self.spilled.contains_key(&Section::of(part))
     }
 
+    pub(super) fn may_have(&self, part: &[u8]) -> bool {
+        self.find(part).is_ok() || self.is_spilled(part)
+    }
+
+    /// Whether the key may have a floor or a clear.
+    pub(super) fn may_hide(&self) -> bool {
+        [LIFE, CLEAR_SET, CLEAR_MAP]
+            .iter()
+            .any(|tag| self.may_have(&[*tag]))
+    }
+
+    /// Whether the key exists, unless something hides its records.
+    pub(super) fn has_live_data(&self) -> bool {
+        let mut inline = self
+            .inline
+            .iter()
+            .map(|(part, record)| (Section::of(part), record));
+        self.spilled
+            .iter()
+            .any(|(section, rows)| section.is_data() && rows.live > 0)
+            || inline.any(|(section, record)| section.is_data() && section.is_live(record))
+    }
+
+    /// The key as commands name it, with the mark of its database.
+    pub(super) fn client_key(&self) -> Bytes {
+        RecordKey::of_stored(&self.key)
+            .map(|it| it.key)
+            .unwrap_or_default()
+    }
+
     pub(super) fn name_of(&self, part: &[u8]) -> Vec<u8> {
         [&self.key, part].concat()
     }
 
     fn find(&self, part: &[u8]) -> Result<usize, usize> {
+        // Byte by byte: the part of a value is empty, and `memcmp` takes very long for that on some processors.
         self.inline
-            .binary_search_by(|(other, _)| (**other).cmp(part))
+            .binary_search_by(|(other, _)| other.iter().cmp(part))
     }
 
     /// A record in the head itself.

@@ -6,6 +6,7 @@
 //! The layout is local to a replica. [`Records`] and [`RecordWriter`] show the same names and bytes whatever it is, so digests, snapshots
 //! and messages do not depend on it. Nothing else may read the rows of records.
 
+mod census;
 mod head;
 mod layout;
 mod reader;
@@ -14,6 +15,7 @@ mod section;
 mod tests;
 mod writer;
 
+pub use census::{Census, Presence};
 pub(super) use layout::Converted;
 pub use reader::Records;
 pub(super) use reader::Recount;

@@ -9,6 +9,7 @@ use crate::state::{KeyType, names};
 use crate::store::{ColumnFamily, Order, Read, Span, StoreError, Visit};
 use crate::{Part, PartitionId, RecordKey};
 
+use super::census::{Census, Presence};
 use super::head::{Head, Spilled, end_of, head_name};
 use super::layout::{Converted, RowLayout, Scan};
 use super::section::Section;
@@ -29,6 +30,30 @@ impl<'a> Records<'a> {
             rows,
             layout,
         })
+    }
+
+    /// Only the records of a head that is not written yet.
+    pub(super) fn of_head(partition: PartitionId, head: &Rc<Head>, rows: &'a dyn Read) -> Self {
+        let mut layout = RowLayout::new(Converted::All);
+        layout.edited = Some(Rc::clone(head));
+        Self {
+            partition,
+            rows,
+            layout,
+        }
+    }
+
+    /// The numbers of keys, unless some have no heads yet, or are [`Presence::Unknown`].
+    pub fn census(&self) -> Result<Option<Census>, StoreError> {
+        let census = Census::load(self.partition, self.rows)?;
+        Ok((self.layout.converted == Converted::All && census.unknown == 0).then_some(census))
+    }
+
+    /// How the census counts a key.
+    pub fn presence(&self, key: &[u8]) -> Result<Presence, StoreError> {
+        Ok(self
+            .head(key)?
+            .map_or(Presence::Unknown, |head| head.presence))
     }
 
     /// The head of a client's key, unless the key may have plain rows.
@@ -98,11 +123,12 @@ impl Read for Records<'_> {
     }
 }
 
-/// Counts the spilled records of each key again, and compares that with its head.
+/// Counts the spilled records of each key again, and compares that with its head. Also takes the census again.
 #[derive(Default)]
 pub(in crate::state) struct Recount {
     /// The stored head of the current key, and one that has counted its rows so far.
     heads: Option<(Rc<Head>, Head)>,
+    census: Census,
 }
 
 impl Recount {
@@ -121,7 +147,7 @@ impl Recount {
             .as_ref()
             .is_none_or(|(stored, _)| stored.key != key)
         {
-            self.finish()?;
+            self.finish_key()?;
             self.heads = Some((
                 records.layout.head(key, records.rows)?,
                 Head::empty(key.to_vec()),
@@ -137,11 +163,24 @@ impl Recount {
         Ok(())
     }
 
-    /// Ends the current key.
-    pub(in crate::state) fn finish(&mut self) -> Result<(), StoreError> {
+    /// Ends the partition.
+    pub(in crate::state) fn finish(mut self, records: &Records<'_>) -> Result<(), StoreError> {
+        self.finish_key()?;
+        if self.census == Census::load(records.partition, records.rows)? {
+            return Ok(());
+        }
+        Err(StoreError::Damaged {
+            space: ColumnFamily::Meta,
+            name: names::census(records.partition),
+        })
+    }
+
+    fn finish_key(&mut self) -> Result<(), StoreError> {
         let Some((stored, counted)) = self.heads.take() else {
             return Ok(());
         };
+        self.census
+            .replace(&stored.client_key(), Presence::Absent, stored.presence);
         let agree = |(stored, counted): (&Spilled, &Spilled)| {
             let is_within = stored.first <= counted.first && counted.last <= stored.last;
             (stored.rows, stored.live) == (counted.rows, counted.live)

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Record;
 use crate::codec;
-use crate::part::{ADDED_SCORE, FIELD, FIELD_COUNTER, ITEM, MEMBER, SCORE};
-use crate::record::has_versions;
+use crate::part::{ADDED_SCORE, COUNTER, FIELD, FIELD_COUNTER, ITEM, MEMBER, SCORE};
+use crate::record::{has_value, has_versions};
 use crate::state::{KeyType, STREAM_POSITION_BYTES, is_stream_entry};
 
 /// A kind of records. The last three share a tag.
@@ -55,14 +55,25 @@ impl Section {
         }
     }
 
-    /// Whether a stored record is anything but the tombstone of an element. Damage is left for its next reader to find.
+    /// Whether a live record of it lets its key exist.
+    pub(super) fn is_data(self) -> bool {
+        matches!(
+            self.tag(),
+            None | Some(COUNTER | FIELD_COUNTER | FIELD | MEMBER | ADDED_SCORE | SCORE | ITEM)
+        )
+    }
+
+    /// Whether a stored record is anything but a tombstone of [data](Self::is_data). Damage is left for its next reader to find.
     pub(super) fn is_live(self, stored: &[u8]) -> bool {
         let Some(encoded @ [version, record @ ..]) = stored.get(size_of::<u64>()..) else {
             return true;
         };
-        if matches!(self, Self::Tagged(FIELD_COUNTER | ADDED_SCORE)) {
+        if matches!(self, Self::Tagged(COUNTER | FIELD_COUNTER | ADDED_SCORE)) {
             let counter = codec::decode::<Record>(*version, encoded).ok();
             return counter.is_none_or(|counter| counter.marks().next().is_some());
+        }
+        if self == Self::Value {
+            return has_value(record).unwrap_or(true);
         }
         has_versions(record).unwrap_or(true)
     }

@@ -114,12 +114,12 @@ fn recount(rows: &Memory) -> Result<(), StoreError> {
     }) {
         recount.add(&name, &record, &records)?;
     }
-    recount.finish()
+    recount.finish(&records)
 }
 
 fn writer(rows: &mut Memory, head_bytes_max: usize) -> RecordWriter<'_> {
     let converted = Converted::load(PARTITION, rows).unwrap();
-    RecordWriter::new(rows, converted, head_bytes_max)
+    RecordWriter::new(PARTITION, rows, converted, head_bytes_max)
 }
 
 proptest! {
@@ -132,7 +132,7 @@ proptest! {
         let (mut rows, mut model) = (Memory::default(), Memory::default());
         for (number, (writes, probe, most)) in commands.into_iter().enumerate() {
             if number >= plain_commands {
-                writer(&mut rows, head_bytes_max).convert(PARTITION, most / 2).unwrap();
+                writer(&mut rows, head_bytes_max).convert(most / 2).unwrap();
             }
             let mut writer = writer(&mut rows, head_bytes_max);
             for (name, drawn) in writes {
@@ -164,7 +164,7 @@ fn a_head_that_is_damaged_or_missing_is_found() {
     let (mut rows, name) = (Memory::default(), name_of(b"k", Part::Field("f".into())));
     rows.set(SPACE, name.clone(), Some(record(&name, Some(2_000))));
     assert_eq!(
-        writer(&mut rows, HEAD_BYTES_MAX).convert(PARTITION, 9),
+        writer(&mut rows, HEAD_BYTES_MAX).convert(9),
         Ok(Converted::All)
     );
     let (head, row) = found(1, |visit| rows.range(SPACE, &Span::prefix(&[]), visit)).remove(0);

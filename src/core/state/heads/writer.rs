@@ -12,8 +12,10 @@ use crate::state::names;
 use crate::store::ColumnFamily::{self, Meta, Records};
 use crate::store::{Order, Read, Span, Store, StoreError, Visit, save};
 
+use super::census::{Census, HIDDEN_RECORDS_MAX, Presence};
 use super::head::{Head, Spilled, bound};
 use super::layout::{Converted, RowLayout, Scan};
+use super::reader;
 use super::section::Section;
 
 /// The bounds of live records are narrowed after one removal for so many bytes that a head may have.
@@ -23,26 +25,32 @@ const HEAD_BYTES_PER_REMOVAL: usize = 8;
 ///
 /// A head is written when another key is changed, and by [`RecordWriter::finish`].
 pub(in crate::state) struct RecordWriter<'a> {
+    partition: PartitionId,
     rows: &'a mut dyn Store,
     layout: RowLayout,
     head_bytes_max: usize,
     /// Whether [`RowLayout::edited`] differs from its row.
     is_dirty: bool,
+    /// Only if it has changed.
+    census: Option<Census>,
     /// The first failure of a write, which must read before.
     outcome: Result<(), StoreError>,
 }
 
 impl<'a> RecordWriter<'a> {
     pub(in crate::state) fn new(
+        partition: PartitionId,
         rows: &'a mut dyn Store,
         converted: Converted,
         head_bytes_max: usize,
     ) -> Self {
         Self {
+            partition,
             rows,
             layout: RowLayout::new(converted),
             head_bytes_max,
             is_dirty: false,
+            census: None,
             outcome: Ok(()),
         }
     }
@@ -50,15 +58,15 @@ impl<'a> RecordWriter<'a> {
     /// Writes the last head. If this fails, nothing that was written may be committed.
     pub(in crate::state) fn finish(mut self) -> Result<(), StoreError> {
         self.flush()?;
+        if let Some(census) = &self.census {
+            save(self.rows, Meta, names::census(self.partition), census);
+        }
         self.outcome
     }
 
     /// Converts about so many plain rows of a Redis partition; one counts once more for each KiB. Returns what is converted then.
-    pub(in crate::state) fn convert(
-        mut self,
-        partition: PartitionId,
-        mut budget: usize,
-    ) -> Result<Converted, StoreError> {
+    pub(in crate::state) fn convert(mut self, mut budget: usize) -> Result<Converted, StoreError> {
+        let partition = self.partition;
         let span = match &self.layout.converted {
             Converted::Nothing => partition_span(partition, 1),
             Converted::Before(next) => partition_span(partition, 1).starting_at(next),
@@ -135,20 +143,47 @@ impl<'a> RecordWriter<'a> {
     }
 
     fn flush(&mut self) -> Result<(), StoreError> {
-        let (edited, is_dirty) = (
-            self.layout.edited.take(),
-            std::mem::take(&mut self.is_dirty),
-        );
-        let Some(mut head) = edited.filter(|_| is_dirty).map(Rc::unwrap_or_clone) else {
+        let Some(mut edited) = self.layout.edited.take() else {
             return Ok(());
         };
-        for (section, spilled) in &mut head.spilled {
-            if spilled.removals > (self.head_bytes_max / HEAD_BYTES_PER_REMOVAL) as u64 {
-                self.narrow(&head.key, *section, spilled)?;
+        let mut removals_max = self.head_bytes_max / HEAD_BYTES_PER_REMOVAL;
+        if !edited.spilled.is_empty() && edited.may_hide() {
+            // The census must find its first live record.
+            removals_max = removals_max.min(HIDDEN_RECORDS_MAX / 4);
+        }
+        let Head { key, spilled, .. } = Rc::make_mut(&mut edited);
+        for (section, spilled) in spilled {
+            if spilled.removals > removals_max as u64 {
+                self.narrow(key, *section, spilled)?;
             }
         }
-        let (name, row) = head.encode();
-        self.rows.set(Records, name, row);
+        self.count_key(&mut edited)?;
+        if std::mem::take(&mut self.is_dirty) {
+            let (name, row) = edited.encode();
+            self.rows.set(Records, name, row);
+        }
+        Ok(())
+    }
+
+    /// Updates the presence of a key, and the census.
+    fn count_key(&mut self, head: &mut Rc<Head>) -> Result<(), StoreError> {
+        let presence = match Presence::of_plain(head) {
+            Some(presence) => presence,
+            None => Presence::read(
+                self.partition,
+                head,
+                &reader::Records::of_head(self.partition, head, self.rows),
+            )?,
+        };
+        if presence != head.presence {
+            let census = match &mut self.census {
+                Some(census) => census,
+                None => self.census.insert(Census::load(self.partition, self.rows)?),
+            };
+            census.replace(&head.client_key(), head.presence, presence);
+            Rc::make_mut(head).presence = presence;
+            self.is_dirty = true;
+        }
         Ok(())
     }
 

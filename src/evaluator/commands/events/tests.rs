@@ -87,6 +87,7 @@ impl Region {
             changed: self.changed.replace(Vec::new()),
             applied: self.applied,
             cancelled: Vec::new(),
+            first_deadline: Wall(0),
             sweep: self.sweeps.then(|| Sweepable {
                 deadlines: Wall(0)..=now,
                 stable: self.machine.state().coverage.applied.clone(),

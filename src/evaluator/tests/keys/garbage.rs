@@ -93,3 +93,29 @@ fn a_step_of_a_scan_reads_little_of_what_has_gone() {
     region.run(LATER, "FLUSHDB");
     assert_eq!(region.copy().run(LATER, "RANDOMKEY"), "(nil)");
 }
+
+#[test]
+fn keys_are_counted_without_being_read() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    fill(&mut region, "MSET", "k# v", 120_000);
+    fill(&mut region, "DEL", "k#", 1_000);
+    fill(&mut region, "SADD cleared", "m#", 20);
+    region.run(NOW, "DEL cleared");
+    region.run(NOW, "MOVE k5000 3");
+    region.finish(NOW, &expiring("brief", 10));
+    // A queue with a clear, and tombstones at its start.
+    fill(&mut region, "RPUSH queue", "#", 20);
+    region.run(NOW, "DEL queue");
+    region.sweep_cleared();
+    fill(&mut region, "RPUSH queue", "#", 1_000);
+    region.run(NOW, "LPOP queue 70");
+    let mut replica = region.replica(Sizes::DEFAULT);
+    replica.convert(usize::MAX);
+    for mut leader in [region.copy(), replica, region] {
+        leader.reads.set(0);
+        assert_eq!(leader.run(NOW, "DBSIZE"), "119010");
+        assert_eq!(leader.run(LATER, "DBSIZE"), "119000");
+        assert_eq!(leader.finish(LATER, &program(3, "DBSIZE")), ":1\r\n");
+        assert!(leader.reads.get() < 50, "{:?}", leader.reads);
+    }
+}

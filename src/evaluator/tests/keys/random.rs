@@ -215,6 +215,7 @@ fn run(seed: u64) {
                 21..36 => region.convert(rng.usize(..40)),
                 36..40 => region.machine.limit_heads(rng.usize(..400)),
                 40..46 => region.sweep_cleared(),
+                46..56 if attempt == 0 => region.check_counts(now),
                 _ => {}
             }
             let mut whole = region.copy();
@@ -247,6 +248,7 @@ fn run_with_size(seed: u64) {
             _ => drop(region.finish(*now, &draw(&mut rng, &[0, 1, 2, 3, 4]))),
         }
         region.audited_size();
+        region.check_counts(*now);
     }
     let sizes = |regions: &mut Regions| {
         regions.a.merge(&regions.b);

@@ -1,20 +1,21 @@
 //! Regions with one replica each, in memory.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
-    Access, Batch, BatchOutcome, CacheWork, Evaluate as _, Evaluated, Evaluation, Job, Program,
-    ProgramOutcome, Step, Task,
+    Access, Batch, BatchOutcome, CacheWork, Evaluate as _, Evaluated, Evaluation, Job, KeyAnswer,
+    KeyCount, KeyRequest, Program, ProgramOutcome, Step, Task,
 };
 use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
 use sterna_core::state::{KeyTime, LiveSize, Records, Sweepable, audit, feed};
 use sterna_core::{
     Command, Eviction, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId, LEVEL, Memory,
     Origin, PageQuery, PartitionId, RecordKey, RegionId, Reply, Rules, StateMachine, Timestamp,
-    Wall,
+    Token, Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes, commands_of, line_of};
 use sterna_wire::resp::encode_all;
@@ -261,6 +262,11 @@ impl Region {
             changed: self.changed.replace(Vec::new()),
             applied,
             cancelled: std::mem::take(&mut self.cancelled),
+            first_deadline: self
+                .machine
+                .first_deadline()
+                .filter(|_| lagging.is_none())
+                .unwrap_or_default(),
             sweep: sweep.then(|| Sweepable {
                 deadlines: Wall(0)..=Wall(now),
                 stable: self.machine.state().coverage.applied.clone(),
@@ -339,6 +345,32 @@ impl Region {
             }
         }
         panic!("{program:?} is deferred again and again");
+    }
+
+    /// Compares the counts of `INFO keyspace` with the keys that a listing finds.
+    pub(crate) fn check_counts(&mut self, now: u64) {
+        let form = std::mem::replace(&mut self.form, |_| Task::Key(KeyRequest::Count(Token(0))));
+        let counted = loop {
+            let result = self
+                .evaluate(now, vec![program_of([])], false)
+                .results
+                .pop();
+            if let Some(Evaluated::Done(ProgramOutcome::Key(answer, _))) = result {
+                break *answer;
+            }
+        };
+        self.form = form;
+        let (mut copy, mut listed) = (self.copy(), BTreeMap::<u8, KeyCount>::new());
+        for key in copy
+            .run(now, "KEYS *")
+            .replace("(empty array)", "")
+            .split_whitespace()
+        {
+            let count = listed.entry(0).or_default();
+            count.keys += 1;
+            count.expiring += u64::from(copy.run(now, &format!("PTTL {key}")) != "-1");
+        }
+        assert_eq!(counted, KeyAnswer::Counted(listed, None));
     }
 
     /// The reply to a command as the manual has it.

@@ -125,6 +125,7 @@ impl Simulation {
             changed: None,
             applied: 0,
             cancelled: Vec::new(),
+            first_deadline: sterna_core::Wall(0),
             sweep: None,
             is_alone: false,
             is_space_low: false,

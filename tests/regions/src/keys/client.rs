@@ -31,6 +31,7 @@ pub(super) fn batch(region: RegionId, time: KeyTime) -> Batch {
         changed: None,
         applied: 0,
         cancelled: Vec::new(),
+        first_deadline: sterna_core::Wall(0),
         sweep: None,
         is_alone: false,
         is_space_low: false,
@@ -125,23 +126,29 @@ pub(super) fn reply(results: Vec<Evaluated>) -> SimResult<Bytes> {
     }
 }
 
-/// What an evaluator shows of each of [`KEYS`]. `SCAN` must agree.
+/// What an evaluator shows of each of [`KEYS`]. `SCAN` and `DBSIZE` must agree.
 pub(super) fn views(
     evaluator: &mut Evaluator,
-    batch: Batch,
+    mut batch: Batch,
     store: &Memory,
 ) -> SimResult<Vec<View>> {
     // First, because keys that were read are in the cache.
-    let scan = words("SCAN 0 COUNT 100");
+    let on_all_keys = ["DBSIZE", "SCAN 0 COUNT 100"].map(words);
     let reads = KEYS.into_iter().flat_map(View::commands);
-    let program = program([scan].into_iter().chain(reads).map(bytes), Kind::Pipeline);
-    let batch = Batch {
-        programs: vec![program],
-        ..batch
-    };
+    let program = program(
+        on_all_keys.into_iter().chain(reads).map(bytes),
+        Kind::Pipeline,
+    );
+    batch.programs = vec![program];
+    // The keyspace may be a cache. For reads, that only makes the count look out for incomplete keys.
+    batch.cache.eviction = sterna_core::Eviction::AllKeys;
     let reply = reply(evaluate(evaluator, u64::MAX, batch, store)?.results)?;
     let mut replies = Replies::new(&reply);
-    let listed = replies.next()?;
+    let (counted, listed) = (replies.next()?.concat(), replies.next()?);
+    // The first word is the cursor.
+    if counted != listed.iter().skip(1).count().to_string() {
+        return Err(format!("K1: SCAN has {listed:?}, and DBSIZE is {counted}"));
+    }
     let view = |key| {
         let view = View::parse(&mut replies)?;
         if listed.contains(&key) == view.key_type.is_some() {

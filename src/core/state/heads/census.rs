@@ -1,0 +1,108 @@
+//! Counts the keys of a partition as they are written. Each head says how its key is counted, and one row has the sums.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::databases::{DATABASES, client_key};
+use crate::evaluation::KeyCount;
+use crate::part::EXPIRY;
+use crate::state::key_view::latest;
+use crate::state::{KeyTime, KeyView, names};
+use crate::store::{ColumnFamily, Read, StoreError, load};
+use crate::{Part, PartitionId};
+
+use super::head::Head;
+use super::reader::Records;
+
+/// A write reads at most so many records to learn whether its key exists.
+pub(super) const HIDDEN_RECORDS_MAX: usize = 64;
+
+/// How a key is counted. This does not depend on the time: an expired key counts until it is swept.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Presence {
+    /// It does not exist.
+    #[default]
+    Absent,
+    /// It has no deadline.
+    Persistent,
+    /// It has one, which is in the index of deadlines.
+    Expiring,
+    /// To tell would take too long, until its hidden records are swept.
+    Unknown,
+}
+
+impl Presence {
+    /// That of a key that exists, and may have a deadline.
+    pub fn existing(deadline: Option<u64>) -> Self {
+        deadline.map_or(Self::Persistent, |_| Self::Expiring)
+    }
+
+    /// That of the key of a head, if that has nothing that could hide a record.
+    pub(super) fn of_plain(head: &Head) -> Option<Self> {
+        if !head.has_live_data() {
+            return Some(Self::Absent);
+        }
+        (!head.may_hide() && !head.may_have(&[EXPIRY])).then_some(Self::Persistent)
+    }
+
+    /// That of any other key.
+    pub(super) fn read(
+        partition: PartitionId,
+        head: &Head,
+        records: &Records<'_>,
+    ) -> Result<Self, StoreError> {
+        let (keyspace, key) = (partition.records(), &head.client_key());
+        let expiry = latest(keyspace, key, Part::Expiry, records)?;
+        if expiry.as_ref().is_some_and(|it| it.expires.is_some()) {
+            // A sweep of level 6 has left it, and has taken it out of the index.
+            return Ok(Self::Unknown);
+        }
+        let view =
+            KeyView::with_expiry(keyspace, key, expiry.as_ref(), KeyTime::default(), records)?
+                .before_deadline();
+        let (existing, mut budget) = (Self::existing(view.deadline()), HIDDEN_RECORDS_MAX);
+        if !head.may_hide() {
+            return Ok(existing);
+        }
+        Ok(match view.type_within(&mut budget, records)? {
+            Some(Some(_)) => existing,
+            Some(None) => Self::Absent,
+            None => Self::Unknown,
+        })
+    }
+}
+
+/// How many keys there are, by database and presence.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Census {
+    /// The databases that have any.
+    pub databases: BTreeMap<u8, KeyCount>,
+    pub(super) unknown: u64,
+}
+
+impl Census {
+    pub(super) fn load(partition: PartitionId, rows: &dyn Read) -> Result<Self, StoreError> {
+        Ok(load(rows, ColumnFamily::Meta, &names::census(partition))?.unwrap_or_default())
+    }
+
+    /// Counts a stored key in another way.
+    pub fn replace(&mut self, key: &Bytes, before: Presence, after: Presence) {
+        let (database, _) = client_key(key);
+        if database >= DATABASES {
+            return;
+        }
+        let change = |count: &mut u64, counted: &[Presence]| {
+            *count = (*count + u64::from(counted.contains(&after)))
+                .saturating_sub(counted.contains(&before).into());
+        };
+        let count = self.databases.entry(database).or_default();
+        change(&mut count.keys, &[Presence::Persistent, Presence::Expiring]);
+        change(&mut count.expiring, &[Presence::Expiring]);
+        change(&mut self.unknown, &[Presence::Unknown]);
+        if count.keys == 0 {
+            self.databases.remove(&database);
+        }
+    }
+}
