@@ -85,11 +85,16 @@ pub(crate) fn places(id: EntryId) -> RangeInclusive<Place> {
 }
 
 /// The name of the record of an entry.
-pub(crate) fn position((id, region): Place) -> Bytes {
-    let mut position = BytesMut::with_capacity(STREAM_POSITION_BYTES);
-    position.put_u128(id.0);
-    position.put_u32(region.0);
-    position.freeze()
+pub(crate) fn position(place: Place) -> Bytes {
+    Bytes::copy_from_slice(&position_bytes(place))
+}
+
+fn position_bytes((id, region): Place) -> [u8; STREAM_POSITION_BYTES] {
+    let mut position = [0; STREAM_POSITION_BYTES];
+    let mut rest = position.as_mut_slice();
+    rest.put_u128(id.0);
+    rest.put_u32(region.0);
+    position
 }
 
 pub(crate) fn place(mut position: &[u8]) -> Option<Place> {
@@ -183,8 +188,12 @@ impl Stream {
         self.entries.len()
     }
 
-    pub(crate) fn positions(&self) -> impl DoubleEndedIterator<Item = Bytes> {
-        self.entries.keys().copied().map(position)
+    pub(crate) fn positions(&self) -> impl DoubleEndedIterator<Item = [u8; STREAM_POSITION_BYTES]> {
+        self.entries.keys().copied().map(position_bytes)
+    }
+
+    pub(crate) fn ids(&self) -> impl DoubleEndedIterator<Item = EntryId> {
+        self.entries.keys().map(|(id, _)| *id)
     }
 
     pub(crate) fn history(&self) -> History {

@@ -38,8 +38,9 @@ struct Entry {
     /// The numbers of the last batches that have used it, and that have written it.
     used: u64,
     written: u64,
-    /// The last [step](Cache::begin_step) that has used it.
+    /// The last [step](Cache::begin_step) that has used it, and the last that may have changed it.
     step: u64,
+    changed_step: u64,
     /// Whether the current batch may have changed it.
     is_in_batch: bool,
     /// What it had before its changes were undone, which is read again at once. If that deferred their program, a transaction with
@@ -208,11 +209,20 @@ impl Cache {
     pub(crate) fn object(
         &mut self,
         key: &Bytes,
-        need: Need,
+        mut need: Need,
         source: &Source<'_>,
     ) -> Result<&mut Object> {
         self.jobs.check_unlocked(|locked| locked == key)?;
         if !self.prepare(key, need, source.sizes.large, source)? {
+            if need.at_ends
+                && self
+                    .entries
+                    .back()
+                    .is_some_and(|(_, entry)| entry.changed_step == self.step)
+            {
+                // Its transaction is undone. Then the key has other ends, and to load only those might never be enough.
+                need = Need::ALL;
+            }
             let used = self
                 .entries
                 .iter()
@@ -226,7 +236,7 @@ impl Cache {
         // It is the one that was used last.
         let last = self.entries.values_mut().next_back();
         last.map(|entry| &mut entry.object)
-            .ok_or(Error::NO_SUCH_KEY)
+            .ok_or(Error::new("ERR the key is no longer in memory"))
     }
 
     /// See [`Object::prepare`].
@@ -292,6 +302,7 @@ impl Cache {
         let Some(entry) = self.entries.get_mut(key) else {
             return;
         };
+        entry.changed_step = self.step;
         if entry.object.has_changed() {
             self.watches.on_changed(key);
         }

@@ -15,6 +15,9 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("memory", -2, Effect::Read, Keys::SECOND, memory).looking(),
 ];
 
+/// Redis packs no collection with more elements.
+const PACKED_MAX: usize = 512;
+
 fn object(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let subcommand = arguments.next()?.to_ascii_lowercase();
     let answer: fn(&Value) -> Result<Reply> = match subcommand.as_slice() {
@@ -27,7 +30,8 @@ fn object(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             ))
         },
     };
-    db.value(arguments.next()?)?.map_or(Ok(Reply::Null), answer)
+    db.sample(arguments.next()?, PACKED_MAX)?
+        .map_or(Ok(Reply::Null), answer)
 }
 
 /// The name of the form in which Redis would store a value.
@@ -43,14 +47,14 @@ fn encoding(value: &Value) -> &'static str {
         }
         Value::Hash(hash) => {
             let is_short = |(name, value): (&Bytes, Bytes)| name.len().max(value.len()) <= 64;
-            if hash.len() <= 512 && hash.iter().all(is_short) {
+            if hash.len() <= PACKED_MAX && hash.iter().all(is_short) {
                 "listpack"
             } else {
                 "hashtable"
             }
         }
         Value::Set(set) => {
-            if set.len() <= 512 && set.iter().all(|member| parse_integer(member).is_some()) {
+            if set.len() <= PACKED_MAX && set.iter().all(|member| parse_integer(member).is_some()) {
                 "intset"
             } else {
                 "hashtable"

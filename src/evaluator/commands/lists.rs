@@ -63,7 +63,7 @@ fn push(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply
 
 fn push_if_exists(db: &mut Db<'_>, arguments: Arguments<'_>, end: End) -> Result<Reply> {
     let key = arguments.clone().next()?;
-    match db.read_ends::<List>(key)? {
+    match db.read_ends::<List>(key, 0)? {
         Some(_) => push(db, arguments, end),
         None => Ok(Reply::ZERO),
     }
@@ -127,10 +127,19 @@ pub(super) fn indexes((start, end): (i64, i64), len: usize) -> Range<usize> {
     start..end.max(start)
 }
 
+/// How far from an end of a list the items with these indexes are, whatever its length.
+fn depth((start, end): (i64, i64)) -> usize {
+    let furthest = start.unsigned_abs().max(end.unsigned_abs());
+    let furthest = usize::try_from(furthest)
+        .ok()
+        .filter(|_| (start < 0) == (end < 0));
+    furthest.unwrap_or(usize::MAX)
+}
+
 fn lrange(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     let ends = (arguments.integer()?, arguments.integer()?);
-    let Some(list) = db.read::<List>(key)? else {
+    let Some(list) = db.read_ends::<List>(key, depth(ends))? else {
         return Ok(Reply::Array(Vec::new()));
     };
     Ok(Reply::bulks(list.range(indexes(ends, list.len())).cloned()))
@@ -147,10 +156,14 @@ fn index(number: i64, len: usize) -> Option<usize> {
 }
 
 fn lindex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let Some(list) = db.read::<List>(arguments.next()?)? else {
+    let (key, number) = (arguments.next()?, arguments.integer());
+    let depth = number
+        .as_ref()
+        .map_or(0, |number| depth((*number, *number)));
+    let Some(list) = db.read_ends::<List>(key, depth)? else {
         return Ok(Reply::Null);
     };
-    let index = index(arguments.integer()?, list.len());
+    let index = index(number?, list.len());
     let item = index.and_then(|index| list.get(index));
     Ok(Reply::bulk_or_null(item.cloned()))
 }
@@ -262,14 +275,16 @@ fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 fn ltrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     let ends = (arguments.integer()?, arguments.integer()?);
-    let len = db.read::<List>(key)?.map_or(0, List::len);
+    let len = db.len::<List>(key)?;
     let kept = indexes(ends, len);
     if kept.is_empty() {
         // Otherwise each item would be removed by itself.
         db.remove_all(key)?;
     } else if kept.len() < len {
-        let outside_in = (kept.end..len).rev().chain(repeat_n(0, kept.start));
-        let list = db.write::<List>(key)?;
+        let (left, right) = (kept.start, len - kept.end);
+        let list = db.write_ends::<List>(key, left.max(right))?;
+        let kept = left..list.len() - right;
+        let outside_in = (kept.end..list.len()).rev().chain(repeat_n(0, left));
         let ends = list.ends_around(&kept);
         let parts = list.cut(outside_in);
         db.remove_ends(key, parts, ends)?;
@@ -307,7 +322,7 @@ pub(super) fn move_item(
     (from, to): (End, End),
 ) -> Result<Option<Bytes>> {
     let Some(item) = db
-        .read_ends::<List>(source)?
+        .read_ends::<List>(source, 0)?
         .and_then(|list| list.last(from))
     else {
         return Ok(None);

@@ -1,8 +1,10 @@
 //! Streams. Their groups of consumers, and `XINFO`, are in [`super::groups`].
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Wanted};
-use sterna_core::{Part, TrimRange};
+use sterna_core::{Order, Part, TrimRange};
 
 use super::{Blocks, Command, Effect, Keys};
 use crate::arguments::Arguments;
@@ -15,14 +17,14 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("xadd", -5, Effect::Write, Keys::FIRST, xadd),
     Command::new("xlen", 2, Effect::Read, Keys::FIRST, xlen),
     Command::new("xrange", -4, Effect::Read, Keys::FIRST, |db, arguments| {
-        range(db, arguments, Order::Rising)
+        range(db, arguments, Order::Ascending)
     }),
     Command::new(
         "xrevrange",
         -4,
         Effect::Read,
         Keys::FIRST,
-        |db, arguments| range(db, arguments, Order::Falling),
+        |db, arguments| range(db, arguments, Order::Descending),
     ),
     Command::new("xdel", -3, Effect::Remove, Keys::FIRST, xdel),
     Command::new("xtrim", -4, Effect::Remove, Keys::FIRST, xtrim),
@@ -32,12 +34,6 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// How many entries are removed at most when a stream is trimmed approximately, unless a limit is given.
 const TRIMMED_MAX: usize = 10_000;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Order {
-    Rising,
-    Falling,
-}
 
 /// The options of `XADD` and `XTRIM`.
 #[derive(Default)]
@@ -175,7 +171,7 @@ fn xadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         ));
     }
     let (now, region) = (db.now, db.region);
-    let stream = db.read_ends::<Stream>(key)?;
+    let stream = db.read_ends::<Stream>(key, 0)?;
     if stream.is_none() && options.needs_stream {
         return Ok(Reply::Null);
     }
@@ -186,13 +182,14 @@ fn xadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         Some(_) | None => id.choose(last, now)?,
     };
     db.check_length(fields.iter().map(Bytes::len).sum())?;
-    let stream: &mut Stream = if trim.is_some() {
-        db.write(key)?
+    let removed = if let Some(trim) = trim {
+        let (stream, trim) = for_trim(db, key, trim)?;
+        stream.add(id, fields, region);
+        stream.trim(trim)
     } else {
-        db.write_ends(key, 0)?
+        db.write_ends::<Stream>(key, 0)?.add(id, fields, region);
+        Vec::new()
     };
-    stream.add(id, fields, region);
-    let removed = trim.map_or_else(Vec::new, |trim| stream.trim(trim));
     remove_first(db, key, removed)?;
     Ok(Reply::Bulk(id.into()))
 }
@@ -209,11 +206,31 @@ fn xtrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             "ERR syntax error, XTRIM must be called with a trimming strategy",
         ));
     }
-    let (trim, stream) = (options.trim()?, db.edit::<Stream>(key)?);
-    let removed = stream.zip(trim).map(|(stream, trim)| stream.trim(trim));
-    let count = removed.as_ref().map_or(0, Vec::len);
-    remove_first(db, key, removed.unwrap_or_default())?;
+    let (Some(trim), true) = (options.trim()?, db.exists(key)?) else {
+        return Ok(Reply::ZERO);
+    };
+    let (stream, trim) = for_trim(db, key, trim)?;
+    let removed = stream.trim(trim);
+    let count = removed.len();
+    remove_first(db, key, removed)?;
     Ok(Reply::count(count))
+}
+
+/// As much of a stream as a trim needs, also after one more entry, and what the trim means for that.
+fn for_trim<'d>(db: &'d mut Db<'_>, key: &Bytes, mut trim: Trim) -> Result<(&'d mut Stream, Trim)> {
+    let stream = match &mut trim.kept {
+        Kept::Last(count) => {
+            let len = db.len::<Stream>(key)?;
+            let stream = db.write_ends::<Stream>(key, (len + 1).saturating_sub(*count))?;
+            *count -= len - stream.len();
+            stream
+        }
+        Kept::From(id) => {
+            let depth = db.depth(key, |ends: &Stream, few| ends.ids().nth(few) >= Some(*id))?;
+            db.write_ends(key, depth)?
+        }
+    };
+    Ok((stream, trim))
 }
 
 /// Removes the entries that were cut from the beginning of a stream.
@@ -315,7 +332,7 @@ pub(super) fn last_id(text: &[u8]) -> Result<EntryId> {
 fn range(db: &mut Db<'_>, mut arguments: Arguments<'_>, order: Order) -> Result<Reply> {
     let key = arguments.next()?;
     let (mut from, mut to) = (arguments.next()?, arguments.next()?);
-    if order == Order::Falling {
+    if order == Order::Descending {
         std::mem::swap(&mut from, &mut to);
     }
     let (from, to) = (first_id(from)?, last_id(to)?);
@@ -326,16 +343,37 @@ fn range(db: &mut Db<'_>, mut arguments: Arguments<'_>, order: Order) -> Result<
         }
         most = count(&mut arguments)?;
     }
-    let Some(stream) = db.read::<Stream>(key)? else {
-        return Ok(Reply::Array(Vec::new()));
-    };
-    if most == 0 {
-        return Ok(Reply::NullArray);
-    }
-    let entries = stream.range(from, to);
-    Ok(Reply::Array(match order {
-        Order::Rising => entries.take(most).map(entry).collect(),
-        Order::Falling => entries.rev().take(most).map(entry).collect(),
+    Ok(match entries(db, key, from..=to, order, most)? {
+        Some(_) if most == 0 => Reply::NullArray,
+        entries => Reply::Array(entries.unwrap_or_default()),
+    })
+}
+
+/// The first entries with these ids in some order, at most `most`. `None` if the key does not exist.
+fn entries(
+    db: &mut Db<'_>,
+    key: &Bytes,
+    ids: RangeInclusive<EntryId>,
+    order: Order,
+    most: usize,
+) -> Result<Option<Vec<Reply>>> {
+    let (from, to) = (*ids.start(), *ids.end());
+    let depth = db.depth(key, |ends: &Stream, few| {
+        let first = order
+            .arrange(ends.ids())
+            .take(few)
+            .filter(|id| ids.contains(id));
+        ends.ids().nth_back(few) < Some(from)
+            || ends.ids().nth(few) > Some(to)
+            || first.count() >= most
+    })?;
+    let stream = db.read_ends::<Stream>(key, depth)?;
+    Ok(stream.map(|stream| {
+        order
+            .arrange(stream.range(from, to))
+            .take(most)
+            .map(entry)
+            .collect()
     }))
 }
 
@@ -376,7 +414,7 @@ fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (keys, ids) = keys_and_ids(arguments.rest())?;
     let mut after = Vec::with_capacity(ids.len());
     for (key, id) in keys.iter().zip(ids) {
-        let stream = db.read::<Stream>(key)?;
+        let stream = db.read_ends::<Stream>(key, 0)?;
         after.push(match id.as_ref() {
             b"$" => stream.map_or(EntryId::ZERO, |stream| stream.history().last),
             b">" => {
@@ -390,12 +428,11 @@ fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let most = if most == 0 { usize::MAX } else { most };
     let mut found = Vec::new();
     for (key, after) in keys.iter().zip(after) {
-        if let (Some(stream), Some(from)) = (db.read::<Stream>(key)?, after.next()) {
-            let entries = stream.range(from, EntryId::MAX).take(most);
-            let entries: Vec<Reply> = entries.map(entry).collect();
-            if !entries.is_empty() {
-                found.push((Reply::Bulk(key.clone()), Reply::Array(entries)));
-            }
+        if let Some(from) = after.next()
+            && let Some(entries) = entries(db, key, from..=EntryId::MAX, Order::Ascending, most)?
+            && !entries.is_empty()
+        {
+            found.push((Reply::Bulk(key.clone()), Reply::Array(entries)));
         }
     }
     if found.is_empty() {

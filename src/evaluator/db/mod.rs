@@ -276,9 +276,22 @@ impl<'a> Db<'a> {
         Ok(object.value().map_or(0, Value::len) + object.unread_elements())
     }
 
-    /// Like [`Db::read`], but a list or stream may lack all between its first and its last element.
-    pub(crate) fn read_ends<K: Kind>(&mut self, key: &Bytes) -> Result<Option<&K>> {
-        of_type(self.object(key, self.need_at_ends::<K>(0))?)
+    /// Like [`Db::read`], but a list or stream may lack its middle. It has more than `depth` elements at each end.
+    pub(crate) fn read_ends<K: Kind>(&mut self, key: &Bytes, depth: usize) -> Result<Option<&K>> {
+        of_type(self.object(key, self.need_at_ends::<K>(depth))?)
+    }
+
+    /// The depth that a command needs: a small one if it says that so many elements at each end suffice, and otherwise all.
+    pub(crate) fn depth<K: Kind>(
+        &mut self,
+        key: &Bytes,
+        suffice: impl Fn(&K, usize) -> bool,
+    ) -> Result<usize> {
+        let few = self.source.sizes.large.div_ceil(4);
+        let object = self.object(key, self.need_at_ends::<K>(few))?;
+        let is_shallow =
+            object.is_partial() && of_type(object)?.is_some_and(|ends| suffice(ends, few));
+        Ok(if is_shallow { few } else { usize::MAX })
     }
 
     /// Like [`Db::write`], only to add to the ends of a list or stream, or to take so many elements from one.
@@ -297,7 +310,20 @@ impl<'a> Db<'a> {
 
     /// All of the value of a key, whatever its type.
     pub(crate) fn value(&mut self, key: &Bytes) -> Result<Option<&Value>> {
-        Ok(self.object(key, Need::ALL)?.value())
+        self.sample(key, usize::MAX)
+    }
+
+    /// Like [`Db::value`], but if the value has more than so many elements, it may lack others.
+    pub(crate) fn sample(&mut self, key: &Bytes, elements: usize) -> Result<Option<&Value>> {
+        Ok(self
+            .object(
+                key,
+                Need {
+                    elements,
+                    ..Need::HEAD
+                },
+            )?
+            .value())
     }
 
     /// The number of elements in a key of this type. `None` if it is large and not in memory.
@@ -423,7 +449,7 @@ impl<'a> Db<'a> {
                 && parts.iter().map(removal_bytes).sum::<usize>() > room;
             let object = self.object_mut(key, Need::HEAD)?;
             let rest = object.value().map_or(0, Value::size);
-            if is_refused || rest <= TRIM_REST_BYTES_MAX {
+            if is_refused || rest <= TRIM_REST_BYTES_MAX && !object.is_partial() {
                 object.trim_stored(ranges);
                 return Ok(());
             }

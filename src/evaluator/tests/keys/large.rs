@@ -50,6 +50,15 @@ fn small_answers_read_little_of_a_large_key() {
         ("ZCARD z", "20000"),
         ("XADD x 20000-* f v", "20000-1"),
         ("XLEN x", "20001"),
+        ("XADD x MAXLEN 20000 20001 f v", "20001-0"),
+        ("XTRIM x MAXLEN ~ 19850", "98"),
+        ("XTRIM x MINID ~ 250", "100"),
+        ("XRANGE x - + COUNT 1", "201-0 f v"),
+        ("XREVRANGE x + - COUNT 1", "20001-0 f v"),
+        ("XREAD STREAMS x 20000-1", "x 20001-0 f v"),
+        ("OBJECT ENCODING h", "hashtable"),
+        ("LRANGE l 1 2", "1 2"),
+        ("LINDEX l -2", "19998"),
         ("LPOP l", "0"),
         ("RPOP l 2", "19999 19998"),
         ("RPUSH l last", "19998"),
@@ -57,6 +66,8 @@ fn small_answers_read_little_of_a_large_key() {
         ("LMOVE l l RIGHT LEFT", "last"),
         ("BLPOP l 0", "l last"),
         ("LLEN l", "19998"),
+        ("LTRIM l 1 19990", "OK"),
+        ("LRANGE l -2 -1", "19989 19990"),
         ("EXISTS l", "1"),
         ("TYPE z", "zset"),
         ("EXPIRE z 100", "1"),
@@ -550,4 +561,17 @@ fn a_small_load_does_not_wait_for_a_large_one() {
         results[..],
         [Evaluated::Deferred(_), Evaluated::Done(_)]
     ));
+}
+
+#[test]
+fn a_transaction_that_trims_a_list_step_by_step_is_deferred_only_once() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    fill(&mut region, "RPUSH l", &"x".repeat(2_000), 10_000);
+    region.restart();
+    region.run(NOW, "LINDEX l 1000");
+    let trims = transaction(Vec::new(), vec![words("LTRIM l 1000 -1"); 8]);
+    assert_eq!(region.attempt(NOW, &trims), None);
+    while region.evaluate(NOW, Vec::new(), false).jobs.has_load() {}
+    assert!(region.attempt(NOW, &trims).is_some());
+    assert_eq!(region.copy().run(NOW, "LLEN l"), "2000");
 }

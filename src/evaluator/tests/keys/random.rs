@@ -11,7 +11,7 @@ use sterna_evaluator::Sizes;
 
 use crate::region::{Region, Regions, SIZED, pipeline, program_of, transaction, words};
 
-/// `K` stands for a key, which mostly has the type of the command, `M` for a member, and `N` for a small number.
+/// `K` stands for a key, which mostly has the type of the command, `M` for a member, `I` for an id, and `N` for a small number.
 const COMMANDS: [(&str, &[&str]); 5] = [
     (
         "h",
@@ -67,6 +67,10 @@ const COMMANDS: [(&str, &[&str]); 5] = [
             "LREM K 0 N",
             "LMOVE K K LEFT RIGHT",
             "LSET K 1 N",
+            "LINDEX K N",
+            "LINDEX K -2",
+            "LRANGE K N N",
+            "LRANGE K -2 -1",
         ],
     ),
     (
@@ -77,6 +81,14 @@ const COMMANDS: [(&str, &[&str]); 5] = [
             "XADD K * f N",
             "XTRIM K MAXLEN 1",
             "XLEN K",
+            "XADD K * f N",
+            "XADD K * f N",
+            "XADD K MAXLEN 1N * f N",
+            "XTRIM K MINID I",
+            "XRANGE K I I",
+            "XRANGE K I + COUNT 1",
+            "XREVRANGE K I - COUNT N",
+            "XREAD STREAMS K I",
             "XGROUP CREATE K M 0",
         ],
     ),
@@ -124,6 +136,7 @@ fn command(rng: &mut Rng, kinds: &[usize]) -> Vec<Bytes> {
         "K" if rng.u8(..20) == 0 => format!("{}0", COMMANDS[*rng.choice(kinds).unwrap()].0),
         "K" => format!("{kind}{}", rng.u8(..3) / 2),
         "M" if rng.u8(..30) == 0 => rng.u8(..2).to_string().repeat(9_000),
+        "I" => (1_000_000_000 + rng.u64(..600).pow(2) / 600).to_string(),
         "M" => format!("m{}", rng.u8(..12)),
         _ if word.trim_start_matches(['0', '1']) == "N" => {
             word.replace('N', &rng.u8(..8).to_string())
