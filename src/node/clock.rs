@@ -10,7 +10,7 @@ use sterna_core::{Duration, Time, Wall};
 /// Microseconds that are added to the wall clock, for the whole process.
 static OFFSET_MICROS: AtomicI64 = AtomicI64::new(0);
 
-/// When the first clock of the process was created.
+/// The last full second before the first clock of the process was created.
 static FIRST: OnceLock<Instant> = OnceLock::new();
 
 /// The monotonic clock and the wall clock.
@@ -20,15 +20,16 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Monotonic time starts between zero and one second. All clocks of a process reach full seconds together, so that the
-    /// periodic work of its nodes coincides and needs fewer wake-ups.
+    /// Monotonic time starts between zero and one second. It reaches full seconds together with the wall clock, as that was at the
+    /// start of the process. So the heartbeats of other nodes tend to arrive while this one is awake for its own.
     #[expect(
         clippy::disallowed_methods,
         reason = "the only place that reads the system's clocks"
     )]
     pub fn new() -> Self {
         let created_at = Instant::now();
-        let first = *FIRST.get_or_init(|| created_at);
+        let fraction = Duration::from_micros(Self::wall().0 % 1_000_000);
+        let first = *FIRST.get_or_init(|| created_at.checked_sub(fraction).unwrap_or(created_at));
         let full_seconds = Duration::from_secs((created_at - first).as_secs());
         Self {
             start: first + full_seconds,

@@ -200,11 +200,15 @@ pub(super) async fn run(
     mut events: mpsc::UnboundedReceiver<NetEvent>,
     stop: CancellationToken,
 ) {
-    let mut retries = tokio::time::interval(RETRY_EVERY);
+    let retry = || Box::pin(shared.clock.next_multiple_of(RETRY_EVERY));
+    let mut next_retry = retry();
     loop {
         let event = tokio::select! {
             () = stop.cancelled() => return,
-            _ = retries.tick() => None,
+            () = &mut next_retry => {
+                next_retry = retry();
+                None
+            }
             event = events.recv() => event,
         };
         match event {

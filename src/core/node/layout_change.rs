@@ -41,7 +41,7 @@ impl Node {
         }
         self.dirty.extend(self.replicas.keys());
         if before.level != self.context.config.layout.level {
-            self.send_hello(present.time);
+            self.send_hello(present.time, true);
         }
     }
 

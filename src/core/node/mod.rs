@@ -77,6 +77,8 @@ pub const TICK: Duration = Duration::from_millis(100);
 /// How often a node sends [`Message::Hello`] to the others of its region, in ticks. As often as heartbeats, so that both share
 /// packets.
 const HELLO_TICKS: u64 = 2;
+/// The same to other regions, from a node that [only follows](Node::only_follows).
+const FAR_HELLO_TICKS: u64 = 4;
 /// How often missing partitions are reported, in ticks.
 const MISSING_TICKS: u64 = 600;
 /// How often clocks are compared, in ticks.
@@ -299,7 +301,7 @@ impl Node {
             for replica in self.replicas.values_mut() {
                 replica.transfer_leadership(now, &self.context);
             }
-            self.send_hello(now);
+            self.send_hello(now, true);
         }
     }
 
@@ -396,7 +398,8 @@ impl Node {
             self.report_missing(present.time);
         }
         if is_hello_due {
-            self.send_hello(present.time);
+            let is_far_due = self.context.ticks % FAR_HELLO_TICKS < HELLO_TICKS;
+            self.send_hello(present.time, is_far_due || !self.only_follows());
             self.send_claims(present.time);
         }
         let replicators = self.replicas.values().filter_map(Replica::replicator);

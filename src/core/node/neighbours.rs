@@ -16,11 +16,28 @@ use crate::replicate::{RegionMessage, Status};
 use crate::{Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
 
 impl Node {
-    pub(super) fn send_hello(&mut self, now: Time) {
-        let nodes = self.context.config.layout.nodes.keys().copied();
+    /// Greets the nodes of this region, and perhaps those of the others.
+    pub(super) fn send_hello(&mut self, now: Time, includes_far: bool) {
+        let layout = &self.context.config.layout;
+        let nodes = layout
+            .nodes
+            .keys()
+            .copied()
+            .filter(|node| includes_far || layout.is_near(*node));
         for node in Vec::from_iter(nodes) {
             self.greet(now, node);
         }
+    }
+
+    /// Whether another node leads each of its strong partitions. Then other regions do not send their requests here, and it does little
+    /// harm if they take this node for silent after a lost greeting.
+    pub(super) fn only_follows(&self) -> bool {
+        let layout = &self.context.config.layout;
+        let mut strong = self
+            .replicas
+            .iter()
+            .filter(|(id, _)| layout.is_strong(id.keyspace));
+        strong.all(|(_, replica)| replica.leader().is_some_and(|leader| leader != layout.me))
     }
 
     /// Until a node has the report, it cannot repeat the writes that this process misses when it stops.

@@ -131,7 +131,7 @@ mod tests {
             Seed::new(710_303, false),
             Seed::new(720_079, false).with_connections(),
         ];
-        let strong = (100..140).map(|seed| Seed::new(seed, true));
+        let strong = (100..170).map(|seed| Seed::new(seed, true));
         for seed in usual.chain(trims).chain(strong) {
             match simulation::run_seed(seed, false, &mut None) {
                 Ok(counts) => {

@@ -38,7 +38,7 @@ const BATCH_PROGRAMS_MAX: usize = 256;
 const BATCH_BYTES_FULL: usize = 4 << 20;
 /// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
-/// The same while no key has expired or was merged, in a keyspace with `partitions`. Each batch costs a round of messages.
+/// The same while no key has expired or was merged. Each batch costs a round of messages.
 const IDLE_BATCH_EVERY: Duration = Duration::from_secs(2);
 /// After so many merges, a batch of programs comes first.
 const MERGES_MAX: usize = 8;
@@ -255,8 +255,7 @@ impl Evaluations {
 
     /// Whether a batch without programs would find nothing to do, and the last was not long ago.
     fn may_rest(&self, term: Term, local: &Local<'_>, present: Present) -> bool {
-        self.partition.own_place().is_some()
-            && present.time.since(self.swept_at) < IDLE_BATCH_EVERY
+        present.time.since(self.swept_at) < IDLE_BATCH_EVERY
             && self.term == term
             && self.changed.as_ref().is_some_and(Vec::is_empty)
             && local.first_deadline.is_none_or(|at| at > present.wall)

@@ -1,11 +1,20 @@
-//! What the leader of an idle partition does, in a Redis keyspace with `partitions`.
+//! What the leader of an idle partition does in a Redis keyspace.
 
 use super::*;
 use crate::KeyspaceKind;
 
 #[test]
 fn an_idle_leader_seldom_begins_a_batch() {
-    let index = *PartitionId::indexes(KeyspaceKind::Redis, 1).start();
+    for index in [
+        PartitionId::ONLY,
+        *PartitionId::indexes(KeyspaceKind::Redis, 1).start(),
+    ] {
+        let batches = batches_in_ten_seconds(index);
+        assert!((4..=5).contains(&batches), "{batches}");
+    }
+}
+
+fn batches_in_ten_seconds(index: u16) -> usize {
     let partition = PartitionId { index, ..PARTITION };
     let mut cluster = Cluster::down(&[A]);
     cluster.layout.level = crate::LEVEL;
@@ -24,5 +33,5 @@ fn an_idle_leader_seldom_begins_a_batch() {
             batches += 1;
         }
     }
-    assert!((4..=5).contains(&batches), "{batches} in ten seconds");
+    batches
 }
