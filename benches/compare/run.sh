@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Compares Sterna with etcd and Redis on this machine, in turns: requests a second, latency, and processor time.
 #
-# Sterna and etcd run three nodes, which sync each write. Redis runs one node, which does, too. Needs Go, Debian's packages
-# redis-server and redis-tools, and `cargo build --profile dist`.
+# Sterna and etcd run three nodes, which sync each write. Redis runs one node, which does, too. One client loads Sterna and etcd.
+# Needs Go, Debian's packages redis-server and redis-tools, and `cargo build --profile dist`.
 # Usage: benches/compare/run.sh [rounds]
 source "$(dirname "$0")/../common.sh"
 
 rounds=${1:-3}
 seconds=5
+load=$(dirname "$sterna")/sterna-load
 (cd benches/compare/etcd && go build -o "$dir/etcd" .)
 
 # Runs a load, and adds the processor time that the servers need meanwhile.
@@ -21,6 +22,16 @@ measure() {
     echo "$name: $result, $(((after - before) * 10000 / seconds / ${result%%/*})) µs of processor time for each"
 }
 
+lean_loads() { # server, addresses...
+    local clients workload
+    await "$load" "$1" fill "${@:2}"
+    for clients in 1 64; do
+        for workload in writes reads; do
+            measure "$1, $clients clients, $workload" "$load" --clients $clients --seconds $seconds "$1" $workload "${@:2}"
+        done
+    done
+}
+
 processor_time() {
     local process sum=0
     for process in $(jobs -p); do
@@ -31,22 +42,16 @@ processor_time() {
 
 # Prints requests a second, and their median and 99th percentile. The arguments are clients, a command, and more options.
 redis_load() {
-    redis-benchmark -t "$2" -d 1024 -r 100000 -n $(($1 * 1000 + 3000)) -c "$1" --csv "${@:3}" | tail -n 1 |
+    redis-benchmark -t "$2" -d 1024 -r 20000 -n $(($1 * 1000 + 3000)) -c "$1" --csv "${@:3}" | tail -n 1 |
         awk -F '","|"' '{ printf "%d/s, p50 %s ms, p99 %s ms\n", $3, $6, $8 }'
 }
 
 { cat regions/one-region.toml && printf '[[keyspace]]\nname = "slots"\nmerge = "redis"\npartitions = 4\n'; } >"$dir/slots.toml"
 cluster=$(for n in 1 2 3; do printf 'e%s=http://127.0.0.1:2%s80,' $n $n; done)
-endpoints=127.0.0.1:2179,127.0.0.1:2279,127.0.0.1:2379
 for round in $(seq "$rounds"); do
-    for option in "" --leaders; do
-        start_sterna 3
-        for clients in 1 64; do
-            measure "sterna${option:+ $option}, $clients clients, writes" sterna_load $clients write $option
-            measure "sterna${option:+ $option}, $clients clients, reads" sterna_load $clients read $option
-        done
-        stop
-    done
+    start_sterna 3
+    lean_loads sterna 127.0.0.1:710{1,2,3}
+    stop
     start_sterna 3
     "$sterna" topology apply "$dir/slots.toml" >/dev/null
     # Until the leaders are where they belong.
@@ -56,16 +61,12 @@ for round in $(seq "$rounds"); do
     done
     stop
     for n in 1 2 3; do
-        "$dir/etcd" serve --name e$n --data-dir "$dir/$round/etcd-$n" --initial-cluster "${cluster%,}" --log-level error \
+        "$dir/etcd" --name e$n --data-dir "$dir/$round/etcd-$n" --initial-cluster "${cluster%,}" --log-level error \
             --listen-peer-urls http://127.0.0.1:2${n}80 --initial-advertise-peer-urls http://127.0.0.1:2${n}80 \
             --listen-client-urls http://127.0.0.1:2${n}79 --advertise-client-urls http://127.0.0.1:2${n}79 \
             >"$dir/etcd-$n.log" 2>&1 &
     done
-    await "$dir/etcd" load $endpoints 3 1 get
-    for clients in 1 64; do
-        measure "etcd, $clients clients, writes" "$dir/etcd" load $endpoints $clients $seconds put
-        measure "etcd, $clients clients, reads" "$dir/etcd" load $endpoints $clients $seconds get
-    done
+    lean_loads etcd 127.0.0.1:2{1,2,3}79
     stop
     start_redis
     for clients in 1 64; do
