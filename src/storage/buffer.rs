@@ -1,14 +1,13 @@
-//! The write buffer: what has changed since the last checkpoint. One thread writes batches, and others read it as of any batch.
+//! The write buffer: what has changed since the last checkpoint. One thread writes batches, and others read it as of their snapshots.
 //!
 //! A checkpoint takes only the newest value of each name. So the state of a partition, its digest and hot keys reach the engine once
 //! for each checkpoint, however often they change.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasher, Hasher};
 use std::ops::Bound;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
-use bytes::{Bytes, BytesMut};
 use fjall::Slice;
 use sterna_core::{ColumnFamily, Order, Span};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -16,14 +15,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::staged::{Batch, OrderedName};
 
 /// What a name takes in the indexes, in bytes.
-const NAME_BYTES: usize = 200;
-/// Values are copied into chunks of this size.
-const CHUNK_BYTES: usize = 32 << 10;
+const NAME_BYTES: usize = 160;
 /// Names that a scan reads while it holds the lock.
 const SCAN_STEP: usize = 32;
 
 /// A name and its new value; `None` deletes.
-pub(super) type Change = (Slice, Option<Bytes>);
+pub(super) type Change = (Slice, Option<Slice>);
 
 /// See the module.
 #[derive(Default)]
@@ -34,18 +31,26 @@ pub(super) struct WriteBuffer([RwLock<Family>; 3]);
 struct Family {
     newest: HashMap<Slice, Version, NameHasher>,
     order: BTreeSet<OrderedName<Slice>>,
-    /// Replaced versions, for readers of earlier batches.
-    replaced: Vec<Version>,
-    /// What is left of the memory that the last value was put into. One allocation for each value would scatter them.
-    chunk: BytesMut,
-    bytes: usize,
+    /// Replaced versions that a reader may need, each with the batch that has replaced it.
+    replaced: VecDeque<(u64, Version)>,
+    /// How many earlier ones are freed.
+    freed: usize,
+    /// The memory of what it has, and the size of all values that it has got.
+    held_bytes: usize,
+    written_bytes: usize,
 }
 
 struct Version {
     batch: u64,
-    value: Option<Bytes>,
-    /// The position of the version before it in [`Family::replaced`].
+    value: Option<Slice>,
+    /// The position of the version before it among all that were replaced.
     previous: Option<usize>,
+}
+
+impl Version {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.value.as_ref().map_or(0, |value| value.len())
+    }
 }
 
 /// XXH3 with a random seed, which is faster than the default. A write looks its name up four times.
@@ -80,23 +85,23 @@ impl Hasher for NameHasher {
 }
 
 impl WriteBuffer {
-    /// An empty one with room for as many changes as this one has. To grow, it would move all of them several times.
+    /// An empty one with room for as many names as this one has. To grow, it would move all of them several times.
     pub(super) fn successor(&self) -> Self {
         Self(ColumnFamily::ALL.map(|space| {
             let last = self.read(space);
             RwLock::new(Family {
                 newest: HashMap::with_capacity_and_hasher(last.newest.len(), NameHasher::default()),
-                replaced: Vec::with_capacity(last.replaced.len()),
                 ..Family::default()
             })
         }))
     }
 
-    /// Adds the batch with this number.
-    pub(super) fn write(&self, number: u64, batch: Batch) {
+    /// Adds the batch with this number. Nobody may read as of an earlier one than `oldest_read` any more.
+    pub(super) fn write(&self, number: u64, batch: Batch, oldest_read: u64) {
         for (space, changes) in batch {
             let family = self.family(space).write();
             let mut family = family.unwrap_or_else(PoisonError::into_inner);
+            family.free_replaced(oldest_read);
             for (name, value) in changes {
                 family.set(number, &name.1, value.as_deref());
             }
@@ -109,7 +114,7 @@ impl WriteBuffer {
         batch: u64,
         space: ColumnFamily,
         name: &[u8],
-    ) -> Option<Option<Bytes>> {
+    ) -> Option<Option<Slice>> {
         Some(self.read(space).version(batch, name)?.value.clone())
     }
 
@@ -144,10 +149,15 @@ impl WriteBuffer {
         std::iter::from_fn(step).flatten()
     }
 
-    /// About the memory that it takes, in bytes.
+    /// About the memory that it takes, in bytes, or the size of the values that it has got if that is more. The Raft logs keep those.
     pub(super) fn bytes(&self) -> usize {
-        let bytes = |space| self.read(space).bytes;
-        ColumnFamily::ALL.into_iter().map(bytes).sum()
+        let sum = |bytes: fn(&Family) -> usize| {
+            ColumnFamily::ALL
+                .into_iter()
+                .map(|space| bytes(&self.read(space)))
+                .sum::<usize>()
+        };
+        sum(|family| family.held_bytes).max(sum(|family| family.written_bytes))
     }
 
     fn read(&self, space: ColumnFamily) -> RwLockReadGuard<'_, Family> {
@@ -169,34 +179,37 @@ impl Family {
     fn set(&mut self, batch: u64, name: &[u8], value: Option<&[u8]>) {
         let mut version = Version {
             batch,
-            value: value.map(|value| self.copy(value)),
+            value: value.map(Slice::from),
             previous: None,
         };
+        self.held_bytes += version.bytes();
+        self.written_bytes += value.map_or(0, <[u8]>::len);
         if let Some(newest) = self.newest.get_mut(name) {
-            self.bytes += size_of::<Version>();
-            version.previous = Some(self.replaced.len());
-            self.replaced.push(std::mem::replace(newest, version));
+            version.previous = Some(self.freed + self.replaced.len());
+            self.replaced
+                .push_back((batch, std::mem::replace(newest, version)));
         } else {
-            self.bytes += name.len() + NAME_BYTES;
+            self.held_bytes += name.len() + NAME_BYTES;
             let name = Slice::from(name);
             self.order.insert(OrderedName::new(name.clone()));
             self.newest.insert(name, version);
         }
     }
 
-    fn copy(&mut self, value: &[u8]) -> Bytes {
-        if self.chunk.capacity() < value.len() {
-            self.chunk = BytesMut::with_capacity(value.len().max(CHUNK_BYTES));
-            self.bytes += self.chunk.capacity();
+    fn free_replaced(&mut self, oldest_read: u64) {
+        let count = self
+            .replaced
+            .partition_point(|(batch, _)| *batch <= oldest_read);
+        for (_, version) in self.replaced.drain(..count) {
+            self.held_bytes -= version.bytes();
         }
-        self.chunk.extend_from_slice(value);
-        self.chunk.split().freeze()
+        self.freed += count;
     }
 
     fn version(&self, batch: u64, name: &[u8]) -> Option<&Version> {
         let mut version = self.newest.get(name)?;
         while version.batch > batch {
-            version = self.replaced.get(version.previous?)?;
+            version = &self.replaced.get(version.previous? - self.freed)?.1;
         }
         Some(version)
     }

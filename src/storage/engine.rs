@@ -96,7 +96,7 @@ impl Engine {
         for (space, (name, value)) in changes {
             let keyspace = self.keyspaces.get(space);
             match value {
-                Some(value) => batch.insert(keyspace, name, value.as_ref()),
+                Some(value) => batch.insert(keyspace, name, value),
                 None => batch.remove(keyspace, name),
             }
         }

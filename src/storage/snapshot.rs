@@ -1,7 +1,7 @@
 //! What readers see: the database with two write buffers on top, as of one batch.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use super::staged::Batch;
 #[derive(Clone)]
 pub(super) struct Snapshot {
     /// The number of its last batch.
-    batch: u64,
+    batch: Arc<u64>,
     pub(super) active: Arc<WriteBuffer>,
     /// The buffer of the last checkpoint. It stays as a cache when the database has it, too.
     sealed: Arc<WriteBuffer>,
@@ -35,9 +35,9 @@ pub(super) struct Accesses {
 impl Read for Snapshot {
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.accesses.lookups.fetch_add(1, Relaxed);
-        let get = |buffer: &WriteBuffer| buffer.get(self.batch, space, name);
+        let get = |buffer: &WriteBuffer| buffer.get(*self.batch, space, name);
         match get(&self.active).or_else(|| get(&self.sealed)) {
-            Some(value) => Ok(value),
+            Some(value) => Ok(value.map(Bytes::from_owner)),
             None => self.database.get(space, name),
         }
     }
@@ -50,8 +50,11 @@ impl Read for Snapshot {
         visit: Visit<'_>,
     ) -> Result<(), StoreError> {
         self.accesses.scans.fetch_add(1, Relaxed);
-        let [active, sealed] =
-            [&self.active, &self.sealed].map(|buffer| buffer.range(self.batch, space, span, order));
+        let [active, sealed] = [&self.active, &self.sealed].map(|buffer| {
+            buffer
+                .range(*self.batch, space, span, order)
+                .map(|(name, value)| (name, value.map(Bytes::from_owner)))
+        });
         overlay(order, active, visit, |visit| {
             overlay(order, sealed, visit, |visit| {
                 self.database.scan(space, span, order, visit)
@@ -61,41 +64,63 @@ impl Read for Snapshot {
 }
 
 /// The newest snapshot. The writer adds batches and seals buffers, and the checkpoint thread replaces the database.
-pub(super) struct Published(ArcSwap<Snapshot>);
+pub(super) struct Published {
+    newest: ArcSwap<Snapshot>,
+    /// The batches of the snapshots that may still read the active buffer, in order.
+    read_batches: Mutex<Vec<Weak<u64>>>,
+}
 
 impl Published {
     pub(super) fn new(database: EngineSnapshot) -> Self {
-        Self(ArcSwap::from_pointee(Snapshot {
-            batch: 0,
+        let newest = ArcSwap::from_pointee(Snapshot {
+            batch: Arc::new(0),
             active: Arc::default(),
             sealed: Arc::default(),
             database: Arc::new(database),
             accesses: Arc::default(),
-        }))
+        });
+        Self {
+            newest,
+            read_batches: Mutex::default(),
+        }
     }
 
     pub(super) fn load(&self) -> Arc<Snapshot> {
-        self.0.load_full()
+        self.newest.load_full()
     }
 
     /// Makes the parts of a batch visible, all at once.
     pub(super) fn commit(&self, parts: Vec<Batch>) {
         let last = self.load();
-        let batch = last.batch + 1;
+        let batch = *last.batch + 1;
+        let mut read = self
+            .read_batches
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        read.retain(|batch| batch.strong_count() > 0);
+        read.push(Arc::downgrade(&last.batch));
+        let oldest_read = read
+            .iter()
+            .find_map(Weak::upgrade)
+            .map_or(0, |batch| *batch);
         for changes in parts {
             let rows = changes.values().map(|rows| rows.len() as u64).sum();
             last.accesses.rows_written.fetch_add(rows, Relaxed);
-            last.active.write(batch, changes);
+            last.active.write(batch, changes, oldest_read);
         }
-        self.0.rcu(|last| Snapshot {
-            batch,
+        self.newest.rcu(|last| Snapshot {
+            batch: Arc::new(batch),
             ..Snapshot::clone(last)
         });
     }
 
     /// Begins a new write buffer. The database must have the last sealed one. Returns the snapshot before.
     pub(super) fn seal(&self) -> Arc<Snapshot> {
-        self.0.rcu(|last| Snapshot {
+        self.read_batches
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+        self.newest.rcu(|last| Snapshot {
             active: Arc::new(last.active.successor()),
             sealed: Arc::clone(&last.active),
             ..Snapshot::clone(last)
@@ -105,7 +130,7 @@ impl Published {
     /// Lets readers use a newer state of the database.
     pub(super) fn set_database(&self, database: EngineSnapshot) {
         let database = Arc::new(database);
-        self.0.rcu(|last| Snapshot {
+        self.newest.rcu(|last| Snapshot {
             database: Arc::clone(&database),
             ..Snapshot::clone(last)
         });
@@ -145,6 +170,24 @@ mod tests {
         };
         store.scan(SPACE, span, order, visit).unwrap();
         found
+    }
+
+    #[test]
+    fn a_replaced_version_is_freed_when_no_snapshot_needs_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+        let published = Published::new(engine.snapshot());
+        let overwrite = |times| {
+            for _ in 0..times {
+                let row = (OrderedName::new(vec![1]), Some(Bytes::new()));
+                published.commit(vec![[(SPACE, [row].into())].into()]);
+            }
+            published.load().active.bytes()
+        };
+        let (least, reader) = (overwrite(2), published.load());
+        assert!(overwrite(100) > 10 * least);
+        drop(reader);
+        assert_eq!(overwrite(100), least);
     }
 
     #[test]

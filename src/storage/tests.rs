@@ -63,7 +63,7 @@ proptest! {
 }
 
 fn write(engine: &Engine, name: &[u8], value: Option<&[u8]>) {
-    let change = (name.into(), value.map(Bytes::copy_from_slice));
+    let change = (name.into(), value.map(Into::into));
     engine
         .commit([(ColumnFamily::Records, change)], Tail::default())
         .unwrap();
@@ -390,7 +390,7 @@ fn a_database_of_a_later_release_is_left_as_it_is() {
     let set_identity = |value: Bytes| {
         let engine = Engine::open(data, CacheSize::MIN).unwrap();
         let before = engine.snapshot().get(ColumnFamily::Meta, b"i").unwrap();
-        let change = ("i".into(), Some(value));
+        let change = ("i".into(), Some(value[..].into()));
         engine
             .commit([(ColumnFamily::Meta, change)], Tail::default())
             .unwrap();
