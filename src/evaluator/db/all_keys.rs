@@ -52,7 +52,7 @@ impl Db<'_> {
         }
         let unapplied: BTreeSet<Bytes> = self.cache.unapplied().cloned().collect();
         for key in &unapplied {
-            let object = self.cache.object(key, Need::HEAD, &self.source)?;
+            let object = self.cache.object(key, Need::TYPE, &self.source)?;
             let actual = object.value().map(|_| Presence::existing(object.expires()));
             census.replace(key, store.presence(key)?, actual.unwrap_or_default());
         }
@@ -148,7 +148,7 @@ impl Db<'_> {
         for key in cached {
             let token = Token::of(&key);
             if is_in_page(token)
-                && let object = self.cache.object(&key, Need::HEAD, &self.source)?
+                && let object = self.cache.object(&key, Need::TYPE, &self.source)?
                 && let key_type @ Some(_) = object.value().map(Value::key_type)
             {
                 let expires = object.expires().is_some();

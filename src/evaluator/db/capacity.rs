@@ -70,7 +70,7 @@ impl Db<'_> {
                 .jobs
                 .check_unlocked(|locked| locked == key)
                 .is_err();
-            let existed = match self.cache.object(key, Need::HEAD, &self.source) {
+            let existed = match self.cache.object(key, Need::TYPE, &self.source) {
                 Ok(it) if it.value().is_none() => false,
                 Ok(it) if eviction.allows(it.expires().is_some()) => {
                     if !has_floors && it.expires().is_some() {

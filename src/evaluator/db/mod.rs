@@ -251,7 +251,7 @@ impl<'a> Db<'a> {
         Need {
             elements: if are_few { names } else { usize::MAX },
             of: Some(K::TYPE),
-            ..Need::HEAD
+            ..Need::TYPE
         }
     }
 
@@ -301,7 +301,7 @@ impl<'a> Db<'a> {
 
     /// The type of a key, if it exists.
     pub(crate) fn key_type(&mut self, key: &Bytes) -> Result<Option<KeyType>> {
-        Ok(self.object(key, Need::HEAD)?.value().map(Value::key_type))
+        Ok(self.object(key, Need::TYPE)?.value().map(Value::key_type))
     }
 
     pub(crate) fn exists(&mut self, key: &Bytes) -> Result<bool> {
@@ -320,7 +320,7 @@ impl<'a> Db<'a> {
                 key,
                 Need {
                     elements,
-                    ..Need::HEAD
+                    ..Need::TYPE
                 },
             )?
             .value())
@@ -421,7 +421,7 @@ impl<'a> Db<'a> {
         // Up to level 6, its client would not wait for the slices.
         let is_bulk = Feature::Tasks.is_in(self.level) && parts.len() > self.source.sizes.bulk;
         let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
-        let object = self.object_mut(key, Need::HEAD)?;
+        let object = self.object_mut(key, Need::TYPE)?;
         object.shorten_removed(&mut parts);
         if is_alone && (is_bulk || parts.iter().map(removal_bytes).sum::<usize>() > room) {
             self.cache
@@ -447,7 +447,7 @@ impl<'a> Db<'a> {
             let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
             let is_refused = self.waiting == Waiting::Never
                 && parts.iter().map(removal_bytes).sum::<usize>() > room;
-            let object = self.object_mut(key, Need::HEAD)?;
+            let object = self.object_mut(key, Need::TYPE)?;
             let rest = object.value().map_or(0, Value::size);
             if is_refused || rest <= TRIM_REST_BYTES_MAX && !object.is_partial() {
                 object.trim_stored(ranges);
@@ -473,7 +473,7 @@ impl<'a> Db<'a> {
     /// Replaces the value of a key, whatever type it had, by one that was made with this batch. It does not expire.
     pub(crate) fn replace(&mut self, key: &Bytes, value: Value) -> Result<()> {
         self.check_effects(value.written())?;
-        self.object_mut(key, Need::HEAD)?.replace(value);
+        self.object_mut(key, Need::TYPE)?.replace(value);
         self.on_created(key);
         Ok(())
     }
@@ -481,7 +481,7 @@ impl<'a> Db<'a> {
     /// Writes a string, whatever type the key had.
     pub(crate) fn set_text(&mut self, key: &Bytes, text: Bytes, keeps_expiry: bool) -> Result<()> {
         self.check_length(text.len())?;
-        let object = self.object_mut(key, Need::HEAD)?;
+        let object = self.object_mut(key, Need::TYPE)?;
         let expires = object.expires().filter(|_| keeps_expiry);
         let is_created = !keeps_expiry || object.value().is_none();
         let value = object.value_or(KeyType::String);
@@ -497,24 +497,24 @@ impl<'a> Db<'a> {
 
     /// Removes all elements of a key at once. Unlike [`Db::delete`], that spares what other regions write meanwhile.
     pub(crate) fn remove_all(&mut self, key: &Bytes) -> Result<()> {
-        self.object_mut(key, Need::HEAD)?.remove_all();
+        self.object_mut(key, Need::TYPE)?.remove_all();
         Ok(())
     }
 
     /// Deletes a key, also if only other regions have it yet. Returns whether it existed here.
     pub(crate) fn delete(&mut self, key: &Bytes) -> Result<bool> {
-        Ok(self.object_mut(key, Need::HEAD)?.delete())
+        Ok(self.object_mut(key, Need::TYPE)?.delete())
     }
 
     /// When a key expires, in milliseconds since 1970.
     pub(crate) fn expires(&mut self, key: &Bytes) -> Result<Option<u64>> {
-        Ok(self.object(key, Need::HEAD)?.expires())
+        Ok(self.object(key, Need::TYPE)?.expires())
     }
 
     /// Sets when an existing key expires. If that has passed, the key is deleted.
     pub(crate) fn set_expires(&mut self, key: &Bytes, expires: Option<u64>) -> Result<()> {
         let now = self.now;
-        let object = self.object_mut(key, Need::HEAD)?;
+        let object = self.object_mut(key, Need::TYPE)?;
         if expires.is_some_and(|expires| expires <= now) {
             object.delete();
         } else {

@@ -94,7 +94,7 @@ impl Db<'_> {
         if let Some(key_type) = found {
             return Ok(key_type);
         }
-        let object = self.cache.object(key, Need::HEAD, &self.source)?;
+        let object = self.cache.object(key, Need::TYPE, &self.source)?;
         Ok(object.value().map(Value::key_type))
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct Need {
 }
 
 impl Need {
-    pub(crate) const HEAD: Self = Self {
+    pub(crate) const TYPE: Self = Self {
         elements: 0,
         of: None,
         at_ends: false,
@@ -69,7 +69,7 @@ impl Need {
     };
     pub(crate) const ALL: Self = Self {
         elements: usize::MAX,
-        ..Self::HEAD
+        ..Self::TYPE
     };
 
     /// Whether its command fails with a collection of this type.

@@ -276,7 +276,7 @@ impl Object {
             self.begin_anew();
         }
         // It may have to be read anew, also later, if it turns out to be empty.
-        Some(if was_whole { Need::ALL } else { Need::HEAD })
+        Some(if was_whole { Need::ALL } else { Need::TYPE })
     }
 
     /// What has changed since the last call, for a partition of this level. `None` if nothing has: then what is hidden stays, too.

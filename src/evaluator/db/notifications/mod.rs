@@ -120,7 +120,7 @@ impl Db<'_> {
             ));
         }
         let key = NOTIFY_SETTING;
-        let object = self.cache.object(&key, Need::HEAD, &self.source)?;
+        let object = self.cache.object(&key, Need::TYPE, &self.source)?;
         if let Some(text) = Text::of_mut(object.value_or(KeyType::String)) {
             text.set(classes.stored().into());
         }
