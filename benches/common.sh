@@ -33,16 +33,22 @@ await() {
     "$@"
 }
 
-# Starts a new cluster of 1 or 3 nodes, each in a process of its own.
+# Prints what all servers have used so far, in hundredths of a second.
+processor_time() {
+    jobs -p | xargs -I PID cat /proc/PID/stat | awk '{ sum += $14 + $15 } END { print sum }'
+}
+
+# Starts a new cluster of 1, 3 or 9 nodes, each in a process of its own.
 start_sterna() {
-    local data node cluster=one-region nodes="us-east-1 us-east-2 us-east-3"
+    local data node links=() cluster=one-region nodes="us-east-1 us-east-2 us-east-3"
     if [ "$1" = 1 ]; then cluster=single nodes=local-1; fi
+    if [ "$1" = 9 ]; then cluster=local nodes=$(echo {us-east,eu-west,ap-northeast}-{1,2,3}) links=(--emulate-links); fi
     data=$(mktemp -d -p "$dir")
     "$sterna" cert init --certs "$data/certs" --cluster $cluster >/dev/null
     "$sterna" cert node --certs "$data/certs" --topology regions/$cluster.toml >/dev/null
     for node in $nodes; do
         "$sterna" serve --topology regions/$cluster.toml --node $node --data "$data/$node" --certs "$data/certs" \
-            >"$data/$node.log" 2>&1 &
+            "${links[@]}" >"$data/$node.log" 2>&1 &
     done
     await "$sterna" status
     await "$sterna" upgrade finish

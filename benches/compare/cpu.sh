@@ -15,16 +15,12 @@ source "$(dirname "$0")/../common.sh"
 keys=50000
 value=$(printf '%0100d' 0)
 
-ticks() {
-    awk '{ print $14 + $15 }' "/proc/$(jobs -p)/stat"
-}
-
 # Runs a program, waits until the node has been idle for longer than a checkpoint may be put off, and prints its time for one key.
 measure() { # name, program...
     local before last=-100 now
-    before=$(ticks)
+    before=$(processor_time)
     "${@:2}" >/dev/null
-    while now=$(ticks) && ((now - last > 5)); do
+    while now=$(processor_time) && ((now - last > 5)); do
         last=$now
         sleep 3.2
     done

@@ -32,14 +32,6 @@ lean_loads() { # server, addresses...
     done
 }
 
-processor_time() {
-    local process sum=0
-    for process in $(jobs -p); do
-        sum=$((sum + $(awk '{ print $14 + $15 }' "/proc/$process/stat")))
-    done
-    echo $sum
-}
-
 # Prints requests a second, and their median and 99th percentile. The arguments are clients, a command, and more options.
 redis_load() {
     redis-benchmark -t "$2" -d 1024 -r 20000 -n $(($1 * 1000 + 3000)) -c "$1" --csv "${@:3}" | tail -n 1 |
