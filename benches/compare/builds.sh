@@ -1,19 +1,8 @@
 #!/usr/bin/env bash
 # Compares several builds of Sterna in turns: requests a second over HTTP with three nodes, and in Redis pipelines with one.
 # Usage: benches/compare/builds.sh ROUNDS BINARY...
-set -euo pipefail
-if [[ $# -lt 2 || ! $1 =~ ^[0-9]+$ ]]; then
-    echo "usage: $0 ROUNDS BINARY..." >&2
-    exit 2
-fi
-for binary in "${@:2}"; do
-    [[ -f $binary && -x $binary ]] || { echo "there is no program $binary" >&2 && exit 2; }
-done
-rounds=$1
-mapfile -t binaries < <(realpath "${@:2}")
-export STERNA_BIN=${binaries[0]}
-# shellcheck source=/dev/null
-source "$(dirname "$0")/../common.sh"
+# shellcheck source=benches/compare/arguments.sh
+source "$(dirname "$0")/arguments.sh"
 
 for _ in $(seq "$rounds"); do
     for sterna in "${binaries[@]}"; do

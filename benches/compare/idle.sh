@@ -1,16 +1,8 @@
 #!/usr/bin/env bash
 # Compares builds of Sterna in turns: the processor time of the nine nodes of regions/local.toml while no client uses them.
 # Needs Linux. Usage: benches/compare/idle.sh ROUNDS BINARY...
-set -euo pipefail
-if [[ $# -lt 2 || ! $1 =~ ^[0-9]+$ ]]; then
-    echo "usage: $0 ROUNDS BINARY..." >&2
-    exit 2
-fi
-rounds=$1
-mapfile -t binaries < <(realpath "${@:2}")
-export STERNA_BIN=${binaries[0]}
-# shellcheck source=/dev/null
-source "$(dirname "$0")/../common.sh"
+# shellcheck source=benches/compare/arguments.sh
+source "$(dirname "$0")/arguments.sh"
 
 for _ in $(seq "$rounds"); do
     for sterna in "${binaries[@]}"; do

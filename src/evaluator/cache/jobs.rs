@@ -257,7 +257,7 @@ impl JobQueue {
         self.queue
             .extend(self.new_removals.drain(..).map(Work::Removal));
         if let Some(loaded) = &self.loaded {
-            // Its program may need another key, which must keep its place. So the programs of later loads ask again after it.
+            // Its program may need a second key, which must not wait behind later loads. So those end, and their programs ask again.
             self.queue
                 .retain(|work| !matches!(work, Work::Load(load) if load.number > loaded.number));
         }

@@ -34,12 +34,12 @@ pub enum Presence {
 }
 
 impl Presence {
-    /// That of a key that exists, and may have a deadline.
+    /// The presence of a key that exists.
     pub fn existing(deadline: Option<u64>) -> Self {
         deadline.map_or(Self::Persistent, |_| Self::Expiring)
     }
 
-    /// That of the key of a head, if that has nothing that could hide a record.
+    /// The presence of a key, if its head alone tells it.
     pub(super) fn of_plain(head: &Head) -> Option<Self> {
         if !head.has_live_data() {
             return Some(Self::Absent);
@@ -47,7 +47,7 @@ impl Presence {
         (!head.may_hide() && !head.may_have(&[EXPIRY])).then_some(Self::Persistent)
     }
 
-    /// That of any other key.
+    /// Reads the presence of a key that has an expiry, a floor or a clear.
     pub(super) fn read(
         partition: PartitionId,
         head: &Head,
