@@ -13,7 +13,7 @@ mod chaos;
 mod cluster_state;
 #[path = "harness/command.rs"]
 mod command;
-#[path = "cluster/src/history.rs"]
+#[path = "sim/cluster/src/history.rs"]
 mod history;
 #[path = "crash/levels.rs"]
 mod levels;

@@ -1,4 +1,4 @@
-//! Scenarios for known pitfalls of Raft implementations. The simulator in `tests/consensus` looks for unknown ones.
+//! Scenarios for known pitfalls of Raft implementations. The simulator in `tests/sim/consensus` looks for unknown ones.
 
 mod durability;
 mod elections;

@@ -1,5 +1,5 @@
-//! Scenarios for known pitfalls of merging and replication between regions. The simulators in `tests/regions` and
-//! `tests/cluster` look for unknown ones.
+//! Scenarios for known pitfalls of merging and replication between regions. The simulators in `tests/sim/regions` and
+//! `tests/sim/cluster` look for unknown ones.
 
 mod anti_entropy;
 mod cleanup;

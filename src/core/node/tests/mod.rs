@@ -1,4 +1,4 @@
-//! Scripted tests of nodes in one or two regions, each for a known failure mode. `tests/cluster` searches for others at
+//! Scripted tests of nodes in one or two regions, each for a known failure mode. `tests/sim/cluster` searches for others at
 //! random.
 
 mod away;

@@ -31,7 +31,7 @@ pub(crate) const fn rule(
 
 /// Prints a table of the rules whose name contains `part`.
 pub(crate) fn run(part: &str, seeds: u64) -> ExitCode {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     match run_all(&workspace, part, seeds) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -131,7 +131,7 @@ mod tests {
     fn each_rule_stands_once_in_the_source() {
         for rule in RULES {
             let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("../..")
+                .join("../../..")
                 .join(SOURCE)
                 .join(rule.file);
             let source = fs::read_to_string(path).expect("a source file");
