@@ -1,4 +1,4 @@
-//! Runs the console's browser test, which is in `tests/console`.
+//! Runs the console's browser test, which is in `tests/external/console`.
 
 use std::env;
 use std::io::{Write, stderr};
@@ -9,7 +9,7 @@ use crate::process::words;
 
 #[test]
 fn the_console_works_in_a_browser() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/console");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/external/console");
     if let Some(missing) = missing(&directory) {
         // The test runner hides what `eprintln!` prints in a test that passes.
         writeln!(stderr(), "not tested: the console in a browser: {missing}").unwrap();
@@ -31,7 +31,7 @@ fn missing(directory: &Path) -> Option<&'static str> {
     } else if !runs("node") {
         Some("there is no program node")
     } else if !directory.join("node_modules").exists() {
-        Some("type `npm ci --prefix tests/console` first")
+        Some("type `npm ci --prefix tests/external/console` first")
     } else {
         None
     }

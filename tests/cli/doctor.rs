@@ -1,4 +1,4 @@
-//! `sterna doctor`, before and after the first start. `tests/network/run` tries it on a network with faults.
+//! `sterna doctor`, before and after the first start. `tests/external/network/run` tries it on a network with faults.
 
 use std::fs::{self, Permissions};
 use std::net::{TcpListener, UdpSocket};

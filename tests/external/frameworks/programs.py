@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-INSTALLED = HERE.parents[1] / "target" / "frameworks"
+INSTALLED = HERE.parents[2] / "target" / "frameworks"
 ENVIRONMENT = {
     **os.environ,
     "UV_CACHE_DIR": str(INSTALLED / "uv"),

@@ -69,7 +69,7 @@ async function everyView(page, prefix, region) {
       await page.setViewportSize(viewport);
       await page.emulateMedia({ colorScheme });
       (await faults(page)).forEach((fault) => console.log(`${file}: ${fault}`));
-      await page.screenshot({ path: join(ROOT, "tests/console/screenshots", file), fullPage: true });
+      await page.screenshot({ path: join(ROOT, "tests/external/console/screenshots", file), fullPage: true });
     }
   }
 }
