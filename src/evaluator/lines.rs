@@ -5,9 +5,9 @@ use sterna_core::{Added, Part, RecordKey, Shown, Wall};
 use sterna_wire::line::{Change, Content, Deletion, EntryId, GroupPart, Line, LineError};
 
 use crate::databases::{DATABASES, client_key};
-use crate::groups::split_position;
-use crate::long_names;
 use crate::parts::{PartView, entry_id_text, entry_origin, position_text};
+use crate::types::groups::split_position;
+use crate::types::long_names;
 
 /// The line for what a part of a key has. `None` if clients do not see it.
 ///

@@ -5,10 +5,10 @@ use sterna_core::state::{PartValue, STREAM_POSITION_BYTES, group_record};
 use sterna_core::{Added, Part, RegionId};
 use sterna_wire::resp::format_float;
 
-use crate::entry_id::EntryId;
-use crate::sorted_set::SortedSet;
-use crate::stream::{self, History};
-use crate::value::{Kind as _, Text};
+use crate::types::entry_id::EntryId;
+use crate::types::sorted_set::SortedSet;
+use crate::types::stream::{self, History};
+use crate::types::value::{Kind as _, Text};
 
 /// A part of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -11,7 +11,7 @@ use sterna_core::{KeyChange, Part, StoreError};
 use super::Cache;
 use crate::error::{Error, Result};
 use crate::object::{Need, Source};
-use crate::value::removal_bytes;
+use crate::types::value::removal_bytes;
 
 /// While an older load runs, a key gets slices until it takes this part of the cache.
 const SMALL_LOAD_DIVISOR: usize = 64;

@@ -10,9 +10,9 @@ use super::{Blocks, Command, Effect, Keys, lists, sorted_sets};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::list::End;
 use crate::number::parse_float;
-use crate::sorted_set::Place;
+use crate::types::list::End;
+use crate::types::sorted_set::Place;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new(

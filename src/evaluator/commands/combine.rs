@@ -12,9 +12,9 @@ use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::set::Set;
-use crate::sorted_set::{Place, SortedSet};
-use crate::value::Value;
+use crate::types::set::Set;
+use crate::types::sorted_set::{Place, SortedSet};
+use crate::types::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new(

@@ -10,7 +10,7 @@ use super::{Command, Effect, Keys, find};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::value::part_bytes;
+use crate::types::value::part_bytes;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -10,8 +10,8 @@ use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::hash::Hash;
 use crate::long_double::LongDouble;
+use crate::types::hash::Hash;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("hset", -4, Effect::Write, Keys::FIRST, |db, arguments| {

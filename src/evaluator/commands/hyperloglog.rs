@@ -8,8 +8,8 @@ use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::Result;
-use crate::sketch::{Sketch, is_dense_with};
-use crate::value::Text;
+use crate::types::hyperloglog::{Sketch, is_dense_with};
+use crate::types::value::Text;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("pfadd", -2, Effect::Write, Keys::FIRST, pfadd),

@@ -8,7 +8,7 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
-use crate::value::Value;
+use crate::types::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("object", -2, Effect::Read, Keys::SECOND, object).looking(),

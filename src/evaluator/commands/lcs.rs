@@ -7,7 +7,7 @@ use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::value::{Kind as _, Text};
+use crate::types::value::{Kind as _, Text};
 
 /// The largest product of the two lengths. The table has four bytes for each.
 const CELLS_MAX: usize = 16 << 20;

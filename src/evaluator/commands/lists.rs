@@ -10,8 +10,8 @@ use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::list::{End, List};
 use crate::number::parse_integer;
+use crate::types::list::{End, List};
 
 use End::{Left, Right};
 

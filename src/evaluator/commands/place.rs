@@ -7,16 +7,16 @@ use sterna_core::{Feature, RegionId};
 use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
-use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
-use crate::groups::{Name, Record, check_name};
-use crate::hash::Hash;
-use crate::list::List;
 use crate::number::parse_integer;
 use crate::parts::parse_position;
-use crate::set::Set;
-use crate::sorted_set::SortedSet;
-use crate::stream::{History, Stream, UNKNOWN_ORIGIN};
+use crate::types::entry_id::EntryId;
+use crate::types::groups::{Name, Record, check_name};
+use crate::types::hash::Hash;
+use crate::types::list::List;
+use crate::types::set::Set;
+use crate::types::sorted_set::SortedSet;
+use crate::types::stream::{History, Stream, UNKNOWN_ORIGIN};
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("place", -4, Effect::Write, Keys::FIRST, place)];
@@ -26,7 +26,7 @@ pub(super) const COMMANDS: &[Command] =
 ///
 /// `PLACE key GROUP group part name value …` does the same with a record of a group of consumers.
 ///
-/// `PLACE key ALIAS alias` removes the member or field with a [long name](crate::long_names).
+/// `PLACE key ALIAS alias` removes the member or field with a [long name](crate::types::long_names).
 fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     if arguments.accept("alias") {

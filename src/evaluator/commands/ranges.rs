@@ -12,8 +12,8 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_bound;
-use crate::sorted_set::{Place, SortedSet};
-use crate::value::Kind as _;
+use crate::types::sorted_set::{Place, SortedSet};
+use crate::types::value::Kind as _;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("zrange", -4, Effect::Read, Keys::FIRST, |db, arguments| {

@@ -10,8 +10,8 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
-use crate::set::Set;
-use crate::value::Kind as _;
+use crate::types::set::Set;
+use crate::types::value::Kind as _;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("sadd", -3, Effect::Write, Keys::FIRST, sadd),

@@ -10,10 +10,10 @@ use super::{Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::hash::Hash;
-use crate::list::{End, List};
 use crate::number::parse_weight;
-use crate::value::{Kind as _, Value};
+use crate::types::hash::Hash;
+use crate::types::list::{End, List};
+use crate::types::value::{Kind as _, Value};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -14,8 +14,8 @@ use super::{Command, Effect, Keys, permissions};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::list::End;
-use crate::sorted_set::{Fractions, Place, SortedSet};
+use crate::types::list::End;
+use crate::types::sorted_set::{Fractions, Place, SortedSet};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("zadd", -4, Effect::Write, Keys::FIRST, |db, arguments| {

@@ -9,9 +9,9 @@ use sterna_core::{Order, Part, TrimRange};
 use super::{Blocks, Command, Effect, Keys};
 use crate::arguments::Arguments;
 use crate::db::Db;
-use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
-use crate::stream::{History, Kept, Stream, Trim, fields};
+use crate::types::entry_id::EntryId;
+use crate::types::stream::{History, Kept, Stream, Trim, fields};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("xadd", -5, Effect::Write, Keys::FIRST, xadd),

@@ -10,7 +10,7 @@ use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::long_double::LongDouble;
-use crate::value::{Kind as _, Text};
+use crate::types::value::{Kind as _, Text};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("get", 2, Effect::Read, Keys::FIRST, |db, mut arguments| {

@@ -12,7 +12,7 @@ use super::Db;
 use crate::databases::{NOTIFY_SETTING, client_key};
 use crate::error::Result;
 use crate::object::Need;
-use crate::value::Value;
+use crate::types::value::Value;
 
 /// A page reads so many records for each key that it may have. Those of deleted and expired keys count, too.
 const RECORDS_PER_KEY: usize = 10;

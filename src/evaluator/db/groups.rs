@@ -5,10 +5,10 @@ use sterna_core::state::read_record;
 use sterna_core::{Dot, Feature, Part, Record, RecordKey, State};
 
 use super::Db;
-use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
 use crate::object::Source;
-use crate::stream::{Place, position};
+use crate::types::entry_id::EntryId;
+use crate::types::stream::{Place, position};
 
 /// Tells whether entries of a stream have arrived before earlier ones of their region. Anti-entropy brings them in any order.
 pub(crate) struct Arrivals<'a> {

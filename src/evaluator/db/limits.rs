@@ -6,8 +6,8 @@ use sterna_core::{Feature, Slot};
 
 use super::Db;
 use crate::error::{Error, Result};
-use crate::long_names::is_long;
-use crate::value::part_bytes;
+use crate::types::long_names::is_long;
+use crate::types::value::part_bytes;
 
 impl Db<'_> {
     /// Checks whether the client may use a key.

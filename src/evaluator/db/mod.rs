@@ -20,10 +20,10 @@ use sterna_core::{
 use crate::cache::Cache;
 use crate::databases::stored_key;
 use crate::error::{Error, Result};
-use crate::list::Author;
 use crate::object::{Need, Object, Source};
 use crate::scripts::Scripts;
-use crate::value::{Kind, Text, Value, removal_bytes};
+use crate::types::list::Author;
+use crate::types::value::{Kind, Text, Value, removal_bytes};
 
 pub(crate) use all_keys::Databases;
 use capacity::Capacity;

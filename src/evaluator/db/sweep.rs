@@ -9,7 +9,7 @@ use sterna_core::{Feature, KeyChange, Timestamp};
 use super::Db;
 use crate::error::{Error, Result};
 use crate::object::Need;
-use crate::value::Value;
+use crate::types::value::Value;
 
 /// A batch deletes no further keys when it has read so many records for each that it may delete.
 const RECORDS_PER_KEY: usize = 16;

@@ -14,9 +14,9 @@ use sterna_core::{KeyspaceId, Order, Part, Read, StoreError};
 
 use super::{Early, GROWS_BYTES_MAX, Object};
 use crate::error::{Error, Result};
-use crate::long_names;
 use crate::sizes::Sizes;
-use crate::value::Value;
+use crate::types::long_names;
+use crate::types::value::Value;
 
 /// A key that takes more memory than this, in bytes, cannot be used as a whole.
 const OBJECT_BYTES_MAX: usize = 1 << 30;

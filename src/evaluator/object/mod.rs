@@ -8,8 +8,8 @@ use bytes::Bytes;
 use sterna_core::state::{End, Keep, KeyTime, KeyType, KeyUpdate, Life, Ttl, group_record};
 use sterna_core::{Feature, KeyChange, Part, Timestamp, TrimRange};
 
-use crate::long_names;
-use crate::value::{Value, removal_bytes};
+use crate::types::long_names;
+use crate::types::value::{Value, removal_bytes};
 
 use load::Unread;
 pub(crate) use load::{Need, Source};

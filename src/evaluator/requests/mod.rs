@@ -11,7 +11,7 @@ use sterna_core::evaluation::{KeyAnswer, KeyError, KeyRequest};
 
 use crate::db::Db;
 use crate::error::Error;
-use crate::value::{Kind, Text};
+use crate::types::value::{Kind, Text};
 
 pub use page::PagePosition;
 

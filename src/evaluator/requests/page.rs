@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sterna_core::Part;
 
-use crate::long_names::stored;
+use crate::types::long_names::stored;
 
 /// The most members or fields that are scanned for a page, unless the whole set or hash is small.
 const SCAN_MAX: usize = 1000;

@@ -14,9 +14,9 @@ use super::{PagePosition, Result, check_type, counter, etag, text};
 use crate::commands::{CURSOR_SHIFT, scanned_of};
 use crate::databases::client_key;
 use crate::db::Db;
-use crate::hash::Hash;
 use crate::parse_integer;
-use crate::set::Set;
+use crate::types::hash::Hash;
+use crate::types::set::Set;
 
 /// The most bytes of members in a page.
 const MEMBERS_BYTES_MAX: usize = 4 << 20;

@@ -8,9 +8,9 @@ use sterna_core::{Collection, Condition, Denied, WriteOp};
 
 use super::{Result, check_type, counter, etag, text};
 use crate::db::Db;
-use crate::hash::Hash;
-use crate::set::Set;
-use crate::value::Text;
+use crate::types::hash::Hash;
+use crate::types::set::Set;
+use crate::types::value::Text;
 
 const OVERFLOW: KeyError = KeyError::Denied(Denied::CounterRange);
 

@@ -15,7 +15,7 @@ use super::{Command, Effect, Keys, Routing, find, permissions};
 use crate::arguments::Arguments;
 use crate::db::{Class, Classes, Db};
 use crate::error::{Error, Result};
-use crate::stream::Stream;
+use crate::types::stream::Stream;
 
 pub(super) const COMMANDS: &[Command] =
     &[

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::grid::{BITS_MAX, Cell, EARTH_METERS, Point, degrees, radians};
-use crate::sorted_set::{Place, SortedSet};
+use crate::types::sorted_set::{Place, SortedSet};
 
 /// Half the width of the Mercator projection, in meters.
 const MERCATOR_METERS: f64 = 20_037_726.37;

@@ -12,7 +12,7 @@ use super::{Command, Effect, Keys, find};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::sorted_set::SortedSet;
+use crate::types::sorted_set::SortedSet;
 
 use grid::Point;
 pub(super) use search::target;

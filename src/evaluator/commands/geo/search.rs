@@ -10,8 +10,8 @@ use super::{distance_reply, point, point_reply, position, unit};
 use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::sorted_set::SortedSet;
-use crate::value::Kind as _;
+use crate::types::sorted_set::SortedSet;
+use crate::types::value::Kind as _;
 
 /// How a command names its area.
 #[derive(Clone, Copy, PartialEq, Eq)]

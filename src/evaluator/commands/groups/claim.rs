@@ -10,10 +10,10 @@ use super::{Absences, Delivered, consumer_name, existing};
 use crate::arguments::Arguments;
 use crate::commands::streams::{entry, first_id};
 use crate::db::Db;
-use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
-use crate::groups::{Name, Pending, Progress, Record};
-use crate::stream::{Place, Stream};
+use crate::types::entry_id::EntryId;
+use crate::types::groups::{Name, Pending, Progress, Record};
+use crate::types::stream::{Place, Stream};
 
 /// How many entries `XAUTOCLAIM` takes without `COUNT`.
 const COUNT_DEFAULT: usize = 100;

@@ -8,10 +8,10 @@ use super::{no_group, wrong_subcommand};
 use crate::arguments::Arguments;
 use crate::commands::streams::entry;
 use crate::db::Db;
-use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
-use crate::groups::Group;
-use crate::stream::Stream;
+use crate::types::entry_id::EntryId;
+use crate::types::groups::Group;
+use crate::types::stream::Stream;
 
 /// How many entries `FULL` shows of each list without `COUNT`.
 const COUNT_DEFAULT: usize = 10;

@@ -1,8 +1,8 @@
 //! How many entries a group has read, and how many it has not.
 
-use crate::entry_id::EntryId;
-use crate::groups::Progress;
-use crate::stream::Stream;
+use crate::types::entry_id::EntryId;
+use crate::types::groups::Progress;
+use crate::types::stream::Stream;
 
 /// `entries-read` and `lag`, as far as they are known.
 pub(super) fn read_and_lag(stream: &Stream, progress: &Progress) -> (Option<i64>, Option<i64>) {

@@ -9,10 +9,10 @@ use sterna_core::{Feature, RegionId};
 use super::{consumer_name, no_group, wrong_subcommand};
 use crate::arguments::Arguments;
 use crate::db::Db;
-use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
-use crate::groups::{Progress, Record, check_name};
-use crate::stream::Stream;
+use crate::types::entry_id::EntryId;
+use crate::types::groups::{Progress, Record, check_name};
+use crate::types::stream::Stream;
 
 const NO_KEY: Error = Error::new(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",

@@ -1,4 +1,4 @@
-//! The commands for [groups of consumers](crate::groups).
+//! The commands for [groups of consumers](crate::types::groups).
 
 mod claim;
 mod info;
@@ -13,8 +13,8 @@ use sterna_core::RegionId;
 use super::{Blocks, Command, Effect, Keys};
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::groups::{Group, check_name};
-use crate::stream::{Place, Stream};
+use crate::types::groups::{Group, check_name};
+use crate::types::stream::{Place, Stream};
 
 // Consumers must be able to work off a stream when the disk is nearly full, so their commands count as removals.
 pub(super) const COMMANDS: &[Command] = &[

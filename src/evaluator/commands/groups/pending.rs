@@ -8,10 +8,10 @@ use super::{existing, find};
 use crate::arguments::Arguments;
 use crate::commands::streams::{count, first_id, last_id};
 use crate::db::Db;
-use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
-use crate::groups::{Group, Name};
-use crate::stream::Stream;
+use crate::types::entry_id::EntryId;
+use crate::types::groups::{Group, Name};
+use crate::types::stream::Stream;
 
 /// If regions have given an id to several entries, each needs an acknowledgement of its own.
 pub(super) fn xack(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

@@ -10,10 +10,10 @@ use super::{Absences, Delivered, consumer_name, existing, find, no_key_or_group}
 use crate::arguments::Arguments;
 use crate::commands::streams::{by_stream, check_timeout, count, entry, keys_and_ids};
 use crate::db::Db;
-use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
-use crate::groups::{Pending, Progress, Record};
-use crate::stream::Stream;
+use crate::types::entry_id::EntryId;
+use crate::types::groups::{Pending, Progress, Record};
+use crate::types::stream::Stream;
 
 /// Who reads, and how.
 struct Reader<'a> {

@@ -17,7 +17,7 @@ use crate::databases::NOTIFY_SETTING;
 use crate::error::{Error, Result};
 use crate::object::Need;
 use crate::sizes::Share;
-use crate::value::{Kind as _, Text};
+use crate::types::value::{Kind as _, Text};
 
 pub(super) use background::Written;
 use background::{Cursor, Expiries};

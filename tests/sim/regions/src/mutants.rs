@@ -213,7 +213,7 @@ pub(crate) const RULES: &[Rule] = &[
     ),
     rule(
         "9: a position is used once",
-        "evaluator/list.rs",
+        "evaluator/types/list.rs",
         "author.batch",
         "0",
     ),

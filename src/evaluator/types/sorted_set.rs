@@ -8,12 +8,12 @@ use bytes::Bytes;
 use sterna_core::state::{KeyType, PartValue};
 use sterna_core::{KeyChange, Part};
 
-use crate::fraction::{Fraction, score_of, score_units};
-use crate::hash_ordered::HashOrdered;
-use crate::list::{Author, End};
-use crate::long_names::is_long;
-use crate::sequence::Sequence;
-use crate::value::{Kind, Value, named_removal_bytes, part_bytes};
+use super::fraction::{Fraction, score_of, score_units};
+use super::hash_ordered::HashOrdered;
+use super::list::{Author, End};
+use super::long_names::is_long;
+use super::sequence::Sequence;
+use super::value::{Kind, Value, named_removal_bytes, part_bytes};
 
 /// What a member costs in memory beside its name, in bytes.
 const MEMBER_BYTES: usize = 192;

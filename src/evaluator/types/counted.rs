@@ -1,12 +1,12 @@
 //! A text that can also be counted, as a string or a field of a hash.
 //!
 //! `INCR` does not change the text, but adds to a counter beside it, because the additions of all regions must count. The
-//! integers in that counter show beside a text that is an integer, and its [fractions](crate::fraction) beside any number.
+//! integers in that counter show beside a text that is an integer, and its [fractions](super::fraction) beside any number.
 
 use bytes::Bytes;
 use sterna_core::{Added, KeyChange, Part};
 
-use crate::fraction::{Fraction, TEXT_ONE, text_of, text_units};
+use super::fraction::{Fraction, TEXT_ONE, text_of, text_units};
 use crate::number::parse_integer;
 
 /// If the additions to a text reach this, the result is written as a text, so that the sum of all regions fits into 64 bits.

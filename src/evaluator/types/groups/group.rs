@@ -7,8 +7,8 @@ use bytes::Bytes;
 use sterna_core::RegionId;
 
 use super::record::{Name, Pending, Progress, Record, Stamp};
-use crate::entry_id::EntryId;
-use crate::stream::{Place, places};
+use crate::types::entry_id::EntryId;
+use crate::types::stream::{Place, places};
 
 /// A group of consumers. It exists if it has a start: other records may arrive before that, or outlive it.
 #[derive(Clone, Debug, Default)]

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use sterna_core::state::{KeyType, PartValue};
 use sterna_core::{KeyChange, Part};
 
-use crate::counted::Counted;
-use crate::hash_ordered::HashOrdered;
-use crate::list::Author;
-use crate::long_names::is_long;
-use crate::value::{Kind, Value, named_removal_bytes, part_bytes};
+use super::counted::Counted;
+use super::hash_ordered::HashOrdered;
+use super::list::Author;
+use super::long_names::is_long;
+use super::value::{Kind, Value, named_removal_bytes, part_bytes};
 
 /// The fields of a hash.
 #[derive(Clone, Debug, Default)]

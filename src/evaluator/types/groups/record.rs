@@ -7,9 +7,9 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use sterna_core::RegionId;
 use sterna_core::state::{STREAM_POSITION_BYTES, group_record};
 
-use crate::entry_id::EntryId;
 use crate::error::{Error, Result};
-use crate::stream::Place;
+use crate::types::entry_id::EntryId;
+use crate::types::stream::Place;
 
 /// The longest name of a group or consumer. Both must fit into the name of a record.
 const NAME_BYTES_MAX: usize = 4_000;

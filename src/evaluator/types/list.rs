@@ -10,8 +10,8 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_core::state::{KeyType, PartValue};
 use sterna_core::{KeyChange, Part, RegionId, TrimRange, Wall};
 
-use crate::sequence::Sequence;
-use crate::value::{Kind, Value, part_bytes};
+use super::sequence::Sequence;
+use super::value::{Kind, Value, part_bytes};
 
 /// What an item costs in memory beside its value, in bytes.
 const ITEM_BYTES: usize = 112;

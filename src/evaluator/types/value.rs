@@ -6,14 +6,14 @@ use bytes::Bytes;
 use sterna_core::state::{KeyType, PartRange, PartValue};
 use sterna_core::{Addition, KeyChange, Order, Part};
 
-use crate::counted::Counted;
-use crate::hash::Hash;
-use crate::list::{Author, List};
-use crate::long_names;
-use crate::set::Set;
-use crate::sketch::Sketch;
-use crate::sorted_set::SortedSet;
-use crate::stream::Stream;
+use super::counted::Counted;
+use super::hash::Hash;
+use super::hyperloglog::Sketch;
+use super::list::{Author, List};
+use super::long_names;
+use super::set::Set;
+use super::sorted_set::SortedSet;
+use super::stream::Stream;
 
 /// What a part takes in the log beside its name and value, in bytes.
 const PART_BYTES: usize = 4;

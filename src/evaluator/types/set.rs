@@ -6,10 +6,10 @@ use bytes::Bytes;
 use sterna_core::state::{KeyType, PartValue};
 use sterna_core::{KeyChange, Part};
 
-use crate::hash_ordered::HashOrdered;
-use crate::list::Author;
-use crate::long_names::stored_bytes;
-use crate::value::{Kind, Value, part_bytes};
+use super::hash_ordered::HashOrdered;
+use super::list::Author;
+use super::long_names::stored_bytes;
+use super::value::{Kind, Value, part_bytes};
 
 /// What a member costs in memory beside its name, in bytes.
 const MEMBER_BYTES: usize = 48;

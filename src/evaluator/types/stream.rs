@@ -11,10 +11,10 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use sterna_core::state::{KeyType, PartValue, STREAM_POSITION_BYTES, group_record};
 use sterna_core::{KeyChange, Part, RegionId};
 
-use crate::entry_id::EntryId;
-use crate::groups::Groups;
-use crate::list::Author;
-use crate::value::{Kind, Value, part_bytes};
+use super::entry_id::EntryId;
+use super::groups::Groups;
+use super::list::Author;
+use super::value::{Kind, Value, part_bytes};
 
 /// What an entry costs in memory beside its value, in bytes.
 const ENTRY_BYTES: usize = 144;

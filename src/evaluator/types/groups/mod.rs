@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use sterna_core::{KeyChange, Part, RegionId};
 
-use crate::entry_id::EntryId;
-use crate::stream::{encode_entry, fields};
-use crate::value::part_bytes;
+use super::entry_id::EntryId;
+use super::stream::{encode_entry, fields};
+use super::value::part_bytes;
 
 pub(crate) use group::Group;
 pub(crate) use record::{Name, Pending, Progress, Record, check_name, split_position};
