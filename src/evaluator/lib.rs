@@ -6,10 +6,7 @@
 //! No client waits for the size of another's key: a program that needs much of a large key is *deferred*, and each of the next batches
 //! loads a slice of that key.
 
-mod arguments;
-mod by_name;
 mod cache;
-mod catalog;
 mod commands;
 mod db;
 mod error;
@@ -41,9 +38,9 @@ use scripts::Scripts;
 use sizes::Share;
 use tasks::Stopped;
 
-pub use by_name::ByName;
 pub use cache::Discarded;
-pub use catalog::{
+pub use commands::by_name::ByName;
+pub use commands::catalog::{
     Blocks, CommandInfo, Joined, Routing, check, commands, database, find, is_allowed, keys,
 };
 pub use databases::{DATABASES, client_key, stored_key};

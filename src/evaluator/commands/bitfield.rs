@@ -3,10 +3,10 @@
 use bytes::BytesMut;
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::bits::BITS_MAX;
 use super::strings::text;
 use super::{Command, Effect, Keys};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;

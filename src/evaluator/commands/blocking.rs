@@ -5,9 +5,9 @@
 use bytes::Bytes;
 use sterna_core::evaluation::{self, Reply};
 
+use super::arguments::Arguments;
 use super::lists::{end, move_item, positive};
 use super::{Blocks, Command, Effect, Keys, lists, sorted_sets};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_float;

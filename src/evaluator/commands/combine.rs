@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::lists::positive;
 use super::ranges::store;
 use super::sorted_sets::members;
 use super::{Command, Effect, Keys};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::set::Set;

@@ -2,8 +2,8 @@
 
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::{Command, Effect, Keys, Routing};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_wire::rdb::{self, Element, Kind, Omitted, Problem, Rebuild, StreamWriter};
 
+use super::arguments::Arguments;
 use super::{Command, Effect, Keys, find};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::value::part_bytes;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::{Command, Effect, Keys};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::Result;
 use crate::types::hyperloglog::{Sketch, is_dense_with};

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_core::state::KeyType;
 
+use super::arguments::Arguments;
 use super::{Command, Effect, Joined, Keys, Routing};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 

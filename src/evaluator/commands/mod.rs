@@ -1,9 +1,12 @@
 //! The commands. Each file has those of one group, and lists them in its `COMMANDS`. Together these are the table of commands:
 //! permissions, scripts, the endpoint and `COMMAND` know nothing else about a command.
 
+mod arguments;
 mod bitfield;
 mod bits;
 mod blocking;
+pub(crate) mod by_name;
+pub(crate) mod catalog;
 mod combine;
 mod connection;
 mod dump;
@@ -43,9 +46,9 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use crate::ByName;
-use crate::arguments::Arguments;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
+use arguments::Arguments;
 
 pub(crate) use key_positions::Keys;
 pub(crate) use scan::{CURSOR_SHIFT, scanned_of};

@@ -4,8 +4,8 @@ use sterna_core::evaluation::Reply;
 use sterna_core::state::{KeyType, group_record};
 use sterna_core::{Feature, RegionId};
 
+use super::arguments::Arguments;
 use super::{Command, Effect, Keys};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::arguments::Arguments;
+use super::arguments::Arguments;
 use crate::error::Result;
 
 /// The most that are returned more than once.

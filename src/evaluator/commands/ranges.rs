@@ -5,10 +5,10 @@ use std::ops::Range;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::lists::indexes;
 use super::sorted_sets::members;
 use super::{Command, Effect, Keys};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_bound;

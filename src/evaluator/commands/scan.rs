@@ -4,9 +4,9 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_core::{Token, glob};
 
+use super::arguments::Arguments;
 use super::keys::type_name;
 use super::{Blocks, Command, Effect, Keys, Routing};
-use crate::arguments::Arguments;
 use crate::db::{Databases, Db, Waiting};
 use crate::error::{Error, Result};
 

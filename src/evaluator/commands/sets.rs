@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
 use super::{Command, Effect, Keys};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;

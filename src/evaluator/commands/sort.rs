@@ -5,9 +5,9 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::strings::text_if_string;
 use super::{Command, Effect, Keys};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_weight;

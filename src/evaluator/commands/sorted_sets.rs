@@ -7,11 +7,11 @@ use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 use sterna_wire::resp::format_float;
 
+use super::arguments::Arguments;
 use super::lists::positive;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
 use super::{Command, Effect, Keys, permissions};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::list::End;

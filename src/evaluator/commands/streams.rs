@@ -6,8 +6,8 @@ use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Wanted};
 use sterna_core::{Order, Part, TrimRange};
 
+use super::arguments::Arguments;
 use super::{Blocks, Command, Effect, Keys};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;

@@ -4,9 +4,9 @@ use bytes::{Bytes, BytesMut};
 use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::expiry::Clock;
 use super::{Command, Effect, Joined, Keys, Routing, permissions};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::long_double::LongDouble;

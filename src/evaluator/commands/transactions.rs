@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::{Command, Effect, Keys, admit, call, known, scripts};
-use crate::arguments::Arguments;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use sterna_core::WriteOp;
 use sterna_core::evaluation::{KeyWrite, Reply};
 
+use super::arguments::Arguments;
 use super::{Command, Effect, Keys, Routing, find, permissions};
-use crate::arguments::Arguments;
 use crate::db::{Class, Classes, Db};
 use crate::error::{Error, Result};
 use crate::types::stream::Stream;

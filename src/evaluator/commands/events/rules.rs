@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::Call;
-use crate::arguments::Arguments;
+use crate::commands::arguments::Arguments;
 use crate::commands::permissions::zadd_has_incr;
 use crate::db::Class::{self, Generic, Hash, List, Set, SortedSet, Stream, String};
 use crate::error::Result;

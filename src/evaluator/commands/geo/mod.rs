@@ -8,8 +8,8 @@ mod search;
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
+use super::arguments::Arguments;
 use super::{Command, Effect, Keys, find};
-use crate::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::sorted_set::SortedSet;

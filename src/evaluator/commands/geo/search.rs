@@ -7,7 +7,7 @@ use super::area::{Area, Found, Shape};
 use super::grid::Point;
 use super::order::keep_first;
 use super::{distance_reply, point, point_reply, position, unit};
-use crate::arguments::Arguments;
+use crate::commands::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::sorted_set::SortedSet;

@@ -7,7 +7,7 @@ use sterna_core::evaluation::Reply;
 
 use super::lag::integer;
 use super::{Absences, Delivered, consumer_name, existing};
-use crate::arguments::Arguments;
+use crate::commands::arguments::Arguments;
 use crate::commands::streams::{entry, first_id};
 use crate::db::Db;
 use crate::error::{Error, Result};

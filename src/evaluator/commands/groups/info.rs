@@ -5,7 +5,7 @@ use sterna_core::evaluation::Reply;
 
 use super::lag::{integer, read_and_lag};
 use super::{no_group, wrong_subcommand};
-use crate::arguments::Arguments;
+use crate::commands::arguments::Arguments;
 use crate::commands::streams::entry;
 use crate::db::Db;
 use crate::error::{Error, Result};

@@ -7,7 +7,7 @@ use sterna_core::evaluation::Reply;
 use sterna_core::{Feature, RegionId};
 
 use super::{consumer_name, no_group, wrong_subcommand};
-use crate::arguments::Arguments;
+use crate::commands::arguments::Arguments;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;

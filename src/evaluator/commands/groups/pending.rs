@@ -5,7 +5,7 @@ use sterna_core::evaluation::Reply;
 
 use super::lag::integer;
 use super::{existing, find};
-use crate::arguments::Arguments;
+use crate::commands::arguments::Arguments;
 use crate::commands::streams::{count, first_id, last_id};
 use crate::db::Db;
 use crate::error::{Error, Result};

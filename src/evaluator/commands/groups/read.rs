@@ -7,7 +7,7 @@ use sterna_core::evaluation::{Reply, Wanted};
 
 use super::lag::Counts;
 use super::{Absences, Delivered, consumer_name, existing, find, no_key_or_group};
-use crate::arguments::Arguments;
+use crate::commands::arguments::Arguments;
 use crate::commands::streams::{by_stream, check_timeout, count, entry, keys_and_ids};
 use crate::db::Db;
 use crate::error::{Error, Result};

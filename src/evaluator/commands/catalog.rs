@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sterna_core::evaluation::Access;
 
-use crate::arguments::Arguments;
+use super::arguments::Arguments;
 use crate::commands::{self, Command, Effect, Keys, Reads, permissions};
 pub use crate::commands::{Blocks, Joined, Routing};
 use crate::error::Error;
