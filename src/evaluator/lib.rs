@@ -10,7 +10,6 @@ mod cache;
 mod commands;
 mod db;
 mod error;
-mod flushes;
 mod lines;
 mod long_double;
 mod number;
@@ -21,7 +20,6 @@ mod scripts;
 mod sizes;
 mod tasks;
 mod types;
-mod watches;
 
 use std::collections::BTreeMap;
 

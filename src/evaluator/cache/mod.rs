@@ -11,11 +11,11 @@ use sterna_core::evaluation::Awaited;
 use sterna_core::state::{End, Keep, KeyTime, KeyUpdate, Life, Ttl};
 use sterna_core::{KeyChange, RecordKey, Timestamp};
 
+use crate::db::flushes::Flushes;
+use crate::db::watches::Watches;
 use crate::error::{Error, Result};
-use crate::flushes::Flushes;
 use crate::object::{Need, Object, Source};
 use crate::sizes::{Share, Sizes};
-use crate::watches::Watches;
 
 use jobs::JobQueue;
 

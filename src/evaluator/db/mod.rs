@@ -2,10 +2,12 @@
 
 mod all_keys;
 mod capacity;
+pub(crate) mod flushes;
 mod groups;
 mod limits;
 mod notifications;
 mod sweep;
+pub(crate) mod watches;
 
 use std::ops::Range;
 
