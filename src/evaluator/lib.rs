@@ -11,7 +11,6 @@ mod commands;
 mod db;
 mod error;
 mod lines;
-mod long_double;
 mod number;
 mod object;
 mod parts;

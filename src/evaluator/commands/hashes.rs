@@ -10,7 +10,7 @@ use super::scan::{ScanOptions, scan_cursor, scan_reply};
 use super::{Command, Effect, Keys};
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::long_double::LongDouble;
+use crate::number::long_double::LongDouble;
 use crate::types::hash::Hash;
 
 pub(super) const COMMANDS: &[Command] = &[

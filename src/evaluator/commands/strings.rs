@@ -9,7 +9,7 @@ use super::expiry::Clock;
 use super::{Command, Effect, Joined, Keys, Routing, permissions};
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::long_double::LongDouble;
+use crate::number::long_double::LongDouble;
 use crate::types::value::{Kind as _, Text};
 
 pub(super) const COMMANDS: &[Command] = &[

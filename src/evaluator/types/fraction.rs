@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use sterna_core::{Addition, KeyChange, Part};
 
-use crate::long_double::LongDouble;
+use crate::number::long_double::LongDouble;
 
 /// The decimals of a text. Redis writes no more.
 const DECIMALS: usize = 17;

@@ -1,5 +1,7 @@
 //! Numbers as Redis reads and writes them.
 
+pub(crate) mod long_double;
+
 /// Reads an integer: only digits, without leading zeros, perhaps after a `-`.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
