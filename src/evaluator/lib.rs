@@ -10,10 +10,9 @@ mod cache;
 mod commands;
 mod db;
 mod error;
-mod lines;
+mod feed;
 mod number;
 mod object;
-mod parts;
 mod requests;
 mod scripts;
 mod sizes;
@@ -41,7 +40,7 @@ pub use commands::catalog::{
     Blocks, CommandInfo, Joined, Routing, check, commands, database, find, is_allowed, keys,
 };
 pub use databases::{DATABASES, client_key, stored_key};
-pub use lines::{commands_of, line_of};
+pub use feed::{commands_of, line_of};
 pub use number::parse_integer;
 pub use requests::{PagePosition, etag};
 pub use scripts::{NO_SCRIPT, ScriptTexts, ScriptUse};

@@ -1,13 +1,15 @@
 //! The keys of a `redis` keyspace as lines of the change feed, and the commands with which these lines come back.
 
+pub(crate) mod elements;
+
 use bytes::Bytes;
 use sterna_core::{Added, Part, RecordKey, Shown, Wall};
 use sterna_wire::line::{Change, Content, Deletion, EntryId, GroupPart, Line, LineError};
 
 use crate::databases::{DATABASES, client_key};
-use crate::parts::{PartView, entry_id_text, entry_origin, position_text};
 use crate::types::groups::split_position;
 use crate::types::long_names;
+use elements::{PartView, entry_id_text, entry_origin, position_text};
 
 /// The line for what a part of a key has. `None` if clients do not see it.
 ///
