@@ -1,20 +1,15 @@
 //! One partition on one node: its Raft replica, and the client requests that wait for it.
 
-mod capacity;
 mod change_times;
 mod disk_order;
-mod evaluations;
-mod evictions;
-mod expiries;
-mod invalidations;
-mod last_uses;
+mod evaluation;
+mod eviction;
 mod leadership;
 mod leaving;
 mod level;
 mod log_compaction;
 mod log_marks;
 mod members;
-mod parked;
 mod queries;
 mod readiness;
 mod reads;
@@ -22,9 +17,10 @@ mod region_waits;
 mod regions;
 mod snapshot_fetch;
 mod snapshots;
-mod takers;
+mod tracking;
 mod writes;
 
+use evaluation::blocked_clients;
 use std::collections::BTreeMap;
 
 use sterna_consensus::{
@@ -48,9 +44,8 @@ use crate::{KeyspaceKind, NodeId, PartitionId, RegionId, Time, Timestamp, Versio
 
 use change_times::ChangeTimes;
 use disk_order::{AfterSync, DiskOrder};
-use evaluations::Evaluations;
-use evictions::Evictions;
-use expiries::Expiries;
+use evaluation::Evaluations;
+use eviction::Evictions;
 use leadership::Handover;
 #[cfg(test)]
 pub(super) use leaving::DELETE_AFTER;
@@ -63,6 +58,7 @@ use reads::Reads;
 use region_waits::RegionWaits;
 use snapshot_fetch::SnapshotFetch;
 pub(super) use snapshot_fetch::SnapshotPart;
+use tracking::expiries::Expiries;
 use writes::Writes;
 
 /// After a start, `eventual` reads wait so many ticks for a leader, who says which entries of the log are committed.
@@ -479,7 +475,7 @@ impl Replica {
         }
         if let Operation::StopWaiting(_, since) = pending.request.operation {
             self.evaluations.on_left(since, turn);
-            pending.reply(takers::SEND_AGAIN, &mut turn.services.outputs);
+            pending.reply(blocked_clients::SEND_AGAIN, &mut turn.services.outputs);
             return None;
         }
         if pending.request.operation.is_task() {

@@ -11,6 +11,9 @@
 //! | 104 | clients wait for room |
 //! | 107 | merges wait, too |
 
+mod driver;
+mod last_uses;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -18,7 +21,7 @@ use crate::evaluation::{Room, Victim};
 use crate::state::{Candidate, CandidatesPage, CandidatesQuery, KeyTime, LiveSize};
 use crate::{Capacity, Duration, Eviction, RegionId, Time, Token, Wall};
 
-use super::last_uses::LastUses;
+use last_uses::LastUses;
 
 const TARGET_PERCENT: u64 = 99;
 const HELP_PERCENT: u64 = 102;

@@ -1,14 +1,16 @@
 //! What the leader of a partition tells the nodes whose clients cache keys, besides the effects of commands. See
 //! [`crate::node::tracking`].
 
+pub(crate) mod expiries;
+
 use crate::Wall;
 use crate::node::changed_keys::Changed;
 use crate::node::services::Turn;
 use crate::state::{Deadline, KeyTime, Reply};
 
 use super::Replica;
-use super::expiries::Expiries;
 use super::queries::QueryPurpose;
+use expiries::Expiries;
 
 impl Replica {
     /// Sends heartbeats, and looks for expired keys. It must precede each evaluation.

@@ -23,7 +23,7 @@ const AWAY_MAX: Duration = Duration::from_millis(100);
 const WOKEN_MAX: Duration = Duration::from_millis(500);
 
 /// The answer to a program that was woken, has waited for long enough, or has done a part of its work.
-pub(super) const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
+pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
 
 /// The place of a program: since when its client waits, and a number that makes it unique.
 type Place = (Option<Wall>, u64);
@@ -55,7 +55,7 @@ struct Woken {
 
 /// The programs of a partition that wait.
 #[derive(Debug, Default)]
-pub(super) struct Takers {
+pub(crate) struct Takers {
     waiting: BTreeMap<Place, Waiting>,
     last_place: u64,
     lines: BTreeMap<Bytes, BTreeMap<Wanted, Line>>,
@@ -67,7 +67,7 @@ pub(super) struct Takers {
 }
 
 /// Since when the client of a program waits. Nodes of earlier releases do not say.
-pub(super) fn since(program: &Pending) -> Option<Wall> {
+pub(crate) fn since(program: &Pending) -> Option<Wall> {
     let Operation::Task(_, task) = &program.request.operation else {
         return None;
     };
@@ -79,7 +79,7 @@ pub(super) fn since(program: &Pending) -> Option<Wall> {
 
 impl Takers {
     /// A program has found nothing in these keys.
-    pub(super) fn wait(&mut self, program: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
+    pub(crate) fn wait(&mut self, program: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
         self.last_place += 1;
         let place = (since(&program), self.last_place);
         for key in &keys {
@@ -105,7 +105,7 @@ impl Takers {
     }
 
     /// Wakes one program for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be left.
-    pub(super) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
+    pub(crate) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
         let Some(lines) = self.lines.get(key) else {
             return;
         };
@@ -121,7 +121,7 @@ impl Takers {
     }
 
     /// The program of a client that waits since then was evaluated again. Its wake-up is used if `is_used` says so of the key.
-    pub(super) fn on_evaluated(
+    pub(crate) fn on_evaluated(
         &mut self,
         since: Wall,
         is_used: impl Fn(&Bytes) -> bool,
@@ -137,13 +137,13 @@ impl Takers {
     }
 
     /// The client that has waited since then has left.
-    pub(super) fn on_left(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
+    pub(crate) fn on_left(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
         self.away.remove(&since);
         self.on_evaluated(since, |_| false, now, outputs);
     }
 
     /// Lets those ask again that have waited for long enough, and passes on the wake-ups of those that are not back.
-    pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
+    pub(crate) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
         let lost = Vec::from_iter(self.woken.extract_if(.., |_, woken| woken.until <= now));
         for (_, woken) in lost {
             self.end_wake_up(&woken, 1, now, outputs);
@@ -158,7 +158,7 @@ impl Takers {
     }
 
     /// Lets all ask again at the next tick, because what they have found may never be committed.
-    pub(super) fn wake_all(&mut self) {
+    pub(crate) fn wake_all(&mut self) {
         self.waiting
             .values_mut()
             .for_each(|waiting| waiting.until = Time(0));
@@ -223,7 +223,7 @@ impl Takers {
     }
 
     /// Keeps a program that was away until it is its turn. Returns any other.
-    pub(super) fn admit(&mut self, program: Pending) -> Option<Pending> {
+    pub(crate) fn admit(&mut self, program: Pending) -> Option<Pending> {
         let own = since(&program);
         if own.and_then(|own| self.away.remove(&own)).is_none() {
             return Some(program);
@@ -234,7 +234,7 @@ impl Takers {
     }
 
     /// Takes the programs whose turn it is.
-    pub(super) fn take_due(&mut self, now: Time) -> impl Iterator<Item = Pending> {
+    pub(crate) fn take_due(&mut self, now: Time) -> impl Iterator<Item = Pending> {
         while let Some(first) = self.away.first_entry()
             && *first.get() <= now
         {
@@ -246,7 +246,7 @@ impl Takers {
     }
 
     /// Takes all programs. The next leader refuses their old fences, so their nodes must send them again.
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
+    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
         let Self { waiting, back, .. } = std::mem::take(self);
         let waiting = waiting.into_values().map(|waiting| waiting.program);
         back.into_iter().chain(waiting)

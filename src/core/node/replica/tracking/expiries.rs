@@ -11,7 +11,7 @@ const PAGE_KEYS_MAX: usize = 1_000;
 
 /// How far a leader has reported expired keys.
 #[derive(Debug)]
-pub(super) struct Expiries {
+pub(crate) struct Expiries {
     /// All deadlines up to this time are reported.
     until: Wall,
     /// The last reported key, if more may be due.
@@ -21,7 +21,7 @@ pub(super) struct Expiries {
 }
 
 impl Expiries {
-    pub(super) fn new(now: Wall) -> Self {
+    pub(crate) fn new(now: Wall) -> Self {
         Self {
             until: now,
             after: None,
@@ -30,12 +30,12 @@ impl Expiries {
     }
 
     /// Keys with later deadlines must not be swept yet, or nobody would report them.
-    pub(super) fn reported_until(&self) -> Wall {
+    pub(crate) fn reported_until(&self) -> Wall {
         self.until
     }
 
     /// The query for the next keys that have expired by `now`, if it is due.
-    pub(super) fn next_query(&mut self, now: Wall, first_deadline: Option<Wall>) -> Option<Query> {
+    pub(crate) fn next_query(&mut self, now: Wall, first_deadline: Option<Wall>) -> Option<Query> {
         let passed = Duration::from_micros(now.0.saturating_sub(self.until.0));
         if self.asked.is_some() || now <= self.until || passed < LOOK_EVERY && self.after.is_none()
         {
@@ -54,7 +54,7 @@ impl Expiries {
     }
 
     /// The store has answered the query that ended at `end`. `None` if it has failed.
-    pub(super) fn on_answer(&mut self, end: Wall, page: Option<&[Deadline]>) {
+    pub(crate) fn on_answer(&mut self, end: Wall, page: Option<&[Deadline]>) {
         if self.asked.take_if(|asked| *asked == end).is_none() {
             return;
         }

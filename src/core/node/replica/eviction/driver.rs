@@ -6,13 +6,13 @@ use crate::replicate::RegionMessage;
 use crate::state::KeyTime;
 use crate::{Feature, RegionId, Wall};
 
-use super::Replica;
-use super::evictions::{Action, Evictions, Situation};
-use super::queries::QueryPurpose;
+use super::{Action, Evictions, Situation};
+use crate::node::replica::Replica;
+use crate::node::replica::queries::QueryPurpose;
 
 impl Replica {
     /// Goes on with the eviction. It must precede each evaluation.
-    pub(super) fn keep_capacity(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn keep_capacity(&mut self, turn: &mut Turn<'_>) {
         let (layout, state) = (&turn.context.config.layout, &self.applied.state);
         // A region that is about to lose the keyspace must write nothing more, and a new one has no clients yet.
         let may_write = Feature::Partitions.is_in(state.level)

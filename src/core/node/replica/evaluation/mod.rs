@@ -4,6 +4,9 @@
 //! read directly, and need no condition. The next batch need not wait until these effects are applied, because the evaluator
 //! remembers them. If they are lost, so are those of all later batches. See [`crate::evaluation`].
 
+pub(crate) mod blocked_clients;
+mod parked;
+
 use std::collections::VecDeque;
 use std::iter::repeat;
 
@@ -28,9 +31,9 @@ use crate::request::{Outcome, Unavailable, Write, WriteOp};
 use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
 use crate::{Duration, Part, PartitionId, RecordKey, Time, Wall};
 
-use super::evictions::Evictions;
-use super::parked::{Parked, Reason};
-use super::takers::{SEND_AGAIN, Takers, since};
+use super::eviction::Evictions;
+use blocked_clients::{SEND_AGAIN, Takers, since};
+use parked::{Parked, Reason};
 
 /// The most programs in a batch.
 const BATCH_PROGRAMS_MAX: usize = 256;
