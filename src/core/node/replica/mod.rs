@@ -1,22 +1,14 @@
 //! One partition on one node: its Raft replica, and the client requests that wait for it.
 
-mod change_times;
-mod disk_order;
 mod evaluation;
 mod eviction;
-mod leadership;
-mod leaving;
+mod group;
 mod level;
-mod log_compaction;
-mod log_marks;
-mod members;
+mod log;
 mod queries;
-mod readiness;
 mod reads;
-mod region_waits;
 mod regions;
-mod snapshot_fetch;
-mod snapshots;
+mod snapshot;
 mod tracking;
 mod writes;
 
@@ -42,22 +34,22 @@ use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavaila
 use crate::state::{Command, Rules, State};
 use crate::{KeyspaceKind, NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
-use change_times::ChangeTimes;
-use disk_order::{AfterSync, DiskOrder};
 use evaluation::Evaluations;
 use eviction::Evictions;
-use leadership::Handover;
+use group::leadership::Handover;
 #[cfg(test)]
-pub(super) use leaving::DELETE_AFTER;
-use leaving::Leaving;
-use log_compaction::LogCompaction;
-use log_marks::LogMarks;
+pub(super) use group::leaving::DELETE_AFTER;
+use group::leaving::Leaving;
+use log::compaction::LogCompaction;
+use log::disk_order::{AfterSync, DiskOrder};
+use log::marks::LogMarks;
 use queries::{Queries, QueryPurpose};
-use readiness::{Admission, Readiness};
 use reads::Reads;
-use region_waits::RegionWaits;
-use snapshot_fetch::SnapshotFetch;
-pub(super) use snapshot_fetch::SnapshotPart;
+use regions::change_times::ChangeTimes;
+use regions::readiness::{Admission, Readiness};
+use regions::waits::RegionWaits;
+use snapshot::fetch::SnapshotFetch;
+pub(super) use snapshot::fetch::SnapshotPart;
 use tracking::expiries::Expiries;
 use writes::Writes;
 

@@ -80,13 +80,13 @@ pub(crate) const RULES: &[Rule] = &[
     ),
     rule(
         "a region leaves only when the others have its changes",
-        "node/replica/members.rs",
+        "node/replica/group/members.rs",
         "!self.has_writes() && replicator.has_handed_over(state)",
         "true",
     ),
     rule(
         "a new replica has caught up before it becomes a voter",
-        "node/replica/members.rs",
+        "node/replica/group/members.rs",
         "raft.change_membership(voters, joining)",
         "raft.change_membership(voters.union(&joining).copied().collect(), BTreeSet::new())",
     ),
@@ -224,13 +224,13 @@ pub(crate) const RULES: &[Rule] = &[
     ),
     rule(
         "strong: the next region leads while the first is away",
-        "node/replica/leadership.rs",
+        "node/replica/group/leadership.rs",
         "if is_strong { usize::MAX } else { 1 }",
         "1",
     ),
     rule(
         "strong: a change is complete when the new members are committed",
-        "node/replica/members.rs",
+        "node/replica/group/members.rs",
         "|| raft.membership_index() > raft.commit_index()",
         "",
     ),

@@ -18,7 +18,7 @@ use crate::node::services::Services;
 
 /// What can be done once the store is synced.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum AfterSync {
+pub(crate) enum AfterSync {
     /// Delete log entries up to this one.
     CompactLog(LogIndex),
     /// The partition is empty now, and can be filled.
@@ -37,7 +37,7 @@ enum Clearing {
 
 /// Passes on a replica's writes as soon as what must precede them is on disk.
 #[derive(Debug)]
-pub(super) struct DiskOrder {
+pub(crate) struct DiskOrder {
     partition: PartitionId,
     /// Writes to the Raft log that have to wait.
     waiting: VecDeque<Persist>,
@@ -46,7 +46,7 @@ pub(super) struct DiskOrder {
 }
 
 impl DiskOrder {
-    pub(super) fn new(partition: PartitionId) -> Self {
+    pub(crate) fn new(partition: PartitionId) -> Self {
         Self {
             partition,
             waiting: VecDeque::new(),
@@ -56,12 +56,12 @@ impl DiskOrder {
     }
 
     /// Writes to the Raft log, after all earlier writes to it.
-    pub(super) fn write_log(&mut self, write: Persist) {
+    pub(crate) fn write_log(&mut self, write: Persist) {
         self.waiting.push_back(write);
     }
 
     /// Passes on what was written to the Raft log.
-    pub(super) fn flush(&mut self, outputs: &mut Vec<Output>) {
+    pub(crate) fn flush(&mut self, outputs: &mut Vec<Output>) {
         if self.clearing.is_none() {
             let writes = self.waiting.drain(..);
             outputs.extend(writes.map(|write| Output::WriteLog(self.partition, write)));
@@ -69,7 +69,7 @@ impl DiskOrder {
     }
 
     /// Syncs the store. [`DiskOrder::on_store_synced`] returns what follows.
-    pub(super) fn sync_store(&mut self, next: AfterSync, services: &mut Services) {
+    pub(crate) fn sync_store(&mut self, next: AfterSync, services: &mut Services) {
         let number = services.next_number();
         let is_urgent = !matches!(next, AfterSync::CompactLog(_));
         self.syncs.insert(number, next);
@@ -83,7 +83,7 @@ impl DiskOrder {
     }
 
     /// Clears the store, which has no log.
-    pub(super) fn clear(&mut self, services: &mut Services) {
+    pub(crate) fn clear(&mut self, services: &mut Services) {
         self.clearing = Some(Clearing::Store);
         // A snapshot that was written before is incomplete now.
         self.syncs.clear();
@@ -93,7 +93,7 @@ impl DiskOrder {
     }
 
     /// Deletes the Raft log with this write. Then the store can be cleared.
-    pub(super) fn clear_with_log(&mut self, deletion: Persist, outputs: &mut Vec<Output>) {
+    pub(crate) fn clear_with_log(&mut self, deletion: Persist, outputs: &mut Vec<Output>) {
         debug_assert!(!self.is_clearing(), "the deletion would never be passed on");
         let id = deletion.id;
         self.write_log(deletion);
@@ -102,22 +102,22 @@ impl DiskOrder {
         self.syncs.clear();
     }
 
-    pub(super) fn is_clearing(&self) -> bool {
+    pub(crate) fn is_clearing(&self) -> bool {
         self.clearing.is_some()
     }
 
     /// Whether log entries are about to be deleted.
-    pub(super) fn is_compacting(&self) -> bool {
+    pub(crate) fn is_compacting(&self) -> bool {
         let mut syncs = self.syncs.values();
         syncs.any(|next| matches!(next, AfterSync::CompactLog(_)))
     }
 
     /// Whether [`DiskOrder::clear`] can follow when the Raft log is synced up to this write.
-    pub(super) fn may_clear_after(&self, write: WriteId) -> bool {
+    pub(crate) fn may_clear_after(&self, write: WriteId) -> bool {
         matches!(self.clearing, Some(Clearing::Log(deletion)) if deletion <= write)
     }
 
-    pub(super) fn on_store_synced(&mut self, sync: u64) -> Option<AfterSync> {
+    pub(crate) fn on_store_synced(&mut self, sync: u64) -> Option<AfterSync> {
         let next = self.syncs.remove(&sync)?;
         if next == AfterSync::Cleared {
             self.clearing = None;

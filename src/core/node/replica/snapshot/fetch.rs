@@ -8,7 +8,7 @@ use crate::{Duration, NodeId, Time};
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct SnapshotFetch {
+pub(crate) struct SnapshotFetch {
     from: NodeId,
     /// The next part.
     part: u32,
@@ -45,7 +45,7 @@ pub(in crate::node) struct SnapshotPart {
 }
 
 impl SnapshotFetch {
-    pub(super) fn new(from: NodeId) -> Self {
+    pub(crate) fn new(from: NodeId) -> Self {
         Self {
             from,
             part: 0,
@@ -55,46 +55,46 @@ impl SnapshotFetch {
     }
 
     /// Starts again, from the leader if there is one.
-    pub(super) fn restart(&mut self, leader: Option<NodeId>) {
+    pub(crate) fn restart(&mut self, leader: Option<NodeId>) {
         *self = Self::new(leader.unwrap_or(self.from));
     }
 
     /// The old state is deleted.
-    pub(super) fn on_cleared(&mut self) {
+    pub(crate) fn on_cleared(&mut self) {
         self.step = Step::Ready;
     }
 
     /// The state has changed: the previous part is written.
-    pub(super) fn on_applied(&mut self) {
+    pub(crate) fn on_applied(&mut self) {
         if self.step == Step::Writing {
             self.step = Step::Ready;
         }
     }
 
     /// The node that sends the parts.
-    pub(super) fn sender(&self) -> NodeId {
+    pub(crate) fn sender(&self) -> NodeId {
         self.from
     }
 
     /// Whether a part was requested, and has not arrived.
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         matches!(self.step, Step::Requested(_))
     }
 
-    pub(super) fn on_disconnected(&mut self, node: NodeId) {
+    pub(crate) fn on_disconnected(&mut self, node: NodeId) {
         if node == self.from && self.is_waiting() {
             self.step = Step::Lost;
         }
     }
 
     /// Whether a part is late: its sender may have restarted, or be gone.
-    pub(super) fn has_stopped(&self, now: Time, timeout: Duration) -> bool {
+    pub(crate) fn has_stopped(&self, now: Time, timeout: Duration) -> bool {
         self.step == Step::Lost
             || matches!(self.step, Step::Requested(at) if now.since(at) > timeout)
     }
 
     /// Returns the part to request next, and the node that sends it, unless something else comes first.
-    pub(super) fn request(&mut self, now: Time) -> Option<(NodeId, u32)> {
+    pub(crate) fn request(&mut self, now: Time) -> Option<(NodeId, u32)> {
         let is_ready = self.step == Step::Ready;
         is_ready.then(|| {
             self.step = Step::Requested(now);
@@ -103,7 +103,7 @@ impl SnapshotFetch {
     }
 
     /// Whether a part is the one that was requested. Then it has to be written.
-    pub(super) fn accept(&mut self, arrived: &SnapshotPart) -> bool {
+    pub(crate) fn accept(&mut self, arrived: &SnapshotPart) -> bool {
         let is_same_snapshot = arrived.part == 0 || self.applied == arrived.applied;
         let is_next = self.is_waiting()
             && (self.from, self.part) == (arrived.from, arrived.part)

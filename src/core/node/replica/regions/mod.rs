@@ -1,6 +1,10 @@
 //! The leader's exchange with the leaders of the same partition in other regions. [`Replicator`] decides, this carries
 //! it out.
 
+pub(crate) mod change_times;
+pub(crate) mod readiness;
+pub(crate) mod waits;
+
 use std::collections::BTreeMap;
 
 use sterna_consensus::LogIndex;
@@ -18,8 +22,8 @@ use crate::state::{Command, Reply};
 use crate::{KeyspaceKind, NodeId, RegionId, Time, Timestamp, VersionVector};
 
 use super::Replica;
-use super::change_times::ChangeTimes;
 use super::queries::QueryPurpose;
+use change_times::ChangeTimes;
 
 fn moment(turn: &mut Turn<'_>) -> Moment {
     Moment {

@@ -11,21 +11,21 @@ const AGE_MIN: Duration = Duration::from_millis(500);
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct LogMarks {
+pub(crate) struct LogMarks {
     older: Option<LogIndex>,
     newer: Option<(Time, LogIndex)>,
 }
 
 impl LogMarks {
     /// The log ends at `last` now.
-    pub(super) fn follow(&mut self, now: Time, last: LogIndex) {
+    pub(crate) fn follow(&mut self, now: Time, last: LogIndex) {
         if self.newer.is_none_or(|(at, _)| now.since(at) >= AGE_MIN) {
             self.older = self.newer.replace((now, last)).map(|(_, index)| index);
         }
     }
 
     /// Whether a follower with the entries up to this one has what the log had one to two times [`AGE_MIN`] ago.
-    pub(super) fn is_recent(&self, index: LogIndex) -> bool {
+    pub(crate) fn is_recent(&self, index: LogIndex) -> bool {
         self.older.is_some_and(|older| older <= index)
     }
 }

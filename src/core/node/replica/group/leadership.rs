@@ -9,7 +9,7 @@ use crate::node::layout::{node_of, replica_id};
 use crate::node::services::Turn;
 use crate::{Duration, NodeId, RegionId, Time};
 
-use super::Replica;
+use crate::node::replica::Replica;
 
 /// A node must be up for this long before it is given leaderships. And the leader of a strong partition leads for this long before it
 /// hands over, so that clients do not wait for an election and a transfer in a row.
@@ -21,7 +21,7 @@ const SUCCESSOR_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a replica remembers about its leaderships.
 #[derive(Debug, Default)]
-pub(super) struct Handover {
+pub(crate) struct Handover {
     /// When it last did not lead.
     followed_at: Time,
     /// When it has begun a planned transfer, for [`SUCCESSOR_WITHIN`].
@@ -33,7 +33,7 @@ pub(super) struct Handover {
 impl Replica {
     /// Whether this replica leads, or its chosen successor is being elected. A command may have waited here beyond its deadline, and
     /// would fail if it were given back while there is no leader.
-    pub(super) fn keeps_commands(&self) -> bool {
+    pub(crate) fn keeps_commands(&self) -> bool {
         self.is_leader() || self.handover.began_at.is_some() && self.leader().is_none()
     }
 
@@ -59,7 +59,7 @@ impl Replica {
     }
 
     /// Hands over if a replica that the layout prefers is fit.
-    pub(super) fn transfer_to_preferred_leader(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn transfer_to_preferred_leader(&mut self, turn: &mut Turn<'_>) {
         let (now, context, leader) = (turn.present.time, turn.context, self.leader());
         let layout = &context.config.layout;
         let region_of = |node: NodeId| layout.nodes.get(&node).copied();

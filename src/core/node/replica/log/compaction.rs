@@ -15,7 +15,7 @@ const LOG_BYTES_KEPT: u64 = 16 << 10;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct LogCompaction {
+pub(crate) struct LogCompaction {
     /// The last log entry that was applied, and when that was noticed.
     applied: LogIndex,
     applied_at: Time,
@@ -23,7 +23,7 @@ pub(super) struct LogCompaction {
 
 impl LogCompaction {
     /// Returns the last entry to delete: the older half if the log is too long, and everything that is applied if nobody needs it.
-    pub(super) fn end(
+    pub(crate) fn end(
         &mut self,
         now: Time,
         (partition, raft): (PartitionId, &Raft),

@@ -17,8 +17,8 @@ use crate::node::services::Turn;
 use crate::state::Command;
 use crate::{Duration, Feature, NodeId, Time};
 
-use super::Replica;
 use super::leaving::Leaving;
+use crate::node::replica::Replica;
 
 /// A follower that lacks fewer log entries than this has caught up. Writes wait for the rest if it becomes the leader.
 const LAG_MAX: u64 = 100;
@@ -27,7 +27,7 @@ const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 
 impl Replica {
     /// Whether a follower has answered this leader, and has almost the whole log on disk.
-    pub(super) fn has_caught_up(&self, id: ReplicaId, context: &Context) -> bool {
+    pub(crate) fn has_caught_up(&self, id: ReplicaId, context: &Context) -> bool {
         let Some(raft) = &self.raft else { return false };
         let is_far = !context.config.layout.is_near(node_of(id));
         raft.followers().any(|(follower, progress)| {
@@ -39,7 +39,7 @@ impl Replica {
 
     /// Changes the members to the replicas that the layout names. New ones, also those on a replaced disk, are learners
     /// until all of them have caught up.
-    pub(super) fn update_membership(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn update_membership(&mut self, turn: &mut Turn<'_>) {
         turn.services.end_move(self.partition);
         let Some(raft) = self.raft.as_ref().filter(|raft| raft.is_leader()) else {
             return;
@@ -197,7 +197,7 @@ impl Replica {
     /// Recovers a group that has lost its quorum for good, if the operator has allowed it: this replica becomes its
     /// only member, and the others join anew. Log entries that only the lost replicas had are gone, unless other
     /// regions have the changes.
-    pub(super) fn recover_without_quorum(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn recover_without_quorum(&mut self, turn: &mut Turn<'_>) {
         let config = &turn.context.config;
         let me = replica_id(config.layout.me, config.disk);
         let Some(raft) = &self.raft else { return };
@@ -262,7 +262,7 @@ impl Replica {
     ///
     /// This stays true under later leaders, because all voters know the layout. A leader with an older one could accept writes in a
     /// region that is leaving, or move replicas back.
-    pub(super) fn is_settled(&self, context: &Context) -> bool {
+    pub(crate) fn is_settled(&self, context: &Context) -> bool {
         let (Some(raft), Some(replicator)) = (&self.raft, &self.replicator) else {
             return false;
         };
@@ -286,7 +286,7 @@ impl Replica {
     }
 
     /// Follows the layout: a replica that should not be here asks the others whether it was removed from the group.
-    pub(super) fn leave(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn leave(&mut self, turn: &mut Turn<'_>) {
         let layout = &turn.context.config.layout;
         if self
             .leaving

@@ -22,7 +22,7 @@ struct Span {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct ChangeTimes {
+pub(crate) struct ChangeTimes {
     /// This region's last change.
     last: u64,
     /// For each other region, the changes of this one that were not sent to it yet, in order.
@@ -33,7 +33,7 @@ pub(super) struct ChangeTimes {
 
 impl ChangeTimes {
     /// The state may have new changes: for these other regions, or from them.
-    pub(super) fn on_state<'a>(
+    pub(crate) fn on_state<'a>(
         &mut self,
         now: Time,
         state: &State,
@@ -71,7 +71,7 @@ impl ChangeTimes {
     }
 
     /// A page is sent. Changes count only the first time, and only in the region that has made them.
-    pub(super) fn on_sent(
+    pub(crate) fn on_sent(
         &mut self,
         now: Time,
         to: RegionId,
@@ -97,7 +97,7 @@ impl ChangeTimes {
     }
 
     /// A page has arrived over a link with this delay. Changes count only the first time.
-    pub(super) fn on_arrived(
+    pub(crate) fn on_arrived(
         &mut self,
         now: Time,
         (page, delay): (&ChangePage, Duration),

@@ -1,5 +1,7 @@
 //! Snapshots: a replica that needs entries which the leader's log no longer has gets the leader's whole state, in parts.
 
+pub(crate) mod fetch;
+
 use sterna_consensus::{LogIndex, LogStart};
 
 use crate::NodeId;
@@ -10,8 +12,8 @@ use crate::node::pace::Pace;
 use crate::node::services::Turn;
 
 use super::Replica;
-use super::disk_order::AfterSync;
-use super::snapshot_fetch::{SnapshotFetch, SnapshotPart};
+use super::log::disk_order::AfterSync;
+use fetch::{SnapshotFetch, SnapshotPart};
 
 /// The most parts that a node requests from other regions at the same time. More would be late on a slow link.
 const FAR_PARTS_MAX: usize = 2;

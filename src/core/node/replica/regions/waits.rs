@@ -30,7 +30,7 @@ struct OutgoingWait {
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct RegionWaits {
+pub(crate) struct RegionWaits {
     partition: PartitionId,
     last_id: u64,
     incoming: Vec<IncomingWait>,
@@ -38,7 +38,7 @@ pub(super) struct RegionWaits {
 }
 
 impl RegionWaits {
-    pub(super) fn new(partition: PartitionId) -> Self {
+    pub(crate) fn new(partition: PartitionId) -> Self {
         Self {
             partition,
             last_id: 0,
@@ -47,23 +47,23 @@ impl RegionWaits {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.incoming.is_empty() && self.outgoing.is_empty()
     }
 
     /// Whether a request waits for other regions, or another region asks which changes are here.
-    pub(super) fn has_outgoing(&self) -> bool {
+    pub(crate) fn has_outgoing(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    pub(super) fn has_writes(&self) -> bool {
+    pub(crate) fn has_writes(&self) -> bool {
         let mut incoming = self.incoming.iter();
         incoming.any(|wait| wait.pending.is_write())
     }
 
     /// Lets a request wait if it must see changes that are not here yet. Returns it if it need not wait. `to_route` gets questions to
     /// other regions.
-    pub(super) fn admit(
+    pub(crate) fn admit(
         &mut self,
         present: Present,
         pending: Pending,
@@ -137,7 +137,7 @@ impl RegionWaits {
     }
 
     /// Another region has answered which changes it has.
-    pub(super) fn on_version_vector(&mut self, id: u64, region: RegionId, has: &VersionVector) {
+    pub(crate) fn on_version_vector(&mut self, id: u64, region: RegionId, has: &VersionVector) {
         if let Some(wait) = self.incoming.iter_mut().find(|wait| wait.id == id) {
             wait.needed.join(has);
             wait.unanswered.retain(|other| *other != region);
@@ -145,7 +145,7 @@ impl RegionWaits {
     }
 
     /// Takes back the requests whose changes have arrived.
-    pub(super) fn take_arrived(&mut self, applied: &VersionVector) -> Vec<Pending> {
+    pub(crate) fn take_arrived(&mut self, applied: &VersionVector) -> Vec<Pending> {
         let is_over =
             |wait: &mut IncomingWait| wait.unanswered.is_empty() && applied.includes(&wait.needed);
         let over = self.incoming.extract_if(.., is_over);
@@ -153,19 +153,19 @@ impl RegionWaits {
     }
 
     /// Takes back the requests that have waited for too long.
-    pub(super) fn take_late(&mut self, now: Time) -> Vec<Pending> {
+    pub(crate) fn take_late(&mut self, now: Time) -> Vec<Pending> {
         let late = self.incoming.extract_if(.., |wait| wait.until <= now);
         late.map(|wait| wait.pending).collect()
     }
 
     /// Takes back all requests that wait for changes.
-    pub(super) fn take_incoming(&mut self) -> impl Iterator<Item = Pending> {
+    pub(crate) fn take_incoming(&mut self) -> impl Iterator<Item = Pending> {
         let incoming = std::mem::take(&mut self.incoming).into_iter();
         incoming.map(|wait| wait.pending)
     }
 
     /// Answers a request once these regions have received these changes.
-    pub(super) fn reply_when_replicated(
+    pub(crate) fn reply_when_replicated(
         &mut self,
         needed: VersionVector,
         regions: Vec<RegionId>,
@@ -182,7 +182,7 @@ impl RegionWaits {
 
     /// Answers the requests whose change has arrived in the other regions, and late ones. Without a replicator, this replica does not
     /// lead.
-    pub(super) fn answer_replicated(
+    pub(crate) fn answer_replicated(
         &mut self,
         now: Time,
         replicator: Option<&Replicator>,

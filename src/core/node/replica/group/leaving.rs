@@ -11,7 +11,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Leaving {
+pub(crate) enum Leaving {
     /// It stays.
     #[default]
     No,
@@ -27,7 +27,7 @@ pub(super) enum Leaving {
 
 impl Leaving {
     /// Follows the layout. Returns whether the replica has to ask the others if it was removed from its group.
-    pub(super) fn follow(&mut self, now: Time, layout: &Layout, partition: PartitionId) -> bool {
+    pub(crate) fn follow(&mut self, now: Time, layout: &Layout, partition: PartitionId) -> bool {
         let is_unwanted = || layout.members(partition).is_empty();
         let (next, asks) = match *self {
             Self::Deleting => (Self::Deleting, false),
@@ -43,14 +43,14 @@ impl Leaving {
         asks
     }
 
-    pub(super) fn on_removed(&mut self, now: Time) {
+    pub(crate) fn on_removed(&mut self, now: Time) {
         if matches!(self, Self::Member(_)) {
             *self = Self::Removed(now);
         }
     }
 
     /// Whether the data can be deleted.
-    pub(super) fn is_over(&self, now: Time) -> bool {
+    pub(crate) fn is_over(&self, now: Time) -> bool {
         matches!(self, Self::Removed(at) | Self::Dropped(at) if now.since(*at) >= DELETE_AFTER)
     }
 }

@@ -12,7 +12,7 @@ const STARTING_TICKS: u64 = 100;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Readiness {
+pub(crate) struct Readiness {
     /// The region is new, or has lost all its disks, and no leader has said yet that it has the data of the other regions.
     is_new: bool,
     /// Whether this leader has all data of its region. Followers do not know.
@@ -23,7 +23,7 @@ pub(super) struct Readiness {
 
 /// What a leader does with a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Admission {
+pub(crate) enum Admission {
     Serve,
     /// Data has been missing for long.
     Refuse,
@@ -32,7 +32,7 @@ pub(super) enum Admission {
 }
 
 impl Readiness {
-    pub(super) fn new(is_new: bool) -> Self {
+    pub(crate) fn new(is_new: bool) -> Self {
         Self {
             is_new,
             completeness: Completeness::Complete,
@@ -40,16 +40,16 @@ impl Readiness {
         }
     }
 
-    pub(super) fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.is_new
     }
 
     /// The region may lack data of other regions from now on.
-    pub(super) fn begin_anew(&mut self) {
+    pub(crate) fn begin_anew(&mut self) {
         self.is_new = true;
     }
 
-    pub(super) fn admit(&self, now: Time) -> Admission {
+    pub(crate) fn admit(&self, now: Time) -> Admission {
         match self.completeness {
             Completeness::Complete => Admission::Serve,
             Completeness::Missing if now.since(self.missing_since) > MISSING_MAX => {
@@ -61,13 +61,13 @@ impl Readiness {
     }
 
     /// This replica does not lead. `leader_serves` says whether the leader has the data, if there is one.
-    pub(super) fn follow(&mut self, leader_serves: Option<bool>) {
+    pub(crate) fn follow(&mut self, leader_serves: Option<bool>) {
         self.completeness = Completeness::Complete;
         self.is_new &= leader_serves != Some(true);
     }
 
     /// This replica leads.
-    pub(super) fn update(
+    pub(crate) fn update(
         &mut self,
         now: Time,
         partition: PartitionId,
