@@ -20,7 +20,7 @@ use crate::api::{
 
 use super::clients::{Blocking, ClientRecord, Unblock};
 use super::connection::Connection;
-use super::reply::{error, failure};
+use super::connection::reply::{error, failure};
 use super::{Port, cluster};
 
 const OPTION_NAMES: OptionNames = OptionNames {

@@ -6,10 +6,10 @@ use sterna_evaluator::Reply;
 use crate::api::{Api, NodeHandle};
 
 use super::address;
+use super::connection::client_state::{Session, Silence};
+use super::connection::reply::{encoded, error, text};
 use super::login::{BAD_NAME, is_name, wrong_client_count};
 use super::own::unknown_subcommand;
-use super::reply::{encoded, error, text};
-use super::session::{Session, Silence};
 
 impl Session {
     pub(super) fn client_command<N: NodeHandle>(

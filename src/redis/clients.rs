@@ -43,11 +43,11 @@ pub(super) struct Shown {
     pub(super) queued: Option<usize>,
     /// Keys that it watches.
     pub(super) watched: usize,
-    /// See [`Session::subscriptions`](super::session::Session::subscriptions).
+    /// See [`Session::subscriptions`](super::connection::client_state::Session::subscriptions).
     pub(super) subscriptions: [usize; 3],
     pub(super) command: &'static str,
     pub(super) used: Instant,
-    /// See [`Session::redirect`](super::session::Session::redirect).
+    /// See [`Session::redirect`](super::connection::client_state::Session::redirect).
     pub(super) redirect: i64,
     pub(super) blocking: Blocking,
 }

@@ -171,7 +171,7 @@ fn text(text: &str) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::redis::stats::command_names;
+    use crate::redis::connection::stats::command_names;
 
     #[test]
     fn exactly_the_commands_that_exist_are_described() {

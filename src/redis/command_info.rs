@@ -7,8 +7,8 @@ use sterna_core::glob;
 use sterna_evaluator::{Blocks, CommandInfo, Reply, Routing, check, commands, find, keys};
 
 use super::command_docs::{self, Doc};
+use super::connection::reply::error;
 use super::own::{self, OWN, unknown_subcommand, wrong_count};
-use super::reply::error;
 
 /// All commands: those for data, and those of the endpoint.
 fn all() -> Vec<CommandInfo> {

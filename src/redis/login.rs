@@ -6,9 +6,9 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, NodeHandle};
 
+use super::connection::client_state::Session;
+use super::connection::reply::error;
 use super::own::{REDIS_VERSION, unauthorized, wrong_count};
-use super::reply::error;
-use super::session::Session;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// Each token is longer.

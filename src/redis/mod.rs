@@ -6,8 +6,6 @@
 //! here. Everything that a client can make it hold has a limit: connections, bytes in flight, arguments, and half commands.
 
 mod all_keys;
-mod audit;
-mod batch;
 mod calls;
 mod client_command;
 mod clients;
@@ -18,27 +16,20 @@ mod connection;
 #[cfg(test)]
 mod fuzz;
 mod info;
-mod input;
-mod invalidations;
 mod login;
-mod memory;
-mod output;
 mod own;
 mod questions;
 mod region_clients;
 mod regions;
 mod remote;
-mod reply;
-mod request;
-mod session;
 mod settings;
 mod slowlog;
-mod stats;
 mod subscribe;
 #[cfg(test)]
 mod tests;
 mod tracking;
 
+use connection::stats;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;

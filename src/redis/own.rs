@@ -9,8 +9,8 @@ use sterna_evaluator::{ByName, Reply, parse_integer};
 use crate::api::{Api, Error, ErrorKind, NodeHandle};
 use crate::placement::{Keyspace, Topology};
 
-use super::reply::{encoded, error, text};
-use super::session::Session;
+use super::connection::client_state::Session;
+use super::connection::reply::{encoded, error, text};
 use super::{RedisServer, cluster, command_docs};
 
 /// The version of Redis whose commands there are. Clients decide by it what they use.

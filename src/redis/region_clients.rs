@@ -9,9 +9,9 @@ use crate::api::{Api, Need, NodeHandle};
 
 use super::RedisServer;
 use super::clients::{ClientKind, Page, Selection, Unblock};
+use super::connection::client_state::Session;
+use super::connection::reply::error;
 use super::questions::{Question, ask, node_of, region_nodes};
-use super::reply::error;
-use super::session::Session;
 
 impl Session {
     /// `CLIENT LIST`. It leaves out the nodes that do not answer.

@@ -23,9 +23,9 @@ use crate::placement::Keyspace;
 use super::RedisServer;
 use super::calls::request;
 use super::connection::Connection;
+use super::connection::reply::{error, error_text, is_retryable};
 use super::own::wrong_count;
 use super::questions::{Question, ask, region_nodes};
-use super::reply::{error, error_text, is_retryable};
 
 /// How long `STERNA.SESSION` waits if its client does not say.
 const SESSION_WAIT: Duration = Duration::from_secs(5);

@@ -10,8 +10,8 @@ use sterna_evaluator::{Reply, parse_integer};
 use crate::api::{Api, Caller, Need, NodeHandle};
 
 use super::RedisServer;
+use super::connection::reply::{error, error_text};
 use super::own::{unknown_subcommand, wrong_count};
-use super::reply::{error, error_text};
 
 /// The parameter that the leader keeps for a whole keyspace.
 pub(super) const NOTIFICATIONS: &str = "notify-keyspace-events";

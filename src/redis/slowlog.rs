@@ -12,9 +12,9 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
 
+use super::connection::client_state::Session;
+use super::connection::reply::error;
 use super::own::{known_name, seconds, unknown_subcommand, wrong_count};
-use super::reply::error;
-use super::session::Session;
 
 /// The most entries, whatever `slowlog-max-len` says.
 const ENTRIES_MAX: usize = 1_024;

@@ -8,9 +8,9 @@ use sterna_evaluator::Reply;
 use crate::api::{Api, Error, Need, NodeHandle};
 use crate::node::{Delivery, Subscriber};
 
+use super::connection::client_state::Session;
+use super::connection::reply::{encoded, error, error_text};
 use super::own::{unknown_subcommand, wrong_count};
-use super::reply::{encoded, error, error_text};
-use super::session::Session;
 
 /// The channel on which a subscriber gets invalidations before version 3 of the protocol.
 pub(super) const INVALIDATIONS: &str = "__redis__:invalidate";

@@ -11,9 +11,9 @@ use crate::api::{Api, Need, NodeHandle};
 use crate::node::{Stale, Tracker};
 
 use super::RedisServer;
-use super::batch::Batch;
-use super::reply::{error, error_text};
-use super::session::Session;
+use super::connection::client_state::Session;
+use super::connection::pipeline::Batch;
+use super::connection::reply::{error, error_text};
 
 /// So long `CLIENT TRACKING ON` waits for the leader to report changes. Until that does, each read is invalidated at once.
 const LEADER_WAIT_MAX: Duration = Duration::from_millis(1500);

@@ -14,16 +14,16 @@ use tokio::time::sleep;
 use crate::api::{Api, Need, NodeHandle};
 use crate::node::{Inbox, Stale};
 
-use super::connection::{Connection, Gone};
-use super::session::Session;
-use super::subscribe::{INVALIDATIONS, push};
+use super::client_state::Session;
+use super::{Connection, Gone};
+use crate::redis::subscribe::{INVALIDATIONS, push};
 
 /// While a command waits, invalidations wait so long. It may have caused them, and then its reply comes first.
 const REPLY_FIRST_FOR: Duration = Duration::from_millis(20);
 
 impl Session {
     /// Waits until there are invalidations to pass on.
-    pub(super) fn invalidated(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn invalidated(&self) -> impl Future<Output = ()> + use<> {
         let own = self.tracking.as_ref();
         let own = own.map(|tracking| Arc::clone(tracking.tracker.inbox()));
         let redirected = self
@@ -39,7 +39,7 @@ impl Session {
     }
 
     /// The same while a command waits.
-    pub(super) fn invalidated_meanwhile(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn invalidated_meanwhile(&self) -> impl Future<Output = ()> + use<> {
         let invalidated = self.invalidated();
         async move {
             invalidated.await;
@@ -83,7 +83,7 @@ impl Session {
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     /// Passes on the invalidations that wait.
-    pub(super) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Gone> {
+    pub(crate) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Gone> {
         let mut out = BytesMut::new();
         if let Some(tracking) = &self.session.tracking {
             let (mut own, redirect) = (tracking.tracker.inbox().take(), tracking.options.redirect);
@@ -110,7 +110,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// The same while a command waits. If that fails, the connection ends.
-    pub(super) async fn invalidate_meanwhile(&mut self, api: &Api<N>) {
+    pub(crate) async fn invalidate_meanwhile(&mut self, api: &Api<N>) {
         self.session.identify(api);
         if self.invalidate(api).await.is_err() {
             self.session.record.kill.cancel();
@@ -118,7 +118,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// Waits for something, and passes on invalidations meanwhile. No reply that the client may cache must be under way.
-    pub(super) async fn wait_for<T>(&mut self, event: impl Future<Output = T>, api: &Api<N>) -> T {
+    pub(crate) async fn wait_for<T>(&mut self, event: impl Future<Output = T>, api: &Api<N>) -> T {
         tokio::pin!(event);
         loop {
             tokio::select! {

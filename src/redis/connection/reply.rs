@@ -8,29 +8,29 @@ use sterna_wire::resp::encode;
 use crate::api::{Error, ErrorKind};
 
 /// The bytes of a reply.
-pub(super) fn encoded(reply: &Reply, protocol: u8) -> Bytes {
+pub(crate) fn encoded(reply: &Reply, protocol: u8) -> Bytes {
     let mut out = BytesMut::new();
     encode(reply, protocol, &mut out);
     out.freeze()
 }
 
 /// An error: a word that programs know, and a text.
-pub(super) fn error(text: impl Into<Bytes>) -> Reply {
+pub(crate) fn error(text: impl Into<Bytes>) -> Reply {
     Reply::Error(text.into())
 }
 
 /// The text of an error: a word that programs know, and what to do.
-pub(super) fn error_text(why: &Error) -> String {
+pub(crate) fn error_text(why: &Error) -> String {
     failure(why).text()
 }
 
 /// Whether nothing was done, and another attempt may succeed.
-pub(super) fn is_retryable(why: &Error) -> bool {
+pub(crate) fn is_retryable(why: &Error) -> bool {
     failure(why).kind.is_retryable()
 }
 
 /// An error of the API, as Redis clients see it.
-pub(super) fn failure(why: &Error) -> Failure {
+pub(crate) fn failure(why: &Error) -> Failure {
     let kind = match why.kind {
         ErrorKind::UnknownOutcome => FailureKind::Unknown,
         ErrorKind::Unavailable => FailureKind::Unavailable,
@@ -61,7 +61,7 @@ pub(super) fn failure(why: &Error) -> Failure {
 }
 
 /// A text for people.
-pub(super) fn text(text: &str, protocol: u8) -> Bytes {
+pub(crate) fn text(text: &str, protocol: u8) -> Bytes {
     let mut out = BytesMut::new();
     let (kind, mark) = if protocol >= 3 {
         ('=', "txt:")

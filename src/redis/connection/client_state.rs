@@ -13,16 +13,16 @@ use tokio::time::Instant;
 use crate::api::{Api, Caller, Client, NodeHandle};
 use crate::node::Subscriber;
 
-use super::all_keys::OnAllKeys;
-use super::batch::{Batch, Next, Special, size};
-use super::clients::ClientRecord;
-use super::login::Login;
-use super::own::{self, Place};
-use super::remote::Remote;
+use super::parser::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
+use super::pipeline::{Batch, Next, Special, size};
 use super::reply::{encoded, error};
-use super::request::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
-use super::tracking::Tracking;
-use super::{Port, RedisServer, cluster};
+use crate::redis::all_keys::OnAllKeys;
+use crate::redis::clients::ClientRecord;
+use crate::redis::login::Login;
+use crate::redis::own::{self, Place};
+use crate::redis::remote::Remote;
+use crate::redis::tracking::Tracking;
+use crate::redis::{Port, RedisServer, cluster};
 
 /// The most keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
@@ -31,34 +31,34 @@ const POSTPONED_MAX: usize = 16;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Session {
-    pub(super) record: Arc<ClientRecord>,
-    pub(super) client: Client,
-    pub(super) caller: Caller,
-    pub(super) login: Login,
+pub(crate) struct Session {
+    pub(crate) record: Arc<ClientRecord>,
+    pub(crate) client: Client,
+    pub(crate) caller: Caller,
+    pub(crate) login: Login,
     /// The version of the protocol.
-    pub(super) protocol: u8,
-    pub(super) database: u8,
+    pub(crate) protocol: u8,
+    pub(crate) database: u8,
     transaction: Option<Transaction>,
     /// Keys that the next transaction depends on, each after the number of its database, with their versions.
     watched: Vec<(Bytes, u64)>,
-    pub(super) silence: Silence,
+    pub(crate) silence: Silence,
     /// If the client has subscribed to channels.
-    pub(super) subscriber: Option<Subscriber>,
+    pub(crate) subscriber: Option<Subscriber>,
     /// If the client caches keys.
-    pub(super) tracking: Option<Tracking>,
+    pub(crate) tracking: Option<Tracking>,
     /// What its session tokens have said so far.
-    pub(super) seen: Seen,
-    pub(super) slots: Slots,
+    pub(crate) seen: Seen,
+    pub(crate) slots: Slots,
     /// Who led when the commands that have arrived together began. So either all for a slot are sent elsewhere, or none.
-    pub(super) leaders: Option<Arc<View>>,
+    pub(crate) leaders: Option<Arc<View>>,
     /// Whether one of these commands was sent elsewhere.
-    pub(super) has_moved: bool,
+    pub(crate) has_moved: bool,
 }
 
 /// `CLIENT REPLY`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Silence {
+pub(crate) enum Silence {
     None,
     /// The next command gets no reply.
     Once,
@@ -77,7 +77,7 @@ struct Transaction {
 }
 
 impl Session {
-    pub(super) fn new(record: Arc<ClientRecord>, client: Client, port: Port) -> Self {
+    pub(crate) fn new(record: Arc<ClientRecord>, client: Client, port: Port) -> Self {
         Self {
             slots: Slots::new(None, port, record.id),
             leaders: None,
@@ -98,7 +98,7 @@ impl Session {
     }
 
     /// As after connecting.
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self::new(
             Arc::clone(&self.record),
             self.client.clone(),
@@ -107,25 +107,25 @@ impl Session {
         self.record.shown().name = Bytes::new();
     }
 
-    pub(super) fn is_stranger(&self) -> bool {
+    pub(crate) fn is_stranger(&self) -> bool {
         matches!(self.caller, Caller::Stranger(_))
     }
 
-    pub(super) fn is_in_transaction(&self) -> bool {
+    pub(crate) fn is_in_transaction(&self) -> bool {
         self.transaction.is_some()
     }
 
     /// Whether the client relies on getting what it has not asked for. Then its connection must end with its token.
-    pub(super) fn is_listening(&self) -> bool {
+    pub(crate) fn is_listening(&self) -> bool {
         self.subscriber.is_some() || self.tracking.is_some()
     }
 
-    pub(super) fn user(&self) -> &str {
+    pub(crate) fn user(&self) -> &str {
         self.caller.name().unwrap_or("default")
     }
 
     /// The memory that it keeps, in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.transaction_bytes() + self.subscriber.as_ref().map_or(0, Subscriber::bytes)
     }
 
@@ -136,7 +136,7 @@ impl Session {
     }
 
     /// Whether this command may be added to a batch.
-    pub(super) fn fits<N: NodeHandle>(
+    pub(crate) fn fits<N: NodeHandle>(
         &self,
         command: &[Bytes],
         batch: &Batch,
@@ -175,7 +175,7 @@ impl Session {
     }
 
     /// Does what needs no data, and adds the rest to the batch.
-    pub(super) fn take<N: NodeHandle>(
+    pub(crate) fn take<N: NodeHandle>(
         &mut self,
         command: Vec<Bytes>,
         batch: &mut Batch,
@@ -438,7 +438,7 @@ impl Session {
     }
 
     /// Remembers the versions of watched keys, and replaces them by what the client gets.
-    pub(super) fn on_watched(&mut self, keys: &[Bytes], reply: &mut Reply) {
+    pub(crate) fn on_watched(&mut self, keys: &[Bytes], reply: &mut Reply) {
         let Reply::Array(versions) = reply else {
             return;
         };
@@ -451,12 +451,12 @@ impl Session {
         *reply = Reply::OK;
     }
 
-    pub(super) fn unwatch(&mut self) {
+    pub(crate) fn unwatch(&mut self) {
         self.watched.clear();
     }
 
     /// The program for the steps of a batch.
-    pub(super) fn program(&self, steps: Vec<Step>) -> Program {
+    pub(crate) fn program(&self, steps: Vec<Step>) -> Program {
         Program {
             protocol: self.protocol,
             access: self.caller.command_access(),
@@ -466,7 +466,7 @@ impl Session {
     }
 
     /// Shows others what the connection does.
-    pub(super) fn show(&self, command: &'static str) {
+    pub(crate) fn show(&self, command: &'static str) {
         let mut shown = self.record.shown();
         shown.database = self.database;
         shown.protocol = self.protocol;
@@ -500,7 +500,7 @@ fn while_subscribed(name: &[u8]) -> Bytes {
 }
 
 /// The name of a command in small letters. Empty if it is too long for any.
-pub(super) fn lowercase<'a>(command: &[Bytes], buffer: &'a mut [u8; 24]) -> &'a [u8] {
+pub(crate) fn lowercase<'a>(command: &[Bytes], buffer: &'a mut [u8; 24]) -> &'a [u8] {
     let name = command.first().map_or(&[][..], |name| name);
     let Some(lower) = buffer.get_mut(..name.len()) else {
         return &[];

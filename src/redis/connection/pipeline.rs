@@ -5,8 +5,8 @@ use sterna_core::evaluation::{Reply, Step};
 use sterna_core::node::Publication;
 use sterna_wire::resp::encode;
 
-use super::all_keys::OnAllKeys;
-use super::remote::Remote;
+use crate::redis::all_keys::OnAllKeys;
+use crate::redis::remote::Remote;
 
 /// The most commands in a batch.
 const COMMANDS_MAX: usize = 1000;
@@ -15,7 +15,7 @@ const BYTES_FULL: usize = 1 << 20;
 
 /// What follows the replies of a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) enum Next {
+pub(crate) enum Next {
     #[default]
     Batch,
     /// The connection ends.
@@ -26,7 +26,7 @@ pub(super) enum Next {
 
 /// How the last step of a batch differs from others.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) enum Special {
+pub(crate) enum Special {
     #[default]
     Nothing,
     /// Its reply has the versions of these keys, which the client gets as `OK`.
@@ -55,39 +55,39 @@ struct LocalReply {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(crate) struct Batch {
     /// For the leader of the data.
-    pub(super) steps: Vec<Step>,
+    pub(crate) steps: Vec<Step>,
     replies: Vec<LocalReply>,
     bytes: usize,
-    pub(super) special: Special,
+    pub(crate) special: Special,
     /// If its last step is a transaction: the commands that the endpoint does after it, such as `INFO`, with their places.
-    pub(super) postponed: Vec<(usize, Vec<Bytes>)>,
+    pub(crate) postponed: Vec<(usize, Vec<Bytes>)>,
     /// The keys that its steps read, and that the client caches.
-    pub(super) cached: Vec<Bytes>,
-    pub(super) next: Next,
+    pub(crate) cached: Vec<Bytes>,
+    pub(crate) next: Next,
     /// One of its commands publishes a message from this node.
-    pub(super) has_published: bool,
+    pub(crate) has_published: bool,
     /// The client wants no replies.
-    pub(super) is_silent: bool,
+    pub(crate) is_silent: bool,
     /// What it gets all the same: that its subscriptions have changed.
-    pub(super) pushes: BytesMut,
+    pub(crate) pushes: BytesMut,
 }
 
 impl Batch {
-    pub(super) fn new(is_silent: bool) -> Self {
+    pub(crate) fn new(is_silent: bool) -> Self {
         Self {
             is_silent,
             ..Self::default()
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.steps.is_empty() && self.replies.is_empty() && self.next != Next::Close
     }
 
     /// Whether no other command may be added.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.steps.len() + self.replies.len() >= COMMANDS_MAX
             || self.bytes >= BYTES_FULL
             || self.special != Special::Nothing
@@ -95,12 +95,12 @@ impl Batch {
             || self.next != Next::Batch
     }
 
-    pub(super) fn push(&mut self, step: Step) {
+    pub(crate) fn push(&mut self, step: Step) {
         self.bytes += size(step.commands.iter().flatten());
         self.steps.push(step);
     }
 
-    pub(super) fn reply(&mut self, reply: Bytes) {
+    pub(crate) fn reply(&mut self, reply: Bytes) {
         self.bytes += reply.len();
         let steps = self.steps.len();
         self.replies.push(LocalReply {
@@ -111,7 +111,7 @@ impl Batch {
     }
 
     /// Publishes a message after the steps so far. Until then, the command counts as successful.
-    pub(super) fn publish_later(&mut self, publication: Publication) {
+    pub(crate) fn publish_later(&mut self, publication: Publication) {
         self.bytes += publication.channel.len() + publication.message.len();
         self.has_published = true;
         self.replies.push(LocalReply {
@@ -122,18 +122,18 @@ impl Batch {
     }
 
     /// Whether [`Batch::publish_later`] was called.
-    pub(super) fn has_unpublished(&self) -> bool {
+    pub(crate) fn has_unpublished(&self) -> bool {
         self.has_published && self.replies.iter().any(|it| it.publication.is_some())
     }
 
     /// The reply to the last command, unless that is a step.
-    pub(super) fn last_reply(&self) -> Option<&Bytes> {
+    pub(crate) fn last_reply(&self) -> Option<&Bytes> {
         let last = self.replies.last()?;
         (last.steps == self.steps.len()).then_some(&last.reply)
     }
 
     /// Puts the replies to the first steps between the others, and publishes what has waited for them. What comes after them stays.
-    pub(super) fn join(
+    pub(crate) fn join(
         &mut self,
         evaluated: &[Reply],
         protocol: u8,
@@ -165,7 +165,7 @@ impl Batch {
 }
 
 /// The memory that arguments need, in bytes.
-pub(super) fn size<'a>(arguments: impl Iterator<Item = &'a Bytes>) -> usize {
+pub(crate) fn size<'a>(arguments: impl Iterator<Item = &'a Bytes>) -> usize {
     let sizes = arguments.map(|argument| argument.len() + size_of::<Bytes>());
     sizes.sum()
 }

@@ -9,19 +9,19 @@ use sterna_evaluator::{Reply, commands, find, keys, stored_key};
 
 use crate::metrics::{Lookups, Metrics, RedisStats};
 
-use super::own::OWN;
+use crate::redis::own::OWN;
 
 /// Their reply is 0 if the key does not exist.
 const LENGTHS: [&str; 6] = ["hlen", "llen", "scard", "strlen", "xlen", "zcard"];
 
 /// The names of all commands.
-pub(super) fn command_names() -> impl Iterator<Item = &'static str> {
+pub(crate) fn command_names() -> impl Iterator<Item = &'static str> {
     let own = OWN.iter().map(|own| own.name);
     commands().map(|command| command.name).chain(own)
 }
 
 /// Counts a command that has arrived, by its first argument. `reply` is known if the command needed no data.
-pub(super) fn on_command(stats: &RedisStats, name: &[u8], reply: Option<&Bytes>) {
+pub(crate) fn on_command(stats: &RedisStats, name: &[u8], reply: Option<&Bytes>) {
     if let Some(counters) = stats.command(name) {
         counters.calls.inc_by(1);
         if reply.is_some_and(|reply| reply.starts_with(b"-")) {
@@ -31,7 +31,7 @@ pub(super) fn on_command(stats: &RedisStats, name: &[u8], reply: Option<&Bytes>)
 }
 
 /// Counts the replies to steps that took `time` together.
-pub(super) fn on_replies(
+pub(crate) fn on_replies(
     metrics: &Metrics,
     keyspace: Option<KeyspaceId>,
     steps: &[Step],

@@ -3,14 +3,14 @@
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-pub(super) use sterna_dispatch::COMMAND_BYTES_MAX;
+pub(crate) use sterna_dispatch::COMMAND_BYTES_MAX;
 use sterna_evaluator::parse_integer;
 
 /// The longest line: a length, or a command without lengths.
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// The most arguments of a command or a transaction. Each needs 32 bytes in memory, and a message between nodes may need 16 MiB more
 /// than it is long.
-pub(super) const ARGUMENTS_MAX: usize = 1 << 18;
+pub(crate) const ARGUMENTS_MAX: usize = 1 << 18;
 /// Between two commands, the parser keeps room for so many arguments.
 const ARGUMENTS_IDLE: usize = 8;
 /// The most arguments, and the longest one, of a client that has not said who it is.
@@ -18,7 +18,7 @@ const STRANGER_MAX: (i64, i64) = (10, 16 << 10);
 
 /// Why a connection must be closed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum ProtocolError {
+pub(crate) enum ProtocolError {
     /// The client gets this text.
     Reply(String),
     /// It speaks HTTP. Perhaps a web page has sent it here.
@@ -33,7 +33,7 @@ impl From<&str> for ProtocolError {
 
 /// Remembers how far a command was read, so that a long one is read only once.
 #[derive(Debug, Default)]
-pub(super) struct Parser {
+pub(crate) struct Parser {
     /// The bytes of the buffer that were read.
     at: usize,
     /// Arguments that are missing; 0 between two commands.
@@ -45,7 +45,7 @@ pub(super) struct Parser {
 
 impl Parser {
     /// Takes the next complete command out of the buffer. It is never empty.
-    pub(super) fn next(
+    pub(crate) fn next(
         &mut self,
         buffer: &mut BytesMut,
         is_stranger: bool,

@@ -7,9 +7,9 @@ use sterna_wire::Utc;
 
 use crate::api::{Api, Entry, NodeHandle};
 
-use super::own;
+use super::client_state::Session;
 use super::reply::encoded;
-use super::session::Session;
+use crate::redis::own;
 
 /// Commands that change more than some keys. They are always logged.
 const CHANGES: [&str; 5] = [

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::api::{Api, NodeHandle};
 
-use super::connection::{Connection, Gone, IDENTIFY_EVERY};
 use super::input::BUFFER_BYTES_FULL;
+use super::{Connection, Gone, IDENTIFY_EVERY};
 
 /// The most bytes of commands that wait for a client to read earlier replies.
 const PIPELINE_BYTES_MAX: usize = 64 << 20;

@@ -13,21 +13,21 @@ use super::memory::Memory;
 /// The read buffer of an idle connection.
 const BUFFER_BYTES_IDLE: usize = 1 << 10;
 /// A client that has sent more gets its replies before more is read.
-pub(super) const BUFFER_BYTES_FULL: usize = 1 << 20;
+pub(crate) const BUFFER_BYTES_FULL: usize = 1 << 20;
 
 /// The reading half of a connection.
-pub(super) struct Input<S> {
-    pub(super) stream: ReadHalf<S>,
-    pub(super) buffer: BytesMut,
+pub(crate) struct Input<S> {
+    pub(crate) stream: ReadHalf<S>,
+    pub(crate) buffer: BytesMut,
     memory: Memory,
     /// Bytes that were read, and are not in the metrics yet.
-    pub(super) uncounted_bytes: usize,
+    pub(crate) uncounted_bytes: usize,
     /// The client has closed the connection, or only its own direction: that looks the same.
-    pub(super) has_left: bool,
+    pub(crate) has_left: bool,
 }
 
 impl<S: AsyncRead> Input<S> {
-    pub(super) fn new(stream: ReadHalf<S>) -> Self {
+    pub(crate) fn new(stream: ReadHalf<S>) -> Self {
         Self {
             stream,
             buffer: BytesMut::new(),
@@ -38,7 +38,7 @@ impl<S: AsyncRead> Input<S> {
     }
 
     /// Waits for bytes, and reads those that have arrived. Loses none if it is cancelled.
-    pub(super) async fn read(&mut self, budget: &Budget) -> io::Result<usize> {
+    pub(crate) async fn read(&mut self, budget: &Budget) -> io::Result<usize> {
         if self.buffer.is_empty() {
             // An idle connection needs little memory.
             self.buffer = BytesMut::new();
@@ -61,7 +61,7 @@ impl<S: AsyncRead> Input<S> {
     }
 
     /// Counts the buffer, and what else the connection holds. Fails if the node has no memory for long.
-    pub(super) async fn count_memory(
+    pub(crate) async fn count_memory(
         &mut self,
         budget: &Budget,
         other_bytes: usize,
@@ -72,7 +72,7 @@ impl<S: AsyncRead> Input<S> {
     }
 
     /// Reads until the client has left, the buffer has `bytes_max`, or the node has no memory.
-    pub(super) async fn read_ahead(
+    pub(crate) async fn read_ahead(
         &mut self,
         budget: &Budget,
         other_bytes: usize,

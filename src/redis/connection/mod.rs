@@ -1,5 +1,16 @@
 //! Serves a connection: reads commands, has them done, and writes the replies.
 
+mod audit;
+pub(crate) mod client_state;
+mod input;
+mod invalidations;
+mod memory;
+mod output;
+pub(crate) mod parser;
+pub(crate) mod pipeline;
+pub(crate) mod reply;
+pub(crate) mod stats;
+
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
@@ -17,14 +28,14 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Api, Client, NodeHandle};
 use crate::node::Subscriber;
 
-use super::batch::{Batch, Next, Special};
 use super::clients::Registration;
-use super::input::Input;
 use super::remote::Remote;
-use super::reply::{encoded, error};
-use super::request::{COMMAND_BYTES_MAX, Parser, ProtocolError};
-use super::session::{Session, Silence};
-use super::{Port, RedisServer, audit, own, stats};
+use super::{Port, RedisServer, own};
+use client_state::{Session, Silence};
+use input::Input;
+use parser::{COMMAND_BYTES_MAX, Parser, ProtocolError};
+use pipeline::{Batch, Next, Special};
+use reply::{encoded, error};
 
 /// Shorter replies are not counted.
 const REPLY_BYTES_FREE: usize = 4 << 10;
