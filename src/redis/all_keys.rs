@@ -17,10 +17,10 @@ use crate::api::{Api, Error, NodeHandle};
 
 use super::calls::request;
 use super::cluster::shown_partitions;
+use super::commands::info;
 use super::connection::Connection;
 use super::connection::client_state::Session;
 use super::connection::reply::{error, is_retryable};
-use super::info;
 
 /// Where a leader must list keys to count them, `DBSIZE` counts so many of its database. If there are more, it estimates how many.
 const DBSIZE_COUNTED_MAX: u64 = 100_000;

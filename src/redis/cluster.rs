@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::api::{Api, NodeHandle};
 
 use super::Port;
+use super::commands::wrong_count;
 use super::connection::reply::error;
-use super::own::wrong_count;
 
 /// A node of this region with a port for cluster clients.
 struct Master<'a> {

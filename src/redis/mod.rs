@@ -7,27 +7,15 @@
 
 mod all_keys;
 mod calls;
-mod client_command;
 mod clients;
 mod cluster;
-mod command_docs;
-mod command_info;
+mod commands;
 mod connection;
 #[cfg(test)]
 mod fuzz;
-mod info;
-mod login;
-mod own;
 mod questions;
-mod region_clients;
-mod regions;
-mod remote;
-mod settings;
-mod slowlog;
-mod subscribe;
 #[cfg(test)]
 mod tests;
-mod tracking;
 
 use connection::stats;
 use std::sync::Arc;
@@ -49,9 +37,9 @@ use crate::api::{
 use crate::net::HttpTls;
 
 use clients::Clients;
+use commands::config::Settings;
+use commands::slowlog::SlowLog;
 use connection::Connection;
-use settings::Settings;
-use slowlog::SlowLog;
 
 /// Settings of the endpoint.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use sterna_core::NodeId;
 use crate::api::{Api, NodeHandle};
 
 use super::clients::{Clients, Selection, Unblock, first_id, listen_address};
-use super::regions::RegionReport;
+use super::commands::regions::RegionReport;
 
 /// How long a node of the same region may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

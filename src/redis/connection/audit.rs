@@ -9,7 +9,7 @@ use crate::api::{Api, Entry, NodeHandle};
 
 use super::client_state::Session;
 use super::reply::encoded;
-use crate::redis::own;
+use crate::redis::commands;
 
 /// Commands that change more than some keys. They are always logged.
 const CHANGES: [&str; 5] = [
@@ -41,7 +41,7 @@ pub(super) fn name(command: &[Bytes]) -> String {
         })
     };
     let change = CHANGES.into_iter().find(words);
-    let known = change.or_else(|| own::known_name(command.first()?));
+    let known = change.or_else(|| commands::known_name(command.first()?));
     known.unwrap_or("unknown").to_ascii_uppercase()
 }
 

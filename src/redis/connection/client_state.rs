@@ -18,10 +18,10 @@ use super::pipeline::{Batch, Next, Special, size};
 use super::reply::{encoded, error};
 use crate::redis::all_keys::OnAllKeys;
 use crate::redis::clients::ClientRecord;
-use crate::redis::login::Login;
-use crate::redis::own::{self, Place};
-use crate::redis::remote::Remote;
-use crate::redis::tracking::Tracking;
+use crate::redis::commands::auth::Login;
+use crate::redis::commands::remote::Remote;
+use crate::redis::commands::tracking::Tracking;
+use crate::redis::commands::{self, Place};
 use crate::redis::{Port, RedisServer, cluster};
 
 /// The most keys that a client may watch.
@@ -149,7 +149,7 @@ impl Session {
             api.program_keyspace(&self.caller)
                 .is_ok_and(|it| it.is_strong)
         };
-        let place = match own::find(name) {
+        let place = match commands::find(name) {
             // Each batch costs a round trip between regions.
             _ if matches!(name, b"publish" | b"spublish") && is_strong() => Place::Any,
             // Their messages would overtake it.
@@ -203,16 +203,17 @@ impl Session {
         if is_served && let Some(text) = self.misdirection(&command, api) {
             return self.refuse(text, batch);
         }
-        if let Some(own) = own::find(name).filter(|_| !needs_data) {
+        if let Some(own) = commands::find(name).filter(|_| !needs_data) {
             if !own.accepts(command.len()) && name == b"exec" {
                 self.abort(batch);
             } else if !own.accepts(command.len()) {
                 self.refuse(own.wrong_count(), batch);
-            } else if self.refuses_all_but(&own::WHILE_SUBSCRIBED, name) {
+            } else if self.refuses_all_but(&commands::WHILE_SUBSCRIBED, name) {
                 self.refuse(while_subscribed(name), batch);
             } else if self.is_stranger() && !own.is_open {
-                self.refuse(own::no_auth(), batch);
-            } else if self.transaction.is_some() && !own::ENDS_TRANSACTION.contains(&own.name) {
+                self.refuse(commands::no_auth(), batch);
+            } else if self.transaction.is_some() && !commands::ENDS_TRANSACTION.contains(&own.name)
+            {
                 // Leaders of earlier releases do not know `SPUBLISH`.
                 if matches!(name, b"info" | b"pubsub" | b"slowlog" | b"spublish") {
                     self.postpone(command, batch);
@@ -260,7 +261,7 @@ impl Session {
             return;
         }
         if self.is_stranger() {
-            self.refuse(own::no_auth(), batch);
+            self.refuse(commands::no_auth(), batch);
         } else if self.refuses_all_but(&[], name) {
             self.refuse(while_subscribed(name), batch);
         } else if self.transaction.is_some() {
@@ -283,7 +284,7 @@ impl Session {
             let lacks_value =
                 lowercase(command, &mut [0; 24]) == b"mset" && command.len().is_multiple_of(2);
             if lacks_value && self.slots.port == Port::Ordinary {
-                own::wrong_count("mset")
+                commands::wrong_count("mset")
             } else {
                 CROSS_SLOT.into()
             }

@@ -16,7 +16,7 @@ use crate::node::{Inbox, Stale};
 
 use super::client_state::Session;
 use super::{Connection, Gone};
-use crate::redis::subscribe::{INVALIDATIONS, push};
+use crate::redis::commands::pubsub::{INVALIDATIONS, push};
 
 /// While a command waits, invalidations wait so long. It may have caused them, and then its reply comes first.
 const REPLY_FIRST_FOR: Duration = Duration::from_millis(20);

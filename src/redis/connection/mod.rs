@@ -29,8 +29,8 @@ use crate::api::{Api, Client, NodeHandle};
 use crate::node::Subscriber;
 
 use super::clients::Registration;
-use super::remote::Remote;
-use super::{Port, RedisServer, own};
+use super::commands::remote::Remote;
+use super::{Port, RedisServer, commands};
 use client_state::{Session, Silence};
 use input::Input;
 use parser::{COMMAND_BYTES_MAX, Parser, ProtocolError};
@@ -219,7 +219,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
         if !last.is_empty() {
             self.session
-                .show(own::known_name(&last).unwrap_or("unknown"));
+                .show(commands::known_name(&last).unwrap_or("unknown"));
         }
         batch
     }
@@ -350,7 +350,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     /// Does one of [`Batch::postponed`].
     async fn postponed(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
         let arguments = command.get(1..).unwrap_or_default();
-        match command.first().and_then(|name| own::known_name(name)) {
+        match command.first().and_then(|name| commands::known_name(name)) {
             Some("pubsub") => self.session.pubsub(arguments, api),
             Some("slowlog") => self.server.slow_log.command(arguments, &self.session, api),
             Some("spublish") => {

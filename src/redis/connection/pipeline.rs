@@ -6,7 +6,7 @@ use sterna_core::node::Publication;
 use sterna_wire::resp::encode;
 
 use crate::redis::all_keys::OnAllKeys;
-use crate::redis::remote::Remote;
+use crate::redis::commands::remote::Remote;
 
 /// The most commands in a batch.
 const COMMANDS_MAX: usize = 1000;

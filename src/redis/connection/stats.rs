@@ -9,7 +9,7 @@ use sterna_evaluator::{Reply, commands, find, keys, stored_key};
 
 use crate::metrics::{Lookups, Metrics, RedisStats};
 
-use crate::redis::own::OWN;
+use crate::redis::commands::OWN;
 
 /// Their reply is 0 if the key does not exist.
 const LENGTHS: [&str; 6] = ["hlen", "llen", "scard", "strlen", "xlen", "zcard"];

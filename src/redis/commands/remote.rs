@@ -8,13 +8,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, Error, NodeHandle};
 
-use super::connection::Connection;
-use super::login::wrong_client_count;
-use super::settings::{self, NOTIFICATIONS};
+use super::auth::wrong_client_count;
+use super::config::{self, NOTIFICATIONS};
+use crate::redis::connection::Connection;
 
 /// A kind of such commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Remote {
+pub(crate) enum Remote {
     /// `STERNA.WAIT`.
     Wait,
     /// `STERNA.SESSION`.
@@ -27,7 +27,7 @@ pub(super) enum Remote {
 
 impl Remote {
     /// `None` if this is another command. `name` is in small letters.
-    pub(super) fn of<N: NodeHandle>(name: &[u8], command: &[Bytes], api: &Api<N>) -> Option<Self> {
+    pub(crate) fn of<N: NodeHandle>(name: &[u8], command: &[Bytes], api: &Api<N>) -> Option<Self> {
         match name {
             b"sterna.wait" => Some(Self::Wait),
             b"sterna.session" => Some(Self::Session),
@@ -37,7 +37,7 @@ impl Remote {
                     .then_some(Self::Client)
             }
             b"config" => (Feature::Notifications.is_in(api.node.revision().level)
-                && settings::concerns(NOTIFICATIONS, command.get(1..)?))
+                && config::concerns(NOTIFICATIONS, command.get(1..)?))
             .then_some(Self::Config),
             _ => None,
         }
@@ -45,7 +45,7 @@ impl Remote {
 }
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    pub(super) async fn remote(
+    pub(crate) async fn remote(
         &mut self,
         (kind, steps): (Remote, &[Step]),
         api: &Api<N>,
@@ -89,9 +89,9 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Reply, Error> {
-        let flags = settings::new_value(NOTIFICATIONS, arguments);
+        let flags = config::new_value(NOTIFICATIONS, arguments);
         if flags.is_some()
-            && let Err(reply) = settings::changes(arguments, &self.session.caller, api)
+            && let Err(reply) = config::changes(arguments, &self.session.caller, api)
         {
             return Ok(reply);
         }

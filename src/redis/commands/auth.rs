@@ -6,9 +6,9 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, NodeHandle};
 
-use super::connection::client_state::Session;
-use super::connection::reply::error;
-use super::own::{REDIS_VERSION, unauthorized, wrong_count};
+use super::{REDIS_VERSION, unauthorized, wrong_count};
+use crate::redis::connection::client_state::Session;
+use crate::redis::connection::reply::error;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// Each token is longer.
@@ -16,7 +16,7 @@ const TOKEN_BYTES_MIN: usize = 32;
 
 /// What a client has said about itself.
 #[derive(Debug)]
-pub(super) enum Login {
+pub(crate) enum Login {
     None,
     /// The text of its token. It is checked again before the client gets anything.
     Token(String),
@@ -27,7 +27,7 @@ pub(super) enum Login {
 }
 
 impl Session {
-    pub(super) fn auth<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
+    pub(crate) fn auth<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let logged_in = match arguments {
             // Without access control, a token only selects its keyspace.
             [token] if !is_checked(token, api) => {
@@ -90,7 +90,7 @@ impl Session {
     }
 
     /// Finds out again who the client is: tokens and certificates end.
-    pub(super) fn identify<N: NodeHandle>(&mut self, api: &Api<N>) {
+    pub(crate) fn identify<N: NodeHandle>(&mut self, api: &Api<N>) {
         let found = match (&self.login, &self.client.admin) {
             (Login::Token(token), _) => api.token_holder(token),
             (Login::Keyspace(name), _) => Ok(Caller::in_keyspace(name)),
@@ -107,7 +107,7 @@ impl Session {
         }
     }
 
-    pub(super) fn hello<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
+    pub(crate) fn hello<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let mut protocol = self.protocol;
         let mut rest = arguments;
         if let Some((version, options)) = rest.split_first() {
@@ -193,16 +193,16 @@ fn check_token<N: NodeHandle>(user: &[u8], token: &[u8], api: &Api<N>) -> Result
     }
 }
 
-pub(super) const BAD_NAME: &str =
+pub(crate) const BAD_NAME: &str =
     "ERR Client names cannot contain spaces, newlines or special characters.";
 
 /// Whether it may be the name of a connection: it is shown in lists with spaces in between.
-pub(super) fn is_name(name: &[u8]) -> bool {
+pub(crate) fn is_name(name: &[u8]) -> bool {
     name.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
 /// The error for a subcommand of `CLIENT` with too few or too many arguments.
-pub(super) fn wrong_client_count(subcommand: &[u8]) -> Reply {
+pub(crate) fn wrong_client_count(subcommand: &[u8]) -> Reply {
     let name = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
     error(wrong_count(&format!("client|{name}")))
 }

@@ -20,19 +20,19 @@ use crate::api::{
 };
 use crate::placement::Keyspace;
 
-use super::RedisServer;
-use super::calls::request;
-use super::connection::Connection;
-use super::connection::reply::{error, error_text, is_retryable};
-use super::own::wrong_count;
-use super::questions::{Question, ask, region_nodes};
+use super::wrong_count;
+use crate::redis::RedisServer;
+use crate::redis::calls::request;
+use crate::redis::connection::Connection;
+use crate::redis::connection::reply::{error, error_text, is_retryable};
+use crate::redis::questions::{Question, ask, region_nodes};
 
 /// How long `STERNA.SESSION` waits if its client does not say.
 const SESSION_WAIT: Duration = Duration::from_secs(5);
 
 /// What the leaders on one node know about another region.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct RegionReport {
+pub(crate) struct RegionReport {
     region: RegionId,
     is_reachable: bool,
     lag_ms: Option<u64>,
@@ -40,7 +40,7 @@ pub(super) struct RegionReport {
 }
 
 impl RegionReport {
-    pub(super) fn all(view: &View) -> Vec<Self> {
+    pub(crate) fn all(view: &View) -> Vec<Self> {
         let millis = |lag: Duration| u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
         let reports = view.regions.iter().map(|(region, seen)| Self {
             region: *region,
@@ -54,7 +54,7 @@ impl RegionReport {
 
 impl<N: NodeHandle> RedisServer<N> {
     /// The lines of `INFO regions`.
-    pub(super) async fn regions_info(&self, api: &Api<N>) -> String {
+    pub(crate) async fn regions_info(&self, api: &Api<N>) -> String {
         let nodes = region_nodes(api).into_iter();
         let asked = nodes.map(|node| ask(node, &Question::Regions, &self.clients, api));
         let answers: Vec<Option<Vec<RegionReport>>> = join_all(asked).await;
@@ -93,7 +93,7 @@ impl<N: NodeHandle> RedisServer<N> {
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     /// `STERNA.WAIT`.
-    pub(super) async fn wait_for_regions(
+    pub(crate) async fn wait_for_regions(
         &mut self,
         arguments: &[Bytes],
         api: &Api<N>,
@@ -122,7 +122,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// `STERNA.SESSION`.
-    pub(super) async fn session_command(
+    pub(crate) async fn session_command(
         &mut self,
         arguments: &[Bytes],
         api: &Api<N>,

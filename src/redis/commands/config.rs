@@ -9,12 +9,12 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, Need, NodeHandle};
 
-use super::RedisServer;
-use super::connection::reply::{error, error_text};
-use super::own::{unknown_subcommand, wrong_count};
+use super::{unknown_subcommand, wrong_count};
+use crate::redis::RedisServer;
+use crate::redis::connection::reply::{error, error_text};
 
 /// The parameter that the leader keeps for a whole keyspace.
-pub(super) const NOTIFICATIONS: &str = "notify-keyspace-events";
+pub(crate) const NOTIFICATIONS: &str = "notify-keyspace-events";
 /// It concerns the clients of all tokens, so only an administrator may set it.
 const TRACKED_KEYS_MAX: &str = "tracking-table-max-keys";
 
@@ -78,11 +78,11 @@ const VALUE_BYTES_MAX: usize = 1024;
 
 /// The parameters that were set.
 #[derive(Debug, Default)]
-pub(super) struct Settings(Mutex<BTreeMap<&'static str, Bytes>>);
+pub(crate) struct Settings(Mutex<BTreeMap<&'static str, Bytes>>);
 
 impl<N: NodeHandle> RedisServer<N> {
     /// `CONFIG`, as far as it concerns this node.
-    pub(super) fn config(&self, arguments: &[Bytes], caller: &Caller, api: &Api<N>) -> Reply {
+    pub(crate) fn config(&self, arguments: &[Bytes], caller: &Caller, api: &Api<N>) -> Reply {
         let Some((subcommand, rest)) = arguments.split_first() else {
             return error(wrong_count("config"));
         };
@@ -106,7 +106,7 @@ impl<N: NodeHandle> RedisServer<N> {
     }
 
     /// Passes on the parameters that have an effect.
-    pub(super) fn apply_settings(&self, node: &N) {
+    pub(crate) fn apply_settings(&self, node: &N) {
         let number = |name| self.settings.number(name);
         let count = |name| usize::try_from(number(name)).unwrap_or(0);
         self.slow_log
@@ -146,7 +146,7 @@ impl Settings {
 }
 
 /// Whether the arguments of `CONFIG` read or set a parameter.
-pub(super) fn concerns(name: &str, arguments: &[Bytes]) -> bool {
+pub(crate) fn concerns(name: &str, arguments: &[Bytes]) -> bool {
     match arguments {
         [verb, patterns @ ..] if verb.eq_ignore_ascii_case(b"get") => matches_any(patterns, name),
         _ => new_value(name, arguments).is_some(),
@@ -154,7 +154,7 @@ pub(super) fn concerns(name: &str, arguments: &[Bytes]) -> bool {
 }
 
 /// The value that the arguments of `CONFIG` give to a parameter.
-pub(super) fn new_value<'a>(name: &str, arguments: &'a [Bytes]) -> Option<&'a Bytes> {
+pub(crate) fn new_value<'a>(name: &str, arguments: &'a [Bytes]) -> Option<&'a Bytes> {
     let (verb, pairs) = arguments.split_first()?;
     let mut pairs = pairs.as_chunks().0.iter();
     let [_, value] = pairs.rfind(|[other, _]| other.eq_ignore_ascii_case(name.as_bytes()))?;
@@ -162,7 +162,7 @@ pub(super) fn new_value<'a>(name: &str, arguments: &'a [Bytes]) -> Option<&'a By
 }
 
 /// Checks the arguments of `CONFIG` that begin with `SET`, and returns the parameters with their new values.
-pub(super) fn changes<N: NodeHandle>(
+pub(crate) fn changes<N: NodeHandle>(
     arguments: &[Bytes],
     caller: &Caller,
     api: &Api<N>,

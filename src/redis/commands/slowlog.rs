@@ -12,9 +12,9 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
 
-use super::connection::client_state::Session;
-use super::connection::reply::error;
-use super::own::{known_name, seconds, unknown_subcommand, wrong_count};
+use super::{known_name, seconds, unknown_subcommand, wrong_count};
+use crate::redis::connection::client_state::Session;
+use crate::redis::connection::reply::error;
 
 /// The most entries, whatever `slowlog-max-len` says.
 const ENTRIES_MAX: usize = 1_024;
@@ -27,7 +27,7 @@ const SECRET: [&str; 4] = ["acl", "auth", "hello", "migrate"];
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct SlowLog {
+pub(crate) struct SlowLog {
     /// Commands that take so long are logged. None are if it is negative.
     threshold_micros: AtomicI64,
     entries_max: AtomicUsize,
@@ -67,7 +67,7 @@ impl Author {
 }
 
 impl SlowLog {
-    pub(super) fn configure(&self, threshold_micros: i64, entries_max: usize) {
+    pub(crate) fn configure(&self, threshold_micros: i64, entries_max: usize) {
         let entries_max = entries_max.min(ENTRIES_MAX);
         self.threshold_micros
             .store(threshold_micros, Ordering::Relaxed);
@@ -76,7 +76,7 @@ impl SlowLog {
     }
 
     /// Logs the commands of steps if they were slow. They have taken this time together.
-    pub(super) fn on_steps<N: NodeHandle>(
+    pub(crate) fn on_steps<N: NodeHandle>(
         &self,
         (steps, time): (&[Step], Duration),
         session: &Session,
@@ -100,7 +100,7 @@ impl SlowLog {
     }
 
     /// Logs a command if it was slow.
-    pub(super) fn on_command<N: NodeHandle>(
+    pub(crate) fn on_command<N: NodeHandle>(
         &self,
         (command, time): (&[Bytes], Duration),
         session: &Session,
@@ -130,7 +130,7 @@ impl SlowLog {
     }
 
     /// `SLOWLOG`. A client sees the commands of its token, an administrator those of all; but only about keys that it may read.
-    pub(super) fn command<N: NodeHandle>(
+    pub(crate) fn command<N: NodeHandle>(
         &self,
         arguments: &[Bytes],
         session: &Session,

@@ -5,11 +5,11 @@ use sterna_evaluator::Reply;
 
 use crate::api::{Api, NodeHandle};
 
-use super::address;
-use super::connection::client_state::{Session, Silence};
-use super::connection::reply::{encoded, error, text};
-use super::login::{BAD_NAME, is_name, wrong_client_count};
-use super::own::unknown_subcommand;
+use super::auth::{BAD_NAME, is_name, wrong_client_count};
+use super::unknown_subcommand;
+use crate::redis::address;
+use crate::redis::connection::client_state::{Session, Silence};
+use crate::redis::connection::reply::{encoded, error, text};
 
 impl Session {
     pub(super) fn client_command<N: NodeHandle>(

@@ -10,10 +10,10 @@ use tokio::time::timeout;
 use crate::api::{Api, Need, NodeHandle};
 use crate::node::{Stale, Tracker};
 
-use super::RedisServer;
-use super::connection::client_state::Session;
-use super::connection::pipeline::Batch;
-use super::connection::reply::{error, error_text};
+use crate::redis::RedisServer;
+use crate::redis::connection::client_state::Session;
+use crate::redis::connection::pipeline::Batch;
+use crate::redis::connection::reply::{error, error_text};
 
 /// So long `CLIENT TRACKING ON` waits for the leader to report changes. Until that does, each read is invalidated at once.
 const LEADER_WAIT_MAX: Duration = Duration::from_millis(1500);
@@ -24,23 +24,23 @@ const PREFIX_BYTES_MAX: usize = 1 << 10;
 
 /// What a connection remembers while it tracks.
 #[derive(Debug)]
-pub(super) struct Tracking {
-    pub(super) tracker: Tracker,
-    pub(super) options: Options,
+pub(crate) struct Tracking {
+    pub(crate) tracker: Tracker,
+    pub(crate) options: Options,
     /// `CLIENT CACHING` has made an exception for the next command or transaction.
     has_exception: bool,
     /// The connection that gets its invalidations has ended.
-    pub(super) is_redirect_broken: bool,
+    pub(crate) is_redirect_broken: bool,
 }
 
 /// The options of `CLIENT TRACKING`, without the prefixes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Options {
+pub(crate) struct Options {
     mode: Mode,
     /// `NOLOOP`.
-    pub(super) skips_own_writes: bool,
+    pub(crate) skips_own_writes: bool,
     /// The connection that gets the invalidations.
-    pub(super) redirect: Option<u64>,
+    pub(crate) redirect: Option<u64>,
 }
 
 /// Which keys are tracked.
@@ -59,7 +59,7 @@ enum Mode {
 
 impl Session {
     /// `CLIENT TRACKING`.
-    pub(super) async fn set_tracking<N: NodeHandle>(
+    pub(crate) async fn set_tracking<N: NodeHandle>(
         &mut self,
         (switch, options): (&Bytes, &[Bytes]),
         server: &RedisServer<N>,
@@ -113,7 +113,7 @@ impl Session {
     }
 
     /// `CLIENT CACHING`.
-    pub(super) fn set_caching(&mut self, answer: &[u8]) -> Reply {
+    pub(crate) fn set_caching(&mut self, answer: &[u8]) -> Reply {
         let Some(tracking) = &mut self.tracking else {
             return error(
                 "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
@@ -134,13 +134,13 @@ impl Session {
     }
 
     /// What `CLIENT GETREDIR` says: -1 without tracking, 0 without a redirection.
-    pub(super) fn redirect(&self) -> i64 {
+    pub(crate) fn redirect(&self) -> i64 {
         let tracking = self.tracking.as_ref();
         tracking.map_or(-1, |it| it.options.redirect.unwrap_or(0).cast_signed())
     }
 
     /// `CLIENT TRACKINGINFO`.
-    pub(super) fn tracking_info(&self) -> Reply {
+    pub(crate) fn tracking_info(&self) -> Reply {
         let tracking = self.tracking.as_ref();
         let flags = tracking.map_or_else(|| vec!["off"], Tracking::flags);
         let flags = flags.into_iter().map(|flag| Reply::Bulk(flag.into()));
@@ -155,7 +155,7 @@ impl Session {
     }
 
     /// Notes which keys the client caches, after it has sent the command with this name. `first_step` is the first that it may have added.
-    pub(super) fn track(&mut self, name: &[u8], first_step: usize, batch: &mut Batch) {
+    pub(crate) fn track(&mut self, name: &[u8], first_step: usize, batch: &mut Batch) {
         let is_in_transaction = self.is_in_transaction();
         let Some(tracking) = &mut self.tracking else {
             return;
@@ -176,7 +176,7 @@ impl Session {
     }
 
     /// After a login with another token, which may see other keys: the client must drop its cache.
-    pub(super) fn restart_tracking<N: NodeHandle>(&mut self, api: &Api<N>) {
+    pub(crate) fn restart_tracking<N: NodeHandle>(&mut self, api: &Api<N>) {
         let Some(tracking) = &mut self.tracking else {
             return;
         };

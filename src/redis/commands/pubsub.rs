@@ -8,12 +8,12 @@ use sterna_evaluator::Reply;
 use crate::api::{Api, Error, Need, NodeHandle};
 use crate::node::{Delivery, Subscriber};
 
-use super::connection::client_state::Session;
-use super::connection::reply::{encoded, error, error_text};
-use super::own::{unknown_subcommand, wrong_count};
+use super::{unknown_subcommand, wrong_count};
+use crate::redis::connection::client_state::Session;
+use crate::redis::connection::reply::{encoded, error, error_text};
 
 /// The channel on which a subscriber gets invalidations before version 3 of the protocol.
-pub(super) const INVALIDATIONS: &str = "__redis__:invalidate";
+pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
 /// The channels of notifications begin with this.
 const NOTIFICATIONS: &[u8] = b"__key";
 
@@ -30,7 +30,7 @@ fn kind(name: &[u8]) -> (TopicKind, &'static str) {
 }
 
 /// Appends something that is not the reply to a command: a push, or before version 3 an array.
-pub(super) fn push(items: Vec<Reply>, protocol: u8, out: &mut BytesMut) {
+pub(crate) fn push(items: Vec<Reply>, protocol: u8, out: &mut BytesMut) {
     let start = out.len();
     sterna_wire::resp::encode(&Reply::Array(items), protocol, out);
     if protocol >= 3
@@ -53,7 +53,7 @@ fn count(subscriber: Option<&Subscriber>, kind: TopicKind) -> Reply {
 
 impl Session {
     /// The bytes of the messages that the client may see.
-    pub(super) fn messages(&self, deliveries: Vec<Delivery>) -> Bytes {
+    pub(crate) fn messages(&self, deliveries: Vec<Delivery>) -> Bytes {
         let mut out = BytesMut::new();
         for Delivery {
             pattern,
@@ -79,12 +79,12 @@ impl Session {
     }
 
     /// Whether the client gets messages. Before version 3, it can then do nothing else.
-    pub(super) fn is_subscribed(&self) -> bool {
+    pub(crate) fn is_subscribed(&self) -> bool {
         self.subscriptions() != [0; 3]
     }
 
     /// How many it has of channels, of patterns, and of channels of `SSUBSCRIBE`.
-    pub(super) fn subscriptions(&self) -> [usize; 3] {
+    pub(crate) fn subscriptions(&self) -> [usize; 3] {
         let kinds = [
             TopicKind::Channel,
             TopicKind::Pattern,
@@ -93,7 +93,7 @@ impl Session {
         kinds.map(|kind| self.subscriber.as_ref().map_or(0, |open| open.count(kind)))
     }
 
-    pub(super) fn subscribe<N: NodeHandle>(
+    pub(crate) fn subscribe<N: NodeHandle>(
         &mut self,
         name: &[u8],
         topics: &[Bytes],
@@ -119,7 +119,7 @@ impl Session {
     }
 
     /// Ends these subscriptions, or all of this kind.
-    pub(super) fn unsubscribe(&mut self, name: &[u8], topics: &[Bytes]) -> Bytes {
+    pub(crate) fn unsubscribe(&mut self, name: &[u8], topics: &[Bytes]) -> Bytes {
         let (kind, word) = kind(name);
         let mut topics = topics.to_vec();
         if let Some(subscriber) = &self.subscriber
@@ -148,7 +148,7 @@ impl Session {
     }
 
     /// `PUBLISH` and `SPUBLISH`.
-    pub(super) fn publish<N: NodeHandle>(
+    pub(crate) fn publish<N: NodeHandle>(
         &self,
         name: &[u8],
         arguments: &[Bytes],
@@ -161,7 +161,7 @@ impl Session {
     }
 
     /// The message of `PUBLISH` or `SPUBLISH`, if the client may send it.
-    pub(super) fn publication<N: NodeHandle>(
+    pub(crate) fn publication<N: NodeHandle>(
         &self,
         name: &[u8],
         arguments: &[Bytes],
@@ -179,7 +179,7 @@ impl Session {
     }
 
     /// `PUBSUB`.
-    pub(super) fn pubsub<N: NodeHandle>(&self, arguments: &[Bytes], api: &Api<N>) -> Reply {
+    pub(crate) fn pubsub<N: NodeHandle>(&self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let Some((subcommand, rest)) = arguments.split_first() else {
             return error(wrong_count("pubsub"));
         };
@@ -225,7 +225,7 @@ impl Session {
     }
 
     /// After a login: ends all subscriptions unless the new token allows each of them. Returns what tells the client so.
-    pub(super) fn end_foreign_subscriptions<N: NodeHandle>(&mut self, api: &Api<N>) -> Bytes {
+    pub(crate) fn end_foreign_subscriptions<N: NodeHandle>(&mut self, api: &Api<N>) -> Bytes {
         let Some(subscriber) = &self.subscriber else {
             return Bytes::new();
         };

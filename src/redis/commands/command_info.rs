@@ -7,8 +7,9 @@ use sterna_core::glob;
 use sterna_evaluator::{Blocks, CommandInfo, Reply, Routing, check, commands, find, keys};
 
 use super::command_docs::{self, Doc};
-use super::connection::reply::error;
-use super::own::{self, OWN, unknown_subcommand, wrong_count};
+use super::{OWN, unknown_subcommand, wrong_count};
+use crate::redis::commands;
+use crate::redis::connection::reply::error;
 
 /// All commands: those for data, and those of the endpoint.
 fn all() -> Vec<CommandInfo> {
@@ -139,7 +140,7 @@ fn info(command: &CommandInfo) -> Reply {
 
 /// The keys among the arguments of a command.
 fn get_keys(name: &[u8], command: &[Bytes]) -> Reply {
-    let Some(name) = own::known_name(name) else {
+    let Some(name) = commands::known_name(name) else {
         return error("ERR Invalid command specified");
     };
     // Scripts may name no key.

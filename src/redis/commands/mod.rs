@@ -1,5 +1,18 @@
 //! The commands that the endpoint does itself: they concern the connection or the node, not the data.
 
+pub(crate) mod auth;
+mod client;
+mod command_docs;
+mod command_info;
+pub(crate) mod config;
+pub(crate) mod info;
+pub(crate) mod pubsub;
+mod region_clients;
+pub(crate) mod regions;
+pub(crate) mod remote;
+pub(crate) mod slowlog;
+pub(crate) mod tracking;
+
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -11,7 +24,7 @@ use crate::placement::{Keyspace, Topology};
 
 use super::connection::client_state::Session;
 use super::connection::reply::{encoded, error, text};
-use super::{RedisServer, cluster, command_docs};
+use super::{RedisServer, cluster};
 
 /// The version of Redis whose commands there are. Clients decide by it what they use.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
@@ -223,7 +236,7 @@ impl Session {
             b"acl" => self.acl(arguments),
             b"auth" => self.auth(arguments, api),
             b"client" => return self.client_command(arguments, api),
-            b"command" => super::command_info::command(arguments),
+            b"command" => command_info::command(arguments),
             b"asking" | b"cluster" | b"readonly" | b"readwrite" => {
                 cluster::command(name, arguments, self.slots, api)
             }

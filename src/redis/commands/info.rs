@@ -8,8 +8,8 @@ use bytes::Bytes;
 use crate::api::{Api, Caller, NodeHandle};
 use crate::metrics::{CacheStats, float, processor_time, resident_bytes};
 
-use super::own::REDIS_VERSION;
-use super::{Port, RedisServer, address};
+use super::REDIS_VERSION;
+use crate::redis::{Port, RedisServer, address};
 
 const SECTIONS: [&str; 11] = [
     "server",
@@ -26,7 +26,7 @@ const SECTIONS: [&str; 11] = [
 ];
 
 /// Whether the arguments of `INFO` ask for a section.
-pub(super) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
+pub(crate) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
     let has = |name: &&str| {
         arguments
             .iter()
@@ -39,7 +39,7 @@ pub(super) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
 
 impl<N: NodeHandle> RedisServer<N> {
     /// The text of these sections, or of the usual ones. `regions` has the lines that only other nodes know.
-    pub(super) fn info(
+    pub(crate) fn info(
         &self,
         wanted: &[Bytes],
         regions: &str,
@@ -83,7 +83,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("os", &std::env::consts::OS);
                 add("arch_bits", &usize::BITS);
                 add("process_id", &std::process::id());
-                add("run_id", &super::cluster::redis_id(api.node.node()));
+                add("run_id", &crate::redis::cluster::redis_id(api.node.node()));
                 add("tcp_port", &tcp_port);
                 add("server_time_usec", &api.node.now().0);
                 add("uptime_in_seconds", &uptime);
@@ -166,7 +166,10 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("role", &"master");
                 add("connected_slaves", &0);
                 add("master_failover_state", &"no-failover");
-                add("master_replid", &super::cluster::redis_id(api.node.node()));
+                add(
+                    "master_replid",
+                    &crate::redis::cluster::redis_id(api.node.node()),
+                );
                 add("master_repl_offset", &0);
             }
             "cpu" => {
