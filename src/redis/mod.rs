@@ -5,19 +5,17 @@
 //! Commands that concern the connection or the node are done
 //! here. Everything that a client can make it hold has a limit: connections, bytes in flight, arguments, and half commands.
 
-mod all_keys;
-mod calls;
 mod clients;
-mod cluster;
 mod commands;
 mod connection;
 #[cfg(test)]
 mod fuzz;
-mod questions;
+mod routing;
 #[cfg(test)]
 mod tests;
 
 use connection::stats;
+use routing::peers;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -72,7 +70,7 @@ pub(crate) async fn serve<N: NodeHandle>(
         blocked: AtomicUsize::new(0),
     });
     server.apply_settings(&node);
-    let for_nodes = stop.run_until_cancelled(questions::answer_all(&clients, &node));
+    let for_nodes = stop.run_until_cancelled(peers::answer_all(&clients, &node));
     let for_clients = listeners.into_iter().map(|(port, listener)| {
         let listen = ListenOptions {
             tls: options.tls.clone(),
@@ -89,7 +87,7 @@ pub(crate) async fn serve<N: NodeHandle>(
 /// For a node without an address for Redis clients: answers the endpoints of its region until `stop`.
 pub(crate) async fn serve_nodes<N: NodeHandle>(node: N, stop: CancellationToken) {
     let clients = Clients::new(node.node());
-    stop.run_until_cancelled(questions::answer_all(&clients, &node))
+    stop.run_until_cancelled(peers::answer_all(&clients, &node))
         .await;
 }
 

@@ -83,7 +83,10 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("os", &std::env::consts::OS);
                 add("arch_bits", &usize::BITS);
                 add("process_id", &std::process::id());
-                add("run_id", &crate::redis::cluster::redis_id(api.node.node()));
+                add(
+                    "run_id",
+                    &crate::redis::routing::cluster::redis_id(api.node.node()),
+                );
                 add("tcp_port", &tcp_port);
                 add("server_time_usec", &api.node.now().0);
                 add("uptime_in_seconds", &uptime);
@@ -168,7 +171,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("master_failover_state", &"no-failover");
                 add(
                     "master_replid",
-                    &crate::redis::cluster::redis_id(api.node.node()),
+                    &crate::redis::routing::cluster::redis_id(api.node.node()),
                 );
                 add("master_repl_offset", &0);
             }

@@ -22,9 +22,10 @@ use sterna_evaluator::{ByName, Reply, parse_integer};
 use crate::api::{Api, Error, ErrorKind, NodeHandle};
 use crate::placement::{Keyspace, Topology};
 
+use super::RedisServer;
 use super::connection::client_state::Session;
 use super::connection::reply::{encoded, error, text};
-use super::{RedisServer, cluster};
+use super::routing::cluster;
 
 /// The version of Redis whose commands there are. Clients decide by it what they use.
 pub(super) const REDIS_VERSION: &str = "7.0.15";

@@ -11,7 +11,7 @@ use crate::redis::RedisServer;
 use crate::redis::clients::{ClientKind, Page, Selection, Unblock};
 use crate::redis::connection::client_state::Session;
 use crate::redis::connection::reply::error;
-use crate::redis::questions::{Question, ask, node_of, region_nodes};
+use crate::redis::routing::peers::{Question, ask, node_of, region_nodes};
 
 impl Session {
     /// `CLIENT LIST`. It leaves out the nodes that do not answer.

@@ -22,10 +22,10 @@ use crate::placement::Keyspace;
 
 use super::wrong_count;
 use crate::redis::RedisServer;
-use crate::redis::calls::request;
 use crate::redis::connection::Connection;
 use crate::redis::connection::reply::{error, error_text, is_retryable};
-use crate::redis::questions::{Question, ask, region_nodes};
+use crate::redis::routing::calls::request;
+use crate::redis::routing::peers::{Question, ask, region_nodes};
 
 /// How long `STERNA.SESSION` waits if its client does not say.
 const SESSION_WAIT: Duration = Duration::from_secs(5);

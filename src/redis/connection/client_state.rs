@@ -16,13 +16,14 @@ use crate::node::Subscriber;
 use super::parser::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
 use super::pipeline::{Batch, Next, Special, size};
 use super::reply::{encoded, error};
-use crate::redis::all_keys::OnAllKeys;
 use crate::redis::clients::ClientRecord;
 use crate::redis::commands::auth::Login;
 use crate::redis::commands::remote::Remote;
 use crate::redis::commands::tracking::Tracking;
 use crate::redis::commands::{self, Place};
-use crate::redis::{Port, RedisServer, cluster};
+use crate::redis::routing::all_keys::OnAllKeys;
+use crate::redis::routing::cluster;
+use crate::redis::{Port, RedisServer};
 
 /// The most keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;

@@ -5,8 +5,8 @@ use sterna_core::evaluation::{Reply, Step};
 use sterna_core::node::Publication;
 use sterna_wire::resp::encode;
 
-use crate::redis::all_keys::OnAllKeys;
 use crate::redis::commands::remote::Remote;
+use crate::redis::routing::all_keys::OnAllKeys;
 
 /// The most commands in a batch.
 const COMMANDS_MAX: usize = 1000;

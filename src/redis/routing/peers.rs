@@ -11,8 +11,8 @@ use sterna_core::NodeId;
 
 use crate::api::{Api, NodeHandle};
 
-use super::clients::{Clients, Selection, Unblock, first_id, listen_address};
-use super::commands::regions::RegionReport;
+use crate::redis::clients::{Clients, Selection, Unblock, first_id, listen_address};
+use crate::redis::commands::regions::RegionReport;
 
 /// How long a node of the same region may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,8 +20,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A question, with the type of its answer.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Question {
-    /// Lists these connections, after this id: [`Page`](super::clients::Page).
+pub(crate) enum Question {
+    /// Lists these connections, after this id: [`Page`](crate::redis::clients::Page).
     List(Selection, u64),
     /// Ends these connections: their number.
     Kill(Selection),
@@ -32,7 +32,7 @@ pub(super) enum Question {
 }
 
 /// The nodes of this region, this one last.
-pub(super) fn region_nodes<N: NodeHandle>(api: &Api<N>) -> Vec<NodeId> {
+pub(crate) fn region_nodes<N: NodeHandle>(api: &Api<N>) -> Vec<NodeId> {
     let me = api.node.node();
     let region = api.topology.region_of(me).into_iter();
     let nodes = region.flat_map(|region| &region.nodes).map(|node| node.id);
@@ -40,13 +40,13 @@ pub(super) fn region_nodes<N: NodeHandle>(api: &Api<N>) -> Vec<NodeId> {
 }
 
 /// The node of this region that gives out this id of a connection.
-pub(super) fn node_of<N: NodeHandle>(client: u64, api: &Api<N>) -> Option<NodeId> {
+pub(crate) fn node_of<N: NodeHandle>(client: u64, api: &Api<N>) -> Option<NodeId> {
     let mut nodes = region_nodes(api).into_iter().rev();
     nodes.find(|node| first_id(*node) >> 32 == client >> 32)
 }
 
 /// Asks a node, which may be this one. `None` if it does not answer.
-pub(super) async fn ask<N: NodeHandle, T: DeserializeOwned>(
+pub(crate) async fn ask<N: NodeHandle, T: DeserializeOwned>(
     node: NodeId,
     question: &Question,
     clients: &Clients,
@@ -63,7 +63,7 @@ pub(super) async fn ask<N: NodeHandle, T: DeserializeOwned>(
 }
 
 /// Answers the questions of other nodes for as long as it is polled.
-pub(super) async fn answer_all<N: NodeHandle>(clients: &Clients, node: &N) {
+pub(crate) async fn answer_all<N: NodeHandle>(clients: &Clients, node: &N) {
     while let Some(question) = node.next_redis_question().await {
         node.answer(&question, answer(&question.body, clients, node));
     }

@@ -18,10 +18,11 @@ use crate::api::{
     Api, Caller, Error, Need, NodeHandle, OptionNames, RequestContext, RequestOptions,
 };
 
-use super::clients::{Blocking, ClientRecord, Unblock};
-use super::connection::Connection;
-use super::connection::reply::{error, failure};
-use super::{Port, cluster};
+use super::cluster;
+use crate::redis::Port;
+use crate::redis::clients::{Blocking, ClientRecord, Unblock};
+use crate::redis::connection::Connection;
+use crate::redis::connection::reply::{error, failure};
 
 const OPTION_NAMES: OptionNames = OptionNames {
     session: "a session",
@@ -33,7 +34,7 @@ const OPTION_NAMES: OptionNames = OptionNames {
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     /// Has the first steps of the client's program done, and returns their replies.
-    pub(super) async fn call(
+    pub(crate) async fn call(
         &mut self,
         program: Program,
         is_blocking: bool,
@@ -52,7 +53,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// The reply to a command of the endpoint itself. Without a partition, it is routed like that of a client.
-    pub(super) async fn ask(
+    pub(crate) async fn ask(
         &mut self,
         partition: Option<u16>,
         command: Vec<Bytes>,
@@ -70,7 +71,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// What the client gets for a command that the endpoint could not do.
-    pub(super) fn error_reply(
+    pub(crate) fn error_reply(
         &self,
         why: &Error,
         api: &Api<N>,
@@ -169,7 +170,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// Reads ahead between two attempts. Returns whether the client is known to be there.
-    pub(super) async fn pause(&mut self, api: &Api<N>) -> bool {
+    pub(crate) async fn pause(&mut self, api: &Api<N>) -> bool {
         let end = Instant::now() + PAUSE;
         let is_there = timeout_at(end, self.read_ahead(api)).await.is_err();
         sleep_until(end).await;
@@ -197,7 +198,7 @@ async fn send_all<N: NodeHandle>(
 }
 
 /// The request for a program that may wait for so long.
-pub(super) fn request<'a, N: NodeHandle>(
+pub(crate) fn request<'a, N: NodeHandle>(
     api: &'a Api<N>,
     caller: &'a Caller,
     wait: Duration,

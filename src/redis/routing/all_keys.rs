@@ -17,10 +17,10 @@ use crate::api::{Api, Error, NodeHandle};
 
 use super::calls::request;
 use super::cluster::shown_partitions;
-use super::commands::info;
-use super::connection::Connection;
-use super::connection::client_state::Session;
-use super::connection::reply::{error, is_retryable};
+use crate::redis::commands::info;
+use crate::redis::connection::Connection;
+use crate::redis::connection::client_state::Session;
+use crate::redis::connection::reply::{error, is_retryable};
 
 /// Where a leader must list keys to count them, `DBSIZE` counts so many of its database. If there are more, it estimates how many.
 const DBSIZE_COUNTED_MAX: u64 = 100_000;
@@ -37,7 +37,7 @@ const SCANNED_PARTITIONS_MAX: usize = 64;
 
 /// A command on all keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum OnAllKeys {
+pub(crate) enum OnAllKeys {
     /// `KEYS`, with its pattern.
     Keys(Bytes),
     /// `SCAN`, with its cursor and its options.
@@ -54,7 +54,7 @@ type Counts = BTreeMap<u8, KeyCount>;
 
 impl OnAllKeys {
     /// `None` if this is another command, or one for the leader to refuse. `name` is in small letters.
-    pub(super) fn of<N: NodeHandle>(
+    pub(crate) fn of<N: NodeHandle>(
         name: &[u8],
         command: &[Bytes],
         session: &Session,
@@ -86,7 +86,7 @@ fn can_count<N: NodeHandle>(session: &Session, api: &Api<N>) -> bool {
 }
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    pub(super) async fn on_all_keys(
+    pub(crate) async fn on_all_keys(
         &mut self,
         command: &OnAllKeys,
         api: &Api<N>,
@@ -108,7 +108,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// `INFO`, with the sections that need other nodes.
-    pub(super) async fn info(&mut self, sections: &[Bytes], api: &Api<N>) -> Result<Reply, Error> {
+    pub(crate) async fn info(&mut self, sections: &[Bytes], api: &Api<N>) -> Result<Reply, Error> {
         let is_named = |section: &Bytes| section.eq_ignore_ascii_case(b"keyspace");
         let counts = if !info::is_wanted("keyspace", sections) || !can_count(&self.session, api) {
             Counts::new()

@@ -12,9 +12,9 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::api::{Api, NodeHandle};
 
-use super::Port;
-use super::commands::wrong_count;
-use super::connection::reply::error;
+use crate::redis::Port;
+use crate::redis::commands::wrong_count;
+use crate::redis::connection::reply::error;
 
 /// A node of this region with a port for cluster clients.
 struct Master<'a> {
@@ -36,7 +36,7 @@ impl Master<'_> {
 }
 
 /// The id of a node in the form of Redis: 40 hexadecimal digits. Tools show only the first few.
-pub(super) fn redis_id(NodeId(id): NodeId) -> String {
+pub(crate) fn redis_id(NodeId(id): NodeId) -> String {
     format!("{id:08x}{:032x}", xxh3_128(&id.to_be_bytes()))
 }
 
@@ -75,7 +75,7 @@ fn masters<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<Master<'_>> {
 }
 
 /// Whether this node is cut off from its region, and reaches no leader for some slots. Cluster clients must then ask another.
-pub(super) fn is_down(slots: Slots, view: &View) -> bool {
+pub(crate) fn is_down(slots: Slots, view: &View) -> bool {
     let has_leader = |number| {
         let leader = slots.partition(number).and_then(|it| view.leaders.get(&it));
         leader.is_some_and(|leader| !view.silent.contains(leader))
@@ -84,7 +84,7 @@ pub(super) fn is_down(slots: Slots, view: &View) -> bool {
 }
 
 /// The partitions whose keys a connection lists and counts, in order. Cluster clients ask each master, and add up.
-pub(super) fn shown_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<u16> {
+pub(crate) fn shown_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<u16> {
     if slots.port == Port::Ordinary {
         return (0..slots.count).collect();
     }
@@ -95,7 +95,7 @@ pub(super) fn shown_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec
 }
 
 /// The error that sends a command to another node: if that certainly leads its keys, or this one is down.
-pub(super) fn moved<N: NodeHandle>(
+pub(crate) fn moved<N: NodeHandle>(
     command: &[Bytes],
     slots: Slots,
     view: &View,
@@ -113,7 +113,7 @@ pub(super) fn moved<N: NodeHandle>(
 }
 
 /// `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`. `name` is in small letters.
-pub(super) fn command<N: NodeHandle>(
+pub(crate) fn command<N: NodeHandle>(
     name: &[u8],
     arguments: &[Bytes],
     slots: Slots,
