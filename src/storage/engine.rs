@@ -23,7 +23,7 @@ use super::tail::{Tail, TailFile};
 use super::{CacheSize, Error, journal, release};
 
 /// Table files that stay open. Reading from another one costs some microseconds more. Several nodes and their clients may share
-/// the process's limit of open files: see `src/cli/file_limit.rs`.
+/// the process's limit of open files: see `src/cli/serve/file_limit.rs`.
 const OPEN_TABLES_MAX: usize = 32;
 /// Threads for flushes and compactions. Of two or more, one spins while the others are busy with compactions.
 const WORKERS: usize = 1;

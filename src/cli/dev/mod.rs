@@ -22,9 +22,9 @@ use crate::placement::{MergePolicy, NodeDescriptor, Revision, Topology};
 
 use super::ServerError;
 use super::cert::now;
-use super::cluster::{emulate_links, explain_deferred, lock, read_revision, run};
-use super::file_limit::FileLimit;
-use super::web_pages::WebPages;
+use super::serve::file_limit::FileLimit;
+use super::serve::nodes::{emulate_links, explain_deferred, lock, read_revision, run};
+use super::serve::web_pages::WebPages;
 
 use live::watch;
 use nodes::DevCluster;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::api::Connections;
 use crate::cli::ServerError;
 use crate::cli::cert::now;
-use crate::cli::cluster::{NodeOptions, lock, start};
+use crate::cli::serve::nodes::{NodeOptions, lock, start};
 use crate::http::{AllowedHosts, NodeOrder, Options, Playground};
 use crate::net::wan::Wan;
 use crate::net::{Identity, PeerName, Pem, make_node};

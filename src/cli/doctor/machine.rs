@@ -10,8 +10,8 @@ use sterna_core::Duration;
 use tokio::time::Instant;
 
 use crate::cli::cert::{host_of, now};
-use crate::cli::file_limit::FileLimit;
-use crate::cli::renewal::{expiry_warning, http_warning};
+use crate::cli::serve::file_limit::FileLimit;
+use crate::cli::serve::renewal::{expiry_warning, http_warning};
 use crate::net::{Identity, PeerName, small_buffers};
 use crate::placement::NodeDescriptor;
 use crate::storage::free_bytes;

@@ -18,7 +18,7 @@ use crate::net::{PeerInfo, PeerName, Prober};
 use crate::placement::{Region, Topology};
 
 use super::ServerError;
-use super::cluster::read_revision;
+use super::serve::nodes::read_revision;
 use finding::{Finding, Severity};
 use network::{Survey, open_port};
 

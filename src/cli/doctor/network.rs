@@ -9,7 +9,7 @@ use sterna_core::{Duration, NodeId};
 use tokio::time::Instant;
 
 use crate::cli::ServerError;
-use crate::cli::cluster::resolve;
+use crate::cli::serve::nodes::resolve;
 use crate::net::{Inbound, PeerInfo, Probe, Prober, Reply, bind};
 use crate::placement::NodeDescriptor;
 

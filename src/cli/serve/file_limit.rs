@@ -8,7 +8,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::api::REFUSALS_MAX;
 
-use super::ServerError;
+use crate::cli::ServerError;
 
 /// Files of the process: output, timers, certificates, name look-ups, and connections that are being refused.
 const PROCESS_FILES: usize = 32 + REFUSALS_MAX;
@@ -21,7 +21,7 @@ const CONNECTIONS_MAX: usize = 10_000;
 
 /// How many files the process may open, and for what.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct FileLimit {
+pub(crate) struct FileLimit {
     /// The limit before the process raised it.
     before: usize,
     limit: usize,
@@ -30,7 +30,7 @@ pub(super) struct FileLimit {
 
 impl FileLimit {
     /// Raises the soft limit to the hard limit, and reserves the files of this many nodes.
-    pub(super) fn reserve(nodes: usize) -> Result<Self, ServerError> {
+    pub(crate) fn reserve(nodes: usize) -> Result<Self, ServerError> {
         let count = |limit: Option<u64>| {
             let limit = limit.map(usize::try_from);
             limit.and_then(Result::ok).unwrap_or(usize::MAX)
@@ -60,12 +60,12 @@ impl FileLimit {
     }
 
     /// Whether clients get fewer connections than usual.
-    pub(super) fn is_scarce(self) -> bool {
+    pub(crate) fn is_scarce(self) -> bool {
         self.connections() < CONNECTIONS_MAX
     }
 
     /// The number of connections that all clients of the process may open together.
-    pub(super) fn connections(self) -> usize {
+    pub(crate) fn connections(self) -> usize {
         (self.limit - self.reserved).min(CONNECTIONS_MAX)
     }
 }

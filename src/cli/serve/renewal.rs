@@ -18,7 +18,7 @@ const WARN_DAYS: u64 = 30;
 const HTTP_WARN_DAYS: u64 = 7;
 
 /// Uses renewed certificates without a restart. The node keeps those that it has until all new files are there and fit.
-pub(super) async fn follow_certificates(
+pub(crate) async fn follow_certificates(
     node: Handle,
     (certs, name): (PathBuf, String),
     (mut used, tls): (u64, Option<Arc<HttpTls>>),
@@ -89,7 +89,7 @@ fn warning(problem: Option<String>, left: u64) -> Option<String> {
     }
 }
 
-pub(super) fn expiry_warning(left: u64) -> Option<String> {
+pub(crate) fn expiry_warning(left: u64) -> Option<String> {
     (left < WARN_DAYS * DAY_SECONDS).then(|| {
         format!(
             "the certificate of this node {}: renew it with `sterna cert node`",
@@ -98,7 +98,7 @@ pub(super) fn expiry_warning(left: u64) -> Option<String> {
     })
 }
 
-pub(super) fn http_warning(left: u64) -> Option<String> {
+pub(crate) fn http_warning(left: u64) -> Option<String> {
     (left < HTTP_WARN_DAYS * DAY_SECONDS)
         .then(|| format!("the certificate in http.pem {}: renew it", end(left)))
 }

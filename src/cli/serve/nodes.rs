@@ -19,8 +19,8 @@ use crate::placement::{self, Region, Revision, Topology};
 use crate::redis;
 use crate::storage::{CacheSize, DataDir};
 
-use super::ServerError;
 use super::emulated_links::EmulatedLinks;
+use crate::cli::ServerError;
 
 /// Time between two checks whether the nodes are ready.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -30,37 +30,37 @@ const RESOLVE_PAUSE: Duration = Duration::from_secs(5);
 
 /// What a node needs beside its entry in the topology.
 #[derive(Debug)]
-pub(super) struct NodeOptions<'a> {
-    pub(super) topology: &'a Arc<Topology>,
-    pub(super) revision: &'a Revision,
+pub(crate) struct NodeOptions<'a> {
+    pub(crate) topology: &'a Arc<Topology>,
+    pub(crate) revision: &'a Revision,
     /// See [`StartOptions::file`].
-    pub(super) file: &'a Arc<Topology>,
+    pub(crate) file: &'a Arc<Topology>,
     /// See `dev --port-offset`.
-    pub(super) port_offset: u16,
+    pub(crate) port_offset: u16,
     /// The directory of its data.
-    pub(super) data: DataDir,
-    pub(super) cache: CacheSize,
-    pub(super) mode: StartMode,
-    pub(super) identity: Identity,
+    pub(crate) data: DataDir,
+    pub(crate) cache: CacheSize,
+    pub(crate) mode: StartMode,
+    pub(crate) identity: Identity,
     /// The servers, but for the links.
-    pub(super) server: Options,
+    pub(crate) server: Options,
     /// Emulated links between regions; `None` uses the real network.
-    pub(super) wan: Option<&'a Wan>,
+    pub(crate) wan: Option<&'a Wan>,
 }
 
 /// Locks a data directory. This comes before anything in it is read.
-pub(super) fn lock(data: &Path) -> Result<DataDir, ServerError> {
+pub(crate) fn lock(data: &Path) -> Result<DataDir, ServerError> {
     DataDir::lock(data)
         .map_err(|error| ServerError::usage(format!("open {}: {error}", data.display())))
 }
 
 /// Reads the newest topology that a node knew when it stopped.
-pub(super) fn read_revision(data: &Path) -> Result<Option<Revision>, ServerError> {
+pub(crate) fn read_revision(data: &Path) -> Result<Option<Revision>, ServerError> {
     stored_revision(data).map_err(ServerError::file("read the topology in", data))
 }
 
 /// Says so if the cluster runs without some options of its file.
-pub(super) fn explain_deferred(
+pub(crate) fn explain_deferred(
     out: &mut dyn Write,
     file: &str,
     revision: &Revision,
@@ -77,7 +77,7 @@ pub(super) fn explain_deferred(
 }
 
 /// Starts a node and its servers.
-pub(super) async fn start(
+pub(crate) async fn start(
     region: &Region,
     node: &placement::NodeDescriptor,
     options: NodeOptions<'_>,
@@ -162,7 +162,7 @@ pub(super) async fn start(
     Ok(running)
 }
 
-pub(super) fn resolve(address: &str) -> io::Result<SocketAddr> {
+pub(crate) fn resolve(address: &str) -> io::Result<SocketAddr> {
     let first = address.to_socket_addrs()?.next();
     first.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
 }
@@ -179,7 +179,7 @@ fn regions_by_address(topology: &Topology) -> BTreeMap<SocketAddr, RegionId> {
 }
 
 /// Emulates the links of a topology.
-pub(super) fn emulate_links(topology: &Topology, seed: u64) -> Wan {
+pub(crate) fn emulate_links(topology: &Topology, seed: u64) -> Wan {
     let wan = Wan::new(seed);
     add_links(&wan, topology);
     wan
@@ -217,7 +217,7 @@ async fn follow(node: Handle, wan: Wan, stop: CancellationToken) {
 }
 
 /// Prints the greeting, and `ready` when all nodes are ready. Then runs `view` until `stop`, and stops the nodes.
-pub(super) async fn run(
+pub(crate) async fn run(
     out: &mut dyn Write,
     mut nodes: Vec<RunningNode>,
     greeting: &str,
@@ -265,7 +265,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path();
         assert!(read_revision(data).unwrap().is_none());
-        let revision = Revision::first("local.toml", include_str!("../../regions/local.toml"));
+        let revision = Revision::first("local.toml", include_str!("../../../regions/local.toml"));
         let known = serde_json::to_string(&revision.unwrap()).unwrap();
         let read = |text: String| {
             std::fs::write(data.join("topology.json"), text).unwrap();

@@ -1,5 +1,11 @@
 //! `sterna serve`: one node as a process of its own.
 
+mod emulated_links;
+pub(crate) mod file_limit;
+pub(crate) mod nodes;
+pub(crate) mod renewal;
+pub(crate) mod web_pages;
+
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -19,12 +25,10 @@ use crate::storage::CacheSize;
 
 use super::ServerError;
 use super::cert::{host_of, is_loopback};
-use super::cluster::{
-    NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start,
-};
-use super::file_limit::FileLimit;
-use super::renewal::follow_certificates;
-use super::web_pages::WebPages;
+use file_limit::FileLimit;
+use nodes::{NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start};
+use renewal::follow_certificates;
+use web_pages::WebPages;
 
 /// Run one node of a cluster.
 ///
@@ -289,7 +293,7 @@ mod tests {
             let topology = Topology::parse("f", text).unwrap();
             args.is_secure(topology.nodes().next().unwrap())
         };
-        let local = include_str!("../../regions/single.toml");
+        let local = include_str!("../../../regions/single.toml");
         assert!(!is_secure(local));
         for name in ["http", "redis", "redis_cluster"] {
             let start = format!("\n{name} = \"");
