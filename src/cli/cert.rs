@@ -8,20 +8,21 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use crate::cli::Exit;
+use crate::cli::commands::topology::load_topology;
 use clap::{Args, Subcommand};
-use sterna_client::commands::{Exit, load_topology};
 
 use crate::net::{Identity, IdentityError, PeerName, Pem, Subject, make_ca, make_certificate};
 use crate::placement::Topology;
 
-use super::ServerError;
+use super::CommandError;
 
 /// The file beside the certificates that remembers `--client-host`, one host a line.
 pub(super) const CLIENT_HOSTS: &str = "client-hosts";
 
 /// What to do with certificates.
 #[derive(Subcommand, Debug)]
-pub enum CertCommand {
+pub(crate) enum CertCommand {
     /// Make the cluster's CA: ca.pem, and ca.key, which must stay secret
     Init {
         /// The directory for the files
@@ -67,7 +68,7 @@ pub enum CertCommand {
 
 /// Which certificates to make.
 #[derive(Args, Debug)]
-pub struct CertNodeArgs {
+pub(crate) struct CertNodeArgs {
     /// The directory with ca.pem and ca.key. It receives the new files
     #[arg(long, value_name = "DIR")]
     certs: PathBuf,
@@ -129,7 +130,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
 }
 
 impl CertCommand {
-    pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit, ServerError> {
+    pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         match self {
             Self::Init { certs, cluster } => init(now(), certs, cluster, out)?,
             Self::Node(args) => args.run(out)?,
@@ -156,14 +157,14 @@ impl CertCommand {
 }
 
 impl CertNodeArgs {
-    fn run(&self, out: &mut dyn Write) -> Result<(), ServerError> {
+    fn run(&self, out: &mut dyn Write) -> Result<(), CommandError> {
         let mut topology = load_topology(&self.topology)?;
         if let Some(wanted) = &self.node {
             for region in &mut topology.regions {
                 region.nodes.retain(|node| node.name == *wanted);
             }
             if topology.nodes().next().is_none() {
-                return Err(ServerError::usage(format!(
+                return Err(CommandError::usage(format!(
                     "{} has no node `{wanted}`",
                     self.topology.display()
                 )));
@@ -187,11 +188,11 @@ impl NodeCertOptions {
     }
 
     /// The hosts in the arguments, and those that the directory of the certificates remembers.
-    pub(super) fn client_hosts(&self, dir: &Path) -> Result<Vec<String>, ServerError> {
+    pub(super) fn client_hosts(&self, dir: &Path) -> Result<Vec<String>, CommandError> {
         let file = dir.join(CLIENT_HOSTS);
         let text = match fs::read_to_string(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            text => text.map_err(ServerError::file("read", &file))?,
+            text => text.map_err(CommandError::file("read", &file))?,
         };
         let remembered = text.split_whitespace().map(str::to_owned);
         let hosts: BTreeSet<String> = remembered.chain(self.client_host.clone()).collect();
@@ -234,11 +235,11 @@ pub(super) fn init(
     dir: &Path,
     cluster: &str,
     out: &mut dyn Write,
-) -> Result<(), ServerError> {
+) -> Result<(), CommandError> {
     let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
     for path in [&certificate, &key] {
         if path.exists() {
-            return Err(ServerError::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{} exists, and a new CA would invalidate all its certificates: choose another directory, or remove ca.pem \
                  and ca.key first",
                 path.display()
@@ -246,9 +247,9 @@ pub(super) fn init(
         }
     }
     let ca = make_ca(now, cluster)?;
-    fs::create_dir_all(dir).map_err(ServerError::file("create", dir))?;
+    fs::create_dir_all(dir).map_err(CommandError::file("create", dir))?;
     write_secret(&key, &ca.key)?;
-    fs::write(&certificate, &ca.certificate).map_err(ServerError::file("write", &certificate))?;
+    fs::write(&certificate, &ca.certificate).map_err(CommandError::file("write", &certificate))?;
     writeln!(out, "wrote {} (goes to every node)", certificate.display())?;
     writeln!(out, "wrote {} (keep it off the nodes)", key.display())?;
     Ok(())
@@ -260,9 +261,10 @@ fn rotate(
     dir: &Path,
     cluster: Option<&str>,
     out: &mut dyn Write,
-) -> Result<(), ServerError> {
+) -> Result<(), CommandError> {
     let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
-    let text = fs::read_to_string(&certificate).map_err(ServerError::file("read", &certificate))?;
+    let text =
+        fs::read_to_string(&certificate).map_err(CommandError::file("read", &certificate))?;
     // The newest comes first.
     let newest = text.split_inclusive("-----END CERTIFICATE-----").next();
     let text = match cluster {
@@ -273,7 +275,7 @@ fn rotate(
         }
         None => newest.map_or_else(String::new, |newest| format!("{newest}\n")),
     };
-    fs::write(&certificate, text).map_err(ServerError::file("write", &certificate))?;
+    fs::write(&certificate, text).map_err(CommandError::file("write", &certificate))?;
     writeln!(out, "wrote {} (goes to every node)", certificate.display())?;
     if cluster.is_some() {
         writeln!(
@@ -284,8 +286,8 @@ fn rotate(
     }
     let since = now.duration_since(SystemTime::UNIX_EPOCH);
     let now = since.map_or(0, |since| since.as_secs());
-    for entry in fs::read_dir(dir).map_err(ServerError::file("read", dir))? {
-        let path = entry.map_err(ServerError::file("read", dir))?.path();
+    for entry in fs::read_dir(dir).map_err(CommandError::file("read", dir))? {
+        let path = entry.map_err(CommandError::file("read", dir))?.path();
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         if path.extension().is_some_and(|extension| extension == "key")
             && let Ok(identity) = Identity::load(dir, &name)
@@ -308,12 +310,12 @@ fn certify(
     subject: &Subject,
     days: u32,
     out: &mut dyn Write,
-) -> Result<(), ServerError> {
+) -> Result<(), CommandError> {
     let (certificate, key) = certificate_files(dir, name)?;
     let ca = read_ca(dir)?;
     let pem = make_certificate(now, &ca, subject, days)?;
     write_secret(&key, &pem.key)?;
-    fs::write(&certificate, &pem.certificate).map_err(ServerError::file("write", &certificate))?;
+    fs::write(&certificate, &pem.certificate).map_err(CommandError::file("write", &certificate))?;
     writeln!(
         out,
         "wrote {} and {}, for {days} days. Its owner needs both, and ca.pem",
@@ -324,23 +326,23 @@ fn certify(
 }
 
 /// The CA in a directory of certificates.
-pub(super) fn read_ca(dir: &Path) -> Result<Pem, ServerError> {
+pub(super) fn read_ca(dir: &Path) -> Result<Pem, CommandError> {
     let read = |file: &str| {
         let path = dir.join(file);
         if !path.exists() && dir.join("ca.pem").exists() {
-            return Err(ServerError::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{} does not exist: bring it back from where you keep it. Only this key can make certificates for the cluster",
                 path.display()
             )));
         }
         if !path.exists() {
-            return Err(ServerError::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{} does not exist: make the cluster's CA first, with `sterna cert init --cluster NAME --certs {}`",
                 path.display(),
                 dir.display()
             )));
         }
-        fs::read_to_string(&path).map_err(ServerError::file("read", &path))
+        fs::read_to_string(&path).map_err(CommandError::file("read", &path))
     };
     Ok(Pem {
         certificate: read("ca.pem")?,
@@ -349,9 +351,12 @@ pub(super) fn read_ca(dir: &Path) -> Result<Pem, ServerError> {
 }
 
 /// The files for the certificate and the key of a node or an administrator.
-pub(super) fn certificate_files(dir: &Path, name: &str) -> Result<(PathBuf, PathBuf), ServerError> {
+pub(super) fn certificate_files(
+    dir: &Path,
+    name: &str,
+) -> Result<(PathBuf, PathBuf), CommandError> {
     if name.eq_ignore_ascii_case("ca") {
-        return Err(ServerError::usage(
+        return Err(CommandError::usage(
             "ca.pem and ca.key are the files of the CA: give the node or administrator another name than `ca`",
         ));
     }
@@ -362,12 +367,12 @@ pub(super) fn certificate_files(dir: &Path, name: &str) -> Result<(PathBuf, Path
 }
 
 /// Writes a file that only its owner can read.
-fn write_secret(path: &Path, text: &str) -> Result<(), ServerError> {
+fn write_secret(path: &Path, text: &str) -> Result<(), CommandError> {
     write_file(path, text, 0o600)
 }
 
 /// Writes a file that has this mode from its first byte on.
-pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), ServerError> {
+pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), CommandError> {
     let write = || -> io::Result<()> {
         if path.exists() {
             fs::remove_file(path)?;
@@ -379,7 +384,7 @@ pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), Serve
             .open(path)?;
         file.write_all(text.as_bytes())
     };
-    write().map_err(ServerError::file("write", path))
+    write().map_err(CommandError::file("write", path))
 }
 
 #[cfg(test)]
@@ -402,7 +407,7 @@ mod tests {
         name: &PeerName,
         days: u32,
         out: &mut Vec<u8>,
-    ) -> Result<(), ServerError> {
+    ) -> Result<(), CommandError> {
         let subject = Subject::Node(name.clone(), vec!["127.0.0.1".to_owned()]);
         super::certify(now, dir, &name.node, &subject, days, out)
     }

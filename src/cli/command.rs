@@ -1,44 +1,81 @@
-//! The commands of the program.
+//! The list of commands, and the groups in which `sterna --help` shows them.
 
-use std::io::Write;
-use std::num::NonZero;
+use std::io::{self, Write};
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::pin::Pin;
 
-use clap::Subcommand;
+use clap::{CommandFactory as _, Parser};
 use clap_complete::Shell;
-use sterna_client::commands::{self, CommandError, Exit};
-use tokio::runtime;
 
-use super::ServerError;
 use super::cert::CertCommand;
+use super::commands::bench::BenchArgs;
+use super::commands::conflicts::ConflictsArgs;
+use super::commands::counter::CounterArgs;
+use super::commands::kv::{DeleteArgs, GetArgs, PutArgs};
+use super::commands::lab::LabArgs;
+use super::commands::link::LinkArgs;
+use super::commands::ls::LsArgs;
+use super::commands::map::MapArgs;
+use super::commands::scrub::ScrubArgs;
+use super::commands::set::SetArgs;
+use super::commands::status::{RegionsArgs, StatusArgs};
+use super::commands::token::TokenArgs;
+use super::commands::topology::TopologyArgs;
+use super::commands::transfer::backup::{BackupArgs, RestoreArgs};
+use super::commands::transfer::export::ExportArgs;
+use super::commands::transfer::import::ImportArgs;
+use super::commands::transfer::watch::WatchArgs;
 use super::dev::DevArgs;
 use super::doctor::DoctorArgs;
 use super::init::InitArgs;
-use super::manual;
 use super::serve::ServeArgs;
 
-/// A command with its arguments.
-#[derive(Subcommand, Debug)]
-#[expect(
-    missing_docs,
-    reason = "clap would show them instead of the documentation of the arguments"
-)]
-pub enum Command {
+use super::commands::upgrade::UpgradeArgs;
+use super::commands::verify::VerifyArgs;
+use super::commands::wait::WaitArgs;
+use super::{CommandError, Exit, manual};
+
+/// Sterna: a multi-region, geo-replicated key-value store.
+///
+/// Every region accepts writes. A write commits in its own region, is replicated to the others, and is merged there.
+/// Start a development cluster with `sterna dev`, and use it with the other commands or with curl.
+/// `sterna init` prepares a cluster on several hosts.
+#[derive(Parser, Debug)]
+#[command(max_term_width = 100)]
+pub(super) enum Command {
     Dev(DevArgs),
     Init(InitArgs),
     Serve(ServeArgs),
     Doctor(DoctorArgs),
-    #[command(flatten)]
-    Client(Box<commands::Command>),
+    Get(GetArgs),
+    Put(PutArgs),
+    Delete(DeleteArgs),
+    Ls(LsArgs),
+    Counter(CounterArgs),
+    Set(SetArgs),
+    Map(MapArgs),
+    Conflicts(ConflictsArgs),
+    Wait(WaitArgs),
+    Status(StatusArgs),
+    Regions(RegionsArgs),
+    Link(LinkArgs),
+    Verify(VerifyArgs),
+    Scrub(ScrubArgs),
+    Import(ImportArgs),
+    Export(ExportArgs),
+    Watch(WatchArgs),
+    Backup(BackupArgs),
+    Restore(RestoreArgs),
+    Bench(BenchArgs),
+    Lab(LabArgs),
+    Token(TokenArgs),
+    Topology(TopologyArgs),
+    Upgrade(UpgradeArgs),
     /// Make certificates for the nodes of a cluster
-    #[command(subcommand, display_order = 20)] // after `lab`
+    #[command(subcommand)]
     Cert(CertCommand),
     /// Print a script with which a shell completes commands and options
-    #[command(
-        display_order = 21,
-        after_help = "Example:\n  source <(sterna completions bash)"
-    )]
+    #[command(after_help = "Example:\n  source <(sterna completions bash)")]
     Completions {
         shell: Shell,
     },
@@ -49,35 +86,56 @@ pub enum Command {
     },
 }
 
+type RunningCommand<'a> = Pin<Box<dyn Future<Output = Result<Exit, CommandError>> + 'a>>;
+
 impl Command {
-    /// Runs the command to its end. `program` describes the whole command line.
-    pub fn run(
-        &self,
-        program: fn() -> clap::Command,
-        out: &mut dyn Write,
-    ) -> Result<ExitCode, ServerError> {
-        let mut runtime = runtime::Builder::new_multi_thread();
-        if matches!(self, Self::Dev(_) | Self::Serve(_)) {
-            // Half of the processors are for the threads of the store. With more threads here, each event would wake
-            // another one.
-            let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
-            runtime.worker_threads(processors.div_ceil(2));
+    /// The definition of the whole command line.
+    pub(super) fn definition(version: &'static str) -> clap::Command {
+        Self::command().version(version)
+    }
+
+    /// Carries out the command.
+    pub(super) fn run<'a>(
+        &'a self,
+        version: &'static str,
+        out: &'a mut dyn Write,
+    ) -> RunningCommand<'a> {
+        match self {
+            Self::Dev(args) => Box::pin(args.run(out)),
+            Self::Init(args) => Box::pin(async move { args.run(out) }),
+            Self::Serve(args) => Box::pin(args.run(out)),
+            Self::Doctor(args) => Box::pin(args.run(out)),
+            Self::Get(args) => Box::pin(args.run(out)),
+            Self::Put(args) => Box::pin(args.run(out)),
+            Self::Delete(args) => Box::pin(args.run(out)),
+            Self::Ls(args) => Box::pin(args.run(out)),
+            Self::Counter(args) => Box::pin(args.run(out)),
+            Self::Set(args) => Box::pin(args.run(out)),
+            Self::Map(args) => Box::pin(args.run(out)),
+            Self::Conflicts(args) => Box::pin(args.run(out)),
+            Self::Wait(args) => Box::pin(args.run(out)),
+            Self::Status(args) => Box::pin(args.run(out)),
+            Self::Regions(args) => Box::pin(args.run(out)),
+            Self::Link(args) => Box::pin(args.run(out)),
+            Self::Verify(args) => Box::pin(args.run(out)),
+            Self::Scrub(args) => Box::pin(args.run(out)),
+            Self::Import(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
+            Self::Export(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
+            Self::Watch(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
+            Self::Backup(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
+            Self::Restore(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
+            Self::Bench(args) => Box::pin(args.run(out)),
+            Self::Lab(args) => Box::pin(args.run(out)),
+            Self::Token(args) => Box::pin(args.run(out)),
+            Self::Topology(args) => Box::pin(args.run(out)),
+            Self::Upgrade(args) => Box::pin(args.run(out)),
+            Self::Cert(command) => Box::pin(async move { command.run(out) }),
+            Self::Completions { shell } => Box::pin(async move {
+                manual::print_completions(Self::definition(version), *shell, out)
+            }),
+            Self::Manual { dir } => {
+                Box::pin(async move { manual::write_pages(Self::definition(version), dir) })
+            }
         }
-        let runtime = (runtime.enable_all().build()).map_err(CommandError::Runtime)?;
-        let exit = match self {
-            Self::Dev(args) => runtime.block_on(args.run(out)),
-            Self::Serve(args) => runtime.block_on(args.run(out)),
-            Self::Doctor(args) => runtime.block_on(args.run(out)),
-            Self::Client(command) => runtime.block_on(command.run(out)).map_err(Into::into),
-            Self::Cert(command) => command.run(out),
-            Self::Init(args) => args.run(out),
-            Self::Completions { shell } => manual::print_completions(program(), *shell, out),
-            Self::Manual { dir } => manual::write_pages(program(), dir),
-        };
-        // Does not wait for a store that is still being opened. That may be interrupted at any time.
-        runtime.shutdown_background();
-        let exit: Exit = exit?;
-        out.flush()?;
-        Ok(exit.into())
     }
 }

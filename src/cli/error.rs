@@ -1,21 +1,78 @@
-//! Why a command of the server failed.
+//! Why a command failed, and the exit codes.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-
-use sterna_client::commands::CommandError;
 
 use crate::net::{CertError, IdentityError};
 use crate::node::StartError;
 use crate::placement::TopologyError;
 
+/// How a command ended that could do its work.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Exit {
+    /// Exit code 0.
+    Success,
+    /// Exit code 1: a negative result, such as replicas that are not equal.
+    Negative,
+    /// Exit code 2: the result is not known.
+    Unknown,
+}
+
+impl Exit {
+    pub(crate) fn success_if(condition: bool) -> Self {
+        if condition {
+            Self::Success
+        } else {
+            Self::Negative
+        }
+    }
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        match exit {
+            Exit::Success => Self::SUCCESS,
+            Exit::Negative => Self::from(1),
+            Exit::Unknown => Self::from(2),
+        }
+    }
+}
+
 /// Why a command failed. `main` prints the message on the error stream.
 #[derive(Debug, thiserror::Error)]
-pub enum ServerError {
-    /// Any command can fail like this.
+pub(crate) enum CommandError {
+    /// A request to a node failed.
     #[error(transparent)]
-    Command(#[from] CommandError),
+    Client(#[from] sterna_client::Error),
+    /// A negative result: something does not exist, or a condition does not hold.
+    #[error("{0}")]
+    Negative(String),
+    /// The arguments or an input file are wrong. The message says what to change.
+    #[error("{0}")]
+    Usage(String),
+    /// The command stopped before the end. The message says how to continue.
+    #[error("{0}")]
+    Stopped(String),
+    /// A file cannot be read or written.
+    #[error("{action} {path}: {source}")]
+    File {
+        /// What failed: `open`, `read`, `write`, and so on.
+        action: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The error of the system.
+        source: io::Error,
+    },
+    /// Standard output or the error stream is closed or full.
+    #[error("write output: {0}")]
+    Output(#[from] io::Error),
+    /// The topology file is wrong.
+    #[error(transparent)]
+    Topology(#[from] TopologyError),
+    /// The async runtime or its signal handlers do not start.
+    #[error("start the runtime: {0}")]
+    Runtime(io::Error),
     /// The node was removed from the cluster. To start it again is of no use.
     #[error("{0}")]
     Removed(String),
@@ -60,44 +117,35 @@ fn listen_advice(error: &io::Error) -> &'static str {
     }
 }
 
-impl From<io::Error> for ServerError {
-    fn from(error: io::Error) -> Self {
-        CommandError::from(error).into()
-    }
-}
-
-impl From<TopologyError> for ServerError {
-    fn from(error: TopologyError) -> Self {
-        CommandError::from(error).into()
-    }
-}
-
-impl ServerError {
+impl CommandError {
     /// For `map_err` on file operations.
-    pub(super) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        let error = CommandError::file(action, path);
-        move |source| error(source).into()
+    pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        let path = path.to_owned();
+        move |source| Self::File {
+            action,
+            path,
+            source,
+        }
     }
 
-    pub(super) fn usage(message: impl Into<String>) -> Self {
-        CommandError::usage(message).into()
+    /// Wrong arguments, or a wrong input file.
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self::Usage(message.into())
     }
 
     /// Whether the reader of the output has closed it, as `head` does. That is no error.
-    pub fn is_closed_output(&self) -> bool {
-        matches!(self, Self::Command(error) if error.is_closed_output())
+    pub(crate) fn is_closed_output(&self) -> bool {
+        matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// 4 for a node that was removed; for other errors as [`CommandError::exit_code`].
-    pub fn exit_code(&self) -> ExitCode {
-        match self {
-            Self::Command(error) => error.exit_code(),
-            Self::Removed(_) => ExitCode::from(4),
-            Self::MakeCertificate(_)
-            | Self::Certificate(_)
-            | Self::Metrics(_)
-            | Self::Listen { .. }
-            | Self::Start { .. } => ExitCode::from(2),
-        }
+    /// 1 for a negative result, 4 for a node that was removed, 2 for other errors.
+    pub(crate) fn exit_code(&self) -> ExitCode {
+        ExitCode::from(if matches!(self, Self::Negative(_)) {
+            1
+        } else if matches!(self, Self::Removed(_)) {
+            4
+        } else {
+            2
+        })
     }
 }

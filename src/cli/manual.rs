@@ -4,16 +4,16 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
+use crate::cli::Exit;
 use clap_complete::Shell;
-use sterna_client::commands::Exit;
 
-use super::ServerError;
+use super::CommandError;
 
 pub(super) fn print_completions(
     mut program: clap::Command,
     shell: Shell,
     out: &mut dyn Write,
-) -> Result<Exit, ServerError> {
+) -> Result<Exit, CommandError> {
     // The generator panics if it cannot write.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, "sterna", &mut script);
@@ -21,8 +21,8 @@ pub(super) fn print_completions(
     Ok(Exit::Success)
 }
 
-pub(super) fn write_pages(program: clap::Command, dir: &Path) -> Result<Exit, ServerError> {
-    fs::create_dir_all(dir).map_err(ServerError::file("create", dir))?;
-    clap_mangen::generate_to(program, dir).map_err(ServerError::file("write to", dir))?;
+pub(super) fn write_pages(program: clap::Command, dir: &Path) -> Result<Exit, CommandError> {
+    fs::create_dir_all(dir).map_err(CommandError::file("create", dir))?;
+    clap_mangen::generate_to(program, dir).map_err(CommandError::file("write to", dir))?;
     Ok(Exit::Success)
 }

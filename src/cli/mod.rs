@@ -1,18 +1,87 @@
-//! The command line: commands that prepare and run nodes. `sterna_client` has the others.
+//! The command line: all commands of `sterna`.
 
 mod cert;
 mod command;
+mod commands;
 mod dev;
 mod doctor;
 mod error;
 mod init;
+mod load;
 mod manual;
 mod serve;
 
-pub use cert::{CertCommand, CertNodeArgs};
-pub use command::Command;
-pub use dev::DevArgs;
-pub use doctor::DoctorArgs;
-pub use error::ServerError;
-pub use init::InitArgs;
-pub use serve::ServeArgs;
+use std::io::{self, IsTerminal, Write};
+use std::num::NonZero;
+use std::process::ExitCode;
+
+use clap::FromArgMatches as _;
+use tokio::runtime;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+use command::Command;
+use error::{CommandError, Exit};
+
+/// Runs the command that the arguments of the process name, and reports an error with a message and an exit code.
+pub fn main(version: &'static str) -> ExitCode {
+    match run(version) {
+        Ok(code) => code,
+        Err(error) if error.is_closed_output() => ExitCode::SUCCESS,
+        Err(error) => {
+            // If stderr is closed, the exit code is all that is left.
+            if writeln!(io::stderr(), "sterna: {error}").is_err() {
+                return ExitCode::from(3);
+            }
+            error.exit_code()
+        }
+    }
+}
+
+fn run(version: &'static str) -> Result<ExitCode, CommandError> {
+    let mut out = io::stdout();
+    let matches = Command::definition(version).try_get_matches();
+    let command = match matches.and_then(|matches| Command::from_arg_matches(&matches)) {
+        Ok(command) => command,
+        Err(error) if error.use_stderr() => error.exit(),
+        Err(help) => {
+            let written = help.print().and_then(|()| out.flush());
+            return written.map_or_else(|error| Err(error.into()), |()| Ok(ExitCode::SUCCESS));
+        }
+    };
+    start_logging(&command);
+    let mut runtime = runtime::Builder::new_multi_thread();
+    if matches!(command, Command::Dev(_) | Command::Serve(_)) {
+        // Half of the processors are for the threads of the store. With more threads here, each event would wake another one.
+        let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
+        runtime.worker_threads(processors.div_ceil(2));
+    }
+    let runtime = (runtime.enable_all().build()).map_err(CommandError::Runtime)?;
+    let exit = runtime.block_on(command.run(version, &mut out));
+    // Does not wait for a store that is still being opened. That may be interrupted at any time.
+    runtime.shutdown_background();
+    let exit = exit?;
+    out.flush()?;
+    Ok(exit.into())
+}
+
+fn start_logging(command: &Command) {
+    // With all nodes in one process, every message would appear nine times.
+    let default_filter = if matches!(command, Command::Dev(_)) {
+        "sterna=warn,warn"
+    } else {
+        "sterna=info,warn"
+    };
+    let filter: Targets = std::env::var("STERNA_LOG")
+        .ok()
+        .and_then(|filter| filter.parse().ok())
+        .unwrap_or_else(|| default_filter.parse().unwrap_or_default());
+    let stderr = tracing_subscriber::fmt::layer()
+        .with_writer(io::stderr)
+        .with_ansi(io::stderr().is_terminal());
+    tracing_subscriber::registry()
+        .with(stderr)
+        .with(filter)
+        .init();
+}

@@ -61,7 +61,7 @@ impl Clock {
         clippy::disallowed_methods,
         reason = "the only place that reads the system's clocks"
     )]
-    fn wall() -> Wall {
+    pub fn wall() -> Wall {
         let since = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write};
 
-use sterna_client::commands::table;
+use crate::cli::commands::table;
 use sterna_core::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::cli::ServerError;
+use crate::cli::CommandError;
 use crate::http::NodeOrder;
 use crate::node::{Handle, RunningNode};
 use crate::placement::{Keyspace, Region, Topology};
@@ -27,7 +27,7 @@ pub(super) async fn watch(
     (cluster, nodes): (&mut DevCluster, &mut Vec<RunningNode>),
     mut orders: mpsc::Receiver<NodeOrder>,
     is_plain: bool,
-) -> Result<(), ServerError> {
+) -> Result<(), CommandError> {
     let replaces = !is_plain && io::stdout().is_terminal();
     let interval = if replaces { TERMINAL_EVERY } else { LOG_EVERY };
     let mut drawn_at = Instant::now();
@@ -76,7 +76,7 @@ fn draw(
     topology: &Topology,
     handles: &[Handle],
     interval: Duration,
-) -> Result<String, ServerError> {
+) -> Result<String, CommandError> {
     let headers = [
         "region",
         ">ready",

@@ -10,8 +10,10 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 
+use crate::cli::Exit;
+use crate::cli::commands::signals::stop_signal;
+use crate::cli::commands::topology::read_topology;
 use clap::Args;
-use sterna_client::commands::{Exit, read_topology, stop_signal};
 use sterna_core::{Eviction, LEVEL};
 
 use crate::api::Connections;
@@ -20,7 +22,7 @@ use crate::net::make_ca;
 use crate::node::{RunningNode, StartMode};
 use crate::placement::{MergePolicy, NodeDescriptor, Revision, Topology};
 
-use super::ServerError;
+use super::CommandError;
 use super::cert::now;
 use super::serve::file_limit::FileLimit;
 use super::serve::nodes::{emulate_links, explain_deferred, lock, read_revision, run};
@@ -46,7 +48,7 @@ const DEFAULT_TOPOLOGY: (&str, &str) = (
   sterna dev --port-offset 10000 --data /tmp/second     (a second cluster: 17101 instead of 7101)
   curl -X PUT --data-binary hello http://127.0.0.1:7101/v1/kv/default/greeting
   sterna link cut us-east eu-west     (in another terminal)")]
-pub struct DevArgs {
+pub(crate) struct DevArgs {
     /// The topology file [default: regions/local.toml, or three built-in regions if there is no such file]
     #[arg(long, value_name = "FILE")]
     topology: Option<PathBuf>,
@@ -70,7 +72,7 @@ pub struct DevArgs {
 }
 
 impl DevArgs {
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, ServerError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let (name, text) =
             read_or_default(self.topology.as_deref(), Path::new(DEFAULT_TOPOLOGY.0))?;
         let first = Revision::first(&name, &text)?;
@@ -80,7 +82,7 @@ impl DevArgs {
         let directory = lock(&data)?;
         let revision = match newest(&data)? {
             // All nodes are in this process, so they need not ask each other whether the cluster is new.
-            None if !has_nodes(&data).map_err(ServerError::file("read", &data))? => {
+            None if !has_nodes(&data).map_err(CommandError::file("read", &data))? => {
                 first.with_level(LEVEL)
             }
             stored => first.or_stored(stored)?,
@@ -144,7 +146,7 @@ impl DevArgs {
         &self,
         revision: &Revision,
         file: &Topology,
-    ) -> Result<Arc<Topology>, ServerError> {
+    ) -> Result<Arc<Topology>, CommandError> {
         let mut topology = revision.topology()?;
         for node in file.nodes() {
             topology.take_addresses(node.id, file);
@@ -165,10 +167,10 @@ fn has_nodes(data: &Path) -> io::Result<bool> {
 }
 
 /// The newest topology that any node has stored.
-fn newest(data: &Path) -> Result<Option<Revision>, ServerError> {
+fn newest(data: &Path) -> Result<Option<Revision>, CommandError> {
     let mut found: Option<Revision> = None;
-    for entry in std::fs::read_dir(data).map_err(ServerError::file("read", data))? {
-        let path = entry.map_err(ServerError::file("read", data))?.path();
+    for entry in std::fs::read_dir(data).map_err(CommandError::file("read", data))? {
+        let path = entry.map_err(CommandError::file("read", data))?.path();
         // Other files may lie beside the nodes' directories.
         if !path.is_dir() {
             continue;
@@ -186,7 +188,7 @@ fn newest(data: &Path) -> Result<Option<Revision>, ServerError> {
 }
 
 /// Reads the given file, or `default` if it exists, or the built-in topology. Returns its name and text.
-fn read_or_default(file: Option<&Path>, default: &Path) -> Result<(String, String), ServerError> {
+fn read_or_default(file: Option<&Path>, default: &Path) -> Result<(String, String), CommandError> {
     match file {
         Some(file) => Ok((file.display().to_string(), read_topology(file)?)),
         None if default.exists() => Ok((default.display().to_string(), read_topology(default)?)),

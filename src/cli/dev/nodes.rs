@@ -12,7 +12,7 @@ use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
 use crate::api::Connections;
-use crate::cli::ServerError;
+use crate::cli::CommandError;
 use crate::cli::cert::now;
 use crate::cli::serve::nodes::{NodeOptions, lock, start};
 use crate::http::{AllowedHosts, NodeOrder, Options, Playground};
@@ -96,7 +96,7 @@ impl DevCluster {
         topology: &Arc<Topology>,
         revision: &Revision,
         nodes: &mut Vec<RunningNode>,
-    ) -> Result<(), ServerError> {
+    ) -> Result<(), CommandError> {
         // A node may have been removed and added again since the last call. It still has the revision before its removal.
         let is_removed = |node: &mut RunningNode| {
             let handle = node.handle();
@@ -120,7 +120,7 @@ impl DevCluster {
         }
         for name in names {
             self.set_aside(&name)
-                .map_err(ServerError::file("rename the data of", Path::new(&name)))?;
+                .map_err(CommandError::file("rename the data of", Path::new(&name)))?;
         }
         let mut starting = Vec::new();
         for region in &topology.regions {
@@ -140,7 +140,7 @@ impl DevCluster {
                 if revision.epoch == 0 && revision.level > FIRST_LEVEL {
                     // Nobody else stores the level before the first change.
                     store_revision(data.path(), revision)
-                        .map_err(ServerError::file("write to", data.path()))?;
+                        .map_err(CommandError::file("write to", data.path()))?;
                 }
                 let options = NodeOptions {
                     topology,
@@ -179,7 +179,7 @@ async fn released(address: &str) {
     }
 }
 
-fn identity(ca: &Pem, name: &PeerName) -> Result<Identity, ServerError> {
+fn identity(ca: &Pem, name: &PeerName) -> Result<Identity, CommandError> {
     let pem = make_node(now(), ca, name, CERTIFICATE_DAYS)?;
     Ok(Identity::from_pem(
         &ca.certificate,

@@ -10,14 +10,16 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
+use crate::cli::Exit;
+use crate::cli::commands::options::duration;
+use crate::cli::commands::topology::read_topology;
 use clap::Args;
-use sterna_client::commands::{Exit, duration, read_topology};
 use sterna_core::{Duration, NodeId};
 
 use crate::net::{PeerInfo, PeerName, Prober};
 use crate::placement::{Region, Topology};
 
-use super::ServerError;
+use super::CommandError;
 use super::serve::nodes::read_revision;
 use finding::{Finding, Severity};
 use network::{Survey, open_port};
@@ -38,7 +40,7 @@ const WAIT_AFTER_START: Duration = Duration::from_secs(12);
 #[command(after_help = "Examples:
   sudo sterna doctor
   sterna doctor --topology regions/local.toml --node us-east-1 --data data/us-east-1 --certs certs")]
-pub struct DoctorArgs {
+pub(crate) struct DoctorArgs {
     /// The node's folder, as `sterna init` has made it
     #[arg(long, default_value = "/etc/sterna", value_name = "DIR")]
     dir: PathBuf,
@@ -66,7 +68,7 @@ struct Report<'a> {
 }
 
 impl DoctorArgs {
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, ServerError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let name = self.node_name()?;
         let path = (self.topology.clone()).unwrap_or_else(|| self.dir.join("topology.toml"));
         let file = Topology::parse(&path.display().to_string(), &read_topology(&path)?)?;
@@ -79,7 +81,7 @@ impl DoctorArgs {
         let id = NodeId::of(&name);
         topology.take_addresses(id, &file);
         let Some((region, own)) = topology.region_of(id).zip(topology.node(id)) else {
-            return Err(ServerError::usage(format!(
+            return Err(CommandError::usage(format!(
                 "the topology has no node `{name}`: check --node, and {}",
                 path.display()
             )));
@@ -110,7 +112,7 @@ impl DoctorArgs {
 
         let mut peers = nodes(&topology, &file, region);
         let prober = Prober::new(port.socket, identity, peers.clone())
-            .map_err(|error| ServerError::usage(error.to_string()))?;
+            .map_err(|error| CommandError::usage(error.to_string()))?;
         peers.remove(&id);
         let usual_wait = if has_run || port.taken.is_some() {
             WAIT_AFTER_START
@@ -142,13 +144,13 @@ impl DoctorArgs {
         report.finish()
     }
 
-    fn node_name(&self) -> Result<String, ServerError> {
+    fn node_name(&self) -> Result<String, CommandError> {
         if let Some(name) = &self.node {
             return Ok(name.clone());
         }
         let path = self.dir.join("node.env");
         let missing = |why: &str| {
-            ServerError::usage(format!(
+            CommandError::usage(format!(
                 "read {}: {why}; run this as root on a node that has its folder from `sterna init`, or name the folder with --dir",
                 path.display()
             ))
@@ -189,7 +191,7 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn finish(self) -> Result<Exit, ServerError> {
+    fn finish(self) -> Result<Exit, CommandError> {
         let count = |wanted| {
             self.severities
                 .iter()

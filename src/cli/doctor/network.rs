@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use sterna_core::{Duration, NodeId};
 use tokio::time::Instant;
 
-use crate::cli::ServerError;
+use crate::cli::CommandError;
 use crate::cli::serve::nodes::resolve;
 use crate::net::{Inbound, PeerInfo, Probe, Prober, Reply, bind};
 use crate::placement::NodeDescriptor;
@@ -28,7 +28,7 @@ pub(super) struct Port {
 pub(super) fn open_port(node: &NodeDescriptor) -> (Vec<Finding>, Option<Port>) {
     let fault = |address: &str, source| {
         let (node, address) = (node.name.clone(), address.to_owned());
-        let error = ServerError::Listen {
+        let error = CommandError::Listen {
             node,
             address,
             source,

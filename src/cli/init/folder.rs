@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{self, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use crate::cli::ServerError;
+use crate::cli::CommandError;
 use crate::cli::cert::{
     CLIENT_HOSTS, NodeCertOptions, certificate_files, host_of, node_subjects, now,
 };
@@ -74,7 +74,7 @@ impl<'a> Folder<'a> {
         topology: &Topology,
         ca: &Pem,
         options: &NodeCertOptions,
-    ) -> Result<(Output, Changes), ServerError> {
+    ) -> Result<(Output, Changes), CommandError> {
         let mut output = Output::new(self.dir);
         if !self.has_certificate("ca") {
             // Keeps the keys out of Git if the directory is inside a repository.
@@ -128,8 +128,8 @@ impl<'a> Folder<'a> {
         Ok((output, changes))
     }
 
-    fn read_pem(&self, name: &str) -> Result<Pem, ServerError> {
-        let read = |path: &Path| fs::read_to_string(path).map_err(ServerError::file("read", path));
+    fn read_pem(&self, name: &str) -> Result<Pem, CommandError> {
+        let read = |path: &Path| fs::read_to_string(path).map_err(CommandError::file("read", path));
         let (certificate, key) = certificate_files(&self.certs(), name)?;
         Ok(Pem {
             certificate: read(&certificate)?,
@@ -137,8 +137,8 @@ impl<'a> Folder<'a> {
         })
     }
 
-    fn admin_variables(&self, topology: &Topology) -> Result<String, ServerError> {
-        let certs = path::absolute(self.certs()).map_err(ServerError::file("find", self.dir))?;
+    fn admin_variables(&self, topology: &Topology) -> Result<String, CommandError> {
+        let certs = path::absolute(self.certs()).map_err(CommandError::file("find", self.dir))?;
         let first = topology.nodes().next().map_or("", |node| &node.http);
         Ok(format!(
             "# Makes the commands of this shell those of the administrator. `sterna init --add` writes this file anew.\n\
@@ -161,7 +161,7 @@ fn fits(pem: &Pem, ca: &Pem, subject: &Subject) -> bool {
         && hosts.iter().all(|host| identity.is_valid_for(host))
 }
 
-fn add_pem(output: &mut Output, dir: &Path, name: &str, pem: &Pem) -> Result<(), ServerError> {
+fn add_pem(output: &mut Output, dir: &Path, name: &str, pem: &Pem) -> Result<(), CommandError> {
     let (certificate, key) = certificate_files(dir, name)?;
     output.add(key, &pem.key);
     output.add(certificate, &pem.certificate);

@@ -3,7 +3,7 @@
 use std::io::{BufRead, Write};
 use std::str::FromStr;
 
-use crate::cli::ServerError;
+use crate::cli::CommandError;
 use crate::cli::cert::parse_host;
 
 /// `NAME=HOST[@ZONE],...`
@@ -38,7 +38,7 @@ impl FromStr for RegionHosts {
 pub(super) fn ask(
     input: &mut dyn BufRead,
     out: &mut dyn Write,
-) -> Result<Vec<RegionHosts>, ServerError> {
+) -> Result<Vec<RegionHosts>, CommandError> {
     let mut regions = Vec::new();
     loop {
         let question = if regions.is_empty() {
@@ -68,14 +68,14 @@ fn answer(
     question: &str,
     input: &mut dyn BufRead,
     out: &mut dyn Write,
-) -> Result<String, ServerError> {
+) -> Result<String, CommandError> {
     write!(out, "{question}: ")?;
     out.flush()?;
     let mut line = String::new();
     match input.read_line(&mut line) {
-        Ok(0) => Err(ServerError::usage("the input ended: nothing was written")),
+        Ok(0) => Err(CommandError::usage("the input ended: nothing was written")),
         Ok(_) => Ok(line.trim().to_owned()),
-        Err(error) => Err(ServerError::usage(format!("read the answer: {error}"))),
+        Err(error) => Err(CommandError::usage(format!("read the answer: {error}"))),
     }
 }
 

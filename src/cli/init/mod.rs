@@ -13,13 +13,14 @@ use std::io::{self, IsTerminal as _, Write};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use crate::cli::Exit;
+use crate::cli::commands::topology::read_topology;
 use clap::Args;
-use sterna_client::commands::{Exit, read_topology};
 
 use crate::net::make_ca;
 use crate::placement::Topology;
 
-use super::ServerError;
+use super::CommandError;
 use super::cert::{NodeCertOptions, now, read_ca};
 use folder::Folder;
 use hosts::RegionHosts;
@@ -33,7 +34,7 @@ use topology_text::Addressing;
 #[command(after_help = "Examples:
   sterna init --region us-east=10.0.1.1,10.0.1.2,10.0.1.3 --region eu-west=10.0.2.1,10.0.2.2,10.0.2.3
   sterna init --add --region eu-west=10.0.2.4")]
-pub struct InitArgs {
+pub(crate) struct InitArgs {
     /// A region and its hosts, as IP addresses or DNS names. Each gets a node. Replicas are spread over zones; a host
     /// without one is a zone of its own [default: asks on a terminal]
     #[arg(long = "region", value_name = "NAME=HOST[@ZONE],...")]
@@ -62,7 +63,7 @@ pub struct InitArgs {
 }
 
 impl InitArgs {
-    pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit, ServerError> {
+    pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let folder = Folder::at(&self.dir);
         let (text, before) = if self.add {
             let (text, topology) = self.existing(&folder)?;
@@ -94,10 +95,10 @@ impl InitArgs {
         Ok(Exit::Success)
     }
 
-    fn existing(&self, folder: &Folder<'_>) -> Result<(String, Topology), ServerError> {
+    fn existing(&self, folder: &Folder<'_>) -> Result<(String, Topology), CommandError> {
         let file = folder.topology();
         if !file.exists() {
-            return Err(ServerError::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{} has no topology.toml: name the directory of the cluster with --dir, or leave out --add for a new cluster",
                 self.dir.display()
             )));
@@ -107,27 +108,27 @@ impl InitArgs {
         Ok((text, topology))
     }
 
-    fn check_empty(&self) -> Result<(), ServerError> {
+    fn check_empty(&self) -> Result<(), CommandError> {
         let is_empty = match fs::read_dir(&self.dir) {
             Ok(mut entries) => entries.next().is_none(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-            Err(error) => return Err(ServerError::file("read", &self.dir)(error)),
+            Err(error) => return Err(CommandError::file("read", &self.dir)(error)),
         };
         if is_empty {
             return Ok(());
         }
-        Err(ServerError::usage(format!(
+        Err(CommandError::usage(format!(
             "{} is not empty: use --add to add nodes to its cluster, or another --dir for a new cluster",
             self.dir.display()
         )))
     }
 
-    fn regions(&self, out: &mut dyn Write) -> Result<Vec<RegionHosts>, ServerError> {
+    fn regions(&self, out: &mut dyn Write) -> Result<Vec<RegionHosts>, CommandError> {
         if self.add || !self.regions.is_empty() {
             return Ok(self.regions.clone());
         }
         if !io::stdin().is_terminal() {
-            return Err(ServerError::usage(
+            return Err(CommandError::usage(
                 "there is no terminal to ask for the regions: name each with --region NAME=HOST,HOST,HOST",
             ));
         }

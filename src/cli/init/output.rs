@@ -4,7 +4,7 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::cli::ServerError;
+use crate::cli::CommandError;
 use crate::cli::cert::write_file;
 
 /// Files that are not yet written.
@@ -33,12 +33,12 @@ impl Output {
     }
 
     /// Writes all files under other names, and then renames them in the order in which they were added.
-    pub(super) fn write(&self) -> Result<(), ServerError> {
+    pub(super) fn write(&self) -> Result<(), CommandError> {
         let mut made = Vec::new();
         let result = self.stage(&mut made).and_then(|()| {
             self.files.iter().try_for_each(|file| {
                 fs::rename(file.staged(), &file.path)
-                    .map_err(ServerError::file("replace", &file.path))
+                    .map_err(CommandError::file("replace", &file.path))
             })
         });
         if result.is_err() {
@@ -50,7 +50,7 @@ impl Output {
         result
     }
 
-    fn stage(&self, made: &mut Vec<PathBuf>) -> Result<(), ServerError> {
+    fn stage(&self, made: &mut Vec<PathBuf>) -> Result<(), CommandError> {
         for file in &self.files {
             let dirs = file.path.ancestors().skip(1);
             let missing: Vec<&Path> = dirs
@@ -59,7 +59,7 @@ impl Output {
             for dir in missing.into_iter().rev() {
                 let mode = if dir == self.root { 0o700 } else { 0o755 };
                 (DirBuilder::new().mode(mode).create(dir))
-                    .map_err(ServerError::file("create", dir))?;
+                    .map_err(CommandError::file("create", dir))?;
                 made.push(dir.to_owned());
             }
             let is_key = file.path.extension().is_some_and(|end| end == "key");

@@ -8,7 +8,7 @@ use std::path::Path;
 use clap::Parser;
 use x509_parser::pem::parse_x509_pem;
 
-use crate::cli::CertCommand;
+use crate::cli::cert::CertCommand;
 use crate::net::Identity;
 use crate::placement::Topology;
 

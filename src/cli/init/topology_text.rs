@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use serde::Deserialize;
 use toml::{Spanned, Value};
 
-use crate::cli::ServerError;
+use crate::cli::CommandError;
 use crate::cli::cert::{host_of, is_loopback};
 use crate::placement::{NodeDescriptor, Topology};
 
@@ -81,13 +81,13 @@ pub(super) fn head(cluster: &str, partitions: u16) -> String {
 pub(super) fn with_nodes(
     mut text: String,
     nodes: &[NewNode],
-) -> Result<(String, Topology), ServerError> {
+) -> Result<(String, Topology), CommandError> {
     for node in nodes {
         if !text.ends_with('\n') {
             text.push('\n');
         }
         insert(&mut text, node).ok_or_else(|| {
-            ServerError::usage(
+            CommandError::usage(
                 "topology.toml has its regions or nodes in inline tables: add the new nodes to it by hand, then run \
                  `sterna init --add` without --region",
             )
@@ -95,7 +95,7 @@ pub(super) fn with_nodes(
     }
     // The line would be that of a file that is not written.
     let topology = Topology::parse("", &text).map_err(|error| {
-        ServerError::usage(format!("the topology would be wrong: {}", error.message))
+        CommandError::usage(format!("the topology would be wrong: {}", error.message))
     })?;
     Ok((text, topology))
 }
@@ -122,7 +122,7 @@ impl Addressing {
         before: Option<&Topology>,
         regions: &[RegionHosts],
         was_used: impl Fn(&str) -> bool,
-    ) -> Result<Vec<NewNode>, ServerError> {
+    ) -> Result<Vec<NewNode>, CommandError> {
         let old: Vec<&NodeDescriptor> = before.into_iter().flat_map(Topology::nodes).collect();
         let old_offset = (old.first()).map(|node| port_of(&node.http).saturating_sub(PORTS[0].1));
         let offset = self.port_offset.or(old_offset).unwrap_or(0);
@@ -186,14 +186,14 @@ fn free_ports(
     host: &str,
     (offset, count): (u16, usize),
     taken: &BTreeSet<(String, u16)>,
-) -> Result<Vec<u16>, ServerError> {
+) -> Result<Vec<u16>, CommandError> {
     let highest = PORTS.iter().map(|(_, port)| *port).max().unwrap_or(0);
     let is_free = |port: &u16| !taken.contains(&(host.to_owned(), *port));
     (offset..=u16::MAX - highest)
         .map(|offset| Vec::from_iter(PORTS.iter().take(count).map(|(_, port)| port + offset)))
         .find(|ports| ports.iter().all(is_free))
         .ok_or_else(|| {
-            ServerError::usage(format!(
+            CommandError::usage(format!(
                 "a port on {host} would be above 65535: use a smaller --port-offset"
             ))
         })

@@ -8,7 +8,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::api::REFUSALS_MAX;
 
-use crate::cli::ServerError;
+use crate::cli::CommandError;
 
 /// Files of the process: output, timers, certificates, name look-ups, and connections that are being refused.
 const PROCESS_FILES: usize = 32 + REFUSALS_MAX;
@@ -30,7 +30,7 @@ pub(crate) struct FileLimit {
 
 impl FileLimit {
     /// Raises the soft limit to the hard limit, and reserves the files of this many nodes.
-    pub(crate) fn reserve(nodes: usize) -> Result<Self, ServerError> {
+    pub(crate) fn reserve(nodes: usize) -> Result<Self, CommandError> {
         let count = |limit: Option<u64>| {
             let limit = limit.map(usize::try_from);
             limit.and_then(Result::ok).unwrap_or(usize::MAX)
@@ -43,11 +43,11 @@ impl FileLimit {
         Self::share(count(found.current), count(raised.current), nodes)
     }
 
-    fn share(before: usize, limit: usize, nodes: usize) -> Result<Self, ServerError> {
+    fn share(before: usize, limit: usize, nodes: usize) -> Result<Self, CommandError> {
         let reserved = PROCESS_FILES + nodes * NODE_FILES;
         let wanted = reserved + CONNECTIONS_MIN;
         if limit < wanted {
-            return Err(ServerError::usage(format!(
+            return Err(CommandError::usage(format!(
                 "this process may open {limit} files, and needs {wanted} for {nodes} node(s): raise the hard limit \
                  (`ulimit -Hn`, or LimitNOFILE= of a systemd unit)"
             )));

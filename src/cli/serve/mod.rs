@@ -12,8 +12,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::cli::Exit;
+use crate::cli::commands::options::duration;
+use crate::cli::commands::signals::stop_signal;
+use crate::cli::commands::topology::read_topology;
 use clap::Args;
-use sterna_client::commands::{Exit, duration, read_topology, stop_signal};
 use sterna_core::NodeId;
 
 use crate::api::{AuditLog, Connections};
@@ -23,7 +26,7 @@ use crate::node::{RunningNode, StartMode, has_no_level, store_revision, was_remo
 use crate::placement::{self, Revision, Topology};
 use crate::storage::CacheSize;
 
-use super::ServerError;
+use super::CommandError;
 use super::cert::{host_of, is_loopback};
 use file_limit::FileLimit;
 use nodes::{NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start};
@@ -40,7 +43,7 @@ use web_pages::WebPages;
   sterna cert init --certs certs --cluster local
   sterna cert node --certs certs --topology regions/local.toml
   sterna serve --topology regions/local.toml --node us-east-1 --data data/us-east-1 --certs certs")]
-pub struct ServeArgs {
+pub(crate) struct ServeArgs {
     /// The topology file
     #[arg(long, value_name = "FILE")]
     topology: PathBuf,
@@ -110,12 +113,12 @@ impl ServeArgs {
         self.secure || (!is_local && !self.insecure)
     }
 
-    fn security(&self, tls: Option<Arc<HttpTls>>) -> Result<Option<Security>, ServerError> {
+    fn security(&self, tls: Option<Arc<HttpTls>>) -> Result<Option<Security>, CommandError> {
         if tls.is_none() && self.audit_log.is_none() {
             return Ok(None);
         }
         let audit = self.audit_log.as_ref().map(|path| {
-            AuditLog::open(path, self.audit_all).map_err(ServerError::file("open", path))
+            AuditLog::open(path, self.audit_all).map_err(CommandError::file("open", path))
         });
         Ok(Some(Security {
             is_controlled: tls.is_some(),
@@ -137,10 +140,10 @@ impl ServeArgs {
         }
     }
 
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, ServerError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let data = lock(&self.data)?;
         if was_removed(&self.data) && !self.export_only {
-            return Err(ServerError::Removed(format!(
+            return Err(CommandError::Removed(format!(
                 "node {} was removed from the cluster: to add it again, start it with an empty data directory. To export the \
                  data in {}, add --export-only",
                 self.node,
@@ -159,7 +162,7 @@ impl ServeArgs {
             .and_then(|node| Some((topology.region_of(node.id)?, node)));
         let Some((region, node)) = region else {
             let known: Vec<&str> = topology.nodes().map(|node| node.name.as_str()).collect();
-            return Err(ServerError::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{} has no node `{}`: it has {}",
                 self.topology.display(),
                 self.node,
@@ -174,7 +177,9 @@ impl ServeArgs {
         let fingerprint = identity.fingerprint();
         let tls = (self.is_secure(node).then(|| HttpTls::new(&identity)))
             .transpose()
-            .map_err(|error| ServerError::usage(crate::net::NetworkError::from(error).to_string()))?
+            .map_err(|error| {
+                CommandError::usage(crate::net::NetworkError::from(error).to_string())
+            })?
             .map(Arc::new);
         let files = FileLimit::reserve(1)?;
         writeln!(out, "{files}")?;
@@ -249,7 +254,7 @@ fn open_revision(
     file: &Path,
     data: &Path,
     out: &mut dyn Write,
-) -> Result<(Arc<Topology>, Revision), ServerError> {
+) -> Result<(Arc<Topology>, Revision), CommandError> {
     let first = Revision::first(&file.display().to_string(), &read_topology(file)?)?;
     let topology = Arc::new(first.topology()?);
     let revision = match read_revision(data)? {
@@ -261,7 +266,7 @@ fn open_revision(
     };
     explain_deferred(out, &file.display().to_string(), &revision)?;
     if revision.epoch == 0 {
-        store_revision(data, &revision).map_err(ServerError::file("write to", data))?;
+        store_revision(data, &revision).map_err(CommandError::file("write to", data))?;
     } else if !revision.has_same_topology(&topology) {
         writeln!(
             out,

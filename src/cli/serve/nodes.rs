@@ -20,7 +20,7 @@ use crate::redis;
 use crate::storage::{CacheSize, DataDir};
 
 use super::emulated_links::EmulatedLinks;
-use crate::cli::ServerError;
+use crate::cli::CommandError;
 
 /// Time between two checks whether the nodes are ready.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -49,14 +49,14 @@ pub(crate) struct NodeOptions<'a> {
 }
 
 /// Locks a data directory. This comes before anything in it is read.
-pub(crate) fn lock(data: &Path) -> Result<DataDir, ServerError> {
+pub(crate) fn lock(data: &Path) -> Result<DataDir, CommandError> {
     DataDir::lock(data)
-        .map_err(|error| ServerError::usage(format!("open {}: {error}", data.display())))
+        .map_err(|error| CommandError::usage(format!("open {}: {error}", data.display())))
 }
 
 /// Reads the newest topology that a node knew when it stopped.
-pub(crate) fn read_revision(data: &Path) -> Result<Option<Revision>, ServerError> {
-    stored_revision(data).map_err(ServerError::file("read the topology in", data))
+pub(crate) fn read_revision(data: &Path) -> Result<Option<Revision>, CommandError> {
+    stored_revision(data).map_err(CommandError::file("read the topology in", data))
 }
 
 /// Says so if the cluster runs without some options of its file.
@@ -81,11 +81,11 @@ pub(crate) async fn start(
     region: &Region,
     node: &placement::NodeDescriptor,
     options: NodeOptions<'_>,
-) -> Result<RunningNode, ServerError> {
+) -> Result<RunningNode, CommandError> {
     let topology = options.topology;
     let listen_error = |address: &str| {
         let (node, address) = (node.name.clone(), address.to_owned());
-        move |source| ServerError::Listen {
+        move |source| CommandError::Listen {
             node,
             address,
             source,
@@ -125,7 +125,7 @@ pub(crate) async fn start(
         socket: socket.map_err(listen_error(node.peer_listen()))?,
     };
     let started = RunningNode::start(start).await;
-    let running = started.map_err(|error| ServerError::Start {
+    let running = started.map_err(|error| CommandError::Start {
         node: node.name.clone(),
         source: Box::new(error),
     })?;
@@ -222,8 +222,8 @@ pub(crate) async fn run(
     mut nodes: Vec<RunningNode>,
     greeting: &str,
     stop: impl Future<Output = ()>,
-    view: impl AsyncFnOnce(&mut dyn Write, &mut Vec<RunningNode>) -> Result<(), ServerError>,
-) -> Result<(), ServerError> {
+    view: impl AsyncFnOnce(&mut dyn Write, &mut Vec<RunningNode>) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
     let printed = async {
         writeln!(out, "{greeting}")?;
         out.flush()?;

@@ -64,7 +64,8 @@ impl Credentials {
     }
 
     /// The settings of TLS.
-    pub(crate) fn tls(&self) -> Result<ClientConfig, Error> {
+    #[doc(hidden)]
+    pub fn tls(&self) -> Result<ClientConfig, Error> {
         let failed = |error: rustls::Error| Error::Credentials(error.to_string());
         let mut roots = RootCertStore::empty();
         match &self.ca {

@@ -98,7 +98,8 @@ pub enum Outcome {
 
 impl Outcome {
     /// The outcome that `docs/api.md` defines for an error code.
-    pub(crate) fn of_code(code: &str) -> Self {
+    #[doc(hidden)]
+    pub fn of_code(code: &str) -> Self {
         match code {
             "overloaded" | "unavailable" | "not_yet" => Self::Failed,
             "unknown_outcome" | "internal_error" => Self::Unknown,

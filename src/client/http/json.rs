@@ -57,7 +57,8 @@ pub struct StoredValue {
 }
 
 /// The result of reading a key.
-pub(crate) enum ReadResult {
+#[doc(hidden)]
+pub enum ReadResult {
     Value(StoredValue),
     /// Several concurrent values.
     Siblings(Vec<Sibling>, Metadata),
@@ -65,21 +66,23 @@ pub(crate) enum ReadResult {
 }
 
 /// A JSON response.
-pub(crate) struct Reply<T> {
-    pub(crate) body: T,
-    pub(crate) metadata: Metadata,
+#[doc(hidden)]
+pub struct Reply<T> {
+    pub body: T,
+    pub metadata: Metadata,
 }
 
 /// One of several concurrent values.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Sibling {
+#[doc(hidden)]
+pub struct Sibling {
     /// Always base64 in responses.
     #[serde(deserialize_with = "sibling_value")]
-    pub(crate) value: Blob,
-    pub(crate) region: String,
-    pub(crate) timestamp: String,
+    pub value: Blob,
+    pub region: String,
+    pub timestamp: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) expires: Option<String>,
+    pub expires: Option<String>,
 }
 
 fn sibling_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Blob, D::Error> {
@@ -95,21 +98,23 @@ pub(crate) struct Siblings {
 
 /// One page of a listing.
 #[derive(Deserialize)]
-pub(crate) struct Page<T> {
+#[doc(hidden)]
+pub struct Page<T> {
     /// Each kind of listing has another name for this field.
     #[serde(alias = "members", alias = "fields", alias = "conflicts")]
-    pub(crate) items: Vec<T>,
+    pub items: Vec<T>,
     /// The cursor of the next page; `None` on the last page.
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
 }
 
 /// The result of one item of a batch.
 #[derive(Deserialize)]
-pub(crate) struct ItemResult {
+#[doc(hidden)]
+pub struct ItemResult {
     /// An HTTP status.
-    pub(crate) status: u16,
-    pub(crate) value: Option<Blob>,
-    pub(crate) error: Option<ErrorDetails>,
+    pub status: u16,
+    pub value: Option<Blob>,
+    pub error: Option<ErrorDetails>,
 }
 
 #[cfg(test)]

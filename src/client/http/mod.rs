@@ -25,11 +25,9 @@ use sterna_core::Consistency;
 use sterna_wire::json::{Counter, ErrorBody, LinkState, Links, Results, ScrubState, Status};
 use sterna_wire::{Blob, header, millis};
 
-use crate::bench::Access;
-
 pub use credentials::Credentials;
 pub use error::{Error, Outcome};
-pub(crate) use json::{ItemResult, Page, ReadResult, Reply, Sibling};
+pub use json::{ItemResult, Page, ReadResult, Reply, Sibling};
 pub use json::{Metadata, StoredValue};
 
 /// Characters that are escaped in a path segment.
@@ -80,18 +78,33 @@ fn parse_endpoint(endpoint: &str) -> Result<(&'static str, String), Error> {
 }
 
 /// Escapes bytes as one segment of a path.
-pub(crate) fn segment(bytes: &[u8]) -> String {
+pub fn segment(bytes: &[u8]) -> String {
     percent_encode(bytes, ESCAPED).to_string()
 }
 
 /// The path of a keyspace; `kind` is `kv` or `conflicts`.
-pub(crate) fn keyspace_path(kind: &str, keyspace: &str) -> String {
+pub fn keyspace_path(kind: &str, keyspace: &str) -> String {
     format!("/v1/{kind}/{}", segment(keyspace.as_bytes()))
 }
 
 /// The path of a key; `kind` is `kv`, `counter`, `set` or `map`.
-pub(crate) fn key_path(kind: &str, keyspace: &str, key: &[u8]) -> String {
+pub fn key_path(kind: &str, keyspace: &str, key: &[u8]) -> String {
     format!("{}/{}", keyspace_path(kind, keyspace), segment(key))
+}
+
+/// The TLS settings and the token of a [`Client`], for connections that do not go through it.
+#[derive(Clone, Default)]
+pub struct Access {
+    /// The settings of TLS; `None` is plain HTTP.
+    pub tls: Option<Arc<rustls::ClientConfig>>,
+    /// The access token.
+    pub token: Option<String>,
+}
+
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Access").finish_non_exhaustive()
+    }
 }
 
 struct Response {
@@ -148,12 +161,14 @@ impl Client {
     }
 
     /// What the load generator needs to use the same nodes.
-    pub(crate) fn access(&self) -> Access {
+    #[doc(hidden)]
+    pub fn access(&self) -> Access {
         self.access.clone()
     }
 
     /// The same client for the node at `authority`, a `host:port`.
-    pub(crate) fn at(&self, authority: &str) -> Self {
+    #[doc(hidden)]
+    pub fn at(&self, authority: &str) -> Self {
         Self {
             authority: authority.to_owned(),
             ..self.clone()
@@ -176,7 +191,8 @@ impl Client {
     }
 
     /// Sets the time that the node has for each request, unless the user has set one.
-    pub(crate) fn or_timeout(self, timeout: Duration) -> Self {
+    #[doc(hidden)]
+    pub fn or_timeout(self, timeout: Duration) -> Self {
         let timeout = self.timeout.or(Some(timeout));
         Self { timeout, ..self }
     }
@@ -226,7 +242,8 @@ impl Client {
     }
 
     /// Reads the value or the concurrent values at a path from [`key_path`].
-    pub(crate) async fn read(&self, path: &str) -> Result<ReadResult, Error> {
+    #[doc(hidden)]
+    pub async fn read(&self, path: &str) -> Result<ReadResult, Error> {
         let response = self.send(Method::GET, path, Bytes::new()).await?;
         let metadata = Metadata::of(&response.headers);
         if response.status == StatusCode::MULTIPLE_CHOICES {
@@ -256,13 +273,15 @@ impl Client {
     }
 
     /// Deletes what is at a path from [`key_path`].
-    pub(crate) async fn delete_path(&self, path: &str) -> Result<Metadata, Error> {
+    #[doc(hidden)]
+    pub async fn delete_path(&self, path: &str) -> Result<Metadata, Error> {
         let response = self.request(Method::DELETE, path, Bytes::new()).await?;
         Ok(Metadata::of(&response.headers))
     }
 
     /// Reads one page of a listing. `parameter` is the name of the query parameter for the cursor.
-    pub(crate) async fn page<T: DeserializeOwned>(
+    #[doc(hidden)]
+    pub async fn page<T: DeserializeOwned>(
         &self,
         path: &str,
         limit: usize,
@@ -282,21 +301,15 @@ impl Client {
     }
 
     /// Writes up to 1000 items, which are JSON objects. The results are in the same order.
-    pub(crate) async fn post_items(
-        &self,
-        path: &str,
-        items: &[&str],
-    ) -> Result<Vec<ItemResult>, Error> {
+    #[doc(hidden)]
+    pub async fn post_items(&self, path: &str, items: &[&str]) -> Result<Vec<ItemResult>, Error> {
         let body = format!("{{\"items\":[{}]}}", items.join(","));
         self.batch(path, body, items.len()).await
     }
 
     /// Reads up to 1000 keys independently of each other. The results are in the same order.
-    pub(crate) async fn get_batch(
-        &self,
-        keyspace: &str,
-        keys: &[Blob],
-    ) -> Result<Vec<ItemResult>, Error> {
+    #[doc(hidden)]
+    pub async fn get_batch(&self, keyspace: &str, keys: &[Blob]) -> Result<Vec<ItemResult>, Error> {
         let path = format!("{}/get", keyspace_path("batch", keyspace));
         let body = json!({ "keys": keys }).to_string();
         self.batch(&path, body, keys.len()).await
@@ -331,7 +344,8 @@ impl Client {
     }
 
     /// Lists the emulated links; `None` if the cluster has real links.
-    pub(crate) async fn links(&self) -> Result<Option<Vec<LinkState>>, Error> {
+    #[doc(hidden)]
+    pub async fn links(&self) -> Result<Option<Vec<LinkState>>, Error> {
         match self.get_json::<Links>("/v1/dev/links").await {
             Ok(reply) => Ok(Some(reply.body.links)),
             Err(Error::Server { status: 404, .. }) => Ok(None),
@@ -340,22 +354,22 @@ impl Client {
     }
 
     /// Sends a GET request.
-    pub(crate) async fn get_json<T: DeserializeOwned>(
-        &self,
-        path: &str,
-    ) -> Result<Reply<T>, Error> {
+    #[doc(hidden)]
+    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<Reply<T>, Error> {
         let response = self.request(Method::GET, path, Bytes::new()).await?;
         self.reply(&response)
     }
 
     /// Reads a text.
-    pub(crate) async fn get_text(&self, path: &str) -> Result<String, Error> {
+    #[doc(hidden)]
+    pub async fn get_text(&self, path: &str) -> Result<String, Error> {
         let response = self.request(Method::GET, path, Bytes::new()).await?;
         Ok(String::from_utf8_lossy(&response.body).into_owned())
     }
 
     /// Sends a POST request. `T` is `()` where the response has no body.
-    pub(crate) async fn post_json<T: DeserializeOwned>(
+    #[doc(hidden)]
+    pub async fn post_json<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &Value,

@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
-use sterna_client::commands::{PLOT_SCRIPT, PLOT_STYLE};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::api::Caller;
@@ -17,10 +16,6 @@ use crate::http::web_pages::refuse_foreign;
 
 /// The files in `assets`, from `build.rs`.
 const ASSETS: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
-const VENDOR: [(&str, &[u8]); 2] = [
-    ("vendor/uplot.js", PLOT_SCRIPT.as_bytes()),
-    ("vendor/uplot.css", PLOT_STYLE.as_bytes()),
-];
 
 /// Files with other endings are not served.
 const TYPES: [(&str, &str); 7] = [
@@ -54,7 +49,7 @@ struct File {
 }
 
 static FILES: LazyLock<BTreeMap<&str, File>> = LazyLock::new(|| {
-    let files = ASSETS.iter().chain(&VENDOR).filter_map(|&(name, bytes)| {
+    let files = ASSETS.iter().filter_map(|&(name, bytes)| {
         let &(_, content_type) = TYPES.iter().find(|(ending, _)| name.ends_with(ending))?;
         let etag = format!("\"{:016x}\"", xxh3_64(bytes));
         Some((

@@ -1,0 +1,90 @@
+//! `sterna counter`: numbers that every region can add to.
+
+use std::io::Write;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use sterna_wire::header;
+use sterna_wire::json::Counter;
+
+use sterna_client::internal::Reply;
+
+use super::options::{KeyArgs, ReadKeyArgs};
+use crate::cli::{CommandError, Exit};
+
+/// Read, add to, or reset a counter.
+///
+/// The value is the sum of what all regions have added.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  sterna counter add likes:7 1
+  sterna counter add stock:7 -3 --idempotency-key order-4711
+  sterna counter get likes:7
+  sterna counter reset likes:7")]
+pub(crate) struct CounterArgs {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+enum Action {
+    /// Print the value; 0 if there is no counter
+    Get(ReadKeyArgs),
+    /// Add a number and print the new value
+    Add {
+        #[command(flatten)]
+        key: KeyArgs,
+        #[command(flatten)]
+        idempotency: IdempotencyArgs,
+        /// A whole number such as 3 or -3
+        #[arg(value_name = "N", allow_negative_numbers = true)]
+        delta: i64,
+    },
+    /// Set the counter to zero; additions of other regions that have not arrived yet still count
+    Reset(KeyArgs),
+}
+
+/// Makes an addition safe to retry.
+#[derive(Args, Clone, Debug)]
+pub(super) struct IdempotencyArgs {
+    /// A name for this addition, 1 to 255 visible ASCII characters. Retries with the same name count once in a region
+    #[arg(long, value_name = "ID")]
+    pub(super) idempotency_key: Option<String>,
+}
+
+impl CounterArgs {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        match &self.action {
+            Action::Get(read) => print(out, &read.key, &read.get("counter", "").await?),
+            Action::Add {
+                key,
+                idempotency,
+                delta,
+            } => {
+                let id = idempotency.idempotency_key.as_ref();
+                let client = key
+                    .request
+                    .client()?
+                    .with_header(header::IDEMPOTENCY_KEY, id)?;
+                let body = json!({ "add": delta });
+                let reply = client.post_json(&key.path("counter")?, &body).await?;
+                print(out, key, &reply)
+            }
+            Action::Reset(key) => key.clear(out, "counter").await,
+        }
+    }
+}
+
+fn print(out: &mut dyn Write, key: &KeyArgs, reply: &Reply<Counter>) -> Result<Exit, CommandError> {
+    let value = reply.body.value;
+    if key.request.json {
+        // Formatted here, because `json!` holds at most 64 bits.
+        let session = json!(reply.metadata.session);
+        writeln!(out, "{{\"session\":{session},\"value\":{value}}}")?;
+    } else {
+        writeln!(out, "{value}")?;
+    }
+    key.request.print_session(&reply.metadata)?;
+    Ok(Exit::Success)
+}

@@ -1,0 +1,449 @@
+//! Experiments: a topology, load, and events. `docs/benchmarks.md` describes the files.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sterna_core::Duration;
+use sterna_placement::{MergePolicy, NodeDescriptor, Topology};
+
+use crate::cli::commands::options::DEFAULT_KEYSPACE;
+use crate::cli::load::workload::{Distribution, Mix, Spec};
+use crate::cli::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
+use sterna_client::internal::Access;
+
+use super::super::topology::read_topology;
+use crate::cli::CommandError;
+
+/// The experiments of `benches/experiments`, by name.
+pub(super) const BUILT_IN: [(&str, &str); 10] = [
+    (
+        "steady",
+        include_str!("../../../../benches/experiments/steady.toml"),
+    ),
+    (
+        "region-cut",
+        include_str!("../../../../benches/experiments/region-cut.toml"),
+    ),
+    (
+        "packet-loss",
+        include_str!("../../../../benches/experiments/packet-loss.toml"),
+    ),
+    (
+        "slow-link",
+        include_str!("../../../../benches/experiments/slow-link.toml"),
+    ),
+    (
+        "node-dies",
+        include_str!("../../../../benches/experiments/node-dies.toml"),
+    ),
+    (
+        "ten-regions",
+        include_str!("../../../../benches/experiments/ten-regions.toml"),
+    ),
+    (
+        "hot-key",
+        include_str!("../../../../benches/experiments/hot-key.toml"),
+    ),
+    (
+        "saturation",
+        include_str!("../../../../benches/experiments/saturation.toml"),
+    ),
+    (
+        "churn",
+        include_str!("../../../../benches/experiments/churn.toml"),
+    ),
+    (
+        "strong",
+        include_str!("../../../../benches/experiments/strong.toml"),
+    ),
+];
+
+/// The topologies that an experiment can name.
+const TOPOLOGIES: [(&str, &str); 3] = [
+    ("local", include_str!("../../../../regions/local.toml")),
+    (
+        "one-region",
+        include_str!("../../../../regions/one-region.toml"),
+    ),
+    ("global", include_str!("../../../../regions/global.toml")),
+];
+
+/// The time that a node has for a request.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The workload of Redis clients.
+const CHURN: &str = "redis-churn";
+
+/// A rate that replaces those of the file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Rate {
+    /// Operations per second in each region.
+    PerSecond(f64),
+    /// Each client sends the next request when it has an answer.
+    Highest,
+}
+
+impl std::str::FromStr for Rate {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.parse() {
+            Ok(rate) if (0.001..=1e6).contains(&rate) => Ok(Self::PerSecond(rate)),
+            _ if text == "max" => Ok(Self::Highest),
+            _ => Err("give a number from 0.001 to 1000000, or `max`"),
+        }
+    }
+}
+
+/// A file.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Experiment {
+    /// What it shows, in one line.
+    pub(super) title: String,
+    /// A name from [`TOPOLOGIES`], or a file.
+    topology: String,
+    #[serde(default = "five")]
+    pub(super) warmup_s: u64,
+    pub(super) duration_s: u64,
+    /// Whether to judge if disk, memory and latency stay level.
+    #[serde(default)]
+    pub(super) trends: bool,
+    load: Vec<Load>,
+    #[serde(default)]
+    pub(super) event: Vec<Event>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Load {
+    /// All, if none is named.
+    #[serde(default)]
+    regions: Vec<String>,
+    /// Only for HTTP clients.
+    keyspace: Option<String>,
+    /// See [`mix`].
+    workload: String,
+    #[serde(default = "hundred_thousand")]
+    keys: u64,
+    distribution: Option<String>,
+    #[serde(default = "kibibyte")]
+    value_bytes: usize,
+    /// Requests per second in each region. Without it, each client sends the next request when it has an answer.
+    rate: Option<f64>,
+    /// The rate rises evenly to this one.
+    rate_end: Option<f64>,
+    #[serde(default = "sixteen")]
+    concurrency: u16,
+}
+
+/// Something that happens during a run.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Event {
+    /// Seconds after the warm-up.
+    pub(super) at_s: u64,
+    #[serde(flatten)]
+    pub(super) action: Action,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Action {
+    /// Cut all links of a region, or the link between two.
+    Cut(Vec<String>),
+    /// End the cuts of a region, or the one between two.
+    Heal(Vec<String>),
+    /// Change the link between two regions. The rest is as in `POST /v1/dev/links`.
+    Link(BTreeMap<String, Value>),
+    /// Kill the process of a node, or those of a region.
+    Kill(String),
+    /// Start them again.
+    Start(String),
+}
+
+fn five() -> u64 {
+    5
+}
+
+fn sixteen() -> u16 {
+    16
+}
+
+fn kibibyte() -> usize {
+    1024
+}
+
+fn hundred_thousand() -> u64 {
+    100_000
+}
+
+impl Action {
+    /// The regions of a link, and the change to send to all nodes. `None` if it concerns a process.
+    pub(super) fn link_change(&self) -> Option<(&str, &str, Value)> {
+        let (regions, change) = match self {
+            Self::Cut(regions) => (regions.as_slice(), json!({"cut": true})),
+            Self::Heal(regions) => (regions.as_slice(), json!({"cut": false})),
+            Self::Link(fields) => {
+                let between = fields.get("between")?.as_array()?;
+                let [a, b] = between.as_slice() else {
+                    return None;
+                };
+                let mut change = fields.clone();
+                change.remove("between");
+                return Some((a.as_str()?, b.as_str()?, json!(change)));
+            }
+            Self::Kill(_) | Self::Start(_) => return None,
+        };
+        let other = regions.get(1).map_or("*", String::as_str);
+        Some((regions.first()?, other, change))
+    }
+}
+
+impl std::fmt::Display for Action {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Cut(regions) => write!(f, "cut {}", regions.join(" - ")),
+            Self::Heal(regions) => write!(f, "heal {}", regions.join(" - ")),
+            Self::Link(fields) => write!(f, "link {}", json!(fields)),
+            Self::Kill(node) => write!(f, "kill {node}"),
+            Self::Start(node) => write!(f, "start {node}"),
+        }
+    }
+}
+
+/// A mix by name: `write`, `read`, `mixed:0.2`, `updates:0.2`, [`CHURN`], or a workload of YCSB, with its distribution.
+fn mix(name: &str) -> Result<(Mix, Distribution), CommandError> {
+    let ycsb = match name {
+        "ycsb-a" => Mix::Mixed(0.5),
+        "ycsb-b" => Mix::Mixed(0.05),
+        CHURN => return Ok((Mix::Write, Distribution::Uniform)),
+        "ycsb-c" => Mix::Read,
+        "ycsb-f" => Mix::Updates(0.5),
+        "ycsb-d" | "ycsb-e" => {
+            return Err(CommandError::usage(format!(
+                "{name} needs keys in order, and Sterna orders them by their hashes: use ycsb-a, b, c or f"
+            )));
+        }
+        other => {
+            let mix = other.parse().map_err(CommandError::usage)?;
+            return Ok((mix, Distribution::Uniform));
+        }
+    };
+    Ok((ycsb, Distribution::Zipf))
+}
+
+/// Where the nodes of each region listen for a protocol.
+fn endpoints(topology: &Topology, protocol: Protocol) -> Result<Vec<RegionNodes>, CommandError> {
+    let address = |node: &NodeDescriptor| match protocol {
+        Protocol::Http => Ok(node.http.clone()),
+        Protocol::Redis => node.redis.clone().ok_or_else(|| {
+            let node = &node.name;
+            CommandError::usage(format!("{CHURN} needs an address `redis` for node {node}"))
+        }),
+    };
+    let regions = topology.regions.iter().map(|region| {
+        Ok(RegionNodes {
+            region: region.name.clone(),
+            nodes: region.nodes.iter().map(address).collect::<Result<_, _>>()?,
+        })
+    });
+    regions.collect()
+}
+
+/// The node with this name, or else the nodes of the region with it.
+pub(super) fn nodes_named(topology: &Topology, name: &str) -> Result<Vec<String>, CommandError> {
+    if topology.node_named(name).is_some() {
+        return Ok(vec![name.to_owned()]);
+    }
+    let mut regions = topology.regions.iter();
+    let region = regions.find(|region| region.name == name).ok_or_else(|| {
+        CommandError::usage(format!(
+            "the topology has no node and no region `{name}`: correct the event"
+        ))
+    })?;
+    Ok(region.nodes.iter().map(|node| node.name.clone()).collect())
+}
+
+impl Load {
+    /// Checks its keyspace, and returns whether it has a replication lag to measure.
+    fn check_keyspace(&self, topology: &Topology) -> Result<bool, CommandError> {
+        let Some(name) = &self.keyspace else {
+            return Ok(true);
+        };
+        if self.workload == CHURN {
+            return Err(CommandError::usage(format!(
+                "{CHURN} uses the first keyspace for Redis clients: leave `keyspace` out"
+            )));
+        }
+        let keyspace = topology.keyspace_named(name).ok_or_else(|| {
+            CommandError::usage(format!(
+                "the topology has no keyspace `{name}`: correct the load"
+            ))
+        })?;
+        // Values of Redis clients have no timestamp by which a watcher could know them.
+        Ok(!keyspace.is_strong && keyspace.merge != MergePolicy::Redis)
+    }
+}
+
+impl Experiment {
+    /// Finds an experiment by its name, or reads a file. Returns its name, too.
+    pub(super) fn load(name: &str) -> Result<(String, Self), CommandError> {
+        let built_in = BUILT_IN.iter().find(|(known, _)| *known == name);
+        let path = Path::new(name);
+        let text = match built_in {
+            Some((_, text)) => (*text).to_owned(),
+            None if path.exists() => read_topology(path)?,
+            None => {
+                let known: Vec<&str> = BUILT_IN.iter().map(|(known, _)| *known).collect();
+                return Err(CommandError::usage(format!(
+                    "no experiment and no file `{name}`: there are {}",
+                    known.join(", ")
+                )));
+            }
+        };
+        let stem = path.file_stem().and_then(|stem| stem.to_str());
+        let experiment: Self = toml::from_str(&text)
+            .map_err(|error| CommandError::usage(format!("{name}: {error}")))?;
+        Ok((stem.unwrap_or("experiment").to_owned(), experiment))
+    }
+
+    pub(super) fn set_rate(&mut self, rate: Rate) {
+        for load in &mut self.load {
+            load.rate_end = None;
+            load.rate = match rate {
+                Rate::PerSecond(rate) => Some(rate),
+                Rate::Highest => None,
+            };
+        }
+    }
+
+    /// The text of its topology file.
+    pub(super) fn topology_text(&self) -> Result<String, CommandError> {
+        let built_in = TOPOLOGIES.iter().find(|(name, _)| *name == self.topology);
+        match built_in {
+            Some((_, text)) => Ok((*text).to_owned()),
+            None => read_topology(Path::new(&self.topology)),
+        }
+    }
+
+    /// The load, for a cluster that runs.
+    pub(super) fn plans(
+        &self,
+        topology: &Topology,
+        one_way: &BTreeMap<(String, String), Duration>,
+    ) -> Result<Vec<Plan>, CommandError> {
+        let plan = |load: &Load| {
+            let protocol = if load.workload == CHURN {
+                Protocol::Redis
+            } else {
+                Protocol::Http
+            };
+            let nodes = endpoints(topology, protocol)?;
+            let is_chosen =
+                |one: &&RegionNodes| load.regions.is_empty() || load.regions.contains(&one.region);
+            let (mix, distribution) = mix(&load.workload)?;
+            let distribution = match &load.distribution {
+                Some(name) => name.parse().map_err(CommandError::usage)?,
+                None => distribution,
+            };
+            let has_lag = load.check_keyspace(topology)?
+                && protocol == Protocol::Http
+                && mix != Mix::Read
+                && nodes.len() > 1;
+            let rise = load.rate_end.zip(load.rate);
+            let seconds = (self.warmup_s + self.duration_s) as f64;
+            Ok(Plan {
+                access: Access::default(),
+                protocol,
+                regions: nodes.iter().filter(is_chosen).cloned().collect(),
+                keyspace: load
+                    .keyspace
+                    .as_deref()
+                    .unwrap_or(DEFAULT_KEYSPACE)
+                    .to_owned(),
+                key_prefix: "lab-".to_owned(),
+                consistency: None,
+                timeout: TIMEOUT,
+                workload: Spec {
+                    mix,
+                    keys: load.keys,
+                    distribution,
+                    value_bytes: load.value_bytes,
+                },
+                concurrency: load.concurrency,
+                uses_leaders: false,
+                rate: load.rate,
+                growth: rise.map_or(0.0, |(end, start)| (end - start).max(0.0) / seconds),
+                has_series: true,
+                until: Until::Elapsed(Duration::from_secs(self.duration_s)),
+                warmup: Duration::from_secs(self.warmup_s),
+                seed: 1,
+                lag: has_lag.then(|| LagPlan {
+                    samples_per_second: 10,
+                    watchers: nodes.clone(),
+                    one_way: one_way.clone(),
+                }),
+                ack_log: None,
+            })
+        };
+        self.load.iter().map(plan).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_built_in_experiment_is_right() {
+        for (name, _) in BUILT_IN {
+            let (found, experiment) = Experiment::load(name).unwrap();
+            assert_eq!(found, name);
+            let topology = Topology::parse(name, &experiment.topology_text().unwrap()).unwrap();
+            let plans = experiment.plans(&topology, &BTreeMap::new()).unwrap();
+            assert!(!plans.is_empty() && plans.iter().all(|plan| !plan.regions.is_empty()));
+            for event in &experiment.event {
+                assert!(event.at_s < experiment.duration_s, "{name}");
+                let is_known = |region: &str| {
+                    region == "*" || topology.regions.iter().any(|known| known.name == region)
+                };
+                match event.action.link_change() {
+                    Some((a, b, _)) => assert!(is_known(a) && is_known(b), "{name}"),
+                    None => {
+                        let (Action::Kill(node) | Action::Start(node)) = &event.action else {
+                            panic!("{name}: {}", event.action);
+                        };
+                        assert!(nodes_named(&topology, node).is_ok(), "{name}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn loads_name_keyspaces_and_events_name_regions() {
+        let (_, mut experiment) = Experiment::load("strong").unwrap();
+        let topology = Topology::parse("local", &experiment.topology_text().unwrap()).unwrap();
+        let plans = experiment.plans(&topology, &BTreeMap::new()).unwrap();
+        let found = plans
+            .iter()
+            .map(|plan| (&*plan.keyspace, plan.lag.is_some()));
+        assert!(found.eq([("default", true), ("strong", false)]));
+        experiment.load[1].keyspace = Some("nothing".to_owned());
+        assert!(experiment.plans(&topology, &BTreeMap::new()).is_err());
+
+        assert_eq!(nodes_named(&topology, "eu-west").unwrap().len(), 3);
+        assert_eq!(nodes_named(&topology, "eu-west-2").unwrap(), ["eu-west-2"]);
+        assert!(nodes_named(&topology, "mars").is_err());
+    }
+
+    #[test]
+    fn an_unknown_name_and_a_wrong_workload_are_explained() {
+        let error = Experiment::load("nothing").unwrap_err();
+        assert!(error.to_string().contains("region-cut"), "{error}");
+        assert!(mix("ycsb-e").unwrap_err().to_string().contains("order"));
+        assert!(mix("everything").is_err());
+    }
+}

@@ -1,0 +1,164 @@
+//! The cluster of an experiment: each node is a process, so that it can be killed and its CPU time measured.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use sterna_core::Duration;
+use sterna_placement::Topology;
+use tokio::time::Instant;
+
+use sterna_client::Client;
+
+use crate::cli::CommandError;
+
+/// Added to the ports of the topology, so that a cluster on the usual ports does not disturb. If they are taken, the next
+/// multiple is tried.
+const PORT_STEP: u16 = 1_000;
+/// A cluster must be ready after this time.
+const START_MAX: Duration = Duration::from_mins(2);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The running nodes. They are killed when this is dropped.
+pub(super) struct Processes {
+    pub(super) topology: Topology,
+    dir: PathBuf,
+    pub(super) running: BTreeMap<String, Child>,
+}
+
+/// Moves all ports of a topology file to free ones.
+fn with_free_ports(text: &str) -> Result<String, CommandError> {
+    let topology = Topology::parse("topology", text)?;
+    for step in 10..50 {
+        let mut moved = topology.clone();
+        moved.move_ports(step * PORT_STEP);
+        let mut nodes = moved.nodes();
+        if nodes.all(|node| TcpListener::bind(&node.http).is_ok()) {
+            let mut text = text.to_owned();
+            for (old, new) in topology.nodes().zip(moved.nodes()) {
+                let redis = old.redis.as_ref().zip(new.redis.as_ref());
+                let cluster = old.redis_cluster.as_ref().zip(new.redis_cluster.as_ref());
+                let others = [(&old.http, &new.http), (&old.peer, &new.peer)];
+                for (old, new) in others.into_iter().chain(redis).chain(cluster) {
+                    text = text.replace(&format!("\"{old}\""), &format!("\"{new}\""));
+                }
+            }
+            return Ok(text);
+        }
+    }
+    Err(CommandError::usage(
+        "no free ports between 17000 and 56000: stop other clusters of this machine",
+    ))
+}
+
+/// Runs a command of this program, in a directory.
+fn run(dir: &Path, arguments: &[&str]) -> Result<(), CommandError> {
+    let program = std::env::current_exe().map_err(CommandError::Runtime)?;
+    let status = Command::new(&program)
+        .current_dir(dir)
+        .args(arguments)
+        .stdout(Stdio::null())
+        .status()
+        .map_err(CommandError::file("start", &program))?;
+    if !status.success() {
+        let what = arguments.join(" ");
+        return Err(CommandError::Stopped(format!("`sterna {what}` failed")));
+    }
+    Ok(())
+}
+
+impl Processes {
+    /// Starts all nodes, with their files in `dir`, and waits until they are ready.
+    pub(super) async fn start(dir: &Path, text: &str) -> Result<Self, CommandError> {
+        let text = with_free_ports(text)?;
+        let file = dir.join("topology.toml");
+        fs::write(&file, &text).map_err(CommandError::file("write", &file))?;
+        let topology = Topology::parse("topology.toml", &text)?;
+        let init = ["cert", "init", "--certs", "certs", "--cluster"];
+        run(dir, &[&init[..], &[&topology.cluster]].concat())?;
+        let node = ["cert", "node", "--certs", "certs"];
+        run(dir, &[&node[..], &["--topology", "topology.toml"]].concat())?;
+        let mut processes = Self {
+            topology,
+            dir: dir.to_owned(),
+            running: BTreeMap::new(),
+        };
+        let names: Vec<String> = processes
+            .topology
+            .nodes()
+            .map(|node| node.name.clone())
+            .collect();
+        for name in &names {
+            processes.start_node(name)?;
+        }
+        let began = Instant::now();
+        for node in processes.topology.nodes() {
+            let client = Client::new(&node.http)?;
+            while !client.status().await.is_ok_and(|status| status.ready) {
+                if began.elapsed() > START_MAX {
+                    return Err(CommandError::Stopped(format!(
+                        "node {} does not get ready: see the logs in {}",
+                        node.name,
+                        dir.display()
+                    )));
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        }
+        Ok(processes)
+    }
+
+    /// Starts the process of a node.
+    pub(super) fn start_node(&mut self, name: &str) -> Result<(), CommandError> {
+        let log = self.dir.join(format!("{name}.log"));
+        let opened = File::options().create(true).append(true).open(&log);
+        let open = opened.map_err(CommandError::file("open", &log))?;
+        let copy = open.try_clone().map_err(CommandError::file("open", &log))?;
+        let program = std::env::current_exe().map_err(CommandError::Runtime)?;
+        let child = Command::new(&program)
+            .args(["serve", "--emulate-links", "--node", name, "--topology"])
+            .arg(self.dir.join("topology.toml"))
+            .arg("--data")
+            .arg(self.data().join(name))
+            .arg("--certs")
+            .arg(self.dir.join("certs"))
+            .stdin(Stdio::null())
+            .stdout(open)
+            .stderr(copy)
+            .spawn()
+            .map_err(CommandError::file("start", &program))?;
+        self.running.insert(name.to_owned(), child);
+        Ok(())
+    }
+
+    /// Kills the process of a node.
+    pub(super) fn kill(&mut self, name: &str) {
+        if let Some(mut child) = self.running.remove(name) {
+            // It fails if the process has ended by itself.
+            _ = child.kill();
+            _ = child.wait();
+        }
+    }
+
+    /// Has the data directory of each node.
+    pub(super) fn data(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+}
+
+impl Drop for Processes {
+    fn drop(&mut self) {
+        for child in self.running.values_mut() {
+            _ = child.kill();
+        }
+        for child in self.running.values_mut() {
+            _ = child.wait();
+        }
+        // What remains are logs and results.
+        for rest in [self.data(), self.dir.join("certs")] {
+            _ = fs::remove_dir_all(rest);
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The results of an experiment, as they are stored. `docs/benchmarks.md` describes them.
+
+use serde::{Deserialize, Serialize};
+use sterna_wire::StageTotals;
+
+use crate::cli::load::{LagLine, Line, Point};
+
+/// The version of the format.
+pub(super) const FORMAT: u32 = 1;
+
+/// `result.json`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Results {
+    /// See [`FORMAT`].
+    pub(super) format: u32,
+    pub(super) name: String,
+    pub(super) title: String,
+    /// The version of Sterna.
+    pub(super) version: String,
+    /// When the run began, in RFC 3339.
+    pub(super) began: String,
+    pub(super) machine: Machine,
+    /// What a reader must know before trusting the numbers.
+    pub(super) warnings: Vec<String>,
+    pub(super) regions: Vec<String>,
+    /// Without the warm-up.
+    pub(super) seconds: f64,
+    pub(super) events: Vec<EventPoint>,
+    /// Totals for each region and kind of operation.
+    pub(super) operations: Vec<Line>,
+    /// The same for each second.
+    pub(super) series: Vec<Point>,
+    /// Replication lag for each pair of regions.
+    pub(super) lags: Vec<LagLine>,
+    pub(super) links: Vec<LinkPoint>,
+    pub(super) nodes: Vec<NodePoint>,
+    /// The measured round-trip times between regions.
+    pub(super) round_trips: Vec<RoundTrip>,
+    /// Versions that lost to a concurrent one.
+    pub(super) conflicts: u64,
+    /// Bytes of all successful writes.
+    pub(super) written_bytes: u64,
+    /// Empty unless the experiment asks for them.
+    #[serde(default)]
+    pub(super) trends: Vec<Trend>,
+    /// Empty in the files of earlier releases.
+    #[serde(default)]
+    pub(super) stages: Vec<StagePoint>,
+}
+
+/// Whether a quantity stays level.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Trend {
+    pub(super) what: String,
+    /// The median of the second sixth of the run. `None` if there is no sample.
+    pub(super) early: Option<f64>,
+    /// That of the last sixth.
+    pub(super) late: Option<f64>,
+    pub(super) is_level: bool,
+}
+
+/// The machine, which runs both the cluster and the load generator.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Machine {
+    pub(super) processor: String,
+    pub(super) processors: usize,
+    pub(super) memory_bytes: u64,
+    pub(super) kernel: String,
+    /// How busy all processors were, 0 to 1.
+    pub(super) busy: f64,
+    /// The share of the load generator.
+    pub(super) generator: f64,
+}
+
+/// An event, seconds after the warm-up.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct EventPoint {
+    pub(super) second: f64,
+    pub(super) what: String,
+}
+
+/// Bytes that the nodes of one region have sent to those of another in a second.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct LinkPoint {
+    pub(super) second: u64,
+    pub(super) from: String,
+    pub(super) to: String,
+    pub(super) bytes: u64,
+}
+
+/// The stages of writes that the nodes of a region have counted in a second.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct StagePoint {
+    pub(super) second: u64,
+    pub(super) region: String,
+    pub(super) totals: StageTotals,
+}
+
+/// What a node has used in a second.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct NodePoint {
+    pub(super) second: u64,
+    pub(super) node: String,
+    /// Processors, such as 0.25.
+    pub(super) processors: f64,
+    pub(super) memory_bytes: u64,
+    #[serde(default)]
+    pub(super) disk_bytes: u64,
+}
+
+/// The round-trip time of a link.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct RoundTrip {
+    pub(super) a: String,
+    pub(super) b: String,
+    /// As the topology says.
+    pub(super) wanted_ms: f64,
+    /// As QUIC has measured it at the end of the warm-up.
+    pub(super) measured_ms: f64,
+}

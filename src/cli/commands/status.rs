@@ -1,0 +1,254 @@
+//! `sterna status` and `sterna regions`: the state of the cluster.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use clap::Args;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
+
+use sterna_client::Client;
+use sterna_client::internal::Reply;
+
+use super::options::NodeArgs;
+use super::table::{or_dash, write};
+use super::upgrade::reminder;
+use super::verify::ANSWER_WITHIN;
+use crate::cli::{CommandError, Exit};
+
+/// Show the cluster as one node sees it; exit code 1 if that node is not ready.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  sterna status
+  sterna status --endpoint http://eu1.example:7101 --json")]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    node: NodeArgs,
+    /// Print the response of the node, which is JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Show lag, backlog and repaired records for each pair of regions.
+///
+/// The lag is how many milliseconds a region is behind another. The backlog is the number of changes that the other
+/// region has not acknowledged. Repaired records had the same changes in both regions and still differed.
+///
+/// Asks all nodes. The exit code is 1 if one of them cannot be reached.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  sterna regions
+  watch -n1 sterna regions")]
+pub(crate) struct RegionsArgs {
+    #[command(flatten)]
+    node: NodeArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl StatusArgs {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        let client = self.node.client()?;
+        if self.json {
+            let status: Reply<Value> = client.get_json("/v1/status").await?;
+            writeln!(out, "{}", status.body)?;
+            let is_ready = status.body.get("ready") == Some(&Value::Bool(true));
+            return Ok(Exit::success_if(is_ready));
+        }
+        let status = client.status().await?;
+        writeln!(
+            out,
+            "cluster {}, seen from {} in {}: {}, {} of {} partitions are available, this node leads {}",
+            status.cluster,
+            status.node,
+            status.region,
+            if status.ready { "ready" } else { "not ready" },
+            status.available,
+            status.partitions,
+            status.leading,
+        )?;
+        for reason in &status.not_ready {
+            writeln!(out, "not ready: {reason}")?;
+        }
+        if let Some(text) = strong_warning(&status) {
+            writeln!(out, "warning: {text}")?;
+        }
+        for warning in &status.warnings {
+            writeln!(out, "warning: {warning}")?;
+        }
+        if let Some(text) = reminder(&status) {
+            writeln!(out, "{text}")?;
+        }
+        writeln!(out)?;
+        write(
+            out,
+            &["node", "region", "zone", "http", "state"],
+            status.nodes.iter().map(|node| {
+                let peer = status.peers.iter().find(|peer| peer.node == node.node);
+                let state = match peer {
+                    _ if node.node == status.node => "this node",
+                    Some(peer) if peer.up => "up",
+                    Some(_) => "down",
+                    None => "?",
+                };
+                vec![
+                    node.node.clone(),
+                    node.region.clone(),
+                    node.zone.clone(),
+                    node.http.clone(),
+                    state.to_owned(),
+                ]
+            }),
+        )?;
+        writeln!(out)?;
+        write(
+            out,
+            &["keyspace", "merge", ">replicas", "consistency", "regions"],
+            status.keyspaces.iter().map(|keyspace| {
+                let strong = if keyspace.strong { "strong " } else { "" };
+                vec![
+                    keyspace.name.clone(),
+                    format!("{strong}{}", keyspace.merge),
+                    replicas(keyspace, &status),
+                    keyspace.consistency.clone(),
+                    keyspace.regions.join(" "),
+                ]
+            }),
+        )?;
+        Ok(Exit::success_if(status.ready))
+    }
+}
+
+/// Only strong partitions can be unavailable on a node that is ready.
+fn strong_warning(status: &Status) -> Option<&'static str> {
+    let has_strong = status.keyspaces.iter().any(|keyspace| keyspace.strong);
+    (has_strong && status.ready && status.available < status.partitions).then_some(
+        "partitions of strong keyspaces are not available here: they need a majority of their replicas in all regions together",
+    )
+}
+
+fn replicas(keyspace: &KeyspaceEntry, status: &Status) -> String {
+    if !keyspace.strong {
+        return format!("{} a region", keyspace.replication);
+    }
+    let each = keyspace.regions.iter().map(|region| {
+        let nodes = status.nodes.iter().filter(|node| node.region == *region);
+        nodes.count().min(keyspace.replication)
+    });
+    format!("{} in all", each.sum::<usize>())
+}
+
+impl RegionsArgs {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        let client = self.node.client()?;
+        let status = client.status().await?;
+        let (pairs, unreachable) = gather(&client, &status).await;
+        if self.json {
+            let nodes: Vec<&String> = unreachable.iter().map(|(node, _)| node).collect();
+            writeln!(out, "{}", json!({"pairs": pairs, "unreachable": nodes}))?;
+        } else {
+            let rows = pairs.into_iter().map(|pair| {
+                vec![
+                    pair.from,
+                    pair.to,
+                    or_dash(pair.lag_ms),
+                    pair.backlog.to_string(),
+                    pair.divergence.to_string(),
+                ]
+            });
+            write(
+                out,
+                &["from", "to", ">lag ms", ">backlog", ">repaired"],
+                rows,
+            )?;
+            for (node, error) in &unreachable {
+                writeln!(out, "not reached: {node}: {error}")?;
+            }
+        }
+        Ok(Exit::success_if(unreachable.is_empty()))
+    }
+}
+
+/// Combines the entries of all nodes: the greatest lag, and the sums of backlog and repaired records. Also returns the
+/// nodes that cannot be reached, with the errors.
+async fn gather(client: &Client, status: &Status) -> (Vec<Replication>, Vec<(String, String)>) {
+    let requests = status.nodes.iter().map(|node| async move {
+        let client = client.at(&node.http);
+        let reply = client.get_json::<Regions>("/v1/regions");
+        (node, tokio::time::timeout(ANSWER_WITHIN, reply).await)
+    });
+    let mut pairs: BTreeMap<(String, String), Replication> = BTreeMap::new();
+    let mut unreachable = Vec::new();
+    for (node, reply) in join_all(requests).await {
+        let entries = match reply {
+            Ok(Ok(reply)) => reply.body.pairs,
+            Ok(Err(error)) => {
+                unreachable.push((node.node.clone(), error.to_string()));
+                continue;
+            }
+            Err(_elapsed) => {
+                unreachable.push((node.node.clone(), "no answer".to_owned()));
+                continue;
+            }
+        };
+        for entry in entries {
+            let key = (entry.from.clone(), entry.to.clone());
+            let pair = pairs.entry(key).or_insert_with(|| Replication {
+                from: entry.from,
+                to: entry.to,
+                ..Replication::default()
+            });
+            pair.lag_ms = pair.lag_ms.max(entry.lag_ms);
+            pair.backlog += entry.backlog;
+            pair.divergence += entry.divergence;
+        }
+    }
+    (pairs.into_values().collect(), unreachable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fake::{Fake, run, run_to_exit};
+    use super::*;
+
+    #[tokio::test]
+    async fn status_names_nodes_and_keyspaces() {
+        let fake = Fake::start(&[("eu", 2), ("us", 1)]).await;
+        let text = run(&fake, "status").await.unwrap();
+        for word in ["eu-1", "us-1", "this node", "up", "default", "lww"] {
+            assert!(text.contains(word), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn status_counts_the_replicas_of_a_strong_keyspace_and_misses_its_majority() {
+        let fake = Fake::start(&[("eu", 2), ("us", 1)]).await;
+        let text = run(&fake, "status --json").await.unwrap();
+        let mut status: Status = serde_json::from_str(&text).unwrap();
+        let keyspace = &mut status.keyspaces[0];
+        (keyspace.strong, keyspace.replication) = (true, 3);
+        keyspace.regions = vec!["eu".to_owned(), "us".to_owned()];
+        assert_eq!(replicas(&status.keyspaces[0], &status), "3 in all");
+        assert_eq!(strong_warning(&status), None);
+        status.available -= 1;
+        assert!(strong_warning(&status).is_some());
+    }
+
+    #[tokio::test]
+    async fn regions_sum_what_the_nodes_of_a_region_say_and_name_the_silent() {
+        let fake = Fake::start(&[("eu", 2), ("us", 2)]).await;
+        let (exit, text) = run_to_exit(&fake, "regions").await.unwrap();
+        assert_eq!(exit, Exit::Success);
+        let line = text.lines().nth(1).unwrap();
+        let words: Vec<&str> = line.split_whitespace().collect();
+        assert_eq!(words, ["eu", "us", "12", "14", "2"]);
+        fake.stop("us-2");
+        let (exit, text) = run_to_exit(&fake, "regions").await.unwrap();
+        assert_eq!(exit, Exit::Negative);
+        assert!(text.contains("not reached: us-2"), "{text}");
+    }
+}

@@ -1,0 +1,155 @@
+//! `sterna token`: creates, lists and revokes access tokens.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use clap::{Args, Subcommand};
+use ring::rand::{SecureRandom as _, SystemRandom};
+use serde_json::{Value, json};
+use sterna_core::Wall;
+use sterna_placement::{AccessToken, Permission};
+use sterna_wire::json::Tokens;
+use sterna_wire::{Utc, hash_token};
+
+use crate::node::Clock;
+use sterna_client::internal::{Reply, segment};
+
+use super::options::{NodeArgs, duration};
+use super::table::{or_dash, write};
+use crate::cli::{CommandError, Exit};
+
+/// Random bytes in a token.
+const SECRET_BYTES: usize = 32;
+
+/// Create, list and revoke access tokens.
+///
+/// Clients send a token with each request. It takes effect in all regions within seconds, and so does its end. A region
+/// that is cut off keeps what it knew.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  sterna token create --name shop --read --write --keyspace cart --expires 90d
+  sterna token revoke shop")]
+pub(crate) struct TokenArgs {
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(subcommand)]
+    action: TokenAction,
+}
+
+/// What to do with tokens.
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum TokenAction {
+    /// Create a token, and print it. It cannot be shown again
+    Create(NewTokenArgs),
+    /// List the tokens, without their secrets
+    List,
+    /// Revoke a token
+    Revoke {
+        /// Its name
+        name: String,
+    },
+}
+
+/// What a new token allows.
+#[derive(Args, Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
+pub(crate) struct NewTokenArgs {
+    /// A name, for the list and the audit log
+    #[arg(long)]
+    name: String,
+    /// Allow reading
+    #[arg(long, required_unless_present_any = ["write", "admin"])]
+    read: bool,
+    /// Allow writing
+    #[arg(long)]
+    write: bool,
+    /// Allow everything, also changes of the topology and of tokens
+    #[arg(long)]
+    admin: bool,
+    /// Allow only this keyspace
+    #[arg(long, value_name = "NAME")]
+    keyspace: Option<String>,
+    /// Allow only keys that begin with this string
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+    /// When it ends, such as 12h or 90d from now [default: never]
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    expires: Option<Duration>,
+    /// The most requests per second at each node
+    #[arg(long, value_name = "N")]
+    requests_per_second: Option<u32>,
+    /// The most bytes of requests and responses per second at each node
+    #[arg(long, value_name = "N")]
+    bytes_per_second: Option<u32>,
+}
+
+impl NewTokenArgs {
+    fn token(&self, secret: &str) -> AccessToken {
+        let permissions = [
+            (self.read, Permission::Read),
+            (self.write, Permission::Write),
+            (self.admin, Permission::Admin),
+        ];
+        let allowed = permissions
+            .into_iter()
+            .filter(|(is_allowed, _)| *is_allowed);
+        let expires = self.expires.map(|after| {
+            let after = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
+            after.saturating_add(Clock::wall().0 / 1_000)
+        });
+        AccessToken {
+            hash: hash_token(secret),
+            permissions: allowed.map(|(_, permission)| permission).collect(),
+            keyspace: self.keyspace.clone(),
+            prefix: self.prefix.clone(),
+            expires_ms: expires,
+            requests_per_second: self.requests_per_second,
+            bytes_per_second: self.bytes_per_second,
+        }
+    }
+}
+
+impl TokenArgs {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        let client = self.node.client()?;
+        match &self.action {
+            TokenAction::Create(args) => {
+                let mut secret = [0; SECRET_BYTES];
+                let random = SystemRandom::new().fill(&mut secret);
+                random.map_err(|_error| CommandError::Stopped("no random numbers".to_owned()))?;
+                let secret = format!("sterna.{}.{}", args.name, URL_SAFE_NO_PAD.encode(secret));
+                let body = json!({"name": args.name, "token": args.token(&secret)});
+                let _: Reply<Value> = client.post_json("/v1/tokens", &body).await?;
+                writeln!(out, "{secret}")?;
+            }
+            TokenAction::List => {
+                let reply: Reply<Tokens<BTreeMap<String, AccessToken>>> =
+                    client.get_json("/v1/tokens").await?;
+                let rows = reply.body.tokens.into_iter().map(|(name, token)| {
+                    let permissions = token.permissions.iter();
+                    let words = permissions.map(|one| format!("{one:?}").to_lowercase());
+                    vec![
+                        name,
+                        words.collect::<Vec<_>>().join(" "),
+                        or_dash(token.keyspace),
+                        or_dash(token.prefix.map(|prefix| prefix.escape_debug().to_string())),
+                        or_dash(token.expires_ms.map(|at| Utc(Wall(at * 1_000)))),
+                    ]
+                });
+                write(
+                    out,
+                    &["name", "allows", "keyspace", "keys", "expires"],
+                    rows,
+                )?;
+            }
+            TokenAction::Revoke { name } => {
+                let path = format!("/v1/tokens/{}", segment(name.as_bytes()));
+                client.delete_path(&path).await?;
+            }
+        }
+        Ok(Exit::Success)
+    }
+}

@@ -1,0 +1,367 @@
+//! `sterna topology plan`, `apply` and the like: change the topology of a running cluster.
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use indicatif::ProgressBar;
+use serde_json::{Value, json};
+use sterna_core::{Duration, Wall};
+use sterna_placement::{ChangeEntry, Topology};
+use sterna_wire::Utc;
+use sterna_wire::json::TopologyState;
+use tokio::time::Instant;
+
+use sterna_client::internal::Reply;
+use sterna_client::{Client, Error};
+
+use super::options::NodeArgs;
+use super::table::write;
+use super::topology::read_topology;
+use super::topology_lost::LostArgs;
+use super::topology_plan::Plan;
+use crate::cli::{CommandError, Exit};
+
+/// Between two looks at the progress.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How long to try again if the topology has another number, but is the same.
+const RETRY_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Subcommand, Clone, Debug)]
+pub(super) enum ChangeCommand {
+    /// Show what would change if a file became the topology of the running cluster
+    Plan(PlanArgs),
+    /// Make a file the topology of the running cluster
+    ///
+    /// Clients can go on meanwhile. New nodes may be started before or after. Removed nodes must keep running until
+    /// the change is complete; then they stop by themselves. The cluster completes it without this command, which only
+    /// shows the progress.
+    Apply(ApplyArgs),
+    /// Show the topology of the running cluster, and whether data is still moving
+    Status(ShowArgs),
+    /// Go back to the topology before the last change, if that is not complete
+    Abort(NodeArgs),
+    /// Show the last changes
+    History(ShowArgs),
+    /// Show which changes may be missing if a region is lost for good
+    Lost(LostArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct ShowArgs {
+    #[command(flatten)]
+    pub(super) node: NodeArgs,
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct PlanArgs {
+    /// The new topology file
+    file: PathBuf,
+    #[command(flatten)]
+    show: ShowArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "Example:
+  sterna topology show topology.toml       (edit the file first)
+  sterna topology plan topology.toml
+  sterna topology apply topology.toml")]
+pub(super) struct ApplyArgs {
+    /// The new topology file
+    file: PathBuf,
+    #[command(flatten)]
+    node: NodeArgs,
+    /// The removed nodes and regions are lost for good: do not wait for them. Changes that no other region has received
+    /// are lost. `sterna topology lost REGION` shows what may be missing
+    #[arg(long)]
+    force: bool,
+    /// Do not ask before something is removed that somebody else has added
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(super) type Current = TopologyState<Vec<ChangeEntry>>;
+
+impl ChangeCommand {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        match self {
+            Self::Plan(args) => {
+                let client = args.show.node.client()?;
+                let plan = Plan::new(
+                    &client,
+                    &current(&client).await?,
+                    &args.file,
+                    &read_topology(&args.file)?,
+                )
+                .await?;
+                if args.show.json {
+                    writeln!(out, "{}", json!(plan))?;
+                } else {
+                    plan.print(out)?;
+                }
+                Ok(Exit::Success)
+            }
+            Self::Apply(args) => apply(&args.node.client()?, args, out).await,
+            Self::Status(args) => status(&args.node.client()?, args.json, out).await,
+            Self::Abort(args) => {
+                let client = args.client()?;
+                let now = current(&client).await?;
+                let Some(before) = now.last_complete.clone() else {
+                    return Err(CommandError::Negative(
+                        "the last change is complete: apply the old file to undo it".to_owned(),
+                    ));
+                };
+                // An earlier `abort` may have been interrupted.
+                if before == now.text {
+                    let awaited = Awaited::new(now.epoch, &before, &before)?;
+                    return wait(&client, &awaited, out).await;
+                }
+                if now.unfinished > 1 {
+                    return Err(CommandError::Negative(format!(
+                        "the last {} changes are not complete, and `abort` would undo them all: see `sterna topology history`, and \
+                         apply the file that you want",
+                        now.unfinished
+                    )));
+                }
+                let changed = change(&client, &now, &before, false).await?;
+                let awaited = Awaited::new(changed.epoch, &now.text, &changed.text)?;
+                wait(&client, &awaited, out).await
+            }
+            Self::History(args) => {
+                let history = current(&args.node.client()?).await?.history;
+                if args.json {
+                    writeln!(out, "{}", json!(history))?;
+                    return Ok(Exit::Success);
+                }
+                let rows = history.into_iter().map(|entry| {
+                    let at = Utc(Wall(entry.at_ms * 1_000)).to_string();
+                    vec![
+                        entry.epoch.to_string(),
+                        at,
+                        entry.by,
+                        entry.changes.join(", "),
+                    ]
+                });
+                write(out, &[">change", "at", "by", "what"], rows)?;
+                Ok(Exit::Success)
+            }
+            Self::Lost(args) => args.run(out).await,
+        }
+    }
+}
+
+pub(super) async fn current(client: &Client) -> Result<Current, Error> {
+    let reply: Reply<Current> = client.get_json("/v1/topology").await?;
+    Ok(reply.body)
+}
+
+/// Who makes a change, if access is not controlled.
+pub(super) fn user() -> String {
+    std::env::var("USER").unwrap_or_else(|_| "somebody".to_owned())
+}
+
+/// Changes the topology, unless somebody has changed it since `now`.
+async fn change(
+    client: &Client,
+    now: &Current,
+    text: &str,
+    is_forced: bool,
+) -> Result<Current, Error> {
+    let mut epoch = now.epoch;
+    let until = Instant::now() + RETRY_FOR;
+    loop {
+        let body = json!({ "epoch": epoch, "text": text, "by": user(), "force": is_forced });
+        let reply: Result<Reply<Current>, Error> = client.post_json("/v1/topology", &body).await;
+        match reply {
+            // Perhaps the last change was completed meanwhile, or a token was created.
+            Err(error) if error.is_code("topology_changed") && Instant::now() < until => {
+                tokio::time::sleep(LOOK_EVERY).await;
+                let latest = current(client).await?;
+                if latest.text != now.text {
+                    return Err(error);
+                }
+                epoch = latest.epoch;
+            }
+            reply => return Ok(reply?.body),
+        }
+    }
+}
+
+async fn apply(
+    client: &Client,
+    args: &ApplyArgs,
+    out: &mut dyn Write,
+) -> Result<Exit, CommandError> {
+    let text = read_topology(&args.file)?;
+    let now = current(client).await?;
+    let plan = Plan::new(client, &now, &args.file, &text).await?;
+    // Files may also differ in comments.
+    if plan.is_empty() {
+        if now.text != text {
+            plan.print(out)?;
+        }
+        if args.force && now.unfinished > 0 {
+            // What is leaving is lost. If it still works, the cluster refuses this, and waits for it.
+            let body = json!({ "epoch": now.epoch, "by": user(), "force": true });
+            let ended: Result<Reply<Value>, Error> = client.post_json("/v1/topology", &body).await;
+            ended.map(drop).or_else(|error| {
+                if error.is_code("topology_changed") {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            })?;
+        }
+        let before = now.last_complete.as_ref().unwrap_or(&now.text);
+        return wait(client, &Awaited::new(now.epoch, before, &now.text)?, out).await;
+    }
+    plan.print(out)?;
+    if !args.yes {
+        plan.confirm(out)?;
+    }
+    let changed = change(client, &now, &text, args.force).await?;
+    let awaited = Awaited::new(changed.epoch, &now.text, &changed.text)?;
+    wait(client, &awaited, out).await
+}
+
+/// The change that a command waits for.
+struct Awaited {
+    epoch: u64,
+    topology: Topology,
+    changes: Vec<String>,
+}
+
+impl Awaited {
+    fn new(epoch: u64, before: &str, after: &str) -> Result<Self, CommandError> {
+        let before = Topology::parse("the cluster's topology", before)?;
+        let topology = Topology::parse("the cluster's topology", after)?;
+        Ok(Self {
+            epoch,
+            changes: before.describe_change(&topology),
+            topology,
+        })
+    }
+
+    /// Fails if somebody has undone the change, or a part of it.
+    fn check(&self, now: &Current) -> Result<(), CommandError> {
+        let present = Topology::parse("the cluster's topology", &now.text)?;
+        let missing = present.describe_change(&self.topology);
+        let is_mine = |line: &&String| self.changes.contains(line);
+        let Some(line) = missing
+            .iter()
+            .find(is_mine)
+            .filter(|_| now.epoch > self.epoch)
+        else {
+            return Ok(());
+        };
+        let later = now.history.iter().filter(|entry| entry.epoch > self.epoch);
+        let others: Vec<String> = later
+            .map(|entry| format!("{} (change {})", entry.by, entry.epoch))
+            .collect();
+        Err(CommandError::Negative(format!(
+            "change {} is no longer in effect: somebody has undone `{line}`. Later changes are by {}: see `sterna topology history`",
+            self.epoch,
+            others.join(", ")
+        )))
+    }
+}
+
+/// A node that stays: this one, or one that answers.
+async fn staying(client: &Client) -> Result<Client, CommandError> {
+    let next = Topology::parse("the cluster's topology", &current(client).await?.text)?;
+    let status = client.status().await?;
+    if next.node_named(&status.node).is_none() {
+        for node in status
+            .nodes
+            .iter()
+            .filter(|node| next.node_named(&node.node).is_some())
+        {
+            let other = client.at(&node.http);
+            if other.status().await.is_ok() {
+                return Ok(other);
+            }
+        }
+    }
+    Ok(client.clone())
+}
+
+/// Waits until a change is complete. The cluster completes it by itself.
+async fn wait(
+    client: &Client,
+    awaited: &Awaited,
+    out: &mut dyn Write,
+) -> Result<Exit, CommandError> {
+    let client = &staying(client).await?;
+    let bar = ProgressBar::new_spinner();
+    let mut shown = String::new();
+    loop {
+        let now = current(client).await?;
+        awaited.check(&now)?;
+        if now.unfinished == 0 && now.epoch >= awaited.epoch {
+            break;
+        }
+        let text = progress(&now);
+        if bar.is_hidden() && text != shown {
+            writeln!(out, "{text}")?;
+            out.flush()?;
+        }
+        bar.set_message(text.clone());
+        bar.tick();
+        shown = text;
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    bar.finish_and_clear();
+    writeln!(out, "done")?;
+    Ok(Exit::Success)
+}
+
+/// What holds up the last change.
+fn progress(now: &Current) -> String {
+    let regions = now.unsettled.iter();
+    let mut parts: Vec<String> = regions
+        .map(|(region, count)| format!("{count} partitions in {region}"))
+        .collect();
+    if parts.is_empty() {
+        return format!("change {}: in progress", now.epoch);
+    }
+    if !now.waiting_for.is_empty() {
+        parts.push(format!("a report from {}", now.waiting_for.join(", ")));
+    }
+    format!("change {}: waiting for {}", now.epoch, parts.join(", "))
+}
+
+async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    let now = current(client).await?;
+    let is_complete = now.unfinished == 0;
+    if is_json {
+        let status = json!({
+            "change": now.epoch,
+            "home": now.home,
+            "complete": is_complete,
+            "moving": now.unsettled.values().sum::<usize>(),
+            "unsettled": now.unsettled,
+            "waiting_for": now.waiting_for,
+        });
+        writeln!(out, "{status}")?;
+        return Ok(Exit::success_if(is_complete));
+    }
+    writeln!(out, "region {} decides about changes", now.home)?;
+    if is_complete {
+        writeln!(
+            out,
+            "change {}: complete, all data is where it belongs",
+            now.epoch
+        )?;
+    } else {
+        writeln!(out, "{}", progress(&now))?;
+        writeln!(
+            out,
+            "The cluster completes it by itself. `sterna topology abort` goes back to the topology before. If nodes that leave are \
+             lost for good, run `sterna topology apply FILE --force`"
+        )?;
+    }
+    Ok(Exit::success_if(is_complete))
+}

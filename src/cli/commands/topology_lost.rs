@@ -1,0 +1,107 @@
+//! `sterna topology lost`: what may be missing when a region is lost for good.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use clap::Args;
+use futures_util::future::join_all;
+use serde_json::json;
+use sterna_core::RegionId;
+use sterna_placement::Topology;
+use sterna_wire::json::{RegionPartition, RegionState};
+
+use sterna_client::internal::{Reply, segment};
+use sterna_client::{Error, Outcome};
+
+use super::table::write;
+use super::topology_change::{ShowArgs, current};
+use crate::cli::{CommandError, Exit};
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct LostArgs {
+    /// The region that is lost
+    region: String,
+    #[command(flatten)]
+    show: ShowArgs,
+}
+
+impl LostArgs {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        lost(self, out).await
+    }
+}
+
+/// Shows what the other regions have of a region that is lost.
+async fn lost(
+    LostArgs { region, show }: &LostArgs,
+    out: &mut dyn Write,
+) -> Result<Exit, CommandError> {
+    let client = &show.node.client()?;
+    let status = client.status().await?;
+    let path = format!("/v1/regions/{}", segment(region.as_bytes()));
+    let others = status.nodes.iter().filter(|node| node.region != *region);
+    let requests = others.map(async |node| {
+        let reply: Result<Reply<RegionState>, Error> = client.at(&node.http).get_json(&path).await;
+        reply.map(|reply| reply.body)
+    });
+    let mut latest: BTreeMap<(String, u16), RegionPartition> = BTreeMap::new();
+    for state in join_all(requests).await {
+        let state = match state {
+            Err(error) if error.outcome() == Outcome::Refused => return Err(error.into()),
+            // Another node of its region leads the partitions of one that is down.
+            Err(_) => continue,
+            Ok(state) => state,
+        };
+        if state.reachable == Some(true) {
+            return Err(CommandError::Negative(format!(
+                "region {region} is not lost: others still reach it. To remove it, delete it from the topology file, and \
+                 run `sterna topology apply FILE`"
+            )));
+        }
+        for found in state.partitions {
+            let partition = (found.keyspace.clone(), found.partition);
+            let known = latest.get(&partition);
+            if known.is_none_or(|known| known.complete_until < found.complete_until) {
+                latest.insert(partition, found);
+            }
+        }
+    }
+    let topology = Topology::parse("the cluster's topology", &current(client).await?.text)?;
+    let lost = RegionId::of(region);
+    let keyspaces = topology.keyspaces.iter();
+    let shared = keyspaces
+        .filter(|one| !one.is_strong && one.regions.contains(&lost) && one.regions.len() > 1);
+    let wanted = shared
+        .map(|one| one.partitions(topology.partitions).count())
+        .sum();
+    if latest.len() < wanted {
+        return Err(CommandError::Negative(format!(
+            "only {} of {wanted} partitions have a leader in another region: try again when they have one",
+            latest.len()
+        )));
+    }
+    let partitions: Vec<RegionPartition> = latest.into_values().collect();
+    if show.json {
+        writeln!(out, "{}", json!({ "partitions": partitions }))?;
+        return Ok(Exit::Success);
+    }
+    writeln!(
+        out,
+        "The other regions have all writes that {region} acknowledged before these times:\n"
+    )?;
+    let rows = partitions.into_iter().map(|found| {
+        vec![
+            found.keyspace,
+            found.partition.to_string(),
+            found.complete_until,
+        ]
+    });
+    write(out, &["keyspace", ">partition", "complete until"], rows)?;
+    writeln!(
+        out,
+        "\nLater changes may be missing. To continue without {region}, delete it from the topology file, and run\n\
+         `sterna topology apply FILE --force`. If it returns later, its nodes stop, and `sterna serve --export-only` gives\n\
+         access to their data."
+    )?;
+    Ok(Exit::Success)
+}

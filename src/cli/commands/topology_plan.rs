@@ -1,0 +1,319 @@
+//! What `sterna topology apply` would change.
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _, Write};
+use std::path::Path;
+
+use futures_util::future::join_all;
+use indicatif::{HumanBytes, HumanDuration};
+use serde::Serialize;
+use sterna_core::{Capacity, Duration, NodeId};
+use sterna_placement::{ChangeEntry, Placement, Topology, keep_addresses};
+
+use sterna_client::{Client, Error};
+
+use super::topology_change::{Current, user};
+use super::topology_spread::spreads;
+use crate::cli::CommandError;
+
+/// What a new topology changes.
+#[derive(Serialize)]
+pub(super) struct Plan {
+    changes: Vec<String>,
+    warnings: Vec<String>,
+    copies: Vec<Copy>,
+    /// Changes of others that would be undone.
+    undoes: Vec<String>,
+    /// At least this long, because of `copy_bytes_per_second`.
+    seconds: u64,
+}
+
+/// The replicas that a node copies from others.
+#[derive(Serialize)]
+struct Copy {
+    node: String,
+    replicas: usize,
+    /// All replicas that it will have.
+    of: usize,
+    /// An estimate from the average size of the replicas.
+    bytes: u64,
+}
+
+impl Plan {
+    pub(super) async fn new(
+        client: &Client,
+        now: &Current,
+        file: &Path,
+        text: &str,
+    ) -> Result<Self, CommandError> {
+        let before = Topology::parse("the cluster's topology", &now.text)?;
+        let status = client.status().await?;
+        let peers = status.peers.iter().filter(|peer| peer.up);
+        let working: BTreeSet<NodeId> = peers
+            .map(|peer| &peer.node)
+            .chain([&status.node])
+            .map(|name| NodeId::of(name))
+            .collect();
+        let file = file.display().to_string();
+        let (text, kept) = keep_addresses(&file, text, &before, |node| working.contains(&node))?;
+        let next = Topology::parse(&file, &text)?;
+        before.check_change(&next).map_err(CommandError::usage)?;
+        let average = replica_bytes(client).await?;
+        let placement = Placement::new(&next);
+        let copy = |(id, replicas)| {
+            Some(Copy {
+                node: next.node(id)?.name.clone(),
+                replicas,
+                of: placement.partitions_of(id).len(),
+                bytes: average * replicas as u64,
+            })
+        };
+        let copied = before.copied_replicas(&next).into_iter();
+        let copies: Vec<Copy> = copied.filter_map(copy).collect();
+        let most = copies.iter().map(|copy| copy.bytes).max().unwrap_or(0);
+        let changes = before.describe_change(&next);
+        let mut warnings = before.consequences(&next);
+        warnings.extend(partition_notes(&before, (&next, &placement)));
+        warnings.extend(kept.into_iter().map(|node| {
+            format!(
+                "{node} works, and keeps its present addresses. To move it, start it with a file that has the new ones"
+            )
+        }));
+        let caller = now.caller.clone().unwrap_or_else(user);
+        Ok(Self {
+            undoes: undone(&changes, &now.history, &caller),
+            changes,
+            warnings,
+            copies,
+            seconds: most / next.limits.copy_bytes_per_second,
+        })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// Asks whether to remove what others have added. Fails unless the answer is yes.
+    pub(super) fn confirm(&self, out: &mut dyn Write) -> Result<(), CommandError> {
+        let removes = |line: &String| line.starts_with("`remove") || line.starts_with("`drop");
+        if !self.undoes.iter().any(removes) {
+            return Ok(());
+        }
+        let refused = "nothing was changed: to remove what others have added, add --yes. To keep it, add it to your file: \
+                       `sterna topology history` shows it";
+        if !io::stdin().is_terminal() {
+            return Err(CommandError::usage(refused.to_owned()));
+        }
+        write!(out, "Go on? [y/N] ")?;
+        out.flush()?;
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        if answer.trim().eq_ignore_ascii_case("y") {
+            return Ok(());
+        }
+        Err(CommandError::Negative(refused.to_owned()))
+    }
+
+    pub(super) fn print(&self, out: &mut dyn Write) -> Result<(), CommandError> {
+        if self.changes.is_empty() {
+            writeln!(out, "nothing to change")?;
+        }
+        for line in &self.changes {
+            writeln!(out, "{line}")?;
+        }
+        for Copy {
+            node,
+            replicas,
+            of,
+            bytes,
+        } in &self.copies
+        {
+            write!(out, "  {node} copies {replicas} of its {of} replicas")?;
+            // The latest data of a new cluster is not in its files yet.
+            if *bytes > 0 {
+                write!(out, ", about {}", HumanBytes(*bytes))?;
+            }
+            writeln!(out)?;
+        }
+        if self.seconds > 0 {
+            let time = HumanDuration(Duration::from_secs(self.seconds));
+            writeln!(out, "  copying takes at least {time}")?;
+        }
+        for line in &self.warnings {
+            writeln!(out, "note: {line}")?;
+        }
+        for line in &self.undoes {
+            writeln!(out, "{line}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Describes the new keyspaces with `partitions`, and the shares of nodes in such keyspaces where these change.
+fn partition_notes(before: &Topology, (next, placement): (&Topology, &Placement)) -> Vec<String> {
+    let (old_placement, mut notes) = (Placement::new(before), Vec::new());
+    for keyspace in &next.keyspaces {
+        let (name, Some(count)) = (&keyspace.name, keyspace.own_partitions) else {
+            continue;
+        };
+        let old = before.keyspace(keyspace.id);
+        if old.is_none() {
+            let limit = keyspace.capacity.map(
+                |Capacity {
+                     bytes_max,
+                     eviction,
+                 }| {
+                    format!(". It holds {}, with {eviction}", HumanBytes(bytes_max))
+                },
+            );
+            let limit = limit.unwrap_or_default();
+            notes.push(format!(
+                "keyspace {name} has partitions = {count}, which can never change{limit}"
+            ));
+        }
+        let old = old.map_or_else(Vec::new, |old| spreads(before, &old_placement, old));
+        let new = spreads(next, placement, keyspace).into_iter();
+        notes.extend(new.filter(|it| !old.contains(it)).map(|it| {
+            format!(
+                "each node of {} stores {} of the {count} partitions of {name}, and leads {}",
+                it.region, it.replicas, it.leaders
+            )
+        }));
+    }
+    notes
+}
+
+/// The average size of a replica, according to the nodes that answer.
+async fn replica_bytes(client: &Client) -> Result<u64, Error> {
+    let nodes = client.status().await?.nodes;
+    let requests = nodes
+        .iter()
+        .map(async |node| client.at(&node.http).status().await);
+    let (mut bytes, mut replicas) = (0, 0);
+    for status in join_all(requests).await.into_iter().flatten() {
+        bytes += status.counters.get("store_bytes").copied().unwrap_or(0);
+        replicas += status.partitions;
+    }
+    Ok(bytes / replicas.max(1))
+}
+
+/// The opposites of changes, as [`Topology::describe_change`] words them.
+const OPPOSITES: [(&str, &str); 3] = [
+    ("add region ", "remove region "),
+    ("add node ", "remove node "),
+    ("create keyspace ", "drop keyspace "),
+];
+
+/// The change that undoes another one. `None` if there is none in these words.
+fn opposite(change: &str) -> Option<String> {
+    let pairs = OPPOSITES.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]);
+    let mut opposites =
+        pairs.filter_map(|(one, other)| Some(other.to_owned() + change.strip_prefix(one)?));
+    if let Some(opposite) = opposites.next() {
+        return Some(opposite);
+    }
+    // "change keyspace k: replicas in each region 3 -> 1, time to live none -> 5s"
+    let (what, values) = change.split_once(": ")?;
+    let swapped = values.split(", ").map(|value| {
+        let (before, new) = value.split_once(" -> ")?;
+        let (name, old) = before.rsplit_once(' ')?;
+        Some(format!("{name} {new} -> {old}"))
+    });
+    let swapped: Option<Vec<String>> = swapped.collect();
+    Some(format!("{what}: {}", swapped?.join(", ")))
+}
+
+/// Those changes that undo what somebody else did last.
+fn undone(changes: &[String], history: &[ChangeEntry], caller: &str) -> Vec<String> {
+    let undone = changes.iter().filter_map(|change| {
+        let opposite = opposite(change)?;
+        let mut last = history.iter().rev();
+        let is_about_it = |entry: &&ChangeEntry| {
+            entry.changes.contains(&opposite) || entry.changes.contains(change)
+        };
+        let entry = last.find(is_about_it)?;
+        (entry.by != caller && entry.changes.contains(&opposite)).then(|| {
+            let ChangeEntry { by, epoch, .. } = entry;
+            format!("`{change}` undoes `{opposite}`, by {by} (change {epoch})")
+        })
+    });
+    undone.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_names_the_options_of_a_cache() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("regions/one-region.toml");
+        let text = std::fs::read_to_string(path).unwrap();
+        let before = Topology::parse("f", &text).unwrap();
+        let plan = |old: &str, new: &str| {
+            let next = Topology::parse("f", &text.replace(old, new)).unwrap();
+            let notes = partition_notes(&before, (&next, &Placement::new(&next)));
+            [before.describe_change(&next), notes].concat().join("\n")
+        };
+        for (old, new, wanted) in [
+            (
+                "67108864",
+                "1000000",
+                "change keyspace cache: max_bytes 67108864 -> 1000000",
+            ),
+            (
+                "allkeys-lru",
+                "noeviction",
+                "change keyspace cache: eviction allkeys-lru -> noeviction",
+            ),
+            (
+                "= true",
+                "= false",
+                "change keyspace cache: split_transactions true -> false",
+            ),
+            (
+                ":7161",
+                ":7000",
+                "change node us-east-1: redis_cluster 127.0.0.1:7161 -> 127.0.0.1:7000",
+            ),
+            (
+                "\"cache\"",
+                "\"pages\"",
+                "create keyspace pages\ndrop keyspace cache\n\
+                 keyspace pages has partitions = 4, which can never change. It holds 64.00 MiB, with allkeys-lru\n\
+                 each node of us-east stores 4 of the 4 partitions of pages, and leads 1 to 2",
+            ),
+        ] {
+            assert_eq!(plan(old, new), wanted);
+        }
+    }
+
+    #[test]
+    fn only_the_last_changes_of_others_are_undone() {
+        let entry = |epoch, by: &str, change: &str| ChangeEntry {
+            epoch,
+            at_ms: 0,
+            by: by.to_owned(),
+            changes: vec![change.to_owned()],
+        };
+        let copies = "change keyspace k: replicas in each region 3 -> 1, time to live none -> 5s";
+        let history = [
+            entry(1, "ada", "add region ap"),
+            entry(2, "bo", "add node us-4"),
+            entry(3, "ada", "drop keyspace carts"),
+            entry(4, "bo", "create keyspace carts"),
+            entry(5, "ada", copies),
+        ];
+        let changes = [
+            "remove region ap",
+            "remove region eu",
+            "remove node us-4",
+            "drop keyspace carts",
+            "change keyspace k: replicas in each region 1 -> 3, time to live 5s -> none",
+        ];
+        let changes = changes.map(str::to_owned);
+        let by_bo = undone(&changes, &history, "bo");
+        assert_eq!(by_bo.len(), 2, "{by_bo:?}");
+        assert!(by_bo[0].contains("by ada (change 1)"), "{by_bo:?}");
+        assert_eq!(undone(&changes, &history, "ada").len(), 2);
+    }
+}

@@ -1,0 +1,50 @@
+//! Pauses between attempts, and when to give up.
+
+use std::future::pending;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use sterna_client::{Error, Outcome};
+
+use super::super::signals::stop_signal;
+
+/// The first pause. Each further one is twice as long.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The longest pause.
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+
+/// Repeats a request until it succeeds, is refused, or takes too long.
+pub(super) struct Backoff {
+    until: Instant,
+    pause: Duration,
+}
+
+impl Backoff {
+    pub(super) fn new(patience: Duration) -> Self {
+        Self {
+            until: Instant::now() + patience,
+            pause: PAUSE_MIN,
+        }
+    }
+
+    /// Waits before the next attempt. Returns the error if there should be none.
+    pub(super) async fn pause(&mut self, error: Error) -> Result<(), Error> {
+        if error.outcome() == Outcome::Refused || Instant::now() > self.until {
+            return Err(error);
+        }
+        tokio::time::sleep(self.pause.mul_f64(0.5 + fastrand::f64())).await;
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        Ok(())
+    }
+}
+
+/// Resolves when the process is asked to stop. Without a checkpoint it installs no signal handlers, so that a signal ends
+/// the process at once.
+pub(super) async fn interrupted(has_checkpoint: bool) {
+    if has_checkpoint && let Ok(stop) = stop_signal() {
+        stop.await;
+    } else {
+        pending::<()>().await;
+    }
+}

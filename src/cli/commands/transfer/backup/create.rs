@@ -1,0 +1,437 @@
+//! Makes a backup: reads all keyspaces, and writes their lines to files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::mem;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use indicatif::ProgressBar;
+use sterna_core::{Consistency, Feature};
+use sterna_wire::json::{KeyspaceEntry, Status};
+use tokio::time::{Instant, sleep_until};
+use zstd::Encoder;
+
+use super::super::super::options::{NodeArgs, duration};
+use super::super::super::table::scaled;
+use super::super::super::topology_change::current;
+use super::super::feed::{Feed, START, cut_off};
+use super::ago;
+use super::catalog::{
+    FORMAT, Keyspace, LINES, MANIFEST, Manifest, SUMS, TOPOLOGY, UNFINISHED, create_file,
+    create_folder, folders, load, lock, sum, sums_text,
+};
+use super::verify::damage;
+use crate::cli::{CommandError, Exit};
+use sterna_client::{Client, Error, Outcome};
+
+/// Compressed bytes of a file, after which the next one begins.
+const FILE_BYTES: u64 = 64 << 20;
+/// A file is synced in parts of this size. Syncs of a node on the same disk would wait for a whole one.
+const SYNC_BYTES: u64 = 1 << 20;
+/// The fastest level, because a backup often shares its machine with a node.
+const ZSTD_LEVEL: i32 = 1;
+/// After this time, a backup is a full one again, so that old ones can be deleted.
+const FULL_EVERY: Duration = Duration::from_hours(24 * 7);
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct CreateArgs {
+    /// Copy all data, not only what has changed since the last backup. This also happens after seven days
+    #[arg(long)]
+    full: bool,
+    /// Read at most this many megabytes in a second
+    #[arg(long = "rate", value_parser = rate, value_name = "MB")]
+    bytes_per_second: Option<f64>,
+    /// With `regional`, the backup may lack the last writes of other regions, but does not fail if one cannot be reached. If a keyspace
+    /// is only there, the others are saved, and the exit code is 1
+    #[arg(long, default_value = "all_regions", value_name = "LEVEL")]
+    consistency: Consistency,
+    /// Give up if the cluster does not respond for this long
+    #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
+    patience: Duration,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// A backup that is being written.
+struct Draft {
+    folder: PathBuf,
+    bytes_per_second: Option<f64>,
+    /// Whether a keyspace that cannot be read is left out.
+    may_lack: bool,
+    /// The sums of finished files.
+    sums: BTreeMap<String, String>,
+    start: Instant,
+    read_bytes: f64,
+    bar: ProgressBar,
+}
+
+/// A keyspace that is being read.
+struct KeyspaceCopy {
+    name: String,
+    feed: Feed,
+    entry: Keyspace,
+    /// The last file.
+    file: Option<Encoder<'static, File>>,
+    /// Why it is left out.
+    failure: Option<Error>,
+}
+
+impl CreateArgs {
+    pub(super) async fn run(
+        &self,
+        dir: &Path,
+        out: &mut dyn Write,
+        notes: &mut dyn Write,
+    ) -> Result<Exit, CommandError> {
+        let client = self.node.client()?;
+        let status = client.status().await?;
+        // Now, because only the feeds go on at other nodes.
+        let topology = match current(&client).await {
+            Ok(topology) => Some(topology.text),
+            Err(error) if error.is_code("forbidden") => {
+                writeln!(
+                    notes,
+                    "note: {TOPOLOGY} is not saved, because only an administrator may read it"
+                )?;
+                None
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if !dir.exists() {
+            writeln!(notes, "note: creating the directory {}", dir.display())?;
+        }
+        let _lock = lock(dir)?;
+        for name in folders(dir, UNFINISHED)? {
+            fs::remove_dir_all(dir.join(&name)).map_err(CommandError::file("delete", dir))?;
+        }
+        let (backups, start) = (load(dir, notes)?, Instant::now());
+        let name = ago(Duration::ZERO).replace(':', "-");
+        let mut clusters = backups.iter().map(|backup| &backup.cluster);
+        if let Some(other) = clusters.find(|cluster| **cluster != status.cluster) {
+            return Err(CommandError::usage(format!(
+                "{} has backups of cluster `{other}`, and this is `{}`: use another directory",
+                dir.display(),
+                status.cluster
+            )));
+        }
+        let folder = dir.join(format!("{name}{UNFINISHED}"));
+        let mut previous = self.previous(&backups);
+        if let Some(problem) = previous.and_then(|previous| damage(dir, &backups, previous)) {
+            writeln!(notes, "note: this is a full backup, because {problem}")?;
+            previous = None;
+        }
+        let (mut draft, mut manifest) = loop {
+            match self
+                .copy((&client, &status), &folder, previous, notes)
+                .await
+            {
+                Err(CommandError::Client(error))
+                    if previous.is_some() && error.is_code("position_lost") =>
+                {
+                    writeln!(
+                        notes,
+                        "note: the cluster has forgotten changes since the last backup, so this is a full one. To copy only \
+                         changes, set `changes_kept_ms` to more than the time between two backups"
+                    )?;
+                    fs::remove_dir_all(&folder).map_err(CommandError::file("delete", &folder))?;
+                    previous = None;
+                }
+                Err(CommandError::Client(error))
+                    if self.consistency == Consistency::AllRegions
+                        && error.outcome() != Outcome::Refused =>
+                {
+                    return Err(explain(&client, error).await);
+                }
+                result => break result?,
+            }
+        };
+        if let Some(full) = backups.iter().rfind(|one| one.previous.is_none())
+            && manifest.previous.is_none()
+            && !self.full
+        {
+            let compared = full
+                .keyspaces
+                .iter()
+                .filter(|(name, _)| !manifest.missing.contains(name));
+            let (lines, before) = (
+                manifest.lines(),
+                compared.map(|(_, part)| part.lines).sum::<u64>(),
+            );
+            if lines < before / 2 {
+                fs::remove_dir_all(&folder).map_err(CommandError::file("delete", &folder))?;
+                return Err(CommandError::Negative(format!(
+                    "nothing was saved: the cluster has {lines} lines of data, and the last full backup has {before}. If it is another \
+                     cluster, or a new one, use another directory. If the data was deleted on purpose, repeat this with --full"
+                )));
+            }
+        }
+        // Also those whose manifests are damaged, so that they do not count as the newest.
+        let names = folders(dir, "")?.into_iter();
+        manifest.follows = names.filter(|earlier| *earlier > name).collect();
+        let finished = draft.finish(&manifest, topology.as_deref(), &dir.join(&name));
+        finished.map_err(CommandError::file("write", &folder))?;
+        let (kind, count) = (manifest.kind(), manifest.keyspaces.len());
+        let lines = manifest.lines();
+        let (size, seconds) = (
+            scaled(manifest.bytes() as f64),
+            start.elapsed().as_secs_f64(),
+        );
+        writeln!(
+            out,
+            "{name}: {kind}, {count} keyspaces, {lines} lines, {size}B, {seconds:.1} s"
+        )?;
+        for keyspace in &manifest.missing {
+            writeln!(out, "  not saved: keyspace {keyspace}")?;
+        }
+        Ok(Exit::success_if(manifest.missing.is_empty()))
+    }
+
+    /// The backup whose changes the next one continues, if it is whole.
+    fn previous<'a>(&self, backups: &'a [Manifest]) -> Option<&'a Manifest> {
+        let full = backups.iter().rfind(|one| one.previous.is_none())?;
+        let is_recent = full.began > ago(FULL_EVERY) && !full.is_in_future();
+        backups.last().filter(|_| is_recent && !self.full)
+    }
+
+    /// Writes all data to a new folder, or the changes since the previous backup.
+    async fn copy(
+        &self,
+        (client, status): (&Client, &Status),
+        folder: &Path,
+        previous: Option<&Manifest>,
+        notes: &mut dyn Write,
+    ) -> Result<(Draft, Manifest), CommandError> {
+        create_folder(folder).map_err(CommandError::file("create", folder))?;
+        let began = ago(Duration::ZERO);
+        let mut draft = Draft {
+            folder: folder.to_owned(),
+            bytes_per_second: self.bytes_per_second,
+            may_lack: self.consistency != Consistency::AllRegions,
+            sums: BTreeMap::new(),
+            start: Instant::now(),
+            read_bytes: 0.0,
+            bar: ProgressBar::new_spinner(),
+        };
+        let mut copies = Vec::new();
+        for KeyspaceEntry {
+            name,
+            merge,
+            strong,
+            partitions,
+            ..
+        } in &status.keyspaces
+        {
+            let before = previous.and_then(|manifest| manifest.keyspaces.get(name));
+            // It may have been dropped and created again.
+            let before = before.filter(|before| {
+                before.merge == *merge
+                    && before.strong == *strong
+                    && before.partitions == *partitions
+            });
+            let after = before.map(|before| before.position.clone());
+            let position = after.as_deref().unwrap_or(START);
+            let feed = Feed::new((client, status), name, position, self.patience)?;
+            copies.push(KeyspaceCopy {
+                name: name.clone(),
+                feed: feed.with_expiry_of_keys(status).with_numbers(status),
+                entry: Keyspace {
+                    merge: merge.clone(),
+                    strong: *strong,
+                    partitions: *partitions,
+                    after,
+                    ..Keyspace::default()
+                },
+                file: None,
+                failure: None,
+            });
+        }
+        draft.read(&mut copies).await?;
+        // What is left is little, so that the keyspaces are as they were at about the same time.
+        for copy in &mut copies {
+            copy.feed.catch_up(self.consistency);
+        }
+        draft.read(&mut copies).await?;
+        let (mut keyspaces, mut failures) = (BTreeMap::new(), BTreeMap::new());
+        for mut copy in copies {
+            if let Some(error) = copy.failure {
+                writeln!(
+                    notes,
+                    "note: keyspace {} cannot be read: {error}",
+                    copy.name
+                )?;
+                failures.insert(copy.name, error);
+                continue;
+            }
+            let closed = draft.close(&mut copy);
+            closed.map_err(CommandError::file("write", folder))?;
+            copy.entry.position = copy.feed.position;
+            keyspaces.insert(copy.name, copy.entry);
+        }
+        if keyspaces.is_empty()
+            && let Some((_, error)) = failures.pop_first()
+        {
+            return Err(error.into());
+        }
+        let manifest = Manifest {
+            name: String::new(),
+            // Below that level, the operator may still go back to a release that reads only format 1.
+            format: if status.level >= Some(Feature::FeedKeyExpiry.level()) {
+                FORMAT
+            } else {
+                1
+            },
+            cluster: status.cluster.clone(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            began,
+            ended: ago(Duration::ZERO),
+            previous: previous.map(|previous| previous.name.clone()),
+            follows: BTreeSet::new(),
+            keyspaces,
+            missing: failures.into_keys().collect(),
+        };
+        Ok((draft, manifest))
+    }
+}
+
+impl Draft {
+    /// Reads the keyspaces in turn until none has more. So no position becomes so old that the cluster forgets its changes.
+    async fn read(&mut self, copies: &mut [KeyspaceCopy]) -> Result<(), CommandError> {
+        let mut is_current = false;
+        while !is_current {
+            is_current = true;
+            for copy in copies.iter_mut().filter(|copy| copy.failure.is_none()) {
+                let page = match copy.feed.next().await {
+                    Ok(page) => page,
+                    Err(error) if self.may_lack && error.outcome() != Outcome::Refused => {
+                        self.discard(copy)
+                            .map_err(CommandError::file("delete", &self.folder))?;
+                        if error.is_code("not_yet") && copy.feed.position != START {
+                            // The copy has changes of a region that is down. Take all that the others have instead.
+                            START.clone_into(&mut copy.feed.position);
+                            is_current = false;
+                        } else {
+                            copy.failure = Some(error);
+                        }
+                        continue;
+                    }
+                    Err(error) => return Err(error.into()),
+                };
+                let text = page.text();
+                let written = self.write(copy, &text);
+                written.map_err(CommandError::file("write", &self.folder))?;
+                copy.entry.lines += u64::try_from(page.items.len()).unwrap_or_default();
+                is_current &= page.is_current;
+                self.read_bytes += text.len() as f64;
+                self.bar
+                    .set_message(format!("{}B read", scaled(self.read_bytes)));
+                if let Some(rate) = self.bytes_per_second {
+                    sleep_until(self.start + Duration::from_secs_f64(self.read_bytes / rate)).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, copy: &mut KeyspaceCopy, text: &str) -> io::Result<()> {
+        if text.is_empty() {
+            return Ok(());
+        }
+        let file = match &mut copy.file {
+            Some(file) => file,
+            None => {
+                let number = copy.entry.files.len() + 1;
+                let name = format!("{}.{number:04}{LINES}", copy.name);
+                let mut file = Encoder::new(create_file(&self.folder.join(&name))?, ZSTD_LEVEL)?;
+                file.include_checksum(true)?;
+                copy.entry.files.push(name);
+                copy.file.insert(file)
+            }
+        };
+        let before = file.get_ref().metadata()?.len();
+        file.write_all(text.as_bytes())?;
+        // Compress each page by itself. A full block takes milliseconds, for which a node on this machine may lose its processor.
+        file.flush()?;
+        let length = file.get_ref().metadata()?.len();
+        if length >= FILE_BYTES {
+            self.close(copy)?;
+        } else if length / SYNC_BYTES > before / SYNC_BYTES {
+            file.get_ref().sync_data()?;
+        }
+        Ok(())
+    }
+
+    /// Ends the last file of a keyspace.
+    fn close(&mut self, copy: &mut KeyspaceCopy) -> io::Result<()> {
+        if let (Some(file), Some(name)) = (copy.file.take(), copy.entry.files.last()) {
+            let file = file.finish()?;
+            file.sync_all()?;
+            copy.entry.bytes += file.metadata()?.len();
+            self.sums
+                .insert(name.clone(), sum(&self.folder.join(name))?);
+        }
+        Ok(())
+    }
+
+    /// Deletes what was read of a keyspace.
+    fn discard(&mut self, copy: &mut KeyspaceCopy) -> io::Result<()> {
+        copy.file = None;
+        let entry = mem::take(&mut copy.entry);
+        (copy.entry.merge, copy.entry.strong) = (entry.merge, entry.strong);
+        for name in entry.files {
+            self.sums.remove(&name);
+            fs::remove_file(self.folder.join(name))?;
+        }
+        Ok(())
+    }
+
+    /// Adds the small files, and renames the folder when all of it is on disk.
+    fn finish(&mut self, manifest: &Manifest, topology: Option<&str>, to: &Path) -> io::Result<()> {
+        if let Some(topology) = topology {
+            self.add(TOPOLOGY, topology.as_bytes())?;
+        }
+        self.add(MANIFEST, &serde_json::to_vec_pretty(manifest)?)?;
+        self.add(SUMS, sums_text(&self.sums).as_bytes())?;
+        File::open(&self.folder)?.sync_all()?;
+        fs::rename(&self.folder, to)?;
+        File::open(to.join(".."))?.sync_all()
+    }
+
+    fn add(&mut self, name: &str, text: &[u8]) -> io::Result<()> {
+        let path = self.folder.join(name);
+        let mut file = create_file(&path)?;
+        file.write_all(text)?;
+        file.sync_all()?;
+        self.sums.insert(name.to_owned(), sum(&path)?);
+        Ok(())
+    }
+}
+
+/// Names the regions for which a backup has waited in vain. The error is that of whichever node was asked last.
+async fn explain(client: &Client, error: Error) -> CommandError {
+    let why = client.status().await.ok().and_then(|status| {
+        let regions = status.keyspaces.iter().flat_map(|one| &one.regions);
+        cut_off(&status, regions.map(String::as_str))
+    });
+    if why.is_none() && !error.is_code("not_yet") {
+        return error.into();
+    }
+    CommandError::Stopped(format!(
+        "nothing was saved: {}\nback up when all regions are connected. With --consistency regional, the backup may lack the last \
+         writes of other regions",
+        why.as_deref()
+            .unwrap_or("the regions have not received all changes of each other in time")
+    ))
+}
+
+/// Parses megabytes, and returns bytes.
+fn rate(text: &str) -> Result<f64, String> {
+    let bytes = text.parse().map(|megabytes: f64| megabytes * 1e6);
+    let help = "write a number above 0, such as 20 or 0.5, or leave out --rate for no limit";
+    bytes
+        .ok()
+        .filter(|bytes| *bytes >= 1.0)
+        .ok_or_else(|| help.to_owned())
+}

@@ -1,0 +1,245 @@
+//! `sterna backup` and `sterna restore`.
+
+mod catalog;
+mod create;
+mod restore;
+mod selection;
+mod survey;
+mod target;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use sterna_core::Wall;
+use sterna_wire::Utc;
+
+use crate::node::Clock;
+
+use super::super::options::duration;
+use super::super::table::{scaled, write};
+use crate::cli::{CommandError, Exit};
+use catalog::{Manifest, ancestors, delete, ends, load, lock, unreadable_newest};
+use create::CreateArgs;
+use verify::{damage, verify};
+
+pub(crate) use restore::RestoreArgs;
+
+/// A longer time without backups is more than a monthly schedule has, and may be the jump of a clock.
+const PAUSE_MAX: Duration = Duration::from_hours(24 * 32);
+
+/// Back up all keyspaces to a directory.
+///
+/// Clients can go on meanwhile. The backup has everything that any region had acknowledged when it began, of all types.
+///
+/// The first backup in a directory has all data, and the next ones only what has changed since. Each is a folder that never
+/// changes afterwards, so you can copy it anywhere. Its files are plain text, compressed with zstd.
+#[derive(Args, Clone, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(after_help = "\
+Examples:
+  sterna backup /backups
+  sterna backup /backups --full --rate 50
+  sterna backup list /backups --max-age 1d      exit code 1 if the newest one is older, or damaged
+  sterna backup verify /backups
+  sterna backup prune /backups --keep 14d
+  sterna restore /backups")]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    action: Option<BackupAction>,
+    /// The directory for the backups of this cluster. It is created if it does not exist
+    #[arg(required = true, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    create: CreateArgs,
+}
+
+/// What to do with backups.
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum BackupAction {
+    /// Show all backups
+    List {
+        /// The directory of the backups
+        dir: PathBuf,
+        /// Exit with 1 if the newest backup ended longer ago than this, such as 36h or 7d, or if it lacks a keyspace or cannot be
+        /// restored. This reads its files, and those of the backups that it needs
+        #[arg(long, value_parser = duration, value_name = "TIME")]
+        max_age: Option<Duration>,
+    },
+    /// Read all backups, and check that nothing is missing or damaged. If something is, the exit code is 1
+    Verify {
+        /// The directory of the backups
+        dir: PathBuf,
+    },
+    /// Delete old backups
+    ///
+    /// A full backup and the changes after it are deleted together, when the last of them is old enough. The newest ones always
+    /// stay. If they are damaged, nothing is deleted, and the exit code is 1.
+    ///
+    /// More than 32 days without a backup may mean a wrong clock. Then --keep counts from the last backup before that pause, until
+    /// the first one after it is old enough.
+    Prune {
+        /// The directory of the backups
+        dir: PathBuf,
+        /// Delete backups that ended longer ago than this, such as 14d
+        #[arg(long, value_parser = duration, value_name = "TIME")]
+        keep: Duration,
+    },
+}
+
+/// The time that was so long ago, as manifests have it.
+fn ago(age: Duration) -> String {
+    before(Clock::wall(), age)
+}
+
+fn before(time: Wall, age: Duration) -> String {
+    let micros = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
+    Utc(Wall(time.0.saturating_sub(micros))).to_string()
+}
+
+impl BackupArgs {
+    /// `notes` gets what is no result.
+    pub(crate) async fn run(
+        &self,
+        out: &mut dyn Write,
+        notes: &mut dyn Write,
+    ) -> Result<Exit, CommandError> {
+        match (&self.action, &self.dir) {
+            (Some(action), _) => action.run(out, notes),
+            (None, Some(dir)) => self.create.run(dir, out, notes).await,
+            (None, None) => Err(CommandError::usage("write `sterna backup DIR`")),
+        }
+    }
+}
+
+impl BackupAction {
+    fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit, CommandError> {
+        match self {
+            Self::List { dir, max_age } => list(dir, *max_age, out, notes),
+            Self::Verify { dir } => verify(dir, out, notes),
+            Self::Prune { dir, keep } => prune(dir, *keep, out, notes),
+        }
+    }
+}
+
+fn list(
+    dir: &Path,
+    max_age: Option<Duration>,
+    out: &mut dyn Write,
+    notes: &mut dyn Write,
+) -> Result<Exit, CommandError> {
+    let backups = load(dir, notes)?;
+    let rows = backups.iter().map(|one| {
+        let size = format!("{}B", scaled(one.bytes() as f64));
+        let (kind, lines) = (one.kind().to_owned(), one.lines().to_string());
+        vec![one.name.clone(), kind, one.ended.clone(), lines, size]
+    });
+    write(out, &["backup", "kind", "ended", ">lines", ">size"], rows)?;
+    for one in backups.iter().filter(|one| !one.missing.is_empty()) {
+        writeln!(
+            notes,
+            "note: backup {} lacks {}",
+            one.name,
+            one.missing.join(", ")
+        )?;
+    }
+    let Some(max_age) = max_age else {
+        return Ok(Exit::Success);
+    };
+    let newest = backups
+        .last()
+        .filter(|one| one.ended >= ago(max_age) && !one.is_in_future());
+    let problem = unreadable_newest(dir, &backups)?.or_else(|| match newest {
+        None => Some("no backup is as recent as --max-age demands".to_owned()),
+        Some(one) if !one.missing.is_empty() => {
+            Some("the newest backup lacks keyspaces".to_owned())
+        }
+        Some(one) => damage(dir, &backups, one),
+    });
+    if let Some(problem) = &problem {
+        writeln!(notes, "note: {problem}")?;
+    }
+    Ok(Exit::success_if(problem.is_none()))
+}
+
+fn prune(
+    dir: &Path,
+    keep: Duration,
+    out: &mut dyn Write,
+    notes: &mut dyn Write,
+) -> Result<Exit, CommandError> {
+    let _lock = lock(dir)?;
+    let backups = load(dir, notes)?;
+    let Some(newest) = backups.last() else {
+        return Ok(Exit::Success);
+    };
+    // What a restore of the newest one reads.
+    let lacking = newest.missing.iter();
+    let earlier =
+        lacking.filter_map(|name| backups.iter().rfind(|one| one.keyspaces.contains_key(name)));
+    let needed: Vec<_> = earlier.chain([newest]).collect();
+    // One with a date in the future is as old as the next one.
+    let (oldest, mut is_recent) = (oldest_kept(&backups, keep, notes)?, true);
+    let all = backups.iter().zip(ends(&backups)).rev();
+    let recent = all.filter_map(|(one, end)| {
+        if !one.is_in_future() {
+            is_recent = *end >= *oldest;
+        }
+        is_recent.then_some(one)
+    });
+    let first = |one| ancestors(&backups, one).pop().map(|first| &first.name);
+    let kept: BTreeSet<_> = recent.chain(needed.iter().copied()).map(first).collect();
+    let old: Vec<_> = backups
+        .iter()
+        .rev()
+        .filter(|one| !kept.contains(&first(one)))
+        .collect();
+    if old.is_empty() {
+        return Ok(Exit::Success);
+    }
+    let in_future = newest
+        .is_in_future()
+        .then(|| "the newest backup has a date in the future".to_owned());
+    if let Some(problem) = unreadable_newest(dir, &backups)?
+        .or(in_future)
+        .or_else(|| needed.iter().find_map(|one| damage(dir, &backups, one)))
+    {
+        return Err(CommandError::Negative(format!(
+            "nothing was deleted, because {problem}\nmake a new one with --full"
+        )));
+    }
+    for backup in old {
+        delete(dir, &backup.name)?;
+        writeln!(out, "deleted {}", backup.name)?;
+    }
+    Ok(Exit::Success)
+}
+
+/// The time before which backups are old. A clock that jumps ahead must not make all of them old at once.
+fn oldest_kept(
+    backups: &[Manifest],
+    keep: Duration,
+    notes: &mut dyn Write,
+) -> Result<String, CommandError> {
+    let oldest = ago(keep);
+    let dated = backups.iter().zip(ends(backups));
+    let dated = dated.filter_map(|(one, end)| (!one.is_in_future()).then_some(end));
+    let (old, recent): (Vec<&str>, Vec<&str>) = dated.partition(|end| **end < *oldest);
+    let time = |end: Option<&&str>| end?.parse::<Utc>().ok();
+    let next = time(recent.first()).map_or_else(Clock::wall, |next| next.0);
+    let Some(last) = time(old.last()).filter(|last| last.to_string() < before(next, PAUSE_MAX))
+    else {
+        return Ok(oldest);
+    };
+    writeln!(
+        notes,
+        "note: --keep counts from {last}, because no backup was made from then until {}. If that is not so, check the clock",
+        Utc(next)
+    )?;
+    Ok(before(last.0, keep))
+}

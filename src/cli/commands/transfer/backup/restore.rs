@@ -1,0 +1,548 @@
+//! `sterna restore`: writes the data of a backup to a cluster.
+
+use std::io::{self, Write};
+use std::mem;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use futures_util::future::try_join_all;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+use sterna_core::Consistency;
+use sterna_wire::Blob;
+use sterna_wire::json::{Limits, Status};
+use sterna_wire::line::{Change, Content, Deletion, Line};
+use tokio::time::Instant;
+
+use sterna_client::Client;
+use sterna_client::internal::keyspace_path;
+
+use super::super::super::options::{NodeArgs, duration};
+use super::super::feed::{START, check_feed_level};
+use super::super::sender::{RecordError, Row, Sender};
+use super::super::wholeness::Wholeness;
+use super::catalog::{
+    Keyspace, Manifest, chain, check_lines, ends, is_name, lines, load, unreadable_newest,
+};
+use super::selection::{Selection, SelectionArgs};
+use super::survey::Survey;
+use super::target::Target;
+use crate::cli::{CommandError, Exit};
+
+/// Requests that are sent at the same time.
+const CONCURRENCY: u16 = 64;
+/// Lines in one request.
+const BATCH: u16 = 50;
+/// Of each request. If the cluster is busy, to write again would make it slower.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Refused lines that are named in the report.
+const SHOWN_MAX: usize = 20;
+/// Has the keys of --key and --prefix, unless --keyspace names another.
+const DEFAULT_KEYSPACE: &str = "default";
+
+/// Write the data of a backup to a cluster.
+///
+/// The cluster may have other regions, nodes and partitions than before. Its keyspaces must exist, with the same `merge` policy,
+/// and be empty. The whole backup is checked before anything is written.
+///
+/// With --key or --prefix, only these keys are made as they were, and all others stay as they are.
+///
+/// A token needs `read` and `write`, and must have no prefix.
+///
+/// The command ends when all regions have the data. If one lacks it, it is named, and the exit code is 1. If a restore was
+/// interrupted, repeat it: for whole keyspaces, with --replace.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  sterna restore /backups
+  sterna restore /backups --at 2026-11-23T09:30
+  sterna restore /backups --keyspace users --key user:1       undo a mistake
+  sterna restore /backups --keyspace redis --prefix app:      of a Redis client
+  sterna restore /backups --keyspace users --as users-old     beside the present data
+  sterna restore /backups --keyspace users --replace          instead of the present data")]
+pub(crate) struct RestoreArgs {
+    /// The directory of the backups
+    dir: PathBuf,
+    /// Take the last backup that ended before this time, in UTC, or the one with this name [default: the newest]
+    #[arg(long, value_parser = time, value_name = "TIME")]
+    at: Option<String>,
+    /// Restore only this keyspace [default: all; with --key or --prefix, `default`]
+    #[arg(long, short = 'k', value_name = "NAME")]
+    keyspace: Option<String>,
+    /// Write it to this keyspace
+    #[arg(long = "as", requires = "keyspace", value_name = "NAME")]
+    target: Option<String>,
+    #[command(flatten)]
+    keys: SelectionArgs,
+    /// First delete everything that the keyspaces have
+    #[arg(long)]
+    replace: bool,
+    /// With `regional`, restore although another region cannot be reached. What only that region has is not deleted
+    #[arg(long, default_value = "all_regions", value_name = "LEVEL")]
+    consistency: Consistency,
+    /// Give up if the cluster accepts nothing for this long
+    #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
+    patience: Duration,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// A keyspace to restore.
+struct Job<'a> {
+    target: Target<'a>,
+    keys: &'a Selection,
+    /// Where its lines are, the oldest first.
+    chain: Vec<(&'a str, &'a Keyspace)>,
+    sender: Sender,
+}
+
+impl RestoreArgs {
+    /// `notes` gets what is no result.
+    pub(crate) async fn run(
+        &self,
+        out: &mut dyn Write,
+        notes: &mut dyn Write,
+    ) -> Result<Exit, CommandError> {
+        let (client, keys) = (self.node.client()?, self.keys.selection()?);
+        let status = client.status().await?;
+        // Before the backups are read, which may take long.
+        check_feed_level(&status)?;
+        let (mut backups, start) = (load(&self.dir, notes)?, Instant::now());
+        let backup = &self.choose(&mut backups)?;
+        let (mut sources, mut errors) = (Vec::new(), Vec::new());
+        for name in self.keyspaces(backup, &keys)? {
+            match backups.iter().rfind(|one| one.keyspaces.contains_key(name)) {
+                Some(source) => sources.push((name, source)),
+                None => errors.push(format!("keyspace {name}: no backup up to this one has it")),
+            }
+        }
+        for (name, source) in sources
+            .iter()
+            .filter(|(_, source)| source.name != backup.name)
+        {
+            writeln!(
+                notes,
+                "note: the backup lacks `{name}`, so that comes from backup {}",
+                source.name
+            )?;
+        }
+        let jobs = self.jobs((&client, &status), (&backups, &sources), &keys)?;
+        for job in &jobs {
+            job.target.check_token().await?;
+        }
+        let bytes = jobs
+            .iter()
+            .flat_map(|job| &job.chain)
+            .map(|(_, part)| part.bytes);
+        // Everything is read twice.
+        let bar = ProgressBar::new(2 * bytes.sum::<u64>());
+        if let Ok(style) = ProgressStyle::with_template("{bar:30} {percent} %") {
+            bar.set_style(style);
+        }
+        let surveys = jobs.iter().map(|job| self.check(job, status.limits, &bar));
+        let surveys = surveys.collect::<Result<Vec<_>, _>>()?;
+        if keys != Selection::All && surveys.iter().all(|survey| !survey.has_lines) {
+            self.report_no_match(backup, notes)?;
+        }
+        for Job { target, .. } in &jobs {
+            target.check_disks().await?;
+            if self.consistency == Consistency::AllRegions {
+                target.catch_up().await?;
+            }
+        }
+        for job in &jobs {
+            self.make_empty(job).await?;
+        }
+        for (job, survey) in jobs.iter().zip(&surveys) {
+            let mut wholeness = Wholeness::new(job.target.keyspace.evicts);
+            let (count, refused) = self.write(job, (survey, &mut wholeness), &bar).await?;
+            writeln!(out, "{}: {count} lines", job.target.keyspace.name)?;
+            let evicted = wholeness
+                .delete_incomplete(job.target.feed(START)?, &job.sender)
+                .await?;
+            if evicted > 0 {
+                writeln!(
+                    out,
+                    "  {evicted} collections are missing: the cache had no room for them, or they have expired"
+                )?;
+            }
+            errors.extend(refused.into_iter().map(|(_, reason)| reason));
+        }
+        bar.finish_and_clear();
+        for reason in errors.iter().take(SHOWN_MAX) {
+            writeln!(out, "  not restored: {reason}")?;
+        }
+        let is_everywhere = self.await_regions(&jobs, out).await?;
+        let (count, seconds) = (errors.len(), start.elapsed().as_secs_f64());
+        writeln!(
+            out,
+            "restored {}, which ended at {}: {seconds:.1} s, {count} errors",
+            backup.name, backup.ended
+        )?;
+        Ok(Exit::success_if(errors.is_empty() && is_everywhere))
+    }
+
+    /// Returns the backup to restore, and drops the later ones.
+    fn choose(&self, backups: &mut Vec<Manifest>) -> Result<Manifest, CommandError> {
+        let dir = self.dir.display();
+        if self.at.is_none()
+            && let Some(problem) = unreadable_newest(&self.dir, backups)?
+        {
+            return Err(CommandError::Stopped(format!(
+                "nothing was changed: {problem}\nbring it back from a copy, or choose an earlier one with --at: see `sterna backup list {dir}`"
+            )));
+        }
+        if backups.is_empty() {
+            return Err(CommandError::Negative(format!(
+                "{dir} has no backups: give the directory that `sterna backup` got, and choose one with --at"
+            )));
+        }
+        let mut all = backups.iter().zip(ends(backups));
+        let found = all.rposition(|(backup, end)| match self.at.as_deref() {
+            None => true,
+            Some(at) if is_name(at) => at == backup.name,
+            Some(at) => end.trim_end_matches('Z') <= at,
+        });
+        backups.truncate(found.map_or(0, |index| index + 1));
+        backups.last().cloned().ok_or_else(|| {
+            CommandError::Negative(format!(
+                "no backup had ended by then, or has that name: see `sterna backup list {dir}`"
+            ))
+        })
+    }
+
+    /// The names of the keyspaces to restore.
+    fn keyspaces<'a>(
+        &'a self,
+        backup: &'a Manifest,
+        keys: &Selection,
+    ) -> Result<Vec<&'a str>, CommandError> {
+        let mut all = backup
+            .keyspaces
+            .keys()
+            .chain(&backup.missing)
+            .map(String::as_str);
+        let only = match self.keyspace.as_deref() {
+            Some(only) => only,
+            None if *keys == Selection::All => return Ok(all.collect()),
+            None => DEFAULT_KEYSPACE,
+        };
+        if all.any(|name| name == only) {
+            return Ok(vec![only]);
+        }
+        let reason = format!("backup {} has no keyspace `{only}`", backup.name);
+        Err(CommandError::Negative(reason))
+    }
+
+    /// The backup has none of the selected keys, so a restore would only delete. That needs --keyspace, which is easily forgotten.
+    fn report_no_match(
+        &self,
+        backup: &Manifest,
+        notes: &mut dyn Write,
+    ) -> Result<(), CommandError> {
+        let chosen = self.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
+        let mut problem = format!("backup {} has no such key in `{chosen}`", backup.name);
+        let others = backup.keyspaces.keys().chain(&backup.missing);
+        let others: Vec<&str> = others
+            .map(String::as_str)
+            .filter(|name| *name != chosen)
+            .collect();
+        if !others.is_empty() {
+            problem += &format!(
+                ". Choose another of its keyspaces with -k: {}",
+                others.join(", ")
+            );
+        }
+        if self.keyspace.is_none() {
+            return Err(CommandError::Negative(format!(
+                "nothing was changed: {problem}\nto delete these keys from `{chosen}`, repeat the command with -k {chosen}"
+            )));
+        }
+        Ok(writeln!(
+            notes,
+            "note: these keys are only deleted, because {problem}"
+        )?)
+    }
+
+    /// `sources` has each keyspace with its last backup. It is an error if the cluster does not have them.
+    fn jobs<'a>(
+        &self,
+        (client, status): (&'a Client, &'a Status),
+        (backups, sources): (&'a [Manifest], &[(&str, &'a Manifest)]),
+        keys: &'a Selection,
+    ) -> Result<Vec<Job<'a>>, CommandError> {
+        let (mut jobs, mut missing) = (Vec::new(), String::new());
+        for &(source, backup) in sources {
+            let chain = chain(backups, backup, source).map_err(CommandError::Stopped)?;
+            let merge = chain.last().map_or("", |(_, part)| &part.merge);
+            if self.keys.database.is_some() && merge != "redis" {
+                return Err(CommandError::usage(format!(
+                    "--database is for keyspaces of Redis clients, and `{source}` is none: choose one with -k, such as -k redis"
+                )));
+            }
+            let name = self.target.as_deref().unwrap_or(source);
+            let Some(found) = status
+                .keyspaces
+                .iter()
+                .find(|keyspace| keyspace.name == name)
+            else {
+                missing += &format!("\n[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\n");
+                if let Some(count) = chain.last().and_then(|(_, part)| part.partitions) {
+                    missing += &format!("partitions = {count}\n");
+                }
+                if chain.last().is_some_and(|(_, part)| part.strong) {
+                    missing += &format!("strong = true\nregions = {:?}\n", status.region_names());
+                }
+                continue;
+            };
+            if found.merge != merge {
+                return Err(CommandError::usage(format!(
+                    "keyspace `{name}` merges by \"{}\", and the data of `{source}` needs \"{merge}\": restore it to another \
+                     keyspace, with --keyspace {source} --as NAME",
+                    found.merge
+                )));
+            }
+            let target = Target::new((client, status), found, self.patience)?;
+            let sender = Sender {
+                client: target.client.clone().with_timeout(Some(TIMEOUT)),
+                path: keyspace_path("changes", name),
+                batch: BATCH,
+                concurrency: CONCURRENCY,
+                patience: self.patience,
+            };
+            jobs.push(Job {
+                target,
+                keys,
+                chain,
+                sender,
+            });
+        }
+        if !missing.is_empty() {
+            return Err(CommandError::usage(format!(
+                "the cluster lacks keyspaces. Add these lines to its topology file, run `sterna topology apply FILE`, and repeat \
+                 this command:\n{missing}"
+            )));
+        }
+        Ok(jobs)
+    }
+
+    /// Reads all files of a keyspace, and compares what they have with the limits of the cluster.
+    fn check(
+        &self,
+        job: &Job<'_>,
+        limits: Limits,
+        bar: &ProgressBar,
+    ) -> Result<Survey, CommandError> {
+        let mut survey = Survey::default();
+        for (folder, part) in &job.chain {
+            let folder = self.dir.join(folder);
+            let checked = check_lines(folder.clone(), part, bar, |line| {
+                if job.keys.contains(&line) {
+                    survey.add(&line);
+                }
+            });
+            checked.map_err(CommandError::file("read", &folder))?;
+        }
+        // Redis clients may have fields and members as long as values.
+        let is_like_value =
+            job.target.keyspace.merge == "redis" && survey.name_bytes > limits.key_bytes_max;
+        let (key_bytes, value_bytes) = if is_like_value {
+            (survey.key_bytes, survey.value_bytes.max(survey.name_bytes))
+        } else {
+            (survey.key_bytes.max(survey.name_bytes), survey.value_bytes)
+        };
+        let most = sterna_core::Limits::STRONG_WRITE_BYTES_MAX;
+        if job.target.keyspace.strong && value_bytes > most {
+            return Err(CommandError::usage(format!(
+                "nothing was changed: the backup has a value of {value_bytes} bytes, and the strong keyspace `{}` takes at most \
+                 {most}: restore to an ordinary keyspace, or make a backup without such values",
+                job.target.keyspace.name
+            )));
+        }
+        for (name, found, most) in [
+            ("key_bytes_max", key_bytes, limits.key_bytes_max),
+            ("value_bytes_max", value_bytes, limits.value_bytes_max),
+        ] {
+            if found > most {
+                return Err(CommandError::usage(format!(
+                    "`{}` has {found} bytes where the cluster takes {most}: set `{name} = {found}` in `[limits]` of its topology \
+                     file, apply it, and restart the nodes",
+                    job.target.keyspace.name
+                )));
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Deletes what a keyspace has, if that is wanted. Otherwise it is an error if it has anything.
+    async fn make_empty(&self, job: &Job<'_>) -> Result<(), CommandError> {
+        // Deletes wait for a full round, so that a few keys are not missing during the whole scan.
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for parameters in job.keys.feed_parameters() {
+            let mut feed = job.target.feed(START)?;
+            feed.parameters = parameters;
+            loop {
+                let page = feed.next().await?;
+                for text in &page.items {
+                    let line: Line = serde_json::from_str(text.get()).map_err(io::Error::from)?;
+                    let Some(content) = line.content().filter(|_| job.keys.contains(&line)) else {
+                        continue;
+                    };
+                    if !self.replace && *job.keys == Selection::All {
+                        return Err(CommandError::usage(format!(
+                            "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
+                         with --replace",
+                            job.target.keyspace.name
+                        )));
+                    }
+                    let (key, change) = (
+                        Blob(line.key.clone()),
+                        Change::Delete(deletion(content, &job.target.keyspace.merge)),
+                    );
+                    let item = json!(Line { change, ..line }).to_string();
+                    if rows.last().is_none_or(|last: &Row| last.item != item) {
+                        bytes += item.len();
+                        rows.push(Row { line: 0, key, item });
+                    }
+                }
+                if job.sender.is_full(rows.len(), bytes) {
+                    job.delete(mem::take(&mut rows)).await?;
+                    bytes = 0;
+                }
+                if page.is_current {
+                    break;
+                }
+            }
+        }
+        job.delete(rows).await
+    }
+
+    /// Writes all lines of a keyspace. Returns how many there are, and which were refused.
+    async fn write(
+        &self,
+        job: &Job<'_>,
+        (survey, wholeness): (&Survey, &mut Wholeness),
+        bar: &ProgressBar,
+    ) -> Result<(u64, Vec<RecordError>), CommandError> {
+        let parts = job.chain.iter();
+        let mut all = parts.flat_map(|(folder, part)| lines(self.dir.join(folder), part, bar));
+        let (mut count, mut refused) = (0, Vec::new());
+        loop {
+            let (mut rows, mut bytes) = (Vec::new(), 0);
+            while !job.sender.is_full(rows.len(), bytes)
+                && let Some(line) = all.next()
+            {
+                let line = line.map_err(CommandError::file("read", &self.dir))?;
+                let Some(line) = line.filter(|line| job.keys.contains(line)) else {
+                    continue;
+                };
+                count += 1;
+                let Some(line) = survey.renewals.renewed(count, line) else {
+                    continue;
+                };
+                let item = serde_json::to_string(&line).map_err(io::Error::from)?;
+                bytes += item.len();
+                rows.push(Row {
+                    line: count,
+                    key: Blob(line.key),
+                    item,
+                });
+            }
+            if rows.is_empty() {
+                return Ok((count, refused));
+            }
+            wholeness.add(&rows);
+            let errors = job.send(rows).await?;
+            wholeness.mark_incomplete(&errors);
+            refused.extend(errors);
+        }
+    }
+
+    /// Waits until all regions have the data, and names those that do not. Returns whether all have it.
+    async fn await_regions(
+        &self,
+        jobs: &[Job<'_>],
+        out: &mut dyn Write,
+    ) -> Result<bool, CommandError> {
+        let is_patient = self.consistency == Consistency::AllRegions;
+        let patience = if is_patient {
+            self.patience
+        } else {
+            Duration::ZERO
+        };
+        let lacking =
+            try_join_all(jobs.iter().map(|job| job.target.lacking_regions(patience))).await?;
+        for (job, regions) in jobs.iter().zip(&lacking) {
+            for (region, error) in regions {
+                writeln!(
+                    out,
+                    "  {region} lacks `{}` so far: {error}",
+                    job.target.keyspace.name
+                )?;
+            }
+        }
+        let is_everywhere = lacking.iter().all(Vec::is_empty);
+        if !is_everywhere {
+            writeln!(
+                out,
+                "  The data arrives by itself. Do not restore there as well: counters would double"
+            )?;
+        }
+        Ok(is_everywhere)
+    }
+}
+
+impl Job<'_> {
+    async fn send(&self, rows: Vec<Row>) -> Result<Vec<RecordError>, CommandError> {
+        let sent = self.sender.send(rows).await;
+        sent.map_err(|error| self.stopped(&error.to_string()))
+    }
+
+    async fn delete(&self, rows: Vec<Row>) -> Result<(), CommandError> {
+        let refused = self.send(rows).await?.pop();
+        refused.map_or(Ok(()), |(_, reason)| Err(self.stopped(&reason)))
+    }
+
+    fn stopped(&self, reason: &str) -> CommandError {
+        let how = if *self.keys == Selection::All {
+            ", with --replace"
+        } else {
+            ""
+        };
+        CommandError::Stopped(format!(
+            "the restore has stopped, and `{}` may have only a part of its data. Its last request failed: {reason}\n\
+             to begin again, repeat the command in the same region{how}",
+            self.target.keyspace.name
+        ))
+    }
+}
+
+/// What deletes a part, or the whole set, map or key that it belongs to.
+fn deletion(content: &Content, merge: &str) -> Deletion {
+    match content {
+        _ if merge == "redis" => Deletion::Key,
+        Content::Value(_) | Content::Siblings(_) => Deletion::Value,
+        Content::Counter(_) => Deletion::Counter,
+        Content::Member(_) => Deletion::Set,
+        Content::Field(..) | Content::FieldCounter(..) => Deletion::Map,
+        Content::Score(..) | Content::Item(..) | Content::Entry(..) | Content::Group(..) => {
+            Deletion::Key
+        }
+    }
+}
+
+/// Parses the beginning of a time such as `2026-11-23T09:30:00.000Z`, or the name of a backup.
+fn time(text: &str) -> Result<String, String> {
+    if is_name(text) {
+        return Ok(text.to_owned());
+    }
+    const FORM: &str = "0000-00-00T00:00:00.000";
+    let time = text.trim_end_matches('Z').replace(' ', "T");
+    let is_so = |(c, form): (char, char)| c == form || form == '0' && c.is_ascii_digit();
+    if (10..=FORM.len()).contains(&time.len()) && time.chars().zip(FORM.chars()).all(is_so) {
+        Ok(time)
+    } else {
+        Err("write a time in UTC as 2026-11-23T09:30, or the name of a backup".to_owned())
+    }
+}

@@ -1,0 +1,76 @@
+//! The keys that a restore brings back.
+
+use bytes::Bytes;
+use clap::Args;
+use sterna_wire::line::Line;
+
+use sterna_client::internal::segment;
+
+use super::super::super::options::parse_name;
+use crate::cli::CommandError;
+
+/// The nodes scan the whole keyspace for each feed. So for more keys, one feed with all data is less work.
+const FEEDS_MAX: usize = 10;
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct SelectionArgs {
+    /// Make only this key as it was, of all types. What it has now is deleted. May be repeated
+    #[arg(long, group = "some", value_name = "KEY")]
+    key: Vec<String>,
+    /// Make only the keys that begin with this string as they were. Those that the backup lacks are deleted
+    #[arg(long, group = "some", value_parser = clap::builder::NonEmptyStringValueParser::new(), value_name = "TEXT")]
+    prefix: Option<String>,
+    /// The database of Redis clients that has these keys [default: 0]
+    #[arg(long, requires = "some", value_parser = clap::value_parser!(u8).range(..16), value_name = "NUMBER")]
+    pub(super) database: Option<u8>,
+    /// The keys or the prefix are written as hex digits, such as 00ff
+    #[arg(long, requires = "some")]
+    hex: bool,
+}
+
+/// See the module.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Selection {
+    All,
+    /// These keys of a database.
+    Keys(u8, Vec<Bytes>),
+    /// The keys of a database that begin with these bytes.
+    Prefix(u8, Bytes),
+}
+
+impl SelectionArgs {
+    pub(super) fn selection(&self) -> Result<Selection, CommandError> {
+        let database = self.database.unwrap_or(0);
+        let parse = |text: &String| parse_name(text, self.hex);
+        Ok(match &self.prefix {
+            Some(prefix) => Selection::Prefix(database, parse(prefix)?),
+            None if self.key.is_empty() => Selection::All,
+            None => Selection::Keys(
+                database,
+                self.key.iter().map(parse).collect::<Result<_, _>>()?,
+            ),
+        })
+    }
+}
+
+impl Selection {
+    pub(super) fn contains(&self, line: &Line) -> bool {
+        match self {
+            Self::All => true,
+            Self::Keys(database, keys) => line.database == *database && keys.contains(&line.key),
+            Self::Prefix(database, prefix) => {
+                line.database == *database && line.key.starts_with(prefix)
+            }
+        }
+    }
+
+    /// The parameters of feeds that together have these keys, and few others. A feed can only select in database 0.
+    pub(super) fn feed_parameters(&self) -> Vec<String> {
+        let only = |prefix: &Bytes| format!("&prefix={}", segment(prefix));
+        match self {
+            Self::Prefix(0, prefix) => vec![only(prefix)],
+            Self::Keys(0, keys) if keys.len() <= FEEDS_MAX => keys.iter().map(only).collect(),
+            Self::All | Self::Keys(..) | Self::Prefix(..) => vec![String::new()],
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The keyspace to which a restore writes: whether it can take the data, and whether all its regions have got it.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sterna_core::Consistency;
+use sterna_wire::header;
+use sterna_wire::json::{KeyspaceEntry, Status};
+
+use sterna_client::internal::{keyspace_path, segment};
+use sterna_client::{Client, Error, Outcome};
+
+use super::super::backoff::Backoff;
+use super::super::feed::{Feed, NOW, cut_off, nearest, nodes, request_timeout};
+use crate::cli::CommandError;
+
+/// See the module.
+pub(super) struct Target<'a> {
+    pub(super) keyspace: &'a KeyspaceEntry,
+    cluster: (&'a Client, &'a Status),
+    /// The nearest region that has the keyspace. It gets the writes.
+    region: String,
+    /// The node that gets them.
+    pub(super) client: Client,
+    patience: Duration,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn new(
+        cluster: (&'a Client, &'a Status),
+        keyspace: &'a KeyspaceEntry,
+        patience: Duration,
+    ) -> Result<Self, CommandError> {
+        let (region, client) = nearest(cluster, &keyspace.name)?;
+        Ok(Self {
+            keyspace,
+            cluster,
+            region,
+            client,
+            patience,
+        })
+    }
+
+    /// A feed with all that the region has acknowledged.
+    pub(super) fn feed(&self, position: &str) -> Result<Feed, CommandError> {
+        let feed = Feed::new(self.cluster, &self.keyspace.name, position, self.patience)?;
+        let mut feed = feed.within_region();
+        feed.catch_up(Consistency::Regional);
+        Ok(feed)
+    }
+
+    /// Refuses if the token may not read and write all keys. Other failures are left to the requests that are repeated.
+    pub(super) async fn check_token(&self) -> Result<(), CommandError> {
+        let client = self
+            .client
+            .clone()
+            .with_timeout(Some(request_timeout(self.patience)));
+        let name = &self.keyspace.name;
+        let path = keyspace_path("changes", name);
+        let write = client.post_items(&path, &[]).await.err();
+        let read = client.get_text(&format!("{path}?after={NOW}")).await.err();
+        for (error, need) in [(write, "`write`"), (read, "`read` and no prefix")] {
+            if let Some(error) = error.filter(|error| error.is_code("forbidden")) {
+                return Err(CommandError::Stopped(format!(
+                    "nothing was changed: the token needs {need} for keyspace `{name}`: {error}\n\
+                     make one with `sterna token create --name restore --read --write`"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses if the region may accept only deletes.
+    pub(super) async fn check_disks(&self) -> Result<(), CommandError> {
+        let mut nodes = nodes(self.cluster, &self.keyspace.name)?;
+        nodes.retain(|(region, _)| *region == self.region);
+        let statuses = nodes.into_iter().map(async |(_, client)| {
+            client
+                .with_timeout(Some(request_timeout(self.patience)))
+                .status()
+                .await
+        });
+        let is_of_disk =
+            |why: &String| why.contains("`disk_low_bytes`") || why.contains("`disk_full_bytes`");
+        let statuses = join_all(statuses).await.into_iter().flatten();
+        let low = statuses.filter_map(|status| {
+            let why = status.not_ready.into_iter().find(is_of_disk)?;
+            Some(format!("\n{}: {why}", status.node))
+        });
+        let low: Vec<String> = low.collect();
+        // A minority of the replicas hands its partitions over to the others.
+        if low.len() <= self.keyspace.replication / 2 {
+            return Ok(());
+        }
+        Err(CommandError::Stopped(format!(
+            "nothing was changed: {} has no room for the data{}",
+            self.region,
+            low.concat()
+        )))
+    }
+
+    /// Waits until the region has what all others have acknowledged. A restore can delete only that.
+    pub(super) async fn catch_up(&self) -> Result<(), CommandError> {
+        let mut feed = self.feed(NOW)?;
+        feed.catch_up(Consistency::AllRegions);
+        let error = match feed.next().await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.outcome() == Outcome::Refused => return Err(error.into()),
+            Err(error) => error,
+        };
+        let why = cut_off(&self.client.status().await?, self.other_regions());
+        let why = why.unwrap_or_else(|| error.to_string());
+        Err(CommandError::Stopped(format!(
+            "nothing was changed: {why}\nrestore when all regions of `{}` are connected. With --consistency regional, what only other \
+             regions have is merged with the restored data later",
+            self.keyspace.name
+        )))
+    }
+
+    /// The other regions that do not confirm in time that they have what this one has, with the reasons.
+    pub(super) async fn lacking_regions(
+        &self,
+        patience: Duration,
+    ) -> Result<Vec<(&'a str, Error)>, CommandError> {
+        let Some(session) = self.feed(NOW)?.next().await?.session else {
+            return Ok(Vec::new());
+        };
+        let client = self
+            .client
+            .clone()
+            .with_timeout(Some(request_timeout(patience)));
+        let client = &client.with_header(header::SESSION, Some(session))?;
+        let waits = self.other_regions().map(|region| async move {
+            let path = format!("/v1/wait?region={}", segment(region.as_bytes()));
+            let mut backoff = Backoff::new(patience);
+            loop {
+                let error = client.get_text(&path).await.err()?;
+                if let Err(error) = backoff.pause(error).await {
+                    return Some((region, error));
+                }
+            }
+        });
+        Ok(join_all(waits).await.into_iter().flatten().collect())
+    }
+
+    fn other_regions(&self) -> impl Iterator<Item = &'a str> {
+        let regions = self.keyspace.regions.iter().map(String::as_str);
+        regions.filter(|region| *region != self.region)
+    }
+}

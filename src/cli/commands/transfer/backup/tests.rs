@@ -1,0 +1,550 @@
+//! Backups of an in-memory cluster, and what they bring back.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{Method, StatusCode, Uri};
+use clap::Parser as _;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use sterna_client::Client;
+
+use super::super::super::fake::run_to_exit;
+use super::super::tests::{LINES, Setup};
+use super::catalog::{MANIFEST, SUMS, sum, sums_text};
+use super::selection::Selection;
+use super::{BackupArgs, RestoreArgs, ago};
+use crate::cli::Exit;
+
+/// The folders of all backups.
+fn folders(setup: &Setup) -> Vec<PathBuf> {
+    let entries = fs::read_dir(setup.dir.path().join("backups")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let mut folders: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
+    folders.sort();
+    folders
+}
+
+/// A cluster with a full backup, one of changes, and later changes.
+async fn backed_up() -> Setup {
+    let setup = Setup::new().await;
+    setup.fake.state().keyspaces = vec![("carts", "siblings")];
+    setup.fake.change("carts", LINES);
+    let first = setup.run("backup @backups").await;
+    assert!(first.contains(": full, 2 keyspaces, 10 lines"), "{first}");
+    setup.fake.put("eu", "default", b"a", Some(b"1"));
+    let second = setup.run("backup @backups").await;
+    assert!(
+        second.contains(": changes, 2 keyspaces, 1 lines"),
+        "{second}"
+    );
+    setup
+}
+
+#[tokio::test]
+async fn a_backup_and_its_changes_are_restored_into_another_cluster() {
+    let (setup, mut other) = (backed_up().await, Setup::new().await);
+    let wanted = ["default", "carts"].map(|keyspace| setup.fake.lines(keyspace));
+    other.dir = setup.dir;
+    let output = other.run("restore @backups").await;
+    assert!(
+        output.contains("name = \"carts\"\nmerge = \"siblings\""),
+        "{output}"
+    );
+    other.fake.state().keyspaces = vec![("carts", "siblings")];
+    other.fake.state().faults.extend(["unavailable"; 3]);
+    let output = other.run("restore @backups").await;
+    assert!(
+        output.contains("carts: 10 lines\n") && output.ends_with(" 0 errors\n"),
+        "{output}"
+    );
+    let found = ["default", "carts"].map(|keyspace| other.fake.lines(keyspace));
+    assert_eq!(found, wanted);
+}
+
+#[tokio::test]
+async fn data_is_only_replaced_on_request() {
+    let setup = backed_up().await;
+    let wanted = setup.fake.lines("carts");
+    setup.fake.change("carts", r#"{"key":"new","counter":5}"#);
+    let output = setup.run("restore @backups -k carts").await;
+    assert!(output.contains("has data"), "{output}");
+    let output = setup.run("restore @backups -k carts --as default").await;
+    assert!(output.contains("merges by \"lww\""), "{output}");
+    setup.run("restore @backups -k carts --replace").await;
+    assert_eq!(setup.fake.lines("carts"), wanted);
+}
+
+#[tokio::test]
+async fn the_last_backup_before_a_time_is_restored() {
+    let setup = backed_up().await;
+    setup.fake.state().keyspaces.push(("old", "lww"));
+    let [first, second] = &folders(&setup)[..] else {
+        panic!("other backups than expected");
+    };
+    let time = |path: &PathBuf| {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        let (day, time) = name.split_at(10);
+        format!("{day}{}", time.replace('-', ":"))
+    };
+    let restore = "restore @backups -k default --as old --at";
+    let output = setup.run(&format!("{restore} {}", time(first))).await;
+    assert!(output.contains("no backup had ended"), "{output}");
+    let output = setup.run(&format!("{restore} {}", time(second))).await;
+    assert!(output.contains("old: 0 lines"), "{output}");
+    let name = first.file_name().unwrap().display();
+    let output = setup.run(&format!("{restore} {name}")).await;
+    assert!(output.contains(&format!("restored {name}")), "{output}");
+    let output = setup.run(&format!("{restore} 9999-01-01")).await;
+    assert!(output.contains("old: 1 lines"), "{output}");
+    assert!(
+        setup
+            .run(&format!("{restore} soon"))
+            .await
+            .contains("write a time")
+    );
+}
+
+#[tokio::test]
+async fn any_flipped_byte_and_any_missing_file_is_found() {
+    let setup = backed_up().await;
+    let verify = "backup verify @backups";
+    assert_eq!(setup.run(verify).await, "2 backups can be restored\n");
+    let files = folders(&setup).into_iter().flat_map(|folder| {
+        let entries = fs::read_dir(folder).unwrap();
+        entries.map(|entry| entry.unwrap().path())
+    });
+    for file in files {
+        let bytes = fs::read(&file).unwrap();
+        for at in (0..bytes.len()).step_by(13) {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1 << (at % 8);
+            fs::write(&file, flipped).unwrap();
+            let output = setup.run(verify).await;
+            assert!(
+                output.contains("problems"),
+                "byte {at} of {}",
+                file.display()
+            );
+        }
+        fs::remove_file(&file).unwrap();
+        let output = setup.run(verify).await;
+        assert!(output.contains("problems"), "without {}", file.display());
+        fs::write(&file, bytes).unwrap();
+    }
+    let first = &folders(&setup)[0];
+    fs::rename(first, first.with_extension("old")).unwrap();
+    let output = setup.run(verify).await;
+    assert!(output.contains("which is missing"), "{output}");
+    let output = setup.run("backup @backups").await;
+    assert!(output.contains(": full"), "{output}");
+}
+
+#[tokio::test]
+async fn a_lost_position_leads_to_a_full_backup() {
+    let setup = backed_up().await;
+    setup.fake.put("eu", "default", b"b", Some(b"2"));
+    setup.fake.state().lost_positions = 0..12;
+    let notes = setup.notes("backup @backups").await;
+    assert!(notes.contains("so this is a full one"), "{notes}");
+    let list = setup.run("backup list @backups").await;
+    assert_eq!(list.matches("  full ").count(), 2, "{list}");
+    let unfinished = folders(&setup)[2].with_extension("999Z.unfinished");
+    fs::create_dir(unfinished).unwrap();
+    setup.run("backup @backups --full").await;
+    assert_eq!(folders(&setup).len(), 4);
+}
+
+#[tokio::test]
+async fn old_chains_are_deleted_but_never_the_newest() {
+    let setup = backed_up().await;
+    let prune = "backup prune @backups --keep 1ms";
+    assert_eq!(setup.run(prune).await, "");
+    setup.run("backup @backups --full").await;
+    assert_eq!(setup.run("backup prune @backups --keep 1d").await, "");
+    assert_eq!(setup.run(prune).await.matches("deleted 2").count(), 2);
+    assert_eq!(folders(&setup).len(), 1);
+    let list = setup.run("backup list @backups --max-age 1h").await;
+    assert!(list.contains("  full "), "{list}");
+}
+
+#[tokio::test]
+async fn a_damaged_chain_is_not_continued_and_replaces_no_other() {
+    let setup = backed_up().await;
+    setup.run("backup @backups --full").await;
+    fs::remove_file(folders(&setup)[2].join("carts.0001.ndjson.zst")).unwrap();
+    let prune = "backup prune @backups --keep 1ms";
+    let output = setup.run(prune).await;
+    assert!(output.starts_with("nothing was deleted"), "{output}");
+    let output = setup.run("backup @backups").await;
+    assert!(output.contains(": full"), "{output}");
+    assert_eq!(setup.run(prune).await.matches("deleted 2").count(), 3);
+}
+
+/// With each page, it would be too slow to follow the writers.
+#[tokio::test]
+async fn a_backup_waits_for_other_regions_once() {
+    let setup = Setup::new().await;
+    setup.fake.change("default", LINES);
+    setup.fake.state().page_items_max = Some(1);
+    setup.run("backup @backups").await;
+    let levels = setup.fake.headers("sterna-consistency");
+    assert_eq!(levels, ["all_regions", "regional"]);
+}
+
+#[tokio::test]
+async fn commands_that_need_the_feed_refuse_a_lower_level_at_once() {
+    let setup = backed_up().await;
+    fs::write(setup.dir.path().join("all.ndjson"), LINES).unwrap();
+    setup.fake.state().levels = Some((4, 7));
+    for line in [
+        "backup @backups",
+        "restore @backups",
+        "export @new.ndjson --all",
+        "import @all.ndjson",
+        "watch",
+    ] {
+        let ended = tokio::time::timeout(Duration::from_secs(10), setup.run(line)).await;
+        let output = ended.expect(line);
+        assert!(
+            output.contains("cluster version is 4") && output.contains("`sterna upgrade finish`"),
+            "{line}: {output}"
+        );
+    }
+}
+
+/// Changes the manifest of a backup, and writes its sums again.
+fn edit_manifest(folder: &Path, edit: impl FnOnce(&mut Value)) {
+    let mut manifest = serde_json::from_slice(&fs::read(folder.join(MANIFEST)).unwrap()).unwrap();
+    edit(&mut manifest);
+    fs::write(folder.join(MANIFEST), manifest.to_string()).unwrap();
+    let names = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let sums = names
+        .filter(|name| name != SUMS)
+        .map(|name| (name.clone(), sum(&folder.join(name)).unwrap()));
+    fs::write(folder.join(SUMS), sums_text(&sums.collect())).unwrap();
+}
+
+#[tokio::test]
+async fn a_backup_with_a_date_in_the_future_does_not_stay_the_newest() {
+    const FUTURE: &str = "2999-01-01T00-00-00.000Z";
+    for (wrong, next) in [
+        ("", ""),
+        ("", " --full"),
+        (" --full", ""),
+        (" --full", " --full"),
+    ] {
+        let setup = backed_up().await;
+        setup.run(&format!("backup @backups{wrong}")).await;
+        let folder = folders(&setup).pop().unwrap();
+        edit_manifest(&folder, |manifest| {
+            manifest["began"] = json!("2999-01-01T00:00:00.000Z");
+            manifest["ended"] = json!("2999-01-01T00:00:01.000Z");
+        });
+        fs::rename(&folder, folder.with_file_name(FUTURE)).unwrap();
+        let alert = "backup list @backups --max-age 1h";
+        let notes = setup.notes(alert).await;
+        assert!(
+            notes.contains(&format!("{FUTURE} has a date in the future")),
+            "{notes}"
+        );
+        assert!(notes.contains("no backup is as recent"), "{notes}");
+        for (value, options) in [(b"2", next), (b"3", "")] {
+            setup.fake.put("eu", "default", b"a", Some(value));
+            setup.run(&format!("backup @backups{options}")).await;
+        }
+        assert!(!setup.notes(alert).await.contains("no backup is as recent"));
+        let pruned = setup.run("backup prune @backups --keep 1us").await;
+        assert_eq!(
+            pruned.contains(FUTURE),
+            !(wrong.is_empty() && next.is_empty()),
+            "{pruned}"
+        );
+        let wanted = setup.fake.lines("default");
+        setup.fake.put("eu", "default", b"a", Some(b"wrong"));
+        let output = setup.run("restore @backups --replace").await;
+        assert_eq!(setup.fake.lines("default"), wanted, "{output}");
+    }
+}
+
+/// Makes full backups that ended so many hours ago by the clock that made them. Returns their names.
+async fn dated(setup: &Setup, hours: &[u64]) -> Vec<String> {
+    let mut names: Vec<String> = Vec::new();
+    for hours in hours {
+        setup.run("backup @backups --full").await;
+        let (folder, time) = (
+            folders(setup).pop().unwrap(),
+            ago(Duration::from_hours(*hours)),
+        );
+        let name = time.replace(':', "-");
+        edit_manifest(&folder, |manifest| {
+            (manifest["began"], manifest["ended"]) = (json!(time), json!(time));
+            manifest["follows"] = names.iter().filter(|one| **one > name).cloned().collect();
+        });
+        fs::rename(&folder, folder.with_file_name(&name)).unwrap();
+        names.push(name);
+    }
+    names
+}
+
+#[tokio::test]
+async fn prune_keeps_what_a_jump_of_the_clock_has_made_old() {
+    const DAY: u64 = 24;
+    for (hours, deleted) in [
+        // The clock is a year ahead, with backups since then and without.
+        (&[385 * DAY, 372 * DAY, 365 * DAY, 2, 1][..], 1),
+        (&[385 * DAY, 372 * DAY, 365 * DAY], 1),
+        // There are enough new ones.
+        (&[385 * DAY, 380 * DAY, 15 * DAY, 1], 3),
+        // Monthly and quarterly schedules.
+        (&[62 * DAY, 31 * DAY, 1], 2),
+        (&[270 * DAY, 180 * DAY, 90 * DAY, 1], 2),
+        // A slow clock.
+        (&[3, 365 * DAY, 1], 0),
+    ] {
+        let setup = Setup::new().await;
+        let names = dated(&setup, hours).await;
+        let lines = names[..deleted].iter().rev();
+        let lines: Vec<_> = lines.map(|name| format!("deleted {name}\n")).collect();
+        let output = setup.run("backup prune @backups --keep 14d").await;
+        assert_eq!(output, lines.concat(), "{hours:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_backup_of_a_slow_clock_is_no_earlier_than_those_before_it() {
+    let setup = Setup::new().await;
+    let names = dated(&setup, &[5, 3, 365 * 24]).await;
+    for (hours, wanted) in [(4, &names[0]), (2, &names[2])] {
+        let at = ago(Duration::from_hours(hours));
+        let output = setup.run(&format!("restore @backups --at {at}")).await;
+        assert!(output.contains(&format!("restored {wanted}")), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn keys_are_not_deleted_while_the_scan_goes_on() {
+    let setup = Setup::new().await;
+    let put = |keys: [&[u8]; 2], value: &[u8]| {
+        for key in keys {
+            setup.fake.put("eu", "default", key, Some(value));
+        }
+    };
+    put([b"a", b"b"], b"1");
+    setup.run("backup @backups").await;
+    let saved = setup.fake.lines("default");
+    put([b"a", b"b"], b"2");
+    let wrong = setup.fake.lines("default");
+    setup.fake.state().page_items_max = Some(1);
+    for (lost_positions, wanted) in [(3..4, wrong), (0..0, saved)] {
+        setup.fake.state().lost_positions = lost_positions;
+        let output = setup.run("restore @backups --key a --key b").await;
+        assert_eq!(setup.fake.lines("default"), wanted, "{output}");
+    }
+}
+
+#[test]
+fn each_of_a_few_keys_has_its_own_feed() {
+    let feeds = |count| Selection::Keys(0, vec!["a".into(); count]).feed_parameters();
+    assert_eq!(feeds(2), ["&prefix=a"; 2]);
+    assert_eq!(feeds(11), [""]);
+}
+
+#[tokio::test]
+async fn backups_are_private_and_tolerate_files_of_other_programs() {
+    let setup = backed_up().await;
+    let (dir, folder) = (setup.dir.path().join("backups"), folders(&setup).remove(0));
+    let files = fs::read_dir(&folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    for path in files.chain([dir.clone(), folder.clone()]) {
+        let mode = fs::metadata(&path).unwrap().permissions().mode();
+        assert_eq!(mode & 0o077, 0, "{}", path.display());
+    }
+    for name in [".DS_Store", "._carts.0001.ndjson.zst", "notes.txt"] {
+        fs::write(dir.join(name), "x").unwrap();
+        fs::write(folder.join(name), "x").unwrap();
+    }
+    assert_eq!(
+        setup.run("backup verify @backups").await,
+        "2 backups can be restored\n"
+    );
+    assert!(setup.run("backup @backups").await.contains(": changes"));
+}
+
+#[tokio::test]
+async fn a_rate_must_be_above_zero() {
+    let setup = Setup::new().await;
+    for rate in ["0", "-1", "NaN", "1e-300"] {
+        let output = setup.run(&format!("backup @backups --rate={rate}")).await;
+        assert!(output.contains("write a number above 0"), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn a_bare_line_of_an_earlier_release_is_skipped() {
+    let setup = backed_up().await;
+    let folder = folders(&setup).pop().unwrap();
+    let lines = "{\"key\":\"k\"}\n{\"key\":\"a\",\"value\":\"1\"}\n";
+    let file = zstd::encode_all(lines.as_bytes(), 1).unwrap();
+    fs::write(folder.join("default.0001.ndjson.zst"), file).unwrap();
+    edit_manifest(&folder, |manifest| {
+        manifest["keyspaces"]["default"]["lines"] = json!(2);
+    });
+    assert_eq!(
+        setup.run("backup verify @backups").await,
+        "2 backups can be restored\n"
+    );
+    let output = setup.run("restore @backups -k default --replace").await;
+    assert!(
+        output.contains("default: 1 lines") && output.ends_with(" 0 errors\n"),
+        "{output}"
+    );
+}
+
+#[tokio::test]
+async fn keys_that_the_backup_lacks_are_deleted_only_in_a_named_keyspace() {
+    let setup = backed_up().await;
+    setup.fake.put("eu", "default", b"cart", Some(b"new"));
+    for keys in ["--key cart", "--prefix car"] {
+        let output = setup.run(&format!("restore @backups {keys}")).await;
+        assert!(
+            output.starts_with("nothing was changed") && output.contains("with -k: carts\n"),
+            "{output}"
+        );
+    }
+    let output = setup
+        .run("restore @backups -k default --key cart --database 0")
+        .await;
+    assert!(output.starts_with("--database is for"), "{output}");
+    assert_eq!(setup.fake.lines("default").len(), 2);
+    setup.run("restore @backups -k default --key cart").await;
+    assert_eq!(setup.fake.lines("default").len(), 1);
+}
+
+#[tokio::test]
+async fn a_newest_backup_without_a_manifest_is_not_passed_over() {
+    let damages: [fn(PathBuf); 2] = [
+        |file| fs::write(file, "").unwrap(),
+        |file| fs::remove_file(file).unwrap(),
+    ];
+    for damage in damages {
+        let setup = backed_up().await;
+        let dir = setup.dir.path().join("backups");
+        let alert = async || {
+            let words = format!("backup list {} --max-age 3h", dir.display());
+            // The command takes no endpoint.
+            run_at(&words).await.0
+        };
+        let newest = folders(&setup).pop().unwrap();
+        fs::create_dir(dir.join("2999-01-01T00-00-00.000Z.unfinished")).unwrap();
+        assert_eq!(alert().await, Some(Exit::Success));
+        damage(newest.join(MANIFEST));
+        assert_eq!(alert().await, Some(Exit::success_if(false)));
+        let restore = format!("restore {} -k carts --key cart", dir.display());
+        let error = run_to_exit(&setup.fake, &restore).await.unwrap_err();
+        assert!(error.to_string().contains("with --at"), "{error}");
+        let earlier = run_to_exit(&setup.fake, &format!("{restore} --at 2999-01-01")).await;
+        assert_eq!(earlier.unwrap().0, Exit::Success);
+        // The next backup ends the alert, whatever date the damaged one has.
+        fs::rename(newest, dir.join("2998-01-01T00-00-00.000Z")).unwrap();
+        setup.run("backup @backups").await;
+        assert_eq!(alert().await, Some(Exit::Success));
+    }
+}
+
+#[tokio::test]
+async fn only_a_restore_of_whole_keyspaces_is_repeated_with_replace() {
+    let setup = backed_up().await;
+    for (options, end) in [("--key a", "same region"), ("--replace", "with --replace")] {
+        setup.fake.state().faults.push_back("forbidden");
+        let output = setup
+            .run(&format!("restore @backups -k default {options}"))
+            .await;
+        assert!(output.ends_with(end), "{output}");
+    }
+}
+
+/// Runs a command as it is. Returns its exit, and its notes and error.
+async fn run_at(words: &str) -> (Option<Exit>, String) {
+    #[derive(clap::Parser)]
+    enum Line {
+        Backup(BackupArgs),
+        Restore(RestoreArgs),
+    }
+    let (mut out, mut notes) = (Vec::new(), Vec::new());
+    let result = match Line::parse_from(["sterna"].into_iter().chain(words.split(' '))) {
+        Line::Backup(backup) => backup.run(&mut out, &mut notes).await,
+        Line::Restore(restore) => restore.run(&mut out, &mut notes).await,
+    };
+    let notes = String::from_utf8(notes).unwrap();
+    match result {
+        Ok(exit) => (Some(exit), notes),
+        Err(error) => (None, format!("{notes}{error}")),
+    }
+}
+
+/// Runs a command at an empty node that cannot reach `us`, hides its topology, and answers one method of the feed with an error.
+async fn failing(command: &str, failing: Method, code: &'static str) -> String {
+    let setup = backed_up().await;
+    let client = Client::new(&setup.fake.headers("host")[0]).unwrap();
+    let mut status = json!(client.status().await.unwrap());
+    status["keyspaces"][0]["regions"] = json!(["eu", "us"]);
+    let error = |status, code| (status, json!({"error": {"code": code, "message": "fake"}}));
+    let serve = move |method: Method, uri: Uri| {
+        let (status, body) = match uri.path() {
+            "/v1/status" => (StatusCode::OK, status.clone()),
+            "/v1/topology" => error(StatusCode::FORBIDDEN, "forbidden"),
+            _ if method == failing => error(StatusCode::SERVICE_UNAVAILABLE, code),
+            _ => (
+                StatusCode::OK,
+                json!({"results": [], "items": [], "next": "0", "is_current": true}),
+            ),
+        };
+        std::future::ready((status, body.to_string()))
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, dir) = (listener.local_addr().unwrap(), setup.dir.path().display());
+    let words = format!("{command} {dir}/backups --patience 1ms --endpoint http://{address}");
+    tokio::select! {
+        ended = axum::serve(listener, Router::new().fallback(serve)).into_future() => panic!("{ended:?}"),
+        (_, messages) = run_at(&words) => messages,
+    }
+}
+
+#[tokio::test]
+async fn a_restore_says_what_its_token_lacks() {
+    for (method, need) in [
+        (Method::POST, "`write`"),
+        (Method::GET, "`read` and no prefix"),
+    ] {
+        let messages = failing("restore --prefix a", method, "forbidden").await;
+        let start = format!("nothing was changed: the token needs {need}");
+        assert!(messages.starts_with(&start), "{messages}");
+    }
+}
+
+#[tokio::test]
+async fn a_backup_names_a_region_that_is_cut_off() {
+    let messages = failing("backup", Method::GET, "not_yet").await;
+    assert!(
+        messages.contains("nothing was saved: eu cannot reach us\n")
+            && messages.contains("--consistency regional"),
+        "{messages}"
+    );
+}
+
+#[tokio::test]
+async fn a_backup_without_the_topology_has_a_plain_note() {
+    let messages = failing("backup", Method::POST, "forbidden").await;
+    assert_eq!(
+        messages,
+        "note: topology.toml is not saved, because only an administrator may read it\n"
+    );
+}

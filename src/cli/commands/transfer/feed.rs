@@ -1,0 +1,285 @@
+//! Reads all data of a keyspace, and then its changes.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem;
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use sterna_core::{Consistency, Feature};
+use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
+
+use sterna_client::internal::{keyspace_path, segment};
+use sterna_client::{Client, Error, Outcome};
+
+use super::backoff::Backoff;
+use crate::cli::CommandError;
+
+/// The position before all data.
+pub(super) const START: &str = "start";
+/// The position after all that has happened.
+pub(super) const NOW: &str = "now";
+/// Bounds for the timeout of a request. A node that hangs must not use up all patience.
+const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
+/// Lines of a page while all data is read, so that other clients of the node need not wait. More if the reader falls behind them.
+const LINES_MIN: usize = 100;
+/// Lines of a page that has only changes. It must have room for all that clients write meanwhile.
+const LINES_MAX: usize = 10_000;
+
+/// A page of lines. They stay as the node has written them, because a later release may know more fields than this one.
+#[derive(Deserialize)]
+pub(super) struct Page {
+    pub(super) items: Vec<Box<RawValue>>,
+    next: String,
+    /// Whether the reader now has exactly what the keyspace has.
+    pub(super) is_current: bool,
+    #[serde(default)]
+    is_behind: bool,
+    /// A session token that includes the page. Earlier releases give none.
+    #[serde(skip)]
+    pub(super) session: Option<String>,
+}
+
+impl Page {
+    pub(super) fn text(&self) -> String {
+        let lines = self.items.iter().flat_map(|line| [line.get(), "\n"]);
+        lines.collect()
+    }
+}
+
+/// Reads a keyspace page by page. If a node does not answer, it asks another one.
+pub(super) struct Feed {
+    /// The node that is asked next, with its region.
+    node: (String, Client),
+    others: VecDeque<(String, Client)>,
+    /// With the beginning of the query.
+    path: String,
+    /// More parameters of the query. Each begins with `&`.
+    pub(super) parameters: String,
+    /// The position after the last page.
+    pub(super) position: String,
+    limit: usize,
+    barrier: Barrier,
+    may_rewind: bool,
+    patience: Duration,
+}
+
+/// Whether the node must first get what other regions have acknowledged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Barrier {
+    None,
+    Due,
+    Passed,
+}
+
+impl Feed {
+    /// A feed that goes on at `position`.
+    pub(super) fn new(
+        (client, status): (&Client, &Status),
+        keyspace: &str,
+        position: &str,
+        patience: Duration,
+    ) -> Result<Self, CommandError> {
+        check_feed_level(status)?;
+        let client = client.clone().or_timeout(request_timeout(patience));
+        Ok(Self {
+            node: nearest((&client, status), keyspace)?,
+            others: nodes((&client, status), keyspace)?
+                .into_iter()
+                .skip(1)
+                .collect(),
+            path: keyspace_path("changes", keyspace) + "?",
+            parameters: String::new(),
+            position: position.to_owned(),
+            limit: if position == START {
+                LINES_MIN
+            } else {
+                LINES_MAX
+            },
+            barrier: Barrier::None,
+            may_rewind: false,
+            patience,
+        })
+    }
+
+    /// Asks for one line, not for all of a large Redis key, when its time to live changes.
+    pub(super) fn with_expiry_of_keys(mut self, status: &Status) -> Self {
+        if status.level >= Some(Feature::FeedKeyExpiry.level()) {
+            self.path += "expiry=key&";
+        }
+        self
+    }
+
+    /// Asks for the numbers of entries. Without them, the copy of a trimmed stream shows its groups a wrong lag.
+    pub(super) fn with_numbers(mut self, status: &Status) -> Self {
+        if status.level >= Some(Feature::ConsumerGroups.level()) {
+            self.path += "entries=numbered&";
+        }
+        self
+    }
+
+    /// Asks only nodes of the nearest region. Others may lack what that has acknowledged.
+    pub(super) fn within_region(mut self) -> Self {
+        self.others.retain(|(region, _)| *region == self.node.0);
+        self
+    }
+
+    /// Also goes on in a region that lacks changes which this reader has.
+    pub(super) fn with_rewind(mut self) -> Self {
+        self.may_rewind = true;
+        self
+    }
+
+    /// From now on, a page is current only with everything that was acknowledged before this call: in the region, or in all.
+    pub(super) fn catch_up(&mut self, consistency: Consistency) {
+        // To wait for other regions with each page would be too slow to follow the writers.
+        let each = Some(consistency.min(Consistency::Regional));
+        for (_, client) in self.others.iter_mut().chain([&mut self.node]) {
+            *client = client.clone().with_consistency(each);
+        }
+        if consistency == Consistency::AllRegions {
+            self.barrier = Barrier::Due;
+        }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Page, Error> {
+        let mut backoff = Backoff::new(self.patience);
+        // What a node has said tells more than that another one is down.
+        let mut answered = None;
+        let page = loop {
+            let error = match self.ask().await {
+                Ok(page) => break page,
+                // Earlier releases do not know the parameter.
+                Err(error) if self.may_rewind && error.is_code("bad_query") => {
+                    self.may_rewind = false;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            if matches!(error, Error::Server { .. }) || error.outcome() == Outcome::Refused {
+                answered = Some(error.clone());
+            }
+            backoff.pause(answered.clone().unwrap_or(error)).await?;
+            if let Some(next) = self.others.pop_front() {
+                self.others.push_back(mem::replace(&mut self.node, next));
+            }
+            if self.barrier == Barrier::Passed {
+                // The next node may be in another region.
+                self.barrier = Barrier::Due;
+            }
+        };
+        self.position.clone_from(&page.next);
+        self.limit = match (page.is_current, page.is_behind) {
+            (true, _) => LINES_MAX,
+            (false, true) => (self.limit * 2).min(LINES_MAX),
+            (false, false) => (self.limit / 2).max(LINES_MIN),
+        };
+        Ok(page)
+    }
+
+    async fn ask(&mut self) -> Result<Page, Error> {
+        let (path, limit, more) = (&self.path, self.limit, &self.parameters);
+        let (_, client) = &self.node;
+        if self.barrier == Barrier::Due {
+            let client = client
+                .clone()
+                .with_consistency(Some(Consistency::AllRegions));
+            client.get_json::<Page>(&format!("{path}after=now")).await?;
+            self.barrier = Barrier::Passed;
+        }
+        let after = segment(self.position.as_bytes());
+        let behind = if self.may_rewind {
+            "&behind=rewind"
+        } else {
+            ""
+        };
+        let path = format!("{path}after={after}&limit={limit}{behind}{more}");
+        let reply = client.get_json(&path).await?;
+        Ok(Page {
+            session: reply.metadata.session,
+            ..reply.body
+        })
+    }
+}
+
+/// The timeout of a request that is repeated for this long.
+pub(super) fn request_timeout(patience: Duration) -> Duration {
+    patience.clamp(TIMEOUTS.0, TIMEOUTS.1)
+}
+
+/// Refuses to read or write the change feed of a cluster whose level has none. The node would answer `unavailable`, and the
+/// request would be repeated in vain.
+pub(super) fn check_feed_level(status: &Status) -> Result<(), CommandError> {
+    // A node that is not ready may be about to learn a higher level.
+    match status.level.filter(|_| status.ready) {
+        Some(level) if !Feature::Feed.is_in(level) => Err(CommandError::usage(format!(
+            "this command needs the change feed of cluster version {}, but the cluster version is {level}, so that nodes of earlier releases can \
+             take part. If all nodes run this release, type `sterna upgrade finish`",
+            Feature::Feed.level()
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Says which of these regions the node cannot reach, if any.
+pub(super) fn cut_off<'a>(
+    status: &Status,
+    regions: impl Iterator<Item = &'a str>,
+) -> Option<String> {
+    let is_up = |region: &str| {
+        region == status.region
+            || status
+                .peers
+                .iter()
+                .any(|peer| peer.up && peer.region == region)
+    };
+    let down: BTreeSet<&str> = regions.filter(|region| !is_up(region)).collect();
+    let down = Vec::from_iter(down).join(", ");
+    (!down.is_empty()).then(|| format!("{} cannot reach {down}", status.region))
+}
+
+pub(super) fn find_keyspace<'a>(
+    status: &'a Status,
+    name: &str,
+) -> Result<&'a KeyspaceEntry, CommandError> {
+    let mut keyspaces = status.keyspaces.iter();
+    let found = keyspaces.find(|keyspace| keyspace.name == name);
+    found.ok_or_else(|| {
+        let names = status
+            .keyspaces
+            .iter()
+            .map(|keyspace| keyspace.name.as_str());
+        let names: Vec<&str> = names.collect();
+        let names = names.join(", ");
+        CommandError::usage(format!("there is no keyspace `{name}`: use one of {names}"))
+    })
+}
+
+/// The first of [`nodes`].
+pub(super) fn nearest(
+    (client, status): (&Client, &Status),
+    keyspace: &str,
+) -> Result<(String, Client), CommandError> {
+    let nearest = nodes((client, status), keyspace)?.pop_front();
+    Ok(nearest.unwrap_or_else(|| (status.region.clone(), client.clone())))
+}
+
+/// The regions and clients of all nodes that have a keyspace: first the endpoint, then others of its region.
+pub(super) fn nodes(
+    (client, status): (&Client, &Status),
+    keyspace: &str,
+) -> Result<VecDeque<(String, Client)>, CommandError> {
+    let regions = &find_keyspace(status, keyspace)?.regions;
+    let nodes = status.nodes.iter();
+    let mut nodes: Vec<&NodeEntry> = nodes.filter(|n| regions.contains(&n.region)).collect();
+    nodes.sort_by_key(|node| (node.region != status.region, node.node != status.node));
+    let clients = nodes.into_iter().map(|node| {
+        let client = if node.node == status.node {
+            client.clone()
+        } else {
+            client.at(&node.http)
+        };
+        (node.region.clone(), client)
+    });
+    Ok(clients.collect())
+}

@@ -1,0 +1,142 @@
+//! Keeps keys from expiring in Sterna while the source may still give them more time.
+//!
+//! The source says when a key has expired, as it does to any replica. Its other writes arrive late, too, so Sterna must not decide
+//! that by itself. A deadline that comes near is therefore postponed, again and again, and put right when the move ends. If the move
+//! is killed, keys expire at most [`MARGIN_MS`] plus [`POSTPONED_MS`] late.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::cli::CommandError;
+
+use super::text;
+
+/// No deadline in Sterna comes nearer than this, less [`LATE_MS`].
+const MARGIN_MS: u64 = 180_000;
+const POSTPONED_MS: u64 = 420_000;
+/// The time between two looks at all deadlines, and the longest that is safe.
+const REVIEW_EVERY_MS: u64 = 10_000;
+const LATE_MS: u64 = 90_000;
+
+/// A database and a key.
+pub(super) type Place = (u64, Bytes);
+
+/// A command that changes a deadline, and its database.
+pub(super) type Change = (u64, [Bytes; 4]);
+
+/// The last deadline that each key has got. It may have lost it since, so commands change only a deadline that exists.
+pub(super) struct Deadlines {
+    keys: BTreeMap<Place, Deadline>,
+    reviewed_ms: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Deadline {
+    in_source: u64,
+    in_sterna: u64,
+}
+
+impl Deadlines {
+    pub(super) fn new(now_ms: u64) -> Self {
+        Self {
+            keys: BTreeMap::new(),
+            reviewed_ms: now_ms,
+        }
+    }
+
+    /// Notes the deadline of a key in the source. Returns the one that it gets in Sterna.
+    pub(super) fn set(
+        &mut self,
+        (database, key): (u64, &Bytes),
+        in_source: u64,
+        now_ms: u64,
+    ) -> u64 {
+        let in_sterna = postponed(in_source, now_ms).unwrap_or(in_source);
+        let deadline = Deadline {
+            in_source,
+            in_sterna,
+        };
+        // The key is a part of a large buffer.
+        let key = Bytes::copy_from_slice(key);
+        self.keys.insert((database, key), deadline);
+        in_sterna
+    }
+
+    pub(super) fn forget(&mut self, place: &Place) {
+        self.keys.remove(place);
+    }
+
+    /// Forgets the keys of a database, or of all.
+    pub(super) fn clear(&mut self, database: Option<u64>) {
+        self.keys
+            .retain(|(own, _), _| database.is_some_and(|it| it != *own));
+    }
+
+    pub(super) fn copy(&mut self, from: &Place, (database, key): (u64, &Bytes)) {
+        if let Some(deadline) = self.keys.get(from).copied() {
+            let key = Bytes::copy_from_slice(key);
+            self.keys.insert((database, key), deadline);
+        }
+    }
+
+    /// The commands that postpone the deadlines which have come near. `None` if it is too early to look.
+    pub(super) fn review(&mut self, now_ms: u64) -> Result<Option<Vec<Change>>, CommandError> {
+        let since = now_ms.saturating_sub(self.reviewed_ms);
+        if since < REVIEW_EVERY_MS {
+            return Ok(None);
+        }
+        let is_near = |it: &Deadline| it.in_sterna < now_ms + MARGIN_MS - LATE_MS;
+        if since > LATE_MS && self.keys.values().any(is_near) {
+            return Err(CommandError::Stopped(format!(
+                "the import has stood still for {} s, so keys may have expired too early",
+                since / 1000
+            )));
+        }
+        self.reviewed_ms = now_ms;
+        let commands = self.keys.iter_mut().filter_map(|(place, deadline)| {
+            deadline.in_sterna = postponed(deadline.in_sterna, now_ms)?;
+            Some(command(place, deadline.in_sterna))
+        });
+        Ok(Some(commands.collect()))
+    }
+
+    /// The commands that give the keys their true deadlines.
+    pub(super) fn release(&self) -> impl Iterator<Item = Change> {
+        let changed = self.keys.iter();
+        let changed = changed.filter(|(_, it)| it.in_sterna != it.in_source);
+        changed.map(|(place, deadline)| command(place, deadline.in_source))
+    }
+}
+
+fn postponed(deadline: u64, now_ms: u64) -> Option<u64> {
+    (deadline < now_ms + MARGIN_MS).then_some(now_ms + MARGIN_MS + POSTPONED_MS)
+}
+
+fn command((database, key): &Place, deadline: u64) -> Change {
+    let words = ["PEXPIREAT".into(), key.clone(), text(deadline), "XX".into()];
+    (*database, words)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deadline_never_comes_near_and_is_put_right_at_the_end() {
+        let mut deadlines = Deadlines::new(0);
+        let mut in_sterna = deadlines.set((3, &"near".into()), 1_000_000, 0);
+        assert_eq!(in_sterna, 1_000_000);
+        deadlines.set((3, &"far".into()), 9_000_000, 0);
+        for now in (0..5_000_000).step_by(7_000) {
+            for (_, [_, key, at, _]) in deadlines.review(now).unwrap().unwrap_or_default() {
+                assert_eq!(key, "near");
+                in_sterna = super::super::parse(&at).unwrap();
+            }
+            assert!(in_sterna > now + MARGIN_MS - LATE_MS);
+        }
+        let released: Vec<_> = deadlines.release().collect();
+        assert_eq!(released, [command(&(3, "near".into()), 1_000_000)]);
+        assert!(deadlines.review(in_sterna).is_err());
+    }
+}

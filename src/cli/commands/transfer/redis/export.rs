@@ -1,0 +1,293 @@
+//! `sterna export` to an RDB file. A reply to `DUMP` has a value as the file needs it; a key that is too large for that is read in pages.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, Seek as _, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use bytes::Bytes;
+use indicatif::{ProgressBar, ProgressFinish};
+use sterna_core::evaluation::Reply;
+use sterna_wire::rdb::{self, Kind, StreamWriter, quoted};
+
+use crate::cli::CommandError;
+use crate::cli::commands::signals::stop_signal;
+
+use super::super::checkpoint::with_suffix;
+use super::connection::error_of;
+use super::target::{Batch, Lane, page_of, unexpected};
+use super::{DATABASES, Target, text};
+
+/// Keys that are read at once.
+const PAGE_KEYS: usize = 499;
+/// Elements of a large key that are read at once, unless that is too much for a reply.
+const PAGE_ELEMENTS: usize = 4_096;
+
+/// Writes all keys to a file, which appears only when it is complete. Returns their number.
+pub(crate) async fn export(target: &Target, path: &Path) -> Result<u64, CommandError> {
+    if path.exists() && !path.is_file() {
+        return Err(CommandError::usage("a snapshot must be a regular file"));
+    }
+    let lane = target.lane().await?;
+    let stop = stop_signal()?;
+    let partial = with_suffix(path, ".sterna-export");
+    let mut options = File::options();
+    let file = options.read(true).write(true).create(true).truncate(true);
+    let mut exporter = Exporter {
+        lane,
+        file: (file.open(&partial)).map_err(CommandError::file("create", &partial))?,
+        path: &partial,
+        out: rdb::FILE_START.to_vec(),
+        database: 0,
+        keys: 0,
+    };
+    let written = tokio::select! {
+        written = exporter.run() => written,
+        () = stop => Err(CommandError::Stopped("interrupted".to_owned())),
+    };
+    if let Err(error) = written {
+        // The first error says more.
+        drop(fs::remove_file(&partial));
+        return Err(error);
+    }
+    fs::rename(&partial, path).map_err(CommandError::file("create", path))?;
+    Ok(exporter.keys)
+}
+
+struct Exporter<'a> {
+    lane: Lane<'a>,
+    file: File,
+    path: &'a Path,
+    /// What the file gets next.
+    out: Vec<u8>,
+    database: u64,
+    keys: u64,
+}
+
+impl Exporter<'_> {
+    async fn run(&mut self) -> Result<(), CommandError> {
+        let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+        for database in 0..DATABASES {
+            self.database = database;
+            let (mut cursor, mut has_keys) = (text(0), false);
+            loop {
+                let keys = self.lane.scan(database, &mut cursor).await?;
+                // Redis may have fewer databases, so an empty one is not named.
+                if !keys.is_empty() && !std::mem::replace(&mut has_keys, true) {
+                    rdb::put_database(database, &mut self.out);
+                }
+                let keys: Vec<&Bytes> = keys.iter().filter_map(bulk).collect();
+                let mut rest = keys.as_slice();
+                while !rest.is_empty() {
+                    let done = self.put_keys(rest).await?;
+                    rest = rest.get(done..).unwrap_or_default();
+                }
+                bar.set_message(format!("{} keys", self.keys));
+                if cursor == "0" {
+                    break;
+                }
+            }
+        }
+        self.out.push(rdb::FILE_END);
+        self.flush()?;
+        self.seal().map_err(CommandError::file("write", self.path))
+    }
+
+    /// Writes the first of these keys. Returns how many.
+    async fn put_keys(&mut self, keys: &[&Bytes]) -> Result<usize, CommandError> {
+        let mut batch = Batch::default();
+        for key in keys.iter().take(PAGE_KEYS) {
+            batch.push(self.database, &["PEXPIRETIME".into(), (*key).clone()]);
+            batch.push(self.database, &["DUMP".into(), (*key).clone()]);
+        }
+        let replies = self.lane.call(&batch).await?;
+        let pairs = replies.as_chunks().0;
+        for (key, [expires, dump]) in keys.iter().zip(pairs) {
+            let Reply::Integer(expires) = *expires else {
+                return Err(unreadable(key, expires));
+            };
+            // It was deleted after the scan.
+            if expires == -2 || *dump == Reply::Null {
+                continue;
+            }
+            let expires = u64::try_from(expires).ok();
+            if is_too_large(dump) {
+                self.put_large(key, expires).await?;
+                continue;
+            }
+            let split = bulk(dump).and_then(|payload| rdb::split_payload(payload));
+            let (kind, value, _) = split.ok_or_else(|| unreadable(key, dump))?;
+            rdb::put_key(kind, key, expires, &mut self.out);
+            self.out.extend_from_slice(value);
+            self.keys += 1;
+        }
+        self.flush()?;
+        Ok(pairs.len())
+    }
+
+    async fn put_large(&mut self, key: &Bytes, expires: Option<u64>) -> Result<(), CommandError> {
+        let Some(kind) = Kind::of(&self.ask("TYPE", key, &[]).await?) else {
+            return Ok(());
+        };
+        rdb::put_key(kind as u8, key, expires, &mut self.out);
+        let count_at = self.flush()?;
+        self.out.extend(rdb::long_length(0));
+        let count = match kind {
+            Kind::List => self.put_list(key).await,
+            Kind::Set => self.put_scanned(key, kind, "SSCAN").await,
+            Kind::Hash => self.put_scanned(key, kind, "HSCAN").await,
+            Kind::SortedSet => self.put_scanned(key, kind, "ZSCAN").await,
+            Kind::Stream => self.put_stream(key).await,
+            Kind::String => Err(CommandError::Stopped(format!(
+                "the key {} has changed its type during the export: stop the writers, and repeat it",
+                quoted(key)
+            ))),
+        }?;
+        self.flush()?;
+        self.keys += 1;
+        let written = self.file.write_all_at(&rdb::long_length(count), count_at);
+        written.map_err(CommandError::file("write", self.path))
+    }
+
+    async fn put_list(&mut self, key: &Bytes) -> Result<u64, CommandError> {
+        let (mut count, mut size) = (0, PAGE_ELEMENTS);
+        loop {
+            let range = |size: usize| vec![text(count), text(count + size as u64 - 1)];
+            let page = self.page(("LRANGE", key), &mut size, range).await?;
+            match self.put_elements(key, Kind::List, &page)? {
+                0 => return Ok(count),
+                more => count += more,
+            }
+        }
+    }
+
+    async fn put_scanned(
+        &mut self,
+        key: &Bytes,
+        kind: Kind,
+        name: &'static str,
+    ) -> Result<u64, CommandError> {
+        let (mut count, mut size, mut cursor) = (0, PAGE_ELEMENTS, text(0));
+        loop {
+            let options = |size| vec![cursor.clone(), "COUNT".into(), text(size)];
+            let page = self.page((name, key), &mut size, options).await?;
+            let (next, elements) = page_of(&page).ok_or_else(|| unreadable(key, &page))?;
+            count += self.put_elements(key, kind, &Reply::Array(elements.to_vec()))?;
+            if next == "0" {
+                return Ok(count);
+            }
+            cursor = next.clone();
+        }
+    }
+
+    async fn put_stream(&mut self, key: &Bytes) -> Result<u64, CommandError> {
+        let (mut writer, mut size, mut from) = (StreamWriter::default(), PAGE_ELEMENTS, text("-"));
+        loop {
+            let range = |size| vec![from.clone(), "+".into(), "COUNT".into(), text(size)];
+            let page = self.page(("XRANGE", key), &mut size, range).await?;
+            let entries = array(key, &page)?;
+            let Some(last) = entries.last().and_then(id_of) else {
+                break;
+            };
+            // Several entries may have the last id, and the page may lack some of these.
+            let earlier = entries.iter().take_while(|it| id_of(it) != Some(last));
+            let earlier = entries.get(..earlier.count()).unwrap_or_default();
+            let same = [last.clone(), last.clone()];
+            let same = self.ask("XRANGE", key, &same).await?;
+            for entries in [earlier, array(key, &same)?] {
+                let written = writer.put_entries(entries, &mut self.out);
+                written.ok_or_else(|| unreadable(key, &page))?;
+            }
+            self.flush()?;
+            from = [b"(", last.as_ref()].concat().into();
+        }
+        let xinfo = |what: &'static str| vec!["XINFO".into(), what.into(), key.clone()];
+        let groups = self.lane.ask(self.database, &xinfo("GROUPS")).await?;
+        let pending = array(key, &groups)?.iter().map(|group| {
+            let Some(Reply::Integer(count)) = rdb::field(group, "pending") else {
+                return 0;
+            };
+            *count
+        });
+        let mut command = xinfo("STREAM");
+        // 0 would mean all entries.
+        let count = pending.max().unwrap_or(0) + 1;
+        command.extend(["FULL".into(), "COUNT".into(), text(count)]);
+        let info = self.lane.ask(self.database, &command).await?;
+        let blocks = writer.finish(&info, &mut self.out);
+        blocks.ok_or_else(|| unreadable(key, &info))
+    }
+
+    /// Asks for `size` elements, or for fewer until they fit into a reply.
+    async fn page(
+        &mut self,
+        (name, key): (&'static str, &Bytes),
+        size: &mut usize,
+        arguments: impl Fn(usize) -> Vec<Bytes>,
+    ) -> Result<Reply, CommandError> {
+        loop {
+            let reply = self.ask(name, key, &arguments(*size)).await?;
+            if *size == 1 || !is_too_large(&reply) {
+                return Ok(reply);
+            }
+            *size = size.div_ceil(8);
+        }
+    }
+
+    async fn ask(
+        &mut self,
+        name: &'static str,
+        key: &Bytes,
+        arguments: &[Bytes],
+    ) -> Result<Reply, CommandError> {
+        let command = [&[name.into(), key.clone()], arguments].concat();
+        self.lane.ask(self.database, &command).await
+    }
+
+    fn put_elements(&mut self, key: &Bytes, kind: Kind, page: &Reply) -> Result<u64, CommandError> {
+        let count = kind.put_elements(page, &mut self.out);
+        self.flush()?;
+        count.ok_or_else(|| unreadable(key, page))
+    }
+
+    /// Returns the length of the file.
+    fn flush(&mut self) -> Result<u64, CommandError> {
+        let written = self.file.write_all(&std::mem::take(&mut self.out));
+        let length = written.and_then(|()| self.file.stream_position());
+        length.map_err(CommandError::file("write", self.path))
+    }
+
+    /// Appends the checksum. It is computed last, because the lengths of large keys are written after their elements.
+    fn seal(&mut self) -> io::Result<()> {
+        self.file.rewind()?;
+        let checksum = rdb::file_checksum(&mut BufReader::with_capacity(1 << 20, &self.file))?;
+        self.file.write_all(&checksum)?;
+        self.file.sync_all()
+    }
+}
+
+fn is_too_large(reply: &Reply) -> bool {
+    error_of(reply).is_some_and(|text| text.starts_with("ERR the reply would take more"))
+}
+
+fn unreadable(key: &Bytes, reply: &Reply) -> CommandError {
+    unexpected(&format!("to read the key {}", quoted(key)), reply)
+}
+
+fn bulk(reply: &Reply) -> Option<&Bytes> {
+    let Reply::Bulk(bytes) = reply else {
+        return None;
+    };
+    Some(bytes)
+}
+
+fn array<'a>(key: &Bytes, reply: &'a Reply) -> Result<&'a [Reply], CommandError> {
+    let Reply::Array(items) = reply else {
+        return Err(unreadable(key, reply));
+    };
+    Ok(items)
+}
+
+fn id_of(entry: &Reply) -> Option<&Bytes> {
+    page_of(entry).map(|(id, _fields)| id)
+}

@@ -1,0 +1,289 @@
+//! Writes the keys of a snapshot. A thread reads it, and deals its keys out to several connections.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use sterna_wire::json::Evicts;
+use sterna_wire::rdb::{self, Element, Event, Key, Rebuild};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::cli::CommandError;
+
+use super::deadlines::Deadlines;
+use super::target::{BATCH_BYTES_FULL, Batch};
+use super::{Target, now_ms, text};
+
+/// The leader evaluates the batch of one connection while it writes those of others.
+const CONNECTIONS: usize = 4;
+/// Batches begin with this size, and grow while they take less than this time. So a slow cluster does not run into its timeouts.
+const BATCH_BYTES_MIN: usize = 8 << 10;
+const BATCH_TIME: Duration = Duration::from_secs(1);
+/// Deletes a key of which a cache has evicted the first elements before the last were written.
+const DELETE_INCOMPLETE: &str = "local count = redis.call(ARGV[1], KEYS[1]) \
+    if count > 0 and count < tonumber(ARGV[2]) then redis.call('DEL', KEYS[1]) end";
+
+/// What was written.
+pub(super) struct Loaded {
+    pub(super) keys: u64,
+    /// Keys that were not written, because their time has passed.
+    pub(super) expired: u64,
+    /// In a live move.
+    pub(super) deadlines: Option<Deadlines>,
+}
+
+/// Writes all keys but those with the numbers in `unfit`. Each replaces a key with its name.
+pub(super) async fn load(
+    mut snapshot: impl Read + Send + 'static,
+    target: &Target,
+    unfit: BTreeSet<u64>,
+    deadlines: Option<Deadlines>,
+) -> Result<Loaded, CommandError> {
+    let (mut queues, mut writers) = (Vec::new(), Vec::new());
+    for _ in 0..CONNECTIONS {
+        let (sender, mut receiver) = mpsc::channel::<Batch>(1);
+        let bytes_full = Arc::new(AtomicUsize::new(BATCH_BYTES_MIN));
+        queues.push(Queue {
+            sender,
+            batch: Batch::default(),
+            bytes_full: Arc::clone(&bytes_full),
+            has_key_start: false,
+        });
+        let mut lane = target.lane().await?;
+        writers.push(async move {
+            while let Some(batch) = receiver.recv().await {
+                let start = Instant::now();
+                lane.write(&batch).await?;
+                let next = if start.elapsed() < BATCH_TIME {
+                    batch.bytes() * 2
+                } else {
+                    batch.bytes() / 2
+                };
+                let next = next.clamp(BATCH_BYTES_MIN, BATCH_BYTES_FULL);
+                bytes_full.store(next, Ordering::Relaxed);
+            }
+            Ok::<(), CommandError>(())
+        });
+    }
+    let mut dealer = Dealer {
+        queues: Queues(queues),
+        evicts: target.keyspace.evicts == Some(Evicts::All),
+        unfit,
+        number: 0,
+        current: None,
+        loaded: Loaded {
+            keys: 0,
+            expired: 0,
+            deadlines,
+        },
+    };
+    let reader = spawn_blocking(move || {
+        let mut failure = None;
+        let read = rdb::read_file(&mut snapshot, &mut |event| {
+            failure = dealer.take(event).err();
+            if failure.is_some() || dealer.queues.is_closed() {
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        });
+        let stopped = |error| CommandError::Stopped(format!("read the snapshot again: {error}"));
+        read.map_err(|error| failure.unwrap_or_else(|| stopped(error)))?;
+        dealer.queues.send_all();
+        Ok(dealer.loaded)
+    });
+    try_join_all(writers).await?;
+    let joined = reader.await;
+    joined.map_err(|error| CommandError::Stopped(error.to_string()))?
+}
+
+/// Turns the events of a snapshot into commands.
+struct Dealer {
+    queues: Queues,
+    /// Whether the target may evict a key before it has its deadline.
+    evicts: bool,
+    unfit: BTreeSet<u64>,
+    /// That of the next key.
+    number: u64,
+    /// `None` while a key is skipped.
+    current: Option<Current>,
+    loaded: Loaded,
+}
+
+struct Current {
+    key: Key,
+    /// `None` before its first element.
+    rebuild: Option<Rebuild>,
+    /// The command that counts its elements, and how many it has.
+    elements: (&'static str, u64),
+    /// Whether it takes more than one command.
+    has_pieces: bool,
+}
+
+impl Dealer {
+    fn take(&mut self, event: Event) -> Result<(), CommandError> {
+        match event {
+            Event::Key(key) => self.begin(key),
+            Event::Element(element) => self.add(element),
+            Event::KeyEnd => self.end(),
+            Event::Omitted(_) | Event::Selected(_) => {}
+        }
+        if let Some(deadlines) = &mut self.loaded.deadlines
+            && let Some(commands) = deadlines.review(now_ms())?
+        {
+            for (database, command) in commands {
+                let [_, key, ..] = &command;
+                self.queues.push((database, key), &command);
+            }
+            self.queues.send_all();
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, key: Key) {
+        let fits = !self.unfit.contains(&self.number);
+        self.number += 1;
+        // A running source may have given it more time since.
+        let has_expired =
+            self.loaded.deadlines.is_none() && key.expires.is_some_and(|at| at <= now_ms());
+        self.loaded.expired += u64::from(fits && has_expired);
+        self.loaded.keys += u64::from(fits && !has_expired);
+        self.current = (fits && !has_expired).then_some(Current {
+            key,
+            rebuild: None,
+            elements: ("XLEN", 0),
+            has_pieces: false,
+        });
+    }
+
+    fn add(&mut self, element: Element) {
+        let Some(Current {
+            key,
+            rebuild,
+            elements,
+            has_pieces,
+        }) = &mut self.current
+        else {
+            return;
+        };
+        let place = (key.database, &key.name);
+        if let Element::Text(value) = element {
+            let mut command = vec!["SET".into(), key.name.clone(), value];
+            if let Some(deadline) = self.loaded.deadline_of(key) {
+                command.extend(["PXAT".into(), deadline]);
+            }
+            return self.queues.push(place, &command);
+        }
+        let rebuild = rebuild.get_or_insert_with(|| {
+            self.queues.push(place, &["DEL".into(), key.name.clone()]);
+            Rebuild::new(key.name.clone())
+        });
+        if let Some(counter) = counter_of(&element) {
+            *elements = (counter, elements.1 + 1);
+        }
+        rebuild.add(element, &mut |command| {
+            *has_pieces = true;
+            self.queues.push(place, &command);
+        });
+    }
+
+    fn end(&mut self) {
+        let Some(Current {
+            key,
+            rebuild: Some(mut rebuild),
+            elements: (counter, count),
+            has_pieces,
+        }) = self.current.take()
+        else {
+            return;
+        };
+        let place = (key.database, &key.name);
+        rebuild.flush(&mut |command| self.queues.push(place, &command));
+        if self.evicts && has_pieces {
+            let script = ["EVAL", DELETE_INCOMPLETE, "1"].map(Bytes::from);
+            let arguments = [key.name.clone(), counter.into(), text(count)];
+            self.queues.push(place, &[script, arguments].concat());
+        }
+        if let Some(deadline) = self.loaded.deadline_of(&key) {
+            let command = ["PEXPIREAT".into(), key.name.clone(), deadline];
+            self.queues.push(place, &command);
+        }
+    }
+}
+
+/// The command that counts such elements.
+fn counter_of(element: &Element) -> Option<&'static str> {
+    match element {
+        Element::Item(_) => Some("LLEN"),
+        Element::Member(_) => Some("SCARD"),
+        Element::Field(..) => Some("HLEN"),
+        Element::Scored(..) => Some("ZCARD"),
+        Element::Entry(..) => Some("XLEN"),
+        Element::Text(_) | Element::History(_) | Element::Group(_) | Element::Omitted(_) => None,
+    }
+}
+
+impl Loaded {
+    /// When a key expires in Sterna.
+    fn deadline_of(&mut self, key: &Key) -> Option<Bytes> {
+        let (place, at) = ((key.database, &key.name), key.expires?);
+        let deadlines = self.deadlines.as_mut();
+        Some(text(deadlines.map_or(at, |it| it.set(place, at, now_ms()))))
+    }
+}
+
+/// One for each connection. All commands of a key take the same one, and so keep their order.
+struct Queues(Vec<Queue>);
+
+struct Queue {
+    sender: mpsc::Sender<Batch>,
+    batch: Batch,
+    bytes_full: Arc<AtomicUsize>,
+    /// Whether the batch has the `DEL` with which its last collection begins.
+    has_key_start: bool,
+}
+
+impl Queues {
+    fn push(&mut self, (database, key): (u64, &Bytes), command: &[Bytes]) {
+        let [hash, ..] = xxh3_64(key).to_le_bytes();
+        let Some(queue) = self.0.get_mut(usize::from(hash) % CONNECTIONS) else {
+            return;
+        };
+        match command.first().map(Bytes::as_ref) {
+            Some(b"DEL") => queue.has_key_start = true,
+            Some(b"SET" | b"SADD" | b"HSET" | b"ZADD" | b"PEXPIREAT" | b"EVAL") => {}
+            _ => queue.batch.is_once_only |= !queue.has_key_start,
+        }
+        queue.batch.push(database, command);
+        if queue.batch.is_full() || queue.batch.bytes() >= queue.bytes_full.load(Ordering::Relaxed)
+        {
+            queue.send();
+        }
+    }
+
+    fn send_all(&mut self) {
+        self.0.iter_mut().for_each(Queue::send);
+    }
+
+    /// Whether a connection has failed. That ends all of them.
+    fn is_closed(&self) -> bool {
+        self.0.first().is_none_or(|queue| queue.sender.is_closed())
+    }
+}
+
+impl Queue {
+    fn send(&mut self) {
+        self.has_key_start = false;
+        if !self.batch.is_empty() {
+            // If nobody takes it, its connection reports why.
+            drop(self.sender.blocking_send(std::mem::take(&mut self.batch)));
+        }
+    }
+}

@@ -1,0 +1,388 @@
+//! The keyspace in Sterna: where its Redis endpoints are, and how batches of commands get there.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use rustls::ClientConfig;
+use serde::Deserialize;
+use sterna_core::Feature;
+use sterna_core::evaluation::Reply;
+use sterna_wire::json::{KeyspaceEntry, Limits, Status};
+use sterna_wire::rdb::quoted;
+use tokio::time::{Instant, sleep};
+
+use crate::cli::CommandError;
+use crate::cli::commands::options::KeyspaceName;
+use sterna_client::Client;
+
+use super::super::feed::find_keyspace;
+use super::connection::{Connection, encode, error_of};
+use super::{DATABASES, text};
+
+/// A node passes on so many commands, or so many bytes, at once.
+const BATCH_COMMANDS_FULL: usize = 1_000;
+pub(super) const BATCH_BYTES_FULL: usize = 1 << 20;
+/// Further replies to a batch that can be repeated are not read.
+const REPLIES_BYTES_FULL: usize = 32 << 20;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How errors begin that a change of the leader causes.
+const TRANSIENT: [&str; 5] = [
+    "LOADING",
+    "TRYAGAIN",
+    "UNKNOWN",
+    "ERR nothing happened",
+    "ERR nobody answered",
+];
+
+/// Where Redis clients connect.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct EndpointArgs {
+    /// For data of Redis: Sterna's address for Redis clients [default: those of the nodes in the endpoint's region]
+    #[arg(long, value_name = "HOST:PORT")]
+    redis_endpoint: Option<String>,
+}
+
+/// A keyspace for Redis clients.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) keyspace: KeyspaceEntry,
+    pub(super) limits: Limits,
+    /// What the token's keys begin with.
+    pub(super) prefix: String,
+    addresses: Vec<String>,
+    /// Whether the user has chosen the address.
+    is_named: bool,
+    tls: Option<Arc<ClientConfig>>,
+    /// The first command of a connection.
+    login: Vec<String>,
+    patience: Duration,
+}
+
+/// Of `GET /v1/access`.
+#[derive(Deserialize)]
+struct Rights {
+    controlled: bool,
+    keyspace: Option<String>,
+    prefix: Option<String>,
+}
+
+/// Of `GET /v1/cluster`.
+#[derive(Deserialize)]
+struct Overview {
+    regions: Vec<Region>,
+}
+
+#[derive(Deserialize)]
+struct Region {
+    name: String,
+    nodes: Vec<Node>,
+}
+
+#[derive(Deserialize)]
+struct Node {
+    name: String,
+    redis: Option<String>,
+}
+
+impl Target {
+    /// Finds the keyspace that the user has named, or else the one that a Redis client with the same token gets.
+    pub(crate) async fn find(
+        client: &Client,
+        named: &KeyspaceName,
+        (endpoint, patience): (&EndpointArgs, Duration),
+    ) -> Result<Self, CommandError> {
+        let status = client.status().await?;
+        if let Some(level) = status
+            .level
+            .filter(|it| !Feature::ConsumerGroups.is_in(*it))
+        {
+            return Err(CommandError::usage(format!(
+                "data of Redis needs cluster version {}, but the cluster version is {level}. If all nodes run this release, type \
+                 `sterna upgrade finish`",
+                Feature::ConsumerGroups.level()
+            )));
+        }
+        let rights: Rights = client.get_json("/v1/access").await?.body;
+        let access = client.access();
+        let mut keyspaces = status.keyspaces.iter();
+        let first = keyspaces.find(|it| it.merge == "redis").map(|it| &it.name);
+        let own = rights.keyspace.as_ref().or(first);
+        let own = own.map_or(named.name(), String::as_str);
+        let keyspace = find_keyspace(&status, named.given.as_deref().unwrap_or(own))?;
+        let name = &keyspace.name;
+        if keyspace.merge != "redis" {
+            return Err(CommandError::usage(format!(
+                "the keyspace `{name}` is not for Redis clients: use one with merge = \"redis\""
+            )));
+        }
+        let login = match &access.token {
+            None if !rights.controlled => vec!["AUTH", name, "any"],
+            _ if name != own => {
+                return Err(CommandError::usage(format!(
+                    "this token or certificate leads Redis clients to the keyspace `{own}`: use a token from \
+                     `sterna token create --read --write --keyspace {name}`"
+                )));
+            }
+            Some(token) => vec!["AUTH", token],
+            None => vec!["PING"],
+        };
+        Ok(Self {
+            keyspace: keyspace.clone(),
+            limits: status.limits,
+            prefix: rights.prefix.clone().unwrap_or_default(),
+            addresses: match &endpoint.redis_endpoint {
+                Some(address) => vec![address.clone()],
+                None => addresses(client, &status, keyspace).await?,
+            },
+            is_named: endpoint.redis_endpoint.is_some(),
+            login: login.into_iter().map(str::to_owned).collect(),
+            tls: access.tls,
+            patience,
+        })
+    }
+
+    /// Whether the keyspace has several partitions, so that commands and transactions must stay within a slot.
+    pub(super) fn has_slots(&self) -> bool {
+        self.keyspace.partitions.is_some_and(|count| count > 1)
+    }
+
+    /// Connects to the first node that answers, beginning with the one that has this number.
+    async fn connect(&self, first: usize) -> io::Result<Connection> {
+        let mut failure = String::new();
+        let addresses = self.addresses.iter().cycle().skip(first);
+        for address in addresses.take(self.addresses.len()) {
+            let open = async {
+                let mut connection = Connection::open(address, self.tls.as_ref()).await?;
+                let refusal = error_of(&connection.call(&self.login).await?);
+                refusal.map_or(Ok(()), |text| Err(io::Error::other(text)))?;
+                if self.is_named {
+                    self.refuse_cluster_port(&mut connection).await?;
+                }
+                io::Result::Ok(connection)
+            };
+            match open.await {
+                Ok(connection) => return Ok(connection),
+                Err(error) => failure = format!("Sterna's Redis endpoint {address}: {error}"),
+            }
+        }
+        Err(io::Error::other(failure))
+    }
+
+    /// At the port for clients of Redis Cluster, a scan has only the keys that the node leads. An export would lack the others.
+    async fn refuse_cluster_port(&self, connection: &mut Connection) -> io::Result<()> {
+        let [a, b] = ["a", "b"].map(|end| format!("{}{end}", self.prefix));
+        let error = error_of(&connection.call(&["EXISTS", &a, &b]).await?);
+        if error.is_some_and(|text| text.starts_with("CROSSSLOT") || text.starts_with("MOVED")) {
+            let why = "it is for clients of Redis Cluster: use the node's address `redis`";
+            return Err(io::Error::other(why));
+        }
+        Ok(())
+    }
+
+    /// Fails at once if no node answers.
+    pub(super) async fn lane(&self) -> Result<Lane<'_>, CommandError> {
+        let connection = self.connect(0).await.map_err(|error| {
+            CommandError::Stopped(format!("{error}\n--redis-endpoint names another address"))
+        })?;
+        Ok(Lane {
+            target: self,
+            connection: Some(connection),
+            failures: 0,
+        })
+    }
+}
+
+/// The Redis endpoints of one region that serves the keyspace: if possible that of the node which was asked, and this node first.
+async fn addresses(
+    client: &Client,
+    status: &Status,
+    keyspace: &KeyspaceEntry,
+) -> Result<Vec<String>, CommandError> {
+    let Overview { mut regions } = client.get_json("/v1/cluster").await?.body;
+    regions.retain(|region| keyspace.strong || keyspace.regions.contains(&region.name));
+    regions.sort_by_key(|region| region.name != status.region);
+    let mut addresses = regions.into_iter().map(|mut region| {
+        region.nodes.sort_by_key(|node| node.name != status.node);
+        Vec::from_iter(region.nodes.into_iter().filter_map(|node| node.redis))
+    });
+    addresses.find(|found| !found.is_empty()).ok_or_else(|| {
+        CommandError::usage(
+            "no node has an address for Redis clients: add `redis = \"HOST:PORT\"` to the nodes in the topology file",
+        )
+    })
+}
+
+/// Commands that are sent together.
+#[derive(Default)]
+pub(super) struct Batch {
+    bytes: Vec<u8>,
+    /// The name and the first argument of each command. `None` for the `SELECT`s between them.
+    labels: Vec<Option<(Bytes, Bytes)>>,
+    database: Option<u64>,
+    /// It must not be sent again, because it would append or count twice.
+    pub(super) is_once_only: bool,
+}
+
+impl Batch {
+    pub(super) fn push(&mut self, database: u64, command: &[Bytes]) {
+        if self.database.replace(database) != Some(database) {
+            encode(&["SELECT".into(), text(database)], &mut self.bytes);
+            self.labels.push(None);
+        }
+        encode(command, &mut self.bytes);
+        let word = |at: usize| command.get(at).cloned().unwrap_or_default();
+        self.labels.push(Some((word(0), word(1))));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.labels.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.labels.len() >= BATCH_COMMANDS_FULL || self.bytes.len() >= BATCH_BYTES_FULL
+    }
+
+    /// A message for each command that has failed.
+    pub(super) fn refusals(&self, replies: &[Reply]) -> Vec<String> {
+        let all = self.labels.iter().flatten().zip(replies);
+        let refusals = all.filter_map(|((name, key), reply)| {
+            let error = error_of(reply)?;
+            let (name, key) = (name.escape_ascii(), quoted(key));
+            Some(format!("Sterna has refused {name} {key}: {error}"))
+        });
+        refusals.collect()
+    }
+}
+
+/// A connection that is opened again when its node fails.
+pub(super) struct Lane<'a> {
+    target: &'a Target,
+    connection: Option<Connection>,
+    failures: usize,
+}
+
+impl Lane<'_> {
+    /// Sends a batch, and fails if Sterna refuses any of it.
+    pub(super) async fn write(&mut self, batch: &Batch) -> Result<(), CommandError> {
+        let refusal = batch.refusals(&self.call(batch).await?).into_iter().next();
+        refusal.map_or(Ok(()), |text| Err(CommandError::Stopped(text)))
+    }
+
+    /// The reply to one command that can be repeated. It may be an error.
+    pub(super) async fn ask(
+        &mut self,
+        database: u64,
+        command: &[Bytes],
+    ) -> Result<Reply, CommandError> {
+        let mut batch = Batch::default();
+        batch.push(database, command);
+        Ok(self.call(&batch).await?.pop().unwrap_or(Reply::Null))
+    }
+
+    /// The next keys of a database. The cursor is `0` before the first ones, and after the last.
+    pub(super) async fn scan(
+        &mut self,
+        database: u64,
+        cursor: &mut Bytes,
+    ) -> Result<Vec<Reply>, CommandError> {
+        // So many of the longest keys fit into a reply.
+        let command = ["SCAN".into(), cursor.clone(), "COUNT".into(), text(1_500)];
+        let reply = self.ask(database, &command).await?;
+        let (next, keys) = page_of(&reply).ok_or_else(|| unexpected("SCAN", &reply))?;
+        *cursor = next.clone();
+        Ok(keys.to_vec())
+    }
+
+    pub(super) async fn has_keys(&mut self) -> Result<bool, CommandError> {
+        for database in 0..DATABASES {
+            let mut cursor = text(0);
+            loop {
+                if !self.scan(database, &mut cursor).await?.is_empty() {
+                    return Ok(true);
+                }
+                if cursor == "0" {
+                    break;
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// The replies to a batch; only the first ones if they are very large, and it can be repeated.
+    pub(super) async fn call(&mut self, batch: &Batch) -> Result<Vec<Reply>, CommandError> {
+        let until = Instant::now() + self.target.patience;
+        loop {
+            let mut is_sent = false;
+            let error = match self.attempt(batch, &mut is_sent).await {
+                Ok(replies) => return Ok(replies),
+                Err(error) => error,
+            };
+            if is_sent && batch.is_once_only {
+                return Err(CommandError::Stopped(format!(
+                    "it is not known which of the last commands Sterna has done: {error}"
+                )));
+            }
+            if Instant::now() > until {
+                return Err(CommandError::Stopped(format!(
+                    "Sterna does not answer: {error}"
+                )));
+            }
+            self.failures += 1;
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn attempt(&mut self, batch: &Batch, is_sent: &mut bool) -> io::Result<Vec<Reply>> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.target.connect(self.failures).await?,
+        };
+        *is_sent = true;
+        connection.send(&batch.bytes).await?;
+        let (mut replies, mut bytes) = (Vec::with_capacity(batch.labels.len()), 0);
+        // All replies are read: otherwise the rest of the batch could be done after its repetition.
+        let mut failure = None;
+        for label in &batch.labels {
+            if failure.is_none() && bytes > REPLIES_BYTES_FULL && !batch.is_once_only {
+                return Ok(replies);
+            }
+            let reply = connection.reply().await?;
+            if let Some(text) = error_of(&reply)
+                && (label.is_none() || TRANSIENT.iter().any(|start| text.starts_with(start)))
+            {
+                failure.get_or_insert(text);
+            }
+            bytes += reply.size();
+            replies.extend(label.as_ref().filter(|_| failure.is_none()).map(|_| reply));
+        }
+        if let Some(text) = failure {
+            return Err(io::Error::other(text));
+        }
+        self.connection = Some(connection);
+        Ok(replies)
+    }
+}
+
+/// The cursor and the elements in the reply to a scan.
+pub(super) fn page_of(reply: &Reply) -> Option<(&Bytes, &[Reply])> {
+    let Reply::Array(parts) = reply else {
+        return None;
+    };
+    let [Reply::Bulk(cursor), Reply::Array(elements)] = parts.as_slice() else {
+        return None;
+    };
+    Some((cursor, elements))
+}
+
+/// The error for a reply that is not what was asked for.
+pub(super) fn unexpected(what: &str, reply: &Reply) -> CommandError {
+    let reason = error_of(reply).unwrap_or_else(|| "the reply is not understood".to_owned());
+    CommandError::Stopped(format!("Sterna has refused {what}: {reason}"))
+}

@@ -1,0 +1,182 @@
+//! A cache may evict a collection between two of its lines. The later ones then make a key with only some of its parts.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+
+use bytes::Bytes;
+use serde_json::json;
+use sterna_core::Consistency;
+use sterna_wire::Blob;
+use sterna_wire::json::Evicts;
+use sterna_wire::line::{Change, Content, Deletion, Line};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::feed::Feed;
+use super::sender::{RecordError, Row, Sender};
+use crate::cli::CommandError;
+
+/// The deletion of a part with a longer name has only an alias.
+const NAME_BYTES_MAX: usize = 8 << 10;
+/// Stands for the parts that were refused.
+const REFUSED_PART: u64 = 0;
+
+/// The collections that were written to a cache, if it may evict them.
+pub(super) struct Wholeness {
+    evicts: Option<Evicts>,
+    /// The parts of each collection. Keys and parts are hashes.
+    parts: HashMap<u64, HashSet<u64>>,
+    /// The key of each line number among the last rows.
+    last_rows: HashMap<u64, u64>,
+    /// Keys of which a line was refused. They lack parts for another reason, or belong to somebody else.
+    spared: HashSet<u64>,
+}
+
+impl Wholeness {
+    pub(super) fn new(evicts: Option<Evicts>) -> Self {
+        Self {
+            evicts,
+            parts: HashMap::new(),
+            last_rows: HashMap::new(),
+            spared: HashSet::new(),
+        }
+    }
+
+    /// Notes rows that are about to be written, in their order.
+    pub(super) fn add(&mut self, rows: &[Row]) {
+        self.last_rows.clear();
+        if self.evicts.is_none() {
+            return;
+        }
+        for row in rows {
+            let Ok(line) = serde_json::from_str::<Line>(&row.item) else {
+                continue;
+            };
+            let key = key_of(&line);
+            self.last_rows.insert(row.line, key);
+            match &line.change {
+                Change::Put {
+                    content: Content::Value(_),
+                    ..
+                }
+                | Change::Delete(Deletion::Key) => drop(self.parts.remove(&key)),
+                Change::Put { expires: None, .. } if self.evicts == Some(Evicts::Expiring) => {}
+                Change::Put { content, .. } => {
+                    if let Some(part) = written_part(content) {
+                        self.parts.entry(key).or_default().insert(part);
+                    }
+                }
+                Change::Delete(deletion) => self.remove(key, deleted_part(deletion)),
+                Change::Expire(_) => {}
+            }
+        }
+    }
+
+    /// Leaves the keys of these refused rows as they are.
+    pub(super) fn spare(&mut self, errors: &[RecordError]) {
+        self.spared.extend(self.keys_of(errors));
+    }
+
+    /// Has the keys of these refused rows deleted in the end. Only for a restore, because no key there is somebody else's.
+    pub(super) fn mark_incomplete(&mut self, errors: &[RecordError]) {
+        for key in self.keys_of(errors) {
+            self.parts.entry(key).or_default().insert(REFUSED_PART);
+        }
+    }
+
+    fn keys_of(&self, errors: &[RecordError]) -> Vec<u64> {
+        let keys = errors
+            .iter()
+            .filter_map(|(line, _)| self.last_rows.get(line));
+        keys.copied().collect()
+    }
+
+    fn remove(&mut self, key: u64, part: Option<u64>) {
+        if let Some((parts, part)) = self.parts.get_mut(&key).zip(part) {
+            parts.remove(&part);
+        }
+    }
+
+    /// Reads all that the cache has from a feed at its start, and deletes the keys that lack parts. Returns how many collections are
+    /// missing then.
+    pub(super) async fn delete_incomplete(
+        mut self,
+        mut feed: Feed,
+        sender: &Sender,
+    ) -> Result<usize, CommandError> {
+        self.parts
+            .retain(|key, parts| !parts.is_empty() && !self.spared.contains(key));
+        feed.catch_up(Consistency::Regional);
+        let mut found: HashMap<u64, (u8, Bytes)> = HashMap::new();
+        let mut is_current = self.parts.is_empty();
+        while !is_current {
+            let page = feed.next().await?;
+            for text in &page.items {
+                let line: Line = serde_json::from_str(text.get()).map_err(io::Error::from)?;
+                let (key, part) = (key_of(&line), line.content().and_then(written_part));
+                self.remove(key, part);
+                match self.parts.get(&key) {
+                    Some(lacking) if lacking.is_empty() => {
+                        self.parts.remove(&key);
+                        found.remove(&key);
+                    }
+                    Some(_) if part.is_some() => drop(found.insert(key, (line.database, line.key))),
+                    Some(_) | None => {}
+                }
+            }
+            is_current = page.is_current;
+        }
+        let rows = found.into_values().map(|(database, key)| Row {
+            line: 0,
+            key: Blob(key.clone()),
+            item: json!(Line {
+                key,
+                database,
+                change: Change::Delete(Deletion::Key)
+            })
+            .to_string(),
+        });
+        match sender.send(rows.collect()).await?.pop() {
+            Some((_, reason)) => Err(CommandError::Stopped(format!(
+                "the cache has evicted a part of a key, and the rest cannot be deleted: {reason}"
+            ))),
+            None => Ok(self.parts.len()),
+        }
+    }
+}
+
+fn key_of(line: &Line) -> u64 {
+    xxh3_64_with_seed(&line.key, line.database.into())
+}
+
+fn part_named(name: &[u8]) -> Option<u64> {
+    (name.len() <= NAME_BYTES_MAX).then(|| xxh3_64(name))
+}
+
+fn written_part(content: &Content) -> Option<u64> {
+    match content {
+        Content::Field(name, _)
+        | Content::FieldCounter(name, _)
+        | Content::Member(name)
+        | Content::Score(name, _) => part_named(name),
+        Content::Item(position, _) => part_named(position.as_bytes()),
+        Content::Entry(entry, ..) => part_named(entry.id.as_bytes()),
+        Content::Value(_) | Content::Siblings(_) | Content::Counter(_) | Content::Group(..) => None,
+    }
+}
+
+fn deleted_part(deletion: &Deletion) -> Option<u64> {
+    match deletion {
+        Deletion::Field(name) | Deletion::FieldCounter(name) | Deletion::Member(name) => {
+            part_named(name)
+        }
+        Deletion::Item(position) => part_named(position.as_bytes()),
+        Deletion::Entry(entry) => part_named(entry.id.as_bytes()),
+        Deletion::Value
+        | Deletion::Counter
+        | Deletion::Group(_)
+        | Deletion::Expiry
+        | Deletion::Set
+        | Deletion::Map
+        | Deletion::Key => None,
+    }
+}

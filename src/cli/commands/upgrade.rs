@@ -1,0 +1,195 @@
+//! `sterna upgrade`: shows and finishes a rolling upgrade.
+
+use std::io::Write;
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::{Value, json};
+use sterna_wire::json::Status;
+
+use sterna_client::Client;
+use sterna_client::internal::Reply;
+
+use super::options::NodeArgs;
+use super::table::{or_dash, write};
+use super::topology_change::{current, user};
+use crate::cli::{CommandError, Exit};
+
+/// Finish an upgrade of all nodes to a new release.
+///
+/// Upgrade one node after the other: stop it, and start the new release on the same data. Until all nodes have the new release,
+/// and you finish the upgrade, the cluster uses only what the previous release knows. So each node can go back to it.
+///
+/// The cluster version is a number that says which formats and features the nodes may use. Each release supports all cluster
+/// versions up to its own. JSON calls it `level`.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  sterna upgrade status
+  sterna upgrade finish")]
+pub(crate) struct UpgradeArgs {
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(subcommand)]
+    action: UpgradeAction,
+}
+
+/// What to do about an upgrade.
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum UpgradeAction {
+    /// Show the cluster version, and the highest that each node supports; exit code 1 if the upgrade is not finished
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Let the cluster use everything that the new release knows. Afterwards, no node can go back to an earlier release
+    ///
+    /// All nodes must run the new release and be connected. To finish while a node is gone for good, first remove it from the
+    /// topology.
+    Finish,
+}
+
+/// The levels of a cluster, as one node sees them.
+struct Levels {
+    cluster: u16,
+    known: u16,
+    nodes: Vec<NodeLevel>,
+}
+
+#[derive(Serialize)]
+struct NodeLevel {
+    node: String,
+    region: String,
+    /// `None` if it is not connected.
+    level: Option<u16>,
+}
+
+impl Levels {
+    async fn read(client: &Client) -> Result<Self, CommandError> {
+        let status = client.status().await?;
+        let (Some(cluster), Some(known)) = (status.level, status.level_known) else {
+            return Err(CommandError::Stopped(format!(
+                "node {} still runs the first release: upgrade it, or ask another node with --endpoint",
+                status.node
+            )));
+        };
+        let level = |node: &str| {
+            let mut peers = status.peers.iter();
+            match peers.find(|peer| peer.node == node) {
+                Some(peer) => peer.level,
+                None => Some(known).filter(|_| node == status.node),
+            }
+        };
+        let nodes = status.nodes.iter().map(|node| NodeLevel {
+            node: node.node.clone(),
+            region: node.region.clone(),
+            level: level(&node.node),
+        });
+        Ok(Self {
+            cluster,
+            known,
+            nodes: nodes.collect(),
+        })
+    }
+}
+
+/// Reminds of an upgrade that can be finished.
+pub(super) fn reminder(status: &Status) -> Option<String> {
+    let (level, known) = (status.level?, status.level_known?);
+    (level < known).then(|| {
+        format!(
+            "the cluster version is {level} of {known}, so that nodes can go back to the previous release: see `sterna upgrade \
+             status`"
+        )
+    })
+}
+
+impl UpgradeArgs {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        let client = self.node.client()?;
+        let levels = Levels::read(&client).await?;
+        match self.action {
+            UpgradeAction::Status { json } => levels.print(json, out),
+            UpgradeAction::Finish => levels.finish(&client, out).await,
+        }
+    }
+}
+
+impl Levels {
+    fn print(self, is_json: bool, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        let is_finished = self.cluster >= self.known;
+        if is_json {
+            let levels =
+                json!({"level": self.cluster, "finished": is_finished, "nodes": self.nodes});
+            writeln!(out, "{levels}")?;
+            return Ok(Exit::success_if(is_finished));
+        }
+        let can_finish = (self.nodes.iter()).all(|node| node.level >= Some(self.known));
+        let rows = self.nodes.into_iter().map(|node| {
+            let state = match node.level {
+                None => "not connected",
+                Some(level) if level < self.known => "to be upgraded",
+                Some(_) => "",
+            };
+            vec![
+                node.node,
+                node.region,
+                or_dash(node.level),
+                state.to_owned(),
+            ]
+        });
+        write(out, &["node", "region", ">supports version", ""], rows)?;
+        writeln!(out, "\nThe cluster version is {}.", self.cluster)?;
+        if !is_finished && can_finish {
+            writeln!(
+                out,
+                "When no node has to go back to the previous release, run `sterna upgrade finish`."
+            )?;
+        }
+        Ok(Exit::success_if(is_finished))
+    }
+
+    async fn finish(self, client: &Client, out: &mut dyn Write) -> Result<Exit, CommandError> {
+        let level = self.known;
+        if self.cluster >= level {
+            writeln!(out, "the cluster version is already {level}")?;
+            return Ok(Exit::Success);
+        }
+        let epoch = current(client).await?.epoch;
+        let body = json!({"epoch": epoch, "level": level, "by": user()});
+        let _: Reply<Value> = client.post_json("/v1/topology", &body).await?;
+        writeln!(
+            out,
+            "the cluster version is {level}: from now on, no node can go back to an earlier release"
+        )?;
+        Ok(Exit::Success)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fake::{Fake, run, run_to_exit};
+    use super::*;
+
+    #[tokio::test]
+    async fn unfinished_upgrades_are_shown() {
+        let fake = Fake::start(&[("eu", 2)]).await;
+        let first = run(&fake, "upgrade status").await.unwrap_err().to_string();
+        assert!(first.contains("first release"), "{first}");
+        fake.state().levels = Some((1, 2));
+        let (exit, text) = run_to_exit(&fake, "upgrade status").await.unwrap();
+        assert_eq!(exit, Exit::Negative);
+        assert!(
+            text.contains("The cluster version is 1") && text.contains("upgrade finish"),
+            "{text}"
+        );
+        let status = run(&fake, "status").await.unwrap();
+        assert!(status.contains("cluster version is 1 of 2"), "{status}");
+        fake.state().levels = Some((2, 2));
+        let (exit, text) = run_to_exit(&fake, "upgrade status").await.unwrap();
+        assert_eq!(exit, Exit::Success);
+        assert!(!text.contains("upgrade finish"), "{text}");
+        let again = run(&fake, "upgrade finish").await.unwrap();
+        assert!(again.contains("already"), "{again}");
+    }
+}

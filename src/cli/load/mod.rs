@@ -1,0 +1,141 @@
+//! Puts load on a running cluster, over HTTP or as Redis clients do, and measures latency, throughput and replication lag.
+//!
+//! Often it shares a machine with the cluster, so it is cheap: each worker drives its own connection in its own task.
+//!
+//! In a closed loop, each worker sends the next request when the last one is answered. In an open loop, requests are due
+//! at a fixed rate, and latency counts from when a request was due. So a stall of the cluster is not hidden by requests
+//! that were never sent.
+
+mod ack_log;
+mod arrivals;
+mod churn;
+mod connection;
+mod lag;
+mod leaders;
+mod report;
+mod run;
+mod stats;
+mod worker;
+pub(crate) mod workload;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use sterna_client::internal::Access;
+use sterna_core::Consistency;
+
+use workload::Spec;
+
+pub(crate) use ack_log::{Acked, read_ack_log};
+pub(crate) use report::{LagLine, Line, Point, Quantiles, Report};
+pub(crate) use run::run;
+
+/// What to run.
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    /// How the clients connect.
+    pub(crate) access: Access,
+    /// What the clients speak.
+    pub(crate) protocol: Protocol,
+    /// The regions that get load.
+    pub(crate) regions: Vec<RegionNodes>,
+    /// The keyspace.
+    pub(crate) keyspace: String,
+    /// The beginning of all keys.
+    pub(crate) key_prefix: String,
+    /// The consistency level; `None` is the default of the keyspace.
+    pub(crate) consistency: Option<Consistency>,
+    /// The time that a node has for a request.
+    pub(crate) timeout: Duration,
+    /// Operations, keys and values.
+    pub(crate) workload: Spec,
+    /// Workers in each region.
+    pub(crate) concurrency: u16,
+    /// Whether requests are sent to the leader of their key. If not, each worker sends all to one node.
+    pub(crate) uses_leaders: bool,
+    /// Requests per second in each region, in an open loop; `None` is a closed loop.
+    pub(crate) rate: Option<f64>,
+    /// By how much the rate rises each second.
+    pub(crate) growth: f64,
+    /// Whether to report each second, and each sample of the replication lag.
+    pub(crate) has_series: bool,
+    /// When to stop.
+    pub(crate) until: Until,
+    /// How long to run before measuring.
+    pub(crate) warmup: Duration,
+    /// Determines operations and keys.
+    pub(crate) seed: u64,
+    /// How to measure replication lag, if at all.
+    pub(crate) lag: Option<LagPlan>,
+    /// Where to log acknowledged writes. Then each key has a single writer.
+    pub(crate) ack_log: Option<AckLogPlan>,
+}
+
+/// What the clients of a [`Plan`] speak.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Protocol {
+    /// They do what the workload says.
+    Http,
+    /// They write sessions, hashes and jobs that soon are garbage. Of the workload, only the size of values counts.
+    Redis,
+}
+
+/// The nodes of a region.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct RegionNodes {
+    /// The name of the region.
+    pub(crate) region: String,
+    /// `host:port` of each node's endpoint.
+    pub(crate) nodes: Vec<String>,
+}
+
+/// When a run stops. The warm-up does not count.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Until {
+    /// After this time.
+    Elapsed(Duration),
+    /// After this many operations in each region.
+    Count(u64),
+}
+
+/// How to measure replication lag.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct LagPlan {
+    /// At most this many writes per second are watched in each region.
+    pub(crate) samples_per_second: u32,
+    /// The regions in which they are watched.
+    pub(crate) watchers: Vec<RegionNodes>,
+    /// Known one-way delays between two regions.
+    pub(crate) one_way: BTreeMap<(String, String), Duration>,
+}
+
+/// Where to log acknowledged writes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AckLogPlan {
+    /// The file, to which the run appends.
+    pub(crate) path: PathBuf,
+    /// A part of all keys, so that no two runs write the same keys.
+    pub(crate) run: u64,
+}
+
+/// Why a run has no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BenchError {
+    /// The plan makes no sense. The message says what to change.
+    #[error("{0}")]
+    Plan(String),
+    /// The ack log cannot be written or read.
+    #[error("{action} {path}: {source}")]
+    AckLog {
+        /// What failed.
+        action: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The error of the system.
+        source: std::io::Error,
+    },
+    /// A worker panicked.
+    #[error("a worker of the bench broke: {0}")]
+    Worker(#[from] tokio::task::JoinError),
+}
