@@ -6,10 +6,16 @@ mod commands;
 mod dev;
 mod doctor;
 mod error;
+#[cfg(test)]
+pub(crate) mod fake;
 mod init;
+pub(crate) mod listing;
 mod load;
 mod manual;
+pub(crate) mod options;
 mod serve;
+pub(crate) mod signals;
+pub(crate) mod table;
 
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZero;

@@ -10,9 +10,9 @@ use sterna_wire::parse_timestamp;
 use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
 
-use super::listing::ListingArgs;
-use super::options::{NodeArgs, parse_name};
-use super::table;
+use crate::cli::listing::ListingArgs;
+use crate::cli::options::{NodeArgs, parse_name};
+use crate::cli::table;
 use crate::cli::{CommandError, Exit};
 
 /// Conflicts that are read at once.
@@ -188,8 +188,8 @@ fn row(conflict: Conflict) -> Vec<String> {
 mod tests {
     use serde_json::json;
 
-    use super::super::fake::{Fake, run};
     use crate::cli::CommandError;
+    use crate::cli::fake::{Fake, run};
 
     fn lost(key: &str, value: Option<&str>, micros: u64) -> serde_json::Value {
         json!({"key": key, "value": value, "region": "us", "timestamp": format!("{micros}.0"),

@@ -9,7 +9,7 @@ use sterna_wire::json::Counter;
 
 use sterna_client::internal::Reply;
 
-use super::options::{KeyArgs, ReadKeyArgs};
+use crate::cli::options::{KeyArgs, ReadKeyArgs};
 use crate::cli::{CommandError, Exit};
 
 /// Read, add to, or reset a counter.
@@ -47,10 +47,10 @@ enum Action {
 
 /// Makes an addition safe to retry.
 #[derive(Args, Clone, Debug)]
-pub(super) struct IdempotencyArgs {
+pub(crate) struct IdempotencyArgs {
     /// A name for this addition, 1 to 255 visible ASCII characters. Retries with the same name count once in a region
     #[arg(long, value_name = "ID")]
-    pub(super) idempotency_key: Option<String>,
+    pub(crate) idempotency_key: Option<String>,
 }
 
 impl CounterArgs {

@@ -11,8 +11,8 @@ use sterna_wire::{Blob, header};
 use sterna_client::internal::{ReadResult, Sibling};
 use sterna_client::{Client, Error, Metadata};
 
-use super::options::{KeyArgs, ReadArgs, RequestArgs, TtlArgs};
-use super::table;
+use crate::cli::options::{KeyArgs, ReadArgs, RequestArgs, TtlArgs};
+use crate::cli::table;
 use crate::cli::{CommandError, Exit};
 
 /// Print the value of a key.
@@ -252,8 +252,8 @@ impl DeleteArgs {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::{Fake, run};
     use super::*;
+    use crate::cli::fake::{Fake, run};
 
     #[tokio::test]
     async fn a_key_is_put_got_listed_and_deleted() {

@@ -10,8 +10,8 @@ use sterna_wire::json::{LinkChange, LinkState};
 use sterna_client::Client;
 use sterna_client::internal::{Reply, segment};
 
-use super::options::NodeArgs;
-use super::table::{or_dash, write};
+use crate::cli::options::NodeArgs;
+use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit};
 
 /// Cut, heal and shape the links between the regions of a development cluster.
@@ -195,8 +195,8 @@ fn pairs<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::{Fake, run};
     use super::*;
+    use crate::cli::fake::{Fake, run};
 
     /// All links among four regions.
     fn all() -> Vec<LinkState> {

@@ -9,8 +9,8 @@ use sterna_wire::json::Item;
 
 use sterna_client::internal::{keyspace_path, segment};
 
-use super::listing::ListingArgs;
-use super::options::{NodeArgs, parse_name};
+use crate::cli::listing::ListingArgs;
+use crate::cli::options::{NodeArgs, parse_name};
 use crate::cli::{CommandError, Exit};
 
 /// Keys that are read at once.
@@ -157,7 +157,7 @@ mod tests {
 
     use serde_json::json;
 
-    use super::super::fake::{Fake, run};
+    use crate::cli::fake::{Fake, run};
 
     #[tokio::test]
     async fn short_pages_are_followed_but_not_one_that_leads_back() {

@@ -10,8 +10,8 @@ use sterna_wire::{Blob, header};
 use sterna_client::internal::{Reply, segment};
 
 use super::counter::IdempotencyArgs;
-use super::options::{KeyArgs, ReadKeyArgs, TtlArgs};
 use super::set::{names, size};
+use crate::cli::options::{KeyArgs, ReadKeyArgs, TtlArgs};
 use crate::cli::{CommandError, Exit};
 
 /// Read, put, add to, or remove the fields of a map.

@@ -3,20 +3,14 @@
 pub(crate) mod bench;
 pub(crate) mod conflicts;
 pub(crate) mod counter;
-#[cfg(test)]
-pub(crate) mod fake;
 pub(crate) mod kv;
 pub(crate) mod lab;
 pub(crate) mod link;
-pub(crate) mod listing;
 pub(crate) mod ls;
 pub(crate) mod map;
-pub(crate) mod options;
 pub(crate) mod scrub;
 pub(crate) mod set;
-pub(crate) mod signals;
 pub(crate) mod status;
-pub(crate) mod table;
 pub(crate) mod token;
 pub(crate) mod topology;
 pub(crate) mod topology_change;

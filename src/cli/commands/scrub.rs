@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clap::Args;
 
-use super::options::NodeArgs;
+use crate::cli::options::NodeArgs;
 use crate::cli::{CommandError, Exit};
 
 /// Let a node read and check everything on its disk now.

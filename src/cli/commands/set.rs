@@ -9,7 +9,7 @@ use sterna_wire::json::{Membership, Size};
 
 use sterna_client::internal::{Reply, segment};
 
-use super::options::{KeyArgs, ReadKeyArgs, RequestArgs, TtlArgs};
+use crate::cli::options::{KeyArgs, ReadKeyArgs, RequestArgs, TtlArgs};
 use crate::cli::{CommandError, Exit};
 
 /// Add, remove, or list the members of a set.
@@ -88,7 +88,7 @@ impl SetArgs {
 }
 
 /// Parses the names of members or fields.
-pub(super) fn names(request: &RequestArgs, texts: &[String]) -> Result<Vec<Blob>, CommandError> {
+pub(crate) fn names(request: &RequestArgs, texts: &[String]) -> Result<Vec<Blob>, CommandError> {
     let names = texts.iter().map(|text| request.name(text).map(Blob));
     names.collect()
 }
@@ -119,7 +119,7 @@ fn print(out: &mut dyn Write, member: &Blob, as_json: bool) -> Result<(), Comman
 }
 
 /// Prints the number of members of a set, or of fields of a map; `kind` is `set` or `map`.
-pub(super) async fn size(
+pub(crate) async fn size(
     out: &mut dyn Write,
     kind: &str,
     read: &ReadKeyArgs,

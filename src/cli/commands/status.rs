@@ -11,10 +11,10 @@ use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
 use sterna_client::Client;
 use sterna_client::internal::Reply;
 
-use super::options::NodeArgs;
-use super::table::{or_dash, write};
 use super::upgrade::reminder;
 use super::verify::ANSWER_WITHIN;
+use crate::cli::options::NodeArgs;
+use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit};
 
 /// Show the cluster as one node sees it; exit code 1 if that node is not ready.
@@ -212,8 +212,8 @@ async fn gather(client: &Client, status: &Status) -> (Vec<Replication>, Vec<(Str
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::{Fake, run, run_to_exit};
     use super::*;
+    use crate::cli::fake::{Fake, run, run_to_exit};
 
     #[tokio::test]
     async fn status_names_nodes_and_keyspaces() {

@@ -17,8 +17,8 @@ use sterna_wire::{Utc, hash_token};
 use crate::node::Clock;
 use sterna_client::internal::{Reply, segment};
 
-use super::options::{NodeArgs, duration};
-use super::table::{or_dash, write};
+use crate::cli::options::{NodeArgs, duration};
+use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit};
 
 /// Random bytes in a token.

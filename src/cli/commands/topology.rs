@@ -10,9 +10,9 @@ use indicatif::HumanBytes;
 use sterna_core::{Duration, NodeId};
 use sterna_placement::{LinkShape, Placement, Region, Topology, old_names};
 
-use super::table::or_dash;
 use super::topology_change::ChangeCommand;
 use super::topology_spread::{spreads, usual_leader};
+use crate::cli::table::or_dash;
 use crate::cli::{CommandError, Exit};
 
 /// Check a topology file, or change the topology of a running cluster.

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 use sterna_client::internal::Reply;
 use sterna_client::{Client, Error};
 
-use super::options::NodeArgs;
-use super::table::write;
 use super::topology::read_topology;
 use super::topology_lost::LostArgs;
 use super::topology_plan::Plan;
+use crate::cli::options::NodeArgs;
+use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
 
 /// Between two looks at the progress.

@@ -13,8 +13,8 @@ use sterna_wire::json::{RegionPartition, RegionState};
 use sterna_client::internal::{Reply, segment};
 use sterna_client::{Error, Outcome};
 
-use super::table::write;
 use super::topology_change::{ShowArgs, current};
+use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
 
 #[derive(Args, Clone, Debug)]

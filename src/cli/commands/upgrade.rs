@@ -10,9 +10,9 @@ use sterna_wire::json::Status;
 use sterna_client::Client;
 use sterna_client::internal::Reply;
 
-use super::options::NodeArgs;
-use super::table::{or_dash, write};
 use super::topology_change::{current, user};
+use crate::cli::options::NodeArgs;
+use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit};
 
 /// Finish an upgrade of all nodes to a new release.
@@ -94,7 +94,7 @@ impl Levels {
 }
 
 /// Reminds of an upgrade that can be finished.
-pub(super) fn reminder(status: &Status) -> Option<String> {
+pub(crate) fn reminder(status: &Status) -> Option<String> {
     let (level, known) = (status.level?, status.level_known?);
     (level < known).then(|| {
         format!(
@@ -168,8 +168,8 @@ impl Levels {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::{Fake, run, run_to_exit};
     use super::*;
+    use crate::cli::fake::{Fake, run, run_to_exit};
 
     #[tokio::test]
     async fn unfinished_upgrades_are_shown() {

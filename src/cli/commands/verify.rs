@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use sterna_client::Client;
 
-use super::options::{NodeArgs, duration, warn_if_old};
+use crate::cli::options::{NodeArgs, duration, warn_if_old};
 use crate::cli::{CommandError, Exit};
 
 /// Between two comparisons. Nodes answer when they have new digests, which takes up to 0.2 s.
@@ -23,7 +23,7 @@ const ROOTS_KEPT: usize = 20;
 /// After this time without a write, all replicas should be equal.
 const REST: Duration = Duration::from_secs(2);
 /// A node that takes longer to answer counts as unreachable.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// Problems that are printed without --json.
 const PRINTED_MAX: usize = 20;
 
@@ -399,8 +399,8 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::{Fake, run_to_exit};
     use super::*;
+    use crate::cli::fake::{Fake, run_to_exit};
 
     async fn verify(fake: &Fake) -> (Exit, String) {
         run_to_exit(fake, "verify --wait 1ms").await.unwrap()

@@ -8,7 +8,7 @@ use sterna_wire::header;
 
 use sterna_client::internal::{Reply, segment};
 
-use super::options::NodeArgs;
+use crate::cli::options::NodeArgs;
 use crate::cli::{CommandError, Exit};
 
 /// Wait until another region has everything that a session has seen.
@@ -52,8 +52,8 @@ impl WaitArgs {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::{Fake, run};
     use crate::cli::CommandError;
+    use crate::cli::fake::{Fake, run};
 
     #[tokio::test]
     async fn a_region_is_waited_for_and_may_be_late() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write};
 
-use crate::cli::commands::table;
+use crate::cli::table;
 use sterna_core::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 
+use super::signals::stop_signal;
 use crate::cli::Exit;
-use crate::cli::commands::signals::stop_signal;
 use crate::cli::commands::topology::read_topology;
 use clap::Args;
 use sterna_core::{Eviction, LEVEL};

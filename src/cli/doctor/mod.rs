@@ -10,8 +10,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
+use super::options::duration;
 use crate::cli::Exit;
-use crate::cli::commands::options::duration;
 use crate::cli::commands::topology::read_topology;
 use clap::Args;
 use sterna_core::{Duration, NodeId};

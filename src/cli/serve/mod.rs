@@ -12,9 +12,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::options::duration;
+use super::signals::stop_signal;
 use crate::cli::Exit;
-use crate::cli::commands::options::duration;
-use crate::cli::commands::signals::stop_signal;
 use crate::cli::commands::topology::read_topology;
 use clap::Args;
 use sterna_core::NodeId;

@@ -16,8 +16,8 @@ use crate::cli::load::{self, AckLogPlan, BenchError, LagPlan, Plan, Protocol, Re
 use crate::node::Clock;
 use sterna_client::Client;
 
-use super::options::{KeyspaceArgs, duration, warn_if_old};
-use super::signals::stop_signal;
+use crate::cli::options::{KeyspaceArgs, duration, warn_if_old};
+use crate::cli::signals::stop_signal;
 use crate::cli::{CommandError, Exit};
 
 /// The time that a node has for a request without --timeout.
@@ -281,8 +281,8 @@ fn parse_rtt(text: &str) -> Result<Vec<RoundTrip>, CommandError> {
 mod tests {
     use serde_json::Value;
 
-    use super::super::fake::{Fake, run_to_exit};
     use super::*;
+    use crate::cli::fake::{Fake, run_to_exit};
 
     async fn check(fake: &Fake, words: &str) -> Result<(Exit, Value), CommandError> {
         let words = format!("bench --json --warmup=10ms {words}");

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use crate::cli::load::{LagLine, Plan, Quantiles, Report, Until};
 
-use super::super::table;
 use crate::cli::CommandError;
+use crate::cli::table;
 
 pub(super) fn plan(plan: &Plan, out: &mut dyn Write) -> Result<(), CommandError> {
     let regions: Vec<String> = (plan.regions.iter())

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use sterna_core::Duration;
 use sterna_placement::{MergePolicy, NodeDescriptor, Topology};
 
-use crate::cli::commands::options::DEFAULT_KEYSPACE;
 use crate::cli::load::workload::{Distribution, Mix, Spec};
 use crate::cli::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
+use crate::cli::options::DEFAULT_KEYSPACE;
 use sterna_client::internal::Access;
 
 use super::super::topology::read_topology;

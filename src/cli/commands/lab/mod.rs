@@ -27,9 +27,9 @@ use crate::node::Clock;
 use sterna_client::Client;
 use sterna_client::internal::{Reply, segment};
 
-use super::options::DEFAULT_KEYSPACE;
-use super::signals::stop_signal;
-use super::table::write;
+use crate::cli::options::DEFAULT_KEYSPACE;
+use crate::cli::signals::stop_signal;
+use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
 
 pub(crate) use experiment::Rate;

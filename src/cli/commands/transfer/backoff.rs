@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use sterna_client::{Error, Outcome};
 
-use super::super::signals::stop_signal;
+use crate::cli::signals::stop_signal;
 
 /// The first pause. Each further one is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(50);

@@ -16,14 +16,14 @@ use tokio::time::Instant;
 use sterna_client::Error;
 use sterna_client::internal::{Page, keyspace_path};
 
-use super::super::listing::{Listing, ListingArgs};
-use super::super::options::{KeyspaceName, NodeArgs, duration};
-use super::super::table::scaled;
 use super::backoff::{Backoff, interrupted};
 use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use super::feed::{Feed, START};
 use super::format::{Fields, Format};
 use super::redis::{self, EndpointArgs, Target};
+use crate::cli::listing::{Listing, ListingArgs};
+use crate::cli::options::{KeyspaceName, NodeArgs, duration};
+use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
 
 /// Values that are read at once.

@@ -20,8 +20,6 @@ use tokio::time::Instant;
 
 use sterna_client::internal::keyspace_path;
 
-use super::super::options::{KeyspaceArgs, duration};
-use super::super::table::scaled;
 use super::backoff::interrupted;
 use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use super::feed::{Feed, START, check_feed_level, find_keyspace, nearest, request_timeout};
@@ -30,6 +28,8 @@ use super::redis::{self, EndpointArgs, MoveArgs, Target};
 use super::sender::{RecordError, Row, Sender};
 use super::source::{Layout, Record, Source};
 use super::wholeness::Wholeness;
+use crate::cli::options::{KeyspaceArgs, duration};
+use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
 
 /// Most records in one request of the HTTP API.

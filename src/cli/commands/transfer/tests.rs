@@ -7,11 +7,11 @@ use std::process::Command;
 use clap::Parser as _;
 use serde_json::Value;
 
-use super::super::fake::{Fake, run};
 use super::backup::BackupArgs;
 use super::export::ExportArgs;
 use super::import::ImportArgs;
 use super::watch::WatchArgs;
+use crate::cli::fake::{Fake, run};
 
 #[path = "../../../../tests/harness/programs.rs"]
 mod programs;

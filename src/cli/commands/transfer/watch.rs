@@ -13,9 +13,9 @@ use sterna_core::Consistency;
 use sterna_client::Outcome;
 use sterna_client::internal::segment;
 
-use super::super::options::NodeArgs;
 use super::checkpoint;
 use super::feed::{Feed, NOW, START};
+use crate::cli::options::NodeArgs;
 use crate::cli::{CommandError, Exit};
 
 /// How long a node waits for changes before it answers without any. It is less than the client adds to the timeout.

@@ -14,8 +14,6 @@ use sterna_wire::json::{KeyspaceEntry, Status};
 use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
 
-use super::super::super::options::{NodeArgs, duration};
-use super::super::super::table::scaled;
 use super::super::super::topology_change::current;
 use super::super::feed::{Feed, START, cut_off};
 use super::ago;
@@ -24,6 +22,8 @@ use super::catalog::{
     create_folder, folders, load, lock, sum, sums_text,
 };
 use super::verify::damage;
+use crate::cli::options::{NodeArgs, duration};
+use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
 use sterna_client::{Client, Error, Outcome};
 

@@ -21,8 +21,8 @@ use sterna_wire::Utc;
 
 use crate::node::Clock;
 
-use super::super::options::duration;
-use super::super::table::{scaled, write};
+use crate::cli::options::duration;
+use crate::cli::table::{scaled, write};
 use crate::cli::{CommandError, Exit};
 use catalog::{Manifest, ancestors, delete, ends, load, lock, unreadable_newest};
 use create::CreateArgs;

@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
 
-use super::super::super::options::{NodeArgs, duration};
 use super::super::feed::{START, check_feed_level};
 use super::super::sender::{RecordError, Row, Sender};
 use super::super::wholeness::Wholeness;
@@ -28,6 +27,7 @@ use super::catalog::{
 use super::selection::{Selection, SelectionArgs};
 use super::survey::Survey;
 use super::target::Target;
+use crate::cli::options::{NodeArgs, duration};
 use crate::cli::{CommandError, Exit};
 
 /// Requests that are sent at the same time.

@@ -6,8 +6,8 @@ use sterna_wire::line::Line;
 
 use sterna_client::internal::segment;
 
-use super::super::super::options::parse_name;
 use crate::cli::CommandError;
+use crate::cli::options::parse_name;
 
 /// The nodes scan the whole keyspace for each feed. So for more keys, one feed with all data is less work.
 const FEEDS_MAX: usize = 10;

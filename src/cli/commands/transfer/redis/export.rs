@@ -11,7 +11,7 @@ use sterna_core::evaluation::Reply;
 use sterna_wire::rdb::{self, Kind, StreamWriter, quoted};
 
 use crate::cli::CommandError;
-use crate::cli::commands::signals::stop_signal;
+use crate::cli::signals::stop_signal;
 
 use super::super::checkpoint::with_suffix;
 use super::connection::error_of;

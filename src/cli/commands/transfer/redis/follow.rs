@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, interval, timeout};
 
 use crate::cli::CommandError;
-use crate::cli::commands::signals::stop_signal;
+use crate::cli::signals::stop_signal;
 
 use super::connection::{Connection, MESSAGE_BYTES_MAX, SILENCE_MAX};
 use super::deadlines::{Change, Deadlines};

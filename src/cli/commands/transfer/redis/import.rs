@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::cli::commands::signals::stop_signal;
+use crate::cli::signals::stop_signal;
 use crate::cli::{CommandError, Exit};
 
 use super::super::checkpoint::is_regular_file;

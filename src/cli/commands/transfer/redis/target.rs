@@ -15,7 +15,7 @@ use sterna_wire::rdb::quoted;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::CommandError;
-use crate::cli::commands::options::KeyspaceName;
+use crate::cli::options::KeyspaceName;
 use sterna_client::Client;
 
 use super::super::feed::find_keyspace;
