@@ -9,15 +9,9 @@ use clap_complete::Shell;
 
 use super::cert::CertCommand;
 use super::commands::bench::BenchArgs;
-use super::commands::conflicts::ConflictsArgs;
-use super::commands::counter::CounterArgs;
-use super::commands::kv::{DeleteArgs, GetArgs, PutArgs};
 use super::commands::lab::LabArgs;
 use super::commands::link::LinkArgs;
-use super::commands::ls::LsArgs;
-use super::commands::map::MapArgs;
 use super::commands::scrub::ScrubArgs;
-use super::commands::set::SetArgs;
 use super::commands::status::{RegionsArgs, StatusArgs};
 use super::commands::token::TokenArgs;
 use super::commands::topology::TopologyArgs;
@@ -25,6 +19,12 @@ use super::commands::transfer::backup::{BackupArgs, RestoreArgs};
 use super::commands::transfer::export::ExportArgs;
 use super::commands::transfer::import::ImportArgs;
 use super::commands::transfer::watch::WatchArgs;
+use super::data::conflicts::ConflictsArgs;
+use super::data::counter::CounterArgs;
+use super::data::kv::{DeleteArgs, GetArgs, PutArgs};
+use super::data::ls::LsArgs;
+use super::data::map::MapArgs;
+use super::data::set::SetArgs;
 use super::dev::DevArgs;
 use super::doctor::DoctorArgs;
 use super::init::InitArgs;
@@ -32,7 +32,7 @@ use super::serve::ServeArgs;
 
 use super::commands::upgrade::UpgradeArgs;
 use super::commands::verify::VerifyArgs;
-use super::commands::wait::WaitArgs;
+use super::data::wait::WaitArgs;
 use super::{CommandError, Exit, manual};
 
 /// Sterna: a multi-region, geo-replicated key-value store.

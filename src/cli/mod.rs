@@ -3,6 +3,7 @@
 mod cert;
 mod command;
 mod commands;
+mod data;
 mod dev;
 mod doctor;
 mod error;

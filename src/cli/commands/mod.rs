@@ -1,15 +1,9 @@
 //! The commands that use running clusters: one module for each.
 
 pub(crate) mod bench;
-pub(crate) mod conflicts;
-pub(crate) mod counter;
-pub(crate) mod kv;
 pub(crate) mod lab;
 pub(crate) mod link;
-pub(crate) mod ls;
-pub(crate) mod map;
 pub(crate) mod scrub;
-pub(crate) mod set;
 pub(crate) mod status;
 pub(crate) mod token;
 pub(crate) mod topology;
@@ -20,4 +14,3 @@ pub(crate) mod topology_spread;
 pub(crate) mod transfer;
 pub(crate) mod upgrade;
 pub(crate) mod verify;
-pub(crate) mod wait;
