@@ -7,13 +7,13 @@ use std::pin::Pin;
 use clap::{CommandFactory as _, Parser};
 use clap_complete::Shell;
 
+use super::admin::link::LinkArgs;
+use super::admin::scrub::ScrubArgs;
+use super::admin::status::{RegionsArgs, StatusArgs};
+use super::admin::token::TokenArgs;
 use super::cert::CertCommand;
 use super::commands::bench::BenchArgs;
 use super::commands::lab::LabArgs;
-use super::commands::link::LinkArgs;
-use super::commands::scrub::ScrubArgs;
-use super::commands::status::{RegionsArgs, StatusArgs};
-use super::commands::token::TokenArgs;
 use super::commands::topology::TopologyArgs;
 use super::commands::transfer::backup::{BackupArgs, RestoreArgs};
 use super::commands::transfer::export::ExportArgs;
@@ -30,8 +30,8 @@ use super::doctor::DoctorArgs;
 use super::init::InitArgs;
 use super::serve::ServeArgs;
 
-use super::commands::upgrade::UpgradeArgs;
-use super::commands::verify::VerifyArgs;
+use super::admin::upgrade::UpgradeArgs;
+use super::admin::verify::VerifyArgs;
 use super::data::wait::WaitArgs;
 use super::{CommandError, Exit, manual};
 

@@ -1,5 +1,6 @@
 //! The command line: all commands of `sterna`.
 
+mod admin;
 mod cert;
 mod command;
 mod commands;

@@ -28,7 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand, Clone, Debug)]
-pub(super) enum ChangeCommand {
+pub(crate) enum ChangeCommand {
     /// Show what would change if a file became the topology of the running cluster
     Plan(PlanArgs),
     /// Make a file the topology of the running cluster
@@ -48,16 +48,16 @@ pub(super) enum ChangeCommand {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct ShowArgs {
+pub(crate) struct ShowArgs {
     #[command(flatten)]
-    pub(super) node: NodeArgs,
+    pub(crate) node: NodeArgs,
     /// Print JSON
     #[arg(long)]
-    pub(super) json: bool,
+    pub(crate) json: bool,
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct PlanArgs {
+pub(crate) struct PlanArgs {
     /// The new topology file
     file: PathBuf,
     #[command(flatten)]
@@ -69,7 +69,7 @@ pub(super) struct PlanArgs {
   sterna topology show topology.toml       (edit the file first)
   sterna topology plan topology.toml
   sterna topology apply topology.toml")]
-pub(super) struct ApplyArgs {
+pub(crate) struct ApplyArgs {
     /// The new topology file
     file: PathBuf,
     #[command(flatten)]
@@ -83,7 +83,7 @@ pub(super) struct ApplyArgs {
     yes: bool,
 }
 
-pub(super) type Current = TopologyState<Vec<ChangeEntry>>;
+pub(crate) type Current = TopologyState<Vec<ChangeEntry>>;
 
 impl ChangeCommand {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
@@ -153,13 +153,13 @@ impl ChangeCommand {
     }
 }
 
-pub(super) async fn current(client: &Client) -> Result<Current, Error> {
+pub(crate) async fn current(client: &Client) -> Result<Current, Error> {
     let reply: Reply<Current> = client.get_json("/v1/topology").await?;
     Ok(reply.body)
 }
 
 /// Who makes a change, if access is not controlled.
-pub(super) fn user() -> String {
+pub(crate) fn user() -> String {
     std::env::var("USER").unwrap_or_else(|_| "somebody".to_owned())
 }
 

@@ -10,7 +10,7 @@ use sterna_wire::json::Status;
 use sterna_client::Client;
 use sterna_client::internal::Reply;
 
-use super::topology_change::{current, user};
+use crate::cli::commands::topology_change::{current, user};
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit};
