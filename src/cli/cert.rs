@@ -8,8 +8,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use super::topology::load_topology;
 use crate::cli::Exit;
-use crate::cli::commands::topology::load_topology;
 use clap::{Args, Subcommand};
 
 use crate::net::{Identity, IdentityError, PeerName, Pem, Subject, make_ca, make_certificate};

@@ -14,7 +14,6 @@ use super::admin::token::TokenArgs;
 use super::cert::CertCommand;
 use super::commands::bench::BenchArgs;
 use super::commands::lab::LabArgs;
-use super::commands::topology::TopologyArgs;
 use super::commands::transfer::backup::{BackupArgs, RestoreArgs};
 use super::commands::transfer::export::ExportArgs;
 use super::commands::transfer::import::ImportArgs;
@@ -29,6 +28,7 @@ use super::dev::DevArgs;
 use super::doctor::DoctorArgs;
 use super::init::InitArgs;
 use super::serve::ServeArgs;
+use super::topology::TopologyArgs;
 
 use super::admin::upgrade::UpgradeArgs;
 use super::admin::verify::VerifyArgs;

@@ -18,6 +18,7 @@ pub(crate) mod options;
 mod serve;
 pub(crate) mod signals;
 pub(crate) mod table;
+pub(crate) mod topology;
 
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZero;

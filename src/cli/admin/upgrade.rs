@@ -10,9 +10,9 @@ use sterna_wire::json::Status;
 use sterna_client::Client;
 use sterna_client::internal::Reply;
 
-use crate::cli::commands::topology_change::{current, user};
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
+use crate::cli::topology::change::{current, user};
 use crate::cli::{CommandError, Exit};
 
 /// Finish an upgrade of all nodes to a new release.

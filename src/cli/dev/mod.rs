@@ -11,8 +11,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use super::signals::stop_signal;
+use super::topology::read_topology;
 use crate::cli::Exit;
-use crate::cli::commands::topology::read_topology;
 use clap::Args;
 use sterna_core::{Eviction, LEVEL};
 

@@ -11,8 +11,8 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use super::options::duration;
+use super::topology::read_topology;
 use crate::cli::Exit;
-use crate::cli::commands::topology::read_topology;
 use clap::Args;
 use sterna_core::{Duration, NodeId};
 

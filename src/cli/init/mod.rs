@@ -13,8 +13,8 @@ use std::io::{self, IsTerminal as _, Write};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use super::topology::read_topology;
 use crate::cli::Exit;
-use crate::cli::commands::topology::read_topology;
 use clap::Args;
 
 use crate::net::make_ca;

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use super::options::duration;
 use super::signals::stop_signal;
+use super::topology::read_topology;
 use crate::cli::Exit;
-use crate::cli::commands::topology::read_topology;
 use clap::Args;
 use sterna_core::NodeId;
 

@@ -13,8 +13,8 @@ use crate::cli::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::cli::options::DEFAULT_KEYSPACE;
 use sterna_client::internal::Access;
 
-use super::super::topology::read_topology;
 use crate::cli::CommandError;
+use crate::cli::topology::read_topology;
 
 /// The experiments of `benches/experiments`, by name.
 pub(super) const BUILT_IN: [(&str, &str); 10] = [

@@ -14,7 +14,6 @@ use sterna_wire::json::{KeyspaceEntry, Status};
 use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
 
-use super::super::super::topology_change::current;
 use super::super::feed::{Feed, START, cut_off};
 use super::ago;
 use super::catalog::{
@@ -24,6 +23,7 @@ use super::catalog::{
 use super::verify::damage;
 use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::scaled;
+use crate::cli::topology::change::current;
 use crate::cli::{CommandError, Exit};
 use sterna_client::{Client, Error, Outcome};
 

@@ -15,9 +15,9 @@ use tokio::time::Instant;
 use sterna_client::internal::Reply;
 use sterna_client::{Client, Error};
 
-use super::topology::read_topology;
-use super::topology_lost::LostArgs;
-use super::topology_plan::Plan;
+use super::lost::LostArgs;
+use super::plan::Plan;
+use super::read_topology;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};

@@ -12,8 +12,8 @@ use sterna_placement::{ChangeEntry, Placement, Topology, keep_addresses};
 
 use sterna_client::{Client, Error};
 
-use super::topology_change::{Current, user};
-use super::topology_spread::spreads;
+use super::change::{Current, user};
+use super::spread::spreads;
 use crate::cli::CommandError;
 
 /// What a new topology changes.

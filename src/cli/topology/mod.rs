@@ -1,5 +1,10 @@
 //! `sterna topology`: checks and draws topology files, and changes the topology of a running cluster.
 
+pub(crate) mod change;
+pub(crate) mod lost;
+pub(crate) mod plan;
+pub(crate) mod spread;
+
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -10,10 +15,10 @@ use indicatif::HumanBytes;
 use sterna_core::{Duration, NodeId};
 use sterna_placement::{LinkShape, Placement, Region, Topology, old_names};
 
-use super::topology_change::ChangeCommand;
-use super::topology_spread::{spreads, usual_leader};
 use crate::cli::table::or_dash;
 use crate::cli::{CommandError, Exit};
+use change::ChangeCommand;
+use spread::{spreads, usual_leader};
 
 /// Check a topology file, or change the topology of a running cluster.
 #[derive(Args, Debug)]

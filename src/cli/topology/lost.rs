@@ -13,12 +13,12 @@ use sterna_wire::json::{RegionPartition, RegionState};
 use sterna_client::internal::{Reply, segment};
 use sterna_client::{Error, Outcome};
 
-use super::topology_change::{ShowArgs, current};
+use super::change::{ShowArgs, current};
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct LostArgs {
+pub(crate) struct LostArgs {
     /// The region that is lost
     region: String,
     #[command(flatten)]
