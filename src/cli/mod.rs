@@ -1,6 +1,7 @@
 //! The command line: all commands of `sterna`.
 
 mod admin;
+pub(crate) mod bench;
 mod cert;
 mod command;
 mod commands;
@@ -12,7 +13,6 @@ mod error;
 pub(crate) mod fake;
 mod init;
 pub(crate) mod listing;
-mod load;
 mod manual;
 pub(crate) mod options;
 mod serve;

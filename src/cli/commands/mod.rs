@@ -1,5 +1,4 @@
 //! The commands that use running clusters: one module for each.
 
-pub(crate) mod bench;
 pub(crate) mod lab;
 pub(crate) mod transfer;

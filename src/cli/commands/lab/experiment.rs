@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use sterna_core::Duration;
 use sterna_placement::{MergePolicy, NodeDescriptor, Topology};
 
-use crate::cli::load::workload::{Distribution, Mix, Spec};
-use crate::cli::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
+use crate::cli::bench::load::workload::{Distribution, Mix, Spec};
+use crate::cli::bench::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::cli::options::DEFAULT_KEYSPACE;
 use sterna_client::internal::Access;
 

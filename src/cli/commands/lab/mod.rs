@@ -22,7 +22,7 @@ use sterna_wire::Utc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::load::{self, Report};
+use crate::cli::bench::load::{self, Report};
 use crate::node::Clock;
 use sterna_client::Client;
 use sterna_client::internal::{Reply, segment};

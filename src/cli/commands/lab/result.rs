@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use sterna_wire::StageTotals;
 
-use crate::cli::load::{LagLine, Line, Point};
+use crate::cli::bench::load::{LagLine, Line, Point};
 
 /// The version of the format.
 pub(super) const FORMAT: u32 = 1;

@@ -1,6 +1,7 @@
 //! `sterna bench`: puts load on a running cluster and prints the results.
 
 mod check;
+pub(crate) mod load;
 mod show;
 
 use std::collections::BTreeMap;
@@ -11,9 +12,9 @@ use std::time::Duration;
 use clap::Args;
 use sterna_wire::json::Status;
 
-use crate::cli::load::workload::{Distribution, Mix, Spec};
-use crate::cli::load::{self, AckLogPlan, BenchError, LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::node::Clock;
+use load::workload::{Distribution, Mix, Spec};
+use load::{AckLogPlan, BenchError, LagPlan, Plan, Protocol, RegionNodes, Until};
 use sterna_client::Client;
 
 use crate::cli::options::{KeyspaceArgs, duration, warn_if_old};

@@ -12,8 +12,8 @@ use sterna_core::Consistency;
 use sterna_wire::Blob;
 use tokio::time::Instant;
 
-use crate::cli::load::workload::op_of;
-use crate::cli::load::{Acked, RegionNodes, read_ack_log};
+use super::load::workload::op_of;
+use super::load::{Acked, RegionNodes, read_ack_log};
 use sterna_client::internal::ItemResult;
 use sterna_client::{Client, Error};
 

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::cli::load::{LagLine, Plan, Quantiles, Report, Until};
+use super::load::{LagLine, Plan, Quantiles, Report, Until};
 
 use crate::cli::CommandError;
 use crate::cli::table;
