@@ -13,7 +13,6 @@ use super::admin::status::{RegionsArgs, StatusArgs};
 use super::admin::token::TokenArgs;
 use super::bench::BenchArgs;
 use super::cert::CertCommand;
-use super::commands::lab::LabArgs;
 use super::commands::transfer::backup::{BackupArgs, RestoreArgs};
 use super::commands::transfer::export::ExportArgs;
 use super::commands::transfer::import::ImportArgs;
@@ -27,6 +26,7 @@ use super::data::set::SetArgs;
 use super::dev::DevArgs;
 use super::doctor::DoctorArgs;
 use super::init::InitArgs;
+use super::lab::LabArgs;
 use super::serve::ServeArgs;
 use super::topology::TopologyArgs;
 

@@ -12,6 +12,7 @@ mod error;
 #[cfg(test)]
 pub(crate) mod fake;
 mod init;
+pub(crate) mod lab;
 pub(crate) mod listing;
 mod manual;
 pub(crate) mod options;

@@ -1,4 +1,3 @@
 //! The commands that use running clusters: one module for each.
 
-pub(crate) mod lab;
 pub(crate) mod transfer;

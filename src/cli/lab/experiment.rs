@@ -20,54 +20,54 @@ use crate::cli::topology::read_topology;
 pub(super) const BUILT_IN: [(&str, &str); 10] = [
     (
         "steady",
-        include_str!("../../../../benches/experiments/steady.toml"),
+        include_str!("../../../benches/experiments/steady.toml"),
     ),
     (
         "region-cut",
-        include_str!("../../../../benches/experiments/region-cut.toml"),
+        include_str!("../../../benches/experiments/region-cut.toml"),
     ),
     (
         "packet-loss",
-        include_str!("../../../../benches/experiments/packet-loss.toml"),
+        include_str!("../../../benches/experiments/packet-loss.toml"),
     ),
     (
         "slow-link",
-        include_str!("../../../../benches/experiments/slow-link.toml"),
+        include_str!("../../../benches/experiments/slow-link.toml"),
     ),
     (
         "node-dies",
-        include_str!("../../../../benches/experiments/node-dies.toml"),
+        include_str!("../../../benches/experiments/node-dies.toml"),
     ),
     (
         "ten-regions",
-        include_str!("../../../../benches/experiments/ten-regions.toml"),
+        include_str!("../../../benches/experiments/ten-regions.toml"),
     ),
     (
         "hot-key",
-        include_str!("../../../../benches/experiments/hot-key.toml"),
+        include_str!("../../../benches/experiments/hot-key.toml"),
     ),
     (
         "saturation",
-        include_str!("../../../../benches/experiments/saturation.toml"),
+        include_str!("../../../benches/experiments/saturation.toml"),
     ),
     (
         "churn",
-        include_str!("../../../../benches/experiments/churn.toml"),
+        include_str!("../../../benches/experiments/churn.toml"),
     ),
     (
         "strong",
-        include_str!("../../../../benches/experiments/strong.toml"),
+        include_str!("../../../benches/experiments/strong.toml"),
     ),
 ];
 
 /// The topologies that an experiment can name.
 const TOPOLOGIES: [(&str, &str); 3] = [
-    ("local", include_str!("../../../../regions/local.toml")),
+    ("local", include_str!("../../../regions/local.toml")),
     (
         "one-region",
-        include_str!("../../../../regions/one-region.toml"),
+        include_str!("../../../regions/one-region.toml"),
     ),
-    ("global", include_str!("../../../../regions/global.toml")),
+    ("global", include_str!("../../../regions/global.toml")),
 ];
 
 /// The time that a node has for a request.
