@@ -1,25 +1,25 @@
 //! The command line: all commands of `sterna`.
 
 mod admin;
-pub(crate) mod bench;
+mod bench;
 mod cert;
 mod command;
-mod commands;
 mod data;
 mod dev;
 mod doctor;
 mod error;
 #[cfg(test)]
-pub(crate) mod fake;
+mod fake;
 mod init;
-pub(crate) mod lab;
-pub(crate) mod listing;
+mod lab;
+mod listing;
 mod manual;
-pub(crate) mod options;
+mod options;
 mod serve;
-pub(crate) mod signals;
-pub(crate) mod table;
-pub(crate) mod topology;
+mod signals;
+mod table;
+mod topology;
+mod transfer;
 
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZero;

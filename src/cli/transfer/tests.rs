@@ -13,7 +13,7 @@ use super::import::ImportArgs;
 use super::watch::WatchArgs;
 use crate::cli::fake::{Fake, run};
 
-#[path = "../../../../tests/harness/programs.rs"]
+#[path = "../../../tests/harness/programs.rs"]
 mod programs;
 
 /// A cluster and a directory.
