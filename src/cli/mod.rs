@@ -1,6 +1,7 @@
 //! The command line: all commands of `sterna`.
 
 mod admin;
+pub(crate) mod backup;
 mod bench;
 mod cert;
 mod command;

@@ -15,13 +15,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// Repeats a request until it succeeds, is refused, or takes too long.
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     until: Instant,
     pause: Duration,
 }
 
 impl Backoff {
-    pub(super) fn new(patience: Duration) -> Self {
+    pub(crate) fn new(patience: Duration) -> Self {
         Self {
             until: Instant::now() + patience,
             pause: PAUSE_MIN,
@@ -29,7 +29,7 @@ impl Backoff {
     }
 
     /// Waits before the next attempt. Returns the error if there should be none.
-    pub(super) async fn pause(&mut self, error: Error) -> Result<(), Error> {
+    pub(crate) async fn pause(&mut self, error: Error) -> Result<(), Error> {
         if error.outcome() == Outcome::Refused || Instant::now() > self.until {
             return Err(error);
         }
@@ -41,7 +41,7 @@ impl Backoff {
 
 /// Resolves when the process is asked to stop. Without a checkpoint it installs no signal handlers, so that a signal ends
 /// the process at once.
-pub(super) async fn interrupted(has_checkpoint: bool) {
+pub(crate) async fn interrupted(has_checkpoint: bool) {
     if has_checkpoint && let Ok(stop) = stop_signal() {
         stop.await;
     } else {

@@ -16,9 +16,9 @@ use super::backoff::Backoff;
 use crate::cli::CommandError;
 
 /// The position before all data.
-pub(super) const START: &str = "start";
+pub(crate) const START: &str = "start";
 /// The position after all that has happened.
-pub(super) const NOW: &str = "now";
+pub(crate) const NOW: &str = "now";
 /// Bounds for the timeout of a request. A node that hangs must not use up all patience.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
 /// Lines of a page while all data is read, so that other clients of the node need not wait. More if the reader falls behind them.
@@ -28,36 +28,36 @@ const LINES_MAX: usize = 10_000;
 
 /// A page of lines. They stay as the node has written them, because a later release may know more fields than this one.
 #[derive(Deserialize)]
-pub(super) struct Page {
-    pub(super) items: Vec<Box<RawValue>>,
+pub(crate) struct Page {
+    pub(crate) items: Vec<Box<RawValue>>,
     next: String,
     /// Whether the reader now has exactly what the keyspace has.
-    pub(super) is_current: bool,
+    pub(crate) is_current: bool,
     #[serde(default)]
     is_behind: bool,
     /// A session token that includes the page. Earlier releases give none.
     #[serde(skip)]
-    pub(super) session: Option<String>,
+    pub(crate) session: Option<String>,
 }
 
 impl Page {
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let lines = self.items.iter().flat_map(|line| [line.get(), "\n"]);
         lines.collect()
     }
 }
 
 /// Reads a keyspace page by page. If a node does not answer, it asks another one.
-pub(super) struct Feed {
+pub(crate) struct Feed {
     /// The node that is asked next, with its region.
     node: (String, Client),
     others: VecDeque<(String, Client)>,
     /// With the beginning of the query.
     path: String,
     /// More parameters of the query. Each begins with `&`.
-    pub(super) parameters: String,
+    pub(crate) parameters: String,
     /// The position after the last page.
-    pub(super) position: String,
+    pub(crate) position: String,
     limit: usize,
     barrier: Barrier,
     may_rewind: bool,
@@ -74,7 +74,7 @@ enum Barrier {
 
 impl Feed {
     /// A feed that goes on at `position`.
-    pub(super) fn new(
+    pub(crate) fn new(
         (client, status): (&Client, &Status),
         keyspace: &str,
         position: &str,
@@ -103,7 +103,7 @@ impl Feed {
     }
 
     /// Asks for one line, not for all of a large Redis key, when its time to live changes.
-    pub(super) fn with_expiry_of_keys(mut self, status: &Status) -> Self {
+    pub(crate) fn with_expiry_of_keys(mut self, status: &Status) -> Self {
         if status.level >= Some(Feature::FeedKeyExpiry.level()) {
             self.path += "expiry=key&";
         }
@@ -111,7 +111,7 @@ impl Feed {
     }
 
     /// Asks for the numbers of entries. Without them, the copy of a trimmed stream shows its groups a wrong lag.
-    pub(super) fn with_numbers(mut self, status: &Status) -> Self {
+    pub(crate) fn with_numbers(mut self, status: &Status) -> Self {
         if status.level >= Some(Feature::ConsumerGroups.level()) {
             self.path += "entries=numbered&";
         }
@@ -119,19 +119,19 @@ impl Feed {
     }
 
     /// Asks only nodes of the nearest region. Others may lack what that has acknowledged.
-    pub(super) fn within_region(mut self) -> Self {
+    pub(crate) fn within_region(mut self) -> Self {
         self.others.retain(|(region, _)| *region == self.node.0);
         self
     }
 
     /// Also goes on in a region that lacks changes which this reader has.
-    pub(super) fn with_rewind(mut self) -> Self {
+    pub(crate) fn with_rewind(mut self) -> Self {
         self.may_rewind = true;
         self
     }
 
     /// From now on, a page is current only with everything that was acknowledged before this call: in the region, or in all.
-    pub(super) fn catch_up(&mut self, consistency: Consistency) {
+    pub(crate) fn catch_up(&mut self, consistency: Consistency) {
         // To wait for other regions with each page would be too slow to follow the writers.
         let each = Some(consistency.min(Consistency::Regional));
         for (_, client) in self.others.iter_mut().chain([&mut self.node]) {
@@ -142,7 +142,7 @@ impl Feed {
         }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Page, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Page, Error> {
         let mut backoff = Backoff::new(self.patience);
         // What a node has said tells more than that another one is down.
         let mut answered = None;
@@ -203,13 +203,13 @@ impl Feed {
 }
 
 /// The timeout of a request that is repeated for this long.
-pub(super) fn request_timeout(patience: Duration) -> Duration {
+pub(crate) fn request_timeout(patience: Duration) -> Duration {
     patience.clamp(TIMEOUTS.0, TIMEOUTS.1)
 }
 
 /// Refuses to read or write the change feed of a cluster whose level has none. The node would answer `unavailable`, and the
 /// request would be repeated in vain.
-pub(super) fn check_feed_level(status: &Status) -> Result<(), CommandError> {
+pub(crate) fn check_feed_level(status: &Status) -> Result<(), CommandError> {
     // A node that is not ready may be about to learn a higher level.
     match status.level.filter(|_| status.ready) {
         Some(level) if !Feature::Feed.is_in(level) => Err(CommandError::usage(format!(
@@ -222,7 +222,7 @@ pub(super) fn check_feed_level(status: &Status) -> Result<(), CommandError> {
 }
 
 /// Says which of these regions the node cannot reach, if any.
-pub(super) fn cut_off<'a>(
+pub(crate) fn cut_off<'a>(
     status: &Status,
     regions: impl Iterator<Item = &'a str>,
 ) -> Option<String> {
@@ -238,7 +238,7 @@ pub(super) fn cut_off<'a>(
     (!down.is_empty()).then(|| format!("{} cannot reach {down}", status.region))
 }
 
-pub(super) fn find_keyspace<'a>(
+pub(crate) fn find_keyspace<'a>(
     status: &'a Status,
     name: &str,
 ) -> Result<&'a KeyspaceEntry, CommandError> {
@@ -256,7 +256,7 @@ pub(super) fn find_keyspace<'a>(
 }
 
 /// The first of [`nodes`].
-pub(super) fn nearest(
+pub(crate) fn nearest(
     (client, status): (&Client, &Status),
     keyspace: &str,
 ) -> Result<(String, Client), CommandError> {
@@ -265,7 +265,7 @@ pub(super) fn nearest(
 }
 
 /// The regions and clients of all nodes that have a keyspace: first the endpoint, then others of its region.
-pub(super) fn nodes(
+pub(crate) fn nodes(
     (client, status): (&Client, &Status),
     keyspace: &str,
 ) -> Result<VecDeque<(String, Client)>, CommandError> {

@@ -1,22 +1,21 @@
 //! Commands that copy whole keyspaces to files and back, and print their changes. Their memory does not grow with the data, except for the times of
 //! expiry in a live move from Redis, and the parts of collections that are written to a cache.
 
-mod backoff;
-pub(crate) mod backup;
+pub(crate) mod backoff;
 mod checkpoint;
 mod escapes;
 pub(crate) mod export;
-mod feed;
+pub(crate) mod feed;
 mod format;
 mod hints;
 pub(crate) mod import;
 mod json;
 mod quote_check;
 mod redis;
-mod sender;
+pub(crate) mod sender;
 mod source;
 mod table;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod watch;
-mod wholeness;
+pub(crate) mod wholeness;

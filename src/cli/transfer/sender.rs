@@ -21,38 +21,38 @@ const ROUND_BYTES_MAX: usize = 64 << 20;
 
 /// A record of a file.
 #[derive(Debug)]
-pub(super) struct Row {
+pub(crate) struct Row {
     /// The number of its first line.
-    pub(super) line: u64,
-    pub(super) key: Blob,
+    pub(crate) line: u64,
+    pub(crate) key: Blob,
     /// What to send, as a JSON object.
-    pub(super) item: String,
+    pub(crate) item: String,
 }
 
 /// A line number, and why the record is not written.
-pub(super) type RecordError = (u64, String);
+pub(crate) type RecordError = (u64, String);
 
 /// Writes records to a keyspace, a round at a time.
-pub(super) struct Sender {
-    pub(super) client: Client,
+pub(crate) struct Sender {
+    pub(crate) client: Client,
     /// The path of the API that takes the records.
-    pub(super) path: String,
+    pub(crate) path: String,
     /// Records in one request.
-    pub(super) batch: u16,
+    pub(crate) batch: u16,
     /// Requests that are sent at the same time.
-    pub(super) concurrency: u16,
-    pub(super) patience: Duration,
+    pub(crate) concurrency: u16,
+    pub(crate) patience: Duration,
 }
 
 impl Sender {
     /// Whether a round has enough records.
-    pub(super) fn is_full(&self, records: usize, bytes: usize) -> bool {
+    pub(crate) fn is_full(&self, records: usize, bytes: usize) -> bool {
         let records_max = usize::from(self.batch) * usize::from(self.concurrency) * ROUND_BATCHES;
         records >= records_max || bytes >= ROUND_BYTES_MAX
     }
 
     /// Sends records until each is written or refused. Those of one key are written in their order. Returns the refused ones.
-    pub(super) async fn send(&self, rows: Vec<Row>) -> Result<Vec<RecordError>, Error> {
+    pub(crate) async fn send(&self, rows: Vec<Row>) -> Result<Vec<RecordError>, Error> {
         stream::iter(self.batches(rows))
             .map(|batch| self.send_batch(batch))
             .buffer_unordered(usize::from(self.concurrency))

@@ -7,23 +7,23 @@ use std::process::Command;
 use clap::Parser as _;
 use serde_json::Value;
 
-use super::backup::BackupArgs;
 use super::export::ExportArgs;
 use super::import::ImportArgs;
 use super::watch::WatchArgs;
+use crate::cli::backup::BackupArgs;
 use crate::cli::fake::{Fake, run};
 
 #[path = "../../../tests/harness/programs.rs"]
 mod programs;
 
 /// A cluster and a directory.
-pub(super) struct Setup {
-    pub(super) fake: Fake,
-    pub(super) dir: tempfile::TempDir,
+pub(crate) struct Setup {
+    pub(crate) fake: Fake,
+    pub(crate) dir: tempfile::TempDir,
 }
 
 impl Setup {
-    pub(super) async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let fake = Fake::start(&[("eu", 1)]).await;
         let dir = tempfile::tempdir().unwrap();
         Self { fake, dir }
@@ -38,7 +38,7 @@ impl Setup {
     }
 
     /// Runs a command, in which `@` is the directory. Returns the output or the error.
-    pub(super) async fn run(&self, words: &str) -> String {
+    pub(crate) async fn run(&self, words: &str) -> String {
         let directory = format!("{}/", self.dir.path().display());
         let output = run(&self.fake, &words.replace('@', &directory)).await;
         output.unwrap_or_else(|error| error.to_string())
@@ -55,7 +55,7 @@ enum Line {
 
 impl Setup {
     /// As [`Self::run`], but returns what the error stream gets.
-    pub(super) async fn notes(&self, words: &str) -> String {
+    pub(crate) async fn notes(&self, words: &str) -> String {
         self.streams(words).await.1
     }
 
@@ -483,7 +483,7 @@ async fn a_checkpoint_of_the_first_release_is_resumed() {
 }
 
 /// Lines of all types, and some that delete.
-pub(super) const LINES: &str = r#"{"key":"cart","value":"milk","expires":"2126-12-24T10:00:00.000Z"}
+pub(crate) const LINES: &str = r#"{"key":"cart","value":"milk","expires":"2126-12-24T10:00:00.000Z"}
 {"key":"cart2","siblings":["milk",{"b64":"/w=="}]}
 {"key":"likes","counter":18446744073709551616}
 {"key":"cart:7","member":"tea"}

@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 8 << 10;
 const REFUSED_PART: u64 = 0;
 
 /// The collections that were written to a cache, if it may evict them.
-pub(super) struct Wholeness {
+pub(crate) struct Wholeness {
     evicts: Option<Evicts>,
     /// The parts of each collection. Keys and parts are hashes.
     parts: HashMap<u64, HashSet<u64>>,
@@ -32,7 +32,7 @@ pub(super) struct Wholeness {
 }
 
 impl Wholeness {
-    pub(super) fn new(evicts: Option<Evicts>) -> Self {
+    pub(crate) fn new(evicts: Option<Evicts>) -> Self {
         Self {
             evicts,
             parts: HashMap::new(),
@@ -42,7 +42,7 @@ impl Wholeness {
     }
 
     /// Notes rows that are about to be written, in their order.
-    pub(super) fn add(&mut self, rows: &[Row]) {
+    pub(crate) fn add(&mut self, rows: &[Row]) {
         self.last_rows.clear();
         if self.evicts.is_none() {
             return;
@@ -72,12 +72,12 @@ impl Wholeness {
     }
 
     /// Leaves the keys of these refused rows as they are.
-    pub(super) fn spare(&mut self, errors: &[RecordError]) {
+    pub(crate) fn spare(&mut self, errors: &[RecordError]) {
         self.spared.extend(self.keys_of(errors));
     }
 
     /// Has the keys of these refused rows deleted in the end. Only for a restore, because no key there is somebody else's.
-    pub(super) fn mark_incomplete(&mut self, errors: &[RecordError]) {
+    pub(crate) fn mark_incomplete(&mut self, errors: &[RecordError]) {
         for key in self.keys_of(errors) {
             self.parts.entry(key).or_default().insert(REFUSED_PART);
         }
@@ -98,7 +98,7 @@ impl Wholeness {
 
     /// Reads all that the cache has from a feed at its start, and deletes the keys that lack parts. Returns how many collections are
     /// missing then.
-    pub(super) async fn delete_incomplete(
+    pub(crate) async fn delete_incomplete(
         mut self,
         mut feed: Feed,
         sender: &Sender,

@@ -10,9 +10,9 @@ use sterna_wire::json::{KeyspaceEntry, Status};
 use sterna_client::internal::{keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
 
-use super::super::backoff::Backoff;
-use super::super::feed::{Feed, NOW, cut_off, nearest, nodes, request_timeout};
 use crate::cli::CommandError;
+use crate::cli::transfer::backoff::Backoff;
+use crate::cli::transfer::feed::{Feed, NOW, cut_off, nearest, nodes, request_timeout};
 
 /// See the module.
 pub(super) struct Target<'a> {

@@ -18,9 +18,6 @@ use tokio::time::Instant;
 use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
 
-use super::super::feed::{START, check_feed_level};
-use super::super::sender::{RecordError, Row, Sender};
-use super::super::wholeness::Wholeness;
 use super::catalog::{
     Keyspace, Manifest, chain, check_lines, ends, is_name, lines, load, unreadable_newest,
 };
@@ -28,6 +25,9 @@ use super::selection::{Selection, SelectionArgs};
 use super::survey::Survey;
 use super::target::Target;
 use crate::cli::options::{NodeArgs, duration};
+use crate::cli::transfer::feed::{START, check_feed_level};
+use crate::cli::transfer::sender::{RecordError, Row, Sender};
+use crate::cli::transfer::wholeness::Wholeness;
 use crate::cli::{CommandError, Exit};
 
 /// Requests that are sent at the same time.

@@ -13,12 +13,12 @@ use tokio::net::TcpListener;
 
 use sterna_client::Client;
 
-use super::super::tests::{LINES, Setup};
 use super::catalog::{MANIFEST, SUMS, sum, sums_text};
 use super::selection::Selection;
 use super::{BackupArgs, RestoreArgs, ago};
 use crate::cli::Exit;
 use crate::cli::fake::run_to_exit;
+use crate::cli::transfer::tests::{LINES, Setup};
 
 /// The folders of all backups.
 fn folders(setup: &Setup) -> Vec<PathBuf> {

@@ -14,7 +14,6 @@ use sterna_wire::json::{KeyspaceEntry, Status};
 use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
 
-use super::super::feed::{Feed, START, cut_off};
 use super::ago;
 use super::catalog::{
     FORMAT, Keyspace, LINES, MANIFEST, Manifest, SUMS, TOPOLOGY, UNFINISHED, create_file,
@@ -24,6 +23,7 @@ use super::verify::damage;
 use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::scaled;
 use crate::cli::topology::change::current;
+use crate::cli::transfer::feed::{Feed, START, cut_off};
 use crate::cli::{CommandError, Exit};
 use sterna_client::{Client, Error, Outcome};
 
