@@ -15,6 +15,7 @@ mod init;
 mod lab;
 mod listing;
 mod manual;
+mod migrate;
 mod options;
 mod serve;
 mod signals;

@@ -12,20 +12,20 @@ use serde_json::json;
 use crate::cli::CommandError;
 
 /// Whether this is a regular file, or the name of a new one. Pipes, devices and standard input have no checkpoint.
-pub(super) fn is_regular_file(path: &Path) -> bool {
+pub(crate) fn is_regular_file(path: &Path) -> bool {
     let is_name = path != Path::new("-") && !path.starts_with("/dev") && !path.starts_with("/proc");
     is_name && fs::metadata(path).map_or(true, |found| found.is_file())
 }
 
 /// Appends to the name of a file: `a.csv` and `.errors` give `a.csv.errors`.
-pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(suffix);
     PathBuf::from(name)
 }
 
 /// Opens a file for writing after its first `bytes`, and removes the rest. A pipe or device is opened as it is.
-pub(super) fn open_at(path: &Path, bytes: u64) -> Result<File, CommandError> {
+pub(crate) fn open_at(path: &Path, bytes: u64) -> Result<File, CommandError> {
     let open = || {
         let mut options = OpenOptions::new();
         let mut file = options
@@ -49,7 +49,7 @@ pub(super) fn open_at(path: &Path, bytes: u64) -> Result<File, CommandError> {
 }
 
 /// Writes a checkpoint.
-pub(super) fn save<J: Serialize, P: Serialize>(
+pub(crate) fn save<J: Serialize, P: Serialize>(
     path: &Path,
     job: &J,
     progress: &P,
@@ -58,7 +58,7 @@ pub(super) fn save<J: Serialize, P: Serialize>(
 }
 
 /// Replaces a file as a whole, and syncs it.
-pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
     let draft = with_suffix(path, ".new");
     let write = || {
         let mut file = File::create(&draft)?;
@@ -70,7 +70,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
 }
 
 /// Loads the progress of an earlier transfer with the same job. `None` if there is none, or if it is not wanted.
-pub(super) fn resume<J: DeserializeOwned + PartialEq, P: DeserializeOwned>(
+pub(crate) fn resume<J: DeserializeOwned + PartialEq, P: DeserializeOwned>(
     path: &Path,
     file: &Path,
     is_wanted: bool,
@@ -97,6 +97,6 @@ pub(super) fn resume<J: DeserializeOwned + PartialEq, P: DeserializeOwned>(
     }
 }
 
-pub(super) fn remove(path: &Path) -> Result<(), CommandError> {
+pub(crate) fn remove(path: &Path) -> Result<(), CommandError> {
     fs::remove_file(path).map_err(CommandError::file("delete", path))
 }

@@ -20,8 +20,8 @@ use super::backoff::{Backoff, interrupted};
 use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use super::feed::{Feed, START};
 use super::format::{Fields, Format};
-use super::redis::{self, EndpointArgs, Target};
 use crate::cli::listing::{Listing, ListingArgs};
+use crate::cli::migrate::{self, EndpointArgs, Target};
 use crate::cli::options::{KeyspaceName, NodeArgs, duration};
 use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
@@ -141,7 +141,7 @@ impl ExportArgs {
         let start = Instant::now();
         let options = (&self.redis_endpoint, self.patience);
         let target = Target::find(&self.node.client()?, &self.keyspace, options).await?;
-        let keys = redis::export(&target, &self.file).await?;
+        let keys = migrate::export(&target, &self.file).await?;
         let (name, seconds) = (&target.keyspace.name, start.elapsed().as_secs_f64());
         if self.json {
             writeln!(out, "{}", json!({"keys": keys, "seconds": seconds}))?;

@@ -24,10 +24,10 @@ use super::backoff::interrupted;
 use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use super::feed::{Feed, START, check_feed_level, find_keyspace, nearest, request_timeout};
 use super::json::IF_PLAIN;
-use super::redis::{self, EndpointArgs, MoveArgs, Target};
 use super::sender::{RecordError, Row, Sender};
 use super::source::{Layout, Record, Source};
 use super::wholeness::Wholeness;
+use crate::cli::migrate::{self, EndpointArgs, MoveArgs, Target};
 use crate::cli::options::{KeyspaceArgs, duration};
 use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
@@ -144,8 +144,8 @@ impl ImportArgs {
         out: &mut dyn Write,
         notes: &mut dyn Write,
     ) -> Result<Exit, CommandError> {
-        let is_url = redis::url_of(&self.file).is_some();
-        if is_url || self.layout.format.is_none() && redis::is_redis(&self.file) {
+        let is_url = migrate::url_of(&self.file).is_some();
+        if is_url || self.layout.format.is_none() && migrate::is_redis(&self.file) {
             return Box::pin(self.run_redis(out, notes)).await;
         }
         if self.from_redis != MoveArgs::default() {
@@ -252,7 +252,7 @@ impl ImportArgs {
             ));
         }
         let options = (&self.redis_endpoint, self.patience);
-        let import = redis::Import {
+        let import = migrate::Import {
             args: &self.from_redis,
             target: Target::find(&self.target.client()?, &self.target.keyspace, options).await?,
             is_json: self.json,

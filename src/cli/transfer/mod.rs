@@ -2,7 +2,7 @@
 //! expiry in a live move from Redis, and the parts of collections that are written to a cache.
 
 pub(crate) mod backoff;
-mod checkpoint;
+pub(crate) mod checkpoint;
 mod escapes;
 pub(crate) mod export;
 pub(crate) mod feed;
@@ -11,7 +11,6 @@ mod hints;
 pub(crate) mod import;
 mod json;
 mod quote_check;
-mod redis;
 pub(crate) mod sender;
 mod source;
 mod table;

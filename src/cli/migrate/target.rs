@@ -18,9 +18,9 @@ use crate::cli::CommandError;
 use crate::cli::options::KeyspaceName;
 use sterna_client::Client;
 
-use super::super::feed::find_keyspace;
 use super::connection::{Connection, encode, error_of};
 use super::{DATABASES, text};
+use crate::cli::transfer::feed::find_keyspace;
 
 /// A node passes on so many commands, or so many bytes, at once.
 const BATCH_COMMANDS_FULL: usize = 1_000;

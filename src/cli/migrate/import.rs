@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use crate::cli::signals::stop_signal;
 use crate::cli::{CommandError, Exit};
 
-use super::super::checkpoint::is_regular_file;
 use super::check::{Survey, check};
 use super::deadlines::Deadlines;
 use super::follow::{Follower, Link, WriteStream};
@@ -26,6 +25,7 @@ use super::load::{Loaded, load};
 use super::source::{Source, temporary_file};
 use super::target::Batch;
 use super::{Target, now_ms};
+use crate::cli::transfer::checkpoint::is_regular_file;
 
 /// Options for data of Redis.
 #[derive(Args, Clone, PartialEq, Eq, Debug, Default)]
