@@ -22,13 +22,13 @@ use super::data::map::MapArgs;
 use super::data::set::SetArgs;
 use super::dev::DevArgs;
 use super::doctor::DoctorArgs;
+use super::export::ExportArgs;
+use super::import::ImportArgs;
 use super::init::InitArgs;
 use super::lab::LabArgs;
 use super::serve::ServeArgs;
 use super::topology::TopologyArgs;
-use super::transfer::export::ExportArgs;
-use super::transfer::import::ImportArgs;
-use super::transfer::watch::WatchArgs;
+use super::watch::WatchArgs;
 
 use super::admin::upgrade::UpgradeArgs;
 use super::admin::verify::VerifyArgs;

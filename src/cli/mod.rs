@@ -9,8 +9,10 @@ mod data;
 mod dev;
 mod doctor;
 mod error;
+pub(crate) mod export;
 #[cfg(test)]
 mod fake;
+pub(crate) mod import;
 mod init;
 mod lab;
 mod listing;
@@ -22,6 +24,7 @@ mod signals;
 mod table;
 mod topology;
 mod transfer;
+pub(crate) mod watch;
 
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZero;

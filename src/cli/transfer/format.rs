@@ -14,7 +14,7 @@ use crate::cli::CommandError;
 
 /// The format of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum, Serialize, Deserialize)]
-pub(super) enum Format {
+pub(crate) enum Format {
     /// One JSON object in each line; an import also reads arrays of objects
     #[default]
     Ndjson,
@@ -26,7 +26,7 @@ pub(super) enum Format {
 
 impl Format {
     /// How the names of such files end.
-    pub(super) fn ending(self) -> &'static str {
+    pub(crate) fn ending(self) -> &'static str {
         match self {
             Self::Ndjson => "ndjson",
             Self::Csv => "csv",
@@ -35,7 +35,7 @@ impl Format {
     }
 
     /// The given format, or the one that the name of the file suggests.
-    pub(super) fn of(format: Option<Self>, path: &Path) -> Result<Self, CommandError> {
+    pub(crate) fn of(format: Option<Self>, path: &Path) -> Result<Self, CommandError> {
         let extension = path.extension().and_then(|text| text.to_str());
         let by_name = match extension.unwrap_or_default().to_lowercase().as_str() {
             "ndjson" | "jsonl" | "json" => Some(Self::Ndjson),
@@ -54,11 +54,11 @@ impl Format {
 
 /// The fields of a JSON object in their order. Values are kept as text, so that no number is rounded.
 #[derive(Debug)]
-pub(super) struct Fields<'a>(pub(super) Vec<(String, &'a RawValue)>);
+pub(crate) struct Fields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
 
 impl<'a> Fields<'a> {
     /// Parses an object.
-    pub(super) fn read(text: &'a str) -> Result<Self, String> {
+    pub(crate) fn read(text: &'a str) -> Result<Self, String> {
         serde_json::from_str(text).map_err(|error| {
             let (column, error) = (error.column(), error.to_string());
             let reason = error.split(" at line ").next().unwrap_or_default();
@@ -67,7 +67,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The value of a field. It is an error if two fields have this name.
-    pub(super) fn find(&self, name: &str) -> Result<Option<&'a RawValue>, String> {
+    pub(crate) fn find(&self, name: &str) -> Result<Option<&'a RawValue>, String> {
         let mut found = self.0.iter().filter(|(field, _)| field == name);
         match (found.next(), found.next()) {
             (Some(_), Some(_)) => Err(format!("the field `{name}` is there twice")),
@@ -76,7 +76,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The value of a field, which may be inside others: `address.city`.
-    pub(super) fn get(&self, path: &str) -> Result<&'a RawValue, String> {
+    pub(crate) fn get(&self, path: &str) -> Result<&'a RawValue, String> {
         match (self.find(path)?, path.split_once('.')) {
             (Some(value), _) => Ok(value),
             (None, Some((outer, inner))) => Fields::read(self.get(outer)?.get())?.get(inner),
@@ -108,7 +108,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
 }
 
 /// The bytes of a string or of `{"b64": "…"}`; `None` for other JSON values.
-pub(super) fn blob(value: &RawValue) -> Result<Option<Bytes>, String> {
+pub(crate) fn blob(value: &RawValue) -> Result<Option<Bytes>, String> {
     match serde_json::from_str(value.get()) {
         Ok(Blob(bytes)) => Ok(Some(bytes)),
         Err(error) if value.get().starts_with('"') => Err(error.to_string()),
@@ -117,7 +117,7 @@ pub(super) fn blob(value: &RawValue) -> Result<Option<Bytes>, String> {
 }
 
 /// The bytes of a string in base64; none for `null`.
-pub(super) fn from_base64(value: &RawValue) -> Result<Bytes, String> {
+pub(crate) fn from_base64(value: &RawValue) -> Result<Bytes, String> {
     let text = value.get();
     if text == "null" {
         return Ok(Bytes::new());

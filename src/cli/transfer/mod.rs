@@ -3,18 +3,9 @@
 
 pub(crate) mod backoff;
 pub(crate) mod checkpoint;
-mod escapes;
-pub(crate) mod export;
 pub(crate) mod feed;
-mod format;
-mod hints;
-pub(crate) mod import;
-mod json;
-mod quote_check;
+pub(crate) mod format;
 pub(crate) mod sender;
-mod source;
-mod table;
 #[cfg(test)]
 pub(crate) mod tests;
-pub(crate) mod watch;
 pub(crate) mod wholeness;

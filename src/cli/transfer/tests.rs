@@ -7,11 +7,11 @@ use std::process::Command;
 use clap::Parser as _;
 use serde_json::Value;
 
-use super::export::ExportArgs;
-use super::import::ImportArgs;
-use super::watch::WatchArgs;
 use crate::cli::backup::BackupArgs;
+use crate::cli::export::ExportArgs;
 use crate::cli::fake::{Fake, run};
+use crate::cli::import::ImportArgs;
+use crate::cli::watch::WatchArgs;
 
 #[path = "../../../tests/harness/programs.rs"]
 mod programs;

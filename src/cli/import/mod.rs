@@ -3,6 +3,13 @@
 //! Records are written in rounds. A round is complete before the next one is read, so that the last record of a key wins,
 //! and a checkpoint is one number. If a round has several records of a key, only the last is sent.
 
+mod escapes;
+mod hints;
+mod json;
+mod quote_check;
+mod source;
+mod table;
+
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -20,17 +27,19 @@ use tokio::time::Instant;
 
 use sterna_client::internal::keyspace_path;
 
-use super::backoff::interrupted;
-use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
-use super::feed::{Feed, START, check_feed_level, find_keyspace, nearest, request_timeout};
-use super::json::IF_PLAIN;
-use super::sender::{RecordError, Row, Sender};
-use super::source::{Layout, Record, Source};
-use super::wholeness::Wholeness;
+use super::transfer::backoff::interrupted;
+use super::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
+use super::transfer::feed::{
+    Feed, START, check_feed_level, find_keyspace, nearest, request_timeout,
+};
+use super::transfer::sender::{RecordError, Row, Sender};
+use super::transfer::wholeness::Wholeness;
 use crate::cli::migrate::{self, EndpointArgs, MoveArgs, Target};
 use crate::cli::options::{KeyspaceArgs, duration};
 use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
+use json::IF_PLAIN;
+use source::{Layout, Record, Source};
 
 /// Most records in one request of the HTTP API.
 const BATCH_MAX: i64 = 1000;

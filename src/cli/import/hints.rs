@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::format::{Fields, Format};
 use super::source::Layout;
+use crate::cli::transfer::format::{Fields, Format};
 
 /// Characters of a file that are shown in a message.
 const SHOWN_MAX: usize = 100;

@@ -16,10 +16,10 @@ use tokio::time::Instant;
 use sterna_client::Error;
 use sterna_client::internal::{Page, keyspace_path};
 
-use super::backoff::{Backoff, interrupted};
-use super::checkpoint::{self, is_regular_file, open_at, with_suffix};
-use super::feed::{Feed, START};
-use super::format::{Fields, Format};
+use super::transfer::backoff::{Backoff, interrupted};
+use super::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
+use super::transfer::feed::{Feed, START};
+use super::transfer::format::{Fields, Format};
 use crate::cli::listing::{Listing, ListingArgs};
 use crate::cli::migrate::{self, EndpointArgs, Target};
 use crate::cli::options::{KeyspaceName, NodeArgs, duration};

@@ -13,8 +13,8 @@ use sterna_core::Consistency;
 use sterna_client::Outcome;
 use sterna_client::internal::segment;
 
-use super::checkpoint;
-use super::feed::{Feed, NOW, START};
+use super::transfer::checkpoint;
+use super::transfer::feed::{Feed, NOW, START};
 use crate::cli::options::NodeArgs;
 use crate::cli::{CommandError, Exit};
 

@@ -7,10 +7,10 @@ use csv::{ByteRecord, Terminator};
 use serde_json::json;
 
 use super::escapes::{Escapes, NULL, looks_escaped};
-use super::format::Format;
 use super::hints::{missing_column, name_columns, not_utf8};
 use super::quote_check::{Dialect, QuoteCheck};
 use super::source::{Content, Layout, Notes, Text};
+use crate::cli::transfer::format::Format;
 
 /// Characters of a column that are shown in a message.
 const SHOWN_MAX: usize = 40;

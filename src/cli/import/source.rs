@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use sterna_wire::line::LineJson;
 
-use super::checkpoint::is_regular_file;
 use super::escapes::Escapes;
-use super::format::{Fields, Format};
 use super::hints::{format_option, not_utf8, pairs, refuse_binary, shell_word};
 use super::json::{Form, JsonReader, is_cut};
 use super::table::Table;
 use crate::cli::CommandError;
+use crate::cli::transfer::checkpoint::is_regular_file;
+use crate::cli::transfer::format::{Fields, Format};
 
 /// Bytes at the beginning of a file that are used to detect its format.
 const HEAD_BYTES: u64 = 64 << 10;
