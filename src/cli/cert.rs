@@ -8,14 +8,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::topology::load_topology;
-use crate::cli::Exit;
 use clap::{Args, Subcommand};
 
+use crate::cli::Exit;
 use crate::net::{Identity, IdentityError, PeerName, Pem, Subject, make_ca, make_certificate};
 use crate::placement::Topology;
 
 use super::CommandError;
+use super::topology::load_topology;
 
 /// The file beside the certificates that remembers `--client-host`, one host a line.
 pub(super) const CLIENT_HOSTS: &str = "client-hosts";

@@ -4,8 +4,9 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
-use crate::cli::Exit;
 use clap_complete::Shell;
+
+use crate::cli::Exit;
 
 use super::CommandError;
 

@@ -1,7 +1,7 @@
 //! The command line: all commands of `sterna`.
 
 mod admin;
-pub(crate) mod backup;
+mod backup;
 mod bench;
 mod cert;
 mod command;
@@ -9,10 +9,10 @@ mod data;
 mod dev;
 mod doctor;
 mod error;
-pub(crate) mod export;
+mod export;
 #[cfg(test)]
 mod fake;
-pub(crate) mod import;
+mod import;
 mod init;
 mod lab;
 mod listing;
@@ -24,7 +24,7 @@ mod signals;
 mod table;
 mod topology;
 mod transfer;
-pub(crate) mod watch;
+mod watch;
 
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZero;

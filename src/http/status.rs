@@ -5,10 +5,6 @@ use std::collections::BTreeMap;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
-
-use crate::api::{Api, NodeHandle, region_name};
-use crate::net::NetStats;
-use crate::placement::Topology;
 use sterna_core::node::METADATA;
 use sterna_core::{Eviction, KeyspaceId, LEVEL, NodeId, PartitionId, RegionId};
 use sterna_wire::json::{
@@ -16,6 +12,10 @@ use sterna_wire::json::{
     RegionPartition, RegionState, Regions, Replication, ScrubState, Status,
 };
 use sterna_wire::{StageTotals, Utc};
+
+use crate::api::{Api, NodeHandle, region_name};
+use crate::net::NetStats;
+use crate::placement::Topology;
 
 use super::json::{json, with_type};
 use super::path::decode_name;

@@ -16,12 +16,12 @@ use prometheus::core::Collector;
 use prometheus::{
     Encoder, Gauge, Histogram, HistogramOpts, IntCounter, IntGauge, Opts, Registry, TextEncoder,
 };
-
-use crate::node::{KeyspaceSizes, NodeStats};
-use crate::placement::Topology;
 use sterna_core::node::View;
 use sterna_core::{NodeId, RegionId};
 use tokio::time::Instant;
+
+use crate::node::{KeyspaceSizes, NodeStats};
+use crate::placement::Topology;
 
 pub(crate) use busiest::BusiestKeys;
 pub(crate) use cache::CacheStats;

@@ -12,9 +12,9 @@ use quinn::{
 use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
 use socket2::{Domain, Protocol, Socket, Type};
+use sterna_core::Duration;
 
 use crate::net::lane::Lane;
-use sterna_core::Duration;
 
 use super::Identity;
 use super::congestion::RemoteCongestion;

@@ -14,14 +14,15 @@ mod routing;
 #[cfg(test)]
 mod tests;
 
-use connection::stats;
-use routing::peers;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
+
+use connection::stats;
+use routing::peers;
 pub(crate) use sterna_dispatch::Port;
 use sterna_dispatch::Scripts;
 use tokio::io::{AsyncRead, AsyncWrite};

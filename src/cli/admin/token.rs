@@ -9,17 +9,16 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::{Args, Subcommand};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Value, json};
+use sterna_client::internal::{Reply, segment};
 use sterna_core::Wall;
 use sterna_placement::{AccessToken, Permission};
 use sterna_wire::json::Tokens;
 use sterna_wire::{Utc, hash_token};
 
-use crate::node::Clock;
-use sterna_client::internal::{Reply, segment};
-
 use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit};
+use crate::node::Clock;
 
 /// Random bytes in a token.
 const SECRET_BYTES: usize = 32;

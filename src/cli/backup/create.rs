@@ -9,10 +9,17 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
+use sterna_client::{Client, Error, Outcome};
 use sterna_core::{Consistency, Feature};
 use sterna_wire::json::{KeyspaceEntry, Status};
 use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
+
+use crate::cli::options::{NodeArgs, duration};
+use crate::cli::table::scaled;
+use crate::cli::topology::change::current;
+use crate::cli::transfer::feed::{Feed, START, cut_off};
+use crate::cli::{CommandError, Exit};
 
 use super::ago;
 use super::catalog::{
@@ -20,12 +27,6 @@ use super::catalog::{
     create_folder, folders, load, lock, sum, sums_text,
 };
 use super::verify::damage;
-use crate::cli::options::{NodeArgs, duration};
-use crate::cli::table::scaled;
-use crate::cli::topology::change::current;
-use crate::cli::transfer::feed::{Feed, START, cut_off};
-use crate::cli::{CommandError, Exit};
-use sterna_client::{Client, Error, Outcome};
 
 /// Compressed bytes of a file, after which the next one begins.
 const FILE_BYTES: u64 = 64 << 20;

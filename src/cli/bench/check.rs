@@ -8,16 +8,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
+use sterna_client::internal::ItemResult;
+use sterna_client::{Client, Error};
 use sterna_core::Consistency;
 use sterna_wire::Blob;
 use tokio::time::Instant;
 
+use crate::cli::{CommandError, Exit};
+
 use super::load::workload::op_of;
 use super::load::{Acked, RegionNodes, read_ack_log};
-use sterna_client::internal::ItemResult;
-use sterna_client::{Client, Error};
-
-use crate::cli::{CommandError, Exit};
 
 /// Keys that are read at once.
 const BATCH: usize = 500;

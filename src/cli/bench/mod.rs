@@ -10,16 +10,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use sterna_wire::json::Status;
-
-use crate::node::Clock;
-use load::workload::{Distribution, Mix, Spec};
-use load::{AckLogPlan, BenchError, LagPlan, Plan, Protocol, RegionNodes, Until};
 use sterna_client::Client;
+use sterna_wire::json::Status;
 
 use crate::cli::options::{KeyspaceArgs, duration, warn_if_old};
 use crate::cli::signals::stop_signal;
 use crate::cli::{CommandError, Exit};
+use crate::node::Clock;
+
+use load::workload::{Distribution, Mix, Spec};
+use load::{AckLogPlan, BenchError, LagPlan, Plan, Protocol, RegionNodes, Until};
 
 /// The time that a node has for a request without --timeout.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write};
 
-use crate::cli::table;
 use sterna_core::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::cli::CommandError;
+use crate::cli::table;
 use crate::http::NodeOrder;
 use crate::node::{Handle, RunningNode};
 use crate::placement::{Keyspace, Region, Topology};

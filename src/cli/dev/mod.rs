@@ -10,13 +10,11 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 
-use super::signals::stop_signal;
-use super::topology::read_topology;
-use crate::cli::Exit;
 use clap::Args;
 use sterna_core::{Eviction, LEVEL};
 
 use crate::api::Connections;
+use crate::cli::Exit;
 use crate::http::Playground;
 use crate::net::make_ca;
 use crate::node::{RunningNode, StartMode};
@@ -27,6 +25,8 @@ use super::cert::now;
 use super::serve::file_limit::FileLimit;
 use super::serve::nodes::{emulate_links, explain_deferred, lock, read_revision, run};
 use super::serve::web_pages::WebPages;
+use super::signals::stop_signal;
+use super::topology::read_topology;
 
 use live::watch;
 use nodes::DevCluster;

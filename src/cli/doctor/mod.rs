@@ -10,17 +10,18 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use super::options::duration;
-use super::topology::read_topology;
-use crate::cli::Exit;
 use clap::Args;
 use sterna_core::{Duration, NodeId};
 
+use crate::cli::Exit;
 use crate::net::{PeerInfo, PeerName, Prober};
 use crate::placement::{Region, Topology};
 
 use super::CommandError;
+use super::options::duration;
 use super::serve::nodes::read_revision;
+use super::topology::read_topology;
+
 use finding::{Finding, Severity};
 use network::{Survey, open_port};
 

@@ -13,15 +13,16 @@ use std::io::{self, IsTerminal as _, Write};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::topology::read_topology;
-use crate::cli::Exit;
 use clap::Args;
 
+use crate::cli::Exit;
 use crate::net::make_ca;
 use crate::placement::Topology;
 
 use super::CommandError;
 use super::cert::{NodeCertOptions, now, read_ca};
+use super::topology::read_topology;
+
 use folder::Folder;
 use hosts::RegionHosts;
 use topology_text::Addressing;

@@ -5,15 +5,14 @@ use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use sterna_client::internal::Access;
 use sterna_core::Duration;
 use sterna_placement::{MergePolicy, NodeDescriptor, Topology};
 
+use crate::cli::CommandError;
 use crate::cli::bench::load::workload::{Distribution, Mix, Spec};
 use crate::cli::bench::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::cli::options::DEFAULT_KEYSPACE;
-use sterna_client::internal::Access;
-
-use crate::cli::CommandError;
 use crate::cli::topology::read_topology;
 
 /// The experiments of `benches/experiments`, by name.

@@ -17,20 +17,19 @@ use clap::{Args, Subcommand};
 use futures_util::future::try_join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
+use sterna_client::Client;
+use sterna_client::internal::{Reply, segment};
 use sterna_core::Duration;
 use sterna_wire::Utc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::bench::load::{self, Report};
-use crate::node::Clock;
-use sterna_client::Client;
-use sterna_client::internal::{Reply, segment};
-
 use crate::cli::options::DEFAULT_KEYSPACE;
 use crate::cli::signals::stop_signal;
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
+use crate::node::Clock;
 
 pub(crate) use experiment::Rate;
 use experiment::{Action, BUILT_IN, Experiment, nodes_named};

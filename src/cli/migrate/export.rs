@@ -12,11 +12,11 @@ use sterna_wire::rdb::{self, Kind, StreamWriter, quoted};
 
 use crate::cli::CommandError;
 use crate::cli::signals::stop_signal;
+use crate::cli::transfer::checkpoint::with_suffix;
 
 use super::connection::error_of;
 use super::target::{Batch, Lane, page_of, unexpected};
 use super::{DATABASES, Target, text};
-use crate::cli::transfer::checkpoint::with_suffix;
 
 /// Keys that are read at once.
 const PAGE_KEYS: usize = 499;

@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::cli::signals::stop_signal;
+use crate::cli::transfer::checkpoint::is_regular_file;
 use crate::cli::{CommandError, Exit};
 
 use super::check::{Survey, check};
@@ -25,7 +26,6 @@ use super::load::{Loaded, load};
 use super::source::{Source, temporary_file};
 use super::target::Batch;
 use super::{Target, now_ms};
-use crate::cli::transfer::checkpoint::is_regular_file;
 
 /// Options for data of Redis.
 #[derive(Args, Clone, PartialEq, Eq, Debug, Default)]

@@ -9,10 +9,10 @@ use bytes::{Buf as _, Bytes};
 use indicatif::ProgressBar;
 use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
+use sterna_client::Credentials;
 use sterna_core::evaluation::Reply;
 
 use crate::cli::CommandError;
-use sterna_client::Credentials;
 
 use super::connection::{Connection, error_of};
 

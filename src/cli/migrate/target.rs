@@ -8,6 +8,7 @@ use bytes::Bytes;
 use clap::Args;
 use rustls::ClientConfig;
 use serde::Deserialize;
+use sterna_client::Client;
 use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 use sterna_wire::json::{KeyspaceEntry, Limits, Status};
@@ -16,11 +17,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::CommandError;
 use crate::cli::options::KeyspaceName;
-use sterna_client::Client;
+use crate::cli::transfer::feed::find_keyspace;
 
 use super::connection::{Connection, encode, error_of};
 use super::{DATABASES, text};
-use crate::cli::transfer::feed::find_keyspace;
 
 /// A node passes on so many commands, or so many bytes, at once.
 const BATCH_COMMANDS_FULL: usize = 1_000;

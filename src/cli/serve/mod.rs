@@ -12,14 +12,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::options::duration;
-use super::signals::stop_signal;
-use super::topology::read_topology;
-use crate::cli::Exit;
 use clap::Args;
 use sterna_core::NodeId;
 
 use crate::api::{AuditLog, Connections};
+use crate::cli::Exit;
 use crate::http::{AllowedHosts, HttpLimits, Options, Security};
 use crate::net::{HttpTls, Identity, small_buffers};
 use crate::node::{RunningNode, StartMode, has_no_level, store_revision, was_removed};
@@ -28,6 +25,10 @@ use crate::storage::CacheSize;
 
 use super::CommandError;
 use super::cert::{host_of, is_loopback};
+use super::options::duration;
+use super::signals::stop_signal;
+use super::topology::read_topology;
+
 use file_limit::FileLimit;
 use nodes::{NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start};
 use renewal::follow_certificates;

@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::cli::CommandError;
 use crate::http::{self, LinkControl, Options};
 use crate::net::wan::{LinkView, Wan};
 use crate::net::{Identity, bind, direct};
@@ -20,7 +21,6 @@ use crate::redis;
 use crate::storage::{CacheSize, DataDir};
 
 use super::emulated_links::EmulatedLinks;
-use crate::cli::CommandError;
 
 /// Time between two checks whether the nodes are ready.
 const CHECK_EVERY: Duration = Duration::from_millis(50);

@@ -3,17 +3,17 @@
 use std::iter::repeat_n;
 use std::ops::Range;
 
+use End::{Left, Right};
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
-use super::arguments::Arguments;
-use super::{Command, Effect, Keys};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 use crate::types::list::{End, List};
 
-use End::{Left, Right};
+use super::arguments::Arguments;
+use super::{Command, Effect, Keys};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("lpush", -3, Effect::Write, Keys::FIRST, |db, arguments| {

@@ -9,10 +9,10 @@ use sterna_core::{
 };
 
 use crate::api::NodeHandle as _;
+use crate::api::fake::PARTITIONS;
 use crate::node::MetadataChange;
 
 use super::client::Server;
-use crate::api::fake::PARTITIONS;
 
 #[tokio::test]
 async fn pages_contain_every_key_once() {

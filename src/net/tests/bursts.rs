@@ -1,11 +1,11 @@
 //! Much data at once over emulated links between regions. The tests print what they measure.
 
+use sterna_core::{Duration, RegionId};
 use tokio::time::{Instant, interval};
 
 use crate::net::lane::Lane;
 use crate::net::wan::Wan;
 use crate::placement::LinkShape;
-use sterna_core::{Duration, RegionId};
 
 use super::harness::{Cluster, TestNode, large};
 

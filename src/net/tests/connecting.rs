@@ -5,13 +5,13 @@ use std::net::UdpSocket;
 
 use futures_util::future::join_all;
 use quinn::{Connection, ServerConfig};
+use sterna_core::{Duration, RegionId};
 
 use crate::net::NetStats;
 use crate::net::lane::Lane;
 use crate::net::session::CLOSE_PROTOCOL_ERROR;
 use crate::net::wan::Wan;
 use crate::placement::LinkShape;
-use sterna_core::{Duration, RegionId};
 
 use super::harness::{Cluster, Logs, TestNode, soon, talk};
 use super::hostile::InboundPeer;

@@ -8,6 +8,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use quinn::AsyncUdpSocket;
+use sterna_core::node::{Answer, Message};
+use sterna_core::{Duration, KeyspaceId, NodeId, PartitionId, RegionId};
 use tokio::sync::{Notify, mpsc};
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -16,8 +18,6 @@ use crate::net::{
     Identity, Lane, NetConfig, NetEvent, Network, PeerInfo, PeerName, Pem, bind, direct, make_ca,
     make_node,
 };
-use sterna_core::node::{Answer, Message};
-use sterna_core::{Duration, KeyspaceId, NodeId, PartitionId, RegionId};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

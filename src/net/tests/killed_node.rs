@@ -9,10 +9,10 @@ use std::task::{Context, Poll};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use sterna_core::Duration;
 
 use crate::net::lane::Lane;
 use crate::net::{NetEvent, direct};
-use sterna_core::Duration;
 
 use super::harness::{Cluster, free_socket, small, talk};
 

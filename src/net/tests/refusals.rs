@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::net::{Network, NetworkError, direct, make_ca};
 use sterna_core::{Duration, NodeId};
+
+use crate::net::{Network, NetworkError, direct, make_ca};
 
 use super::harness::{Cluster, Logs, Member, TestNode, soon, today};
 

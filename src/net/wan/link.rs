@@ -1,9 +1,9 @@
 //! The model of a link: computes when a datagram arrives.
 
+use sterna_core::{Duration, RegionId};
 use tokio::time::Instant;
 
 use crate::placement::LinkShape;
-use sterna_core::{Duration, RegionId};
 
 use super::{Delivery, LinkView};
 

@@ -17,11 +17,11 @@ use std::thread;
 
 use arc_swap::ArcSwap;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
+use sterna_core::RegionId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::placement::LinkShape;
-use sterna_core::RegionId;
 
 use link::Link;
 use socket::{DelayQueue, WanSocket, canonical};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use sterna_core::{Duration, RegionId};
 use tokio::time::Instant;
 
 use crate::net::lane::Lane;
 use crate::net::tests::harness::{Cluster, Logs, TestNode, small, small_id, soon};
 use crate::placement::LinkShape;
-use sterna_core::{Duration, RegionId};
 
 use super::Wan;
 

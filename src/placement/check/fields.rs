@@ -1,12 +1,12 @@
 //! Checks of single fields, and errors with line numbers.
 
-use core::net::IpAddr;
 use std::collections::BTreeMap;
 
+use core::net::IpAddr;
 use sterna_core::{Duration, RegionId};
+use toml::Spanned;
 
 use super::super::topology::{Region, TopologyError};
-use toml::Spanned;
 
 /// One minute. A longer time is probably in the wrong unit.
 const RTT_MS_MAX: f64 = 60_000.0;

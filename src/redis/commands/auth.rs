@@ -5,10 +5,10 @@ use sterna_dispatch::Slots;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, NodeHandle};
-
-use super::{REDIS_VERSION, unauthorized, wrong_count};
 use crate::redis::connection::client_state::Session;
 use crate::redis::connection::reply::error;
+
+use super::{REDIS_VERSION, unauthorized, wrong_count};
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// Each token is longer.

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use sterna_evaluator::Reply;
 
 use crate::api::{Api, NodeHandle};
-
-use super::auth::{BAD_NAME, is_name, wrong_client_count};
-use super::unknown_subcommand;
 use crate::redis::address;
 use crate::redis::connection::client_state::{Session, Silence};
 use crate::redis::connection::reply::{encoded, error, text};
+
+use super::auth::{BAD_NAME, is_name, wrong_client_count};
+use super::unknown_subcommand;
 
 impl Session {
     pub(super) fn client_command<N: NodeHandle>(

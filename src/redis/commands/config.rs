@@ -8,10 +8,10 @@ use sterna_core::{Capacity, Eviction, glob};
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, Need, NodeHandle};
-
-use super::{unknown_subcommand, wrong_count};
 use crate::redis::RedisServer;
 use crate::redis::connection::reply::{error, error_text};
+
+use super::{unknown_subcommand, wrong_count};
 
 /// The parameter that the leader keeps for a whole keyspace.
 pub(crate) const NOTIFICATIONS: &str = "notify-keyspace-events";

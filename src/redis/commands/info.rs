@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use crate::api::{Api, Caller, NodeHandle};
 use crate::metrics::{CacheStats, float, processor_time, resident_bytes};
+use crate::redis::{Port, RedisServer, address};
 
 use super::REDIS_VERSION;
-use crate::redis::{Port, RedisServer, address};
 
 const SECTIONS: [&str; 11] = [
     "server",

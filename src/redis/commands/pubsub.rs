@@ -7,10 +7,10 @@ use sterna_evaluator::Reply;
 
 use crate::api::{Api, Error, Need, NodeHandle};
 use crate::node::{Delivery, Subscriber};
-
-use super::{unknown_subcommand, wrong_count};
 use crate::redis::connection::client_state::Session;
 use crate::redis::connection::reply::{encoded, error, error_text};
+
+use super::{unknown_subcommand, wrong_count};
 
 /// The channel on which a subscriber gets invalidations before version 3 of the protocol.
 pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";

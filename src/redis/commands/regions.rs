@@ -19,13 +19,13 @@ use crate::api::{
     Api, Caller, Error, ErrorKind, NodeHandle, SessionTokens, TIMEOUT_MAX, region_name,
 };
 use crate::placement::Keyspace;
-
-use super::wrong_count;
 use crate::redis::RedisServer;
 use crate::redis::connection::Connection;
 use crate::redis::connection::reply::{error, error_text, is_retryable};
 use crate::redis::routing::calls::request;
 use crate::redis::routing::peers::{Question, ask, region_nodes};
+
+use super::wrong_count;
 
 /// How long `STERNA.SESSION` waits if its client does not say.
 const SESSION_WAIT: Duration = Duration::from_secs(5);

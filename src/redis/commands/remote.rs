@@ -7,10 +7,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, Error, NodeHandle};
+use crate::redis::connection::Connection;
 
 use super::auth::wrong_client_count;
 use super::config::{self, NOTIFICATIONS};
-use crate::redis::connection::Connection;
 
 /// A kind of such commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

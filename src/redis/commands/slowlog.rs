@@ -11,10 +11,10 @@ use sterna_core::evaluation::Step;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
-
-use super::{known_name, seconds, unknown_subcommand, wrong_count};
 use crate::redis::connection::client_state::Session;
 use crate::redis::connection::reply::error;
+
+use super::{known_name, seconds, unknown_subcommand, wrong_count};
 
 /// The most entries, whatever `slowlog-max-len` says.
 const ENTRIES_MAX: usize = 1_024;

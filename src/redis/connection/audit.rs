@@ -6,10 +6,10 @@ use sterna_core::evaluation::{Reply, Step};
 use sterna_wire::Utc;
 
 use crate::api::{Api, Entry, NodeHandle};
+use crate::redis::commands;
 
 use super::client_state::Session;
 use super::reply::encoded;
-use crate::redis::commands;
 
 /// Commands that change more than some keys. They are always logged.
 const CHANGES: [&str; 5] = [

@@ -12,10 +12,6 @@ use tokio::time::Instant;
 
 use crate::api::{Api, Caller, Client, NodeHandle};
 use crate::node::Subscriber;
-
-use super::parser::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
-use super::pipeline::{Batch, Next, Special, size};
-use super::reply::{encoded, error};
 use crate::redis::clients::ClientRecord;
 use crate::redis::commands::auth::Login;
 use crate::redis::commands::remote::Remote;
@@ -24,6 +20,10 @@ use crate::redis::commands::{self, Place};
 use crate::redis::routing::all_keys::OnAllKeys;
 use crate::redis::routing::cluster;
 use crate::redis::{Port, RedisServer};
+
+use super::parser::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
+use super::pipeline::{Batch, Next, Special, size};
+use super::reply::{encoded, error};
 
 /// The most keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;

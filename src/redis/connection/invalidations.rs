@@ -13,10 +13,10 @@ use tokio::time::sleep;
 
 use crate::api::{Api, Need, NodeHandle};
 use crate::node::{Inbox, Stale};
+use crate::redis::commands::pubsub::{INVALIDATIONS, push};
 
 use super::client_state::Session;
 use super::{Connection, Gone};
-use crate::redis::commands::pubsub::{INVALIDATIONS, push};
 
 /// While a command waits, invalidations wait so long. It may have caused them, and then its reply comes first.
 const REPLY_FIRST_FOR: Duration = Duration::from_millis(20);

@@ -14,13 +14,13 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, Error, NodeHandle};
-
-use super::calls::request;
-use super::cluster::shown_partitions;
 use crate::redis::commands::info;
 use crate::redis::connection::Connection;
 use crate::redis::connection::client_state::Session;
 use crate::redis::connection::reply::{error, is_retryable};
+
+use super::calls::request;
+use super::cluster::shown_partitions;
 
 /// Where a leader must list keys to count them, `DBSIZE` counts so many of its database. If there are more, it estimates how many.
 const DBSIZE_COUNTED_MAX: u64 = 100_000;

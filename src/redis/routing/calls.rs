@@ -17,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{
     Api, Caller, Error, Need, NodeHandle, OptionNames, RequestContext, RequestOptions,
 };
-
-use super::cluster;
 use crate::redis::Port;
 use crate::redis::clients::{Blocking, ClientRecord, Unblock};
 use crate::redis::connection::Connection;
 use crate::redis::connection::reply::{error, failure};
+
+use super::cluster;
 
 const OPTION_NAMES: OptionNames = OptionNames {
     session: "a session",

@@ -12,7 +12,6 @@ mod snapshot;
 mod tracking;
 mod writes;
 
-use evaluation::blocked_clients;
 use std::collections::BTreeMap;
 
 use sterna_consensus::{
@@ -35,6 +34,7 @@ use crate::state::{Command, Rules, State};
 use crate::{KeyspaceKind, NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use evaluation::Evaluations;
+use evaluation::blocked_clients;
 use eviction::Evictions;
 use group::leadership::Handover;
 #[cfg(test)]

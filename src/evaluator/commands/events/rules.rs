@@ -2,16 +2,16 @@
 
 use std::cmp::Ordering;
 
+use Rule::{Always, Changed, Own, Positive, Stored};
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
-use super::Call;
 use crate::commands::arguments::Arguments;
 use crate::commands::permissions::zadd_has_incr;
 use crate::db::Class::{self, Generic, Hash, List, Set, SortedSet, Stream, String};
 use crate::error::Result;
 
-use Rule::{Always, Changed, Own, Positive, Stored};
+use super::Call;
 
 /// When a command has an event. It is one of its first key, and `del` follows if the command has emptied that.
 #[derive(Clone, Copy)]

@@ -1,14 +1,14 @@
 //! Keeps a partition within its share of `max_bytes`. [`Evictions`] decides, this carries it out.
 
 use crate::node::query::Query;
+use crate::node::replica::Replica;
+use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::Turn;
 use crate::replicate::RegionMessage;
 use crate::state::KeyTime;
 use crate::{Feature, RegionId, Wall};
 
 use super::{Action, Evictions, Situation};
-use crate::node::replica::Replica;
-use crate::node::replica::queries::QueryPurpose;
 
 impl Replica {
     /// Goes on with the eviction. It must precede each evaluation.

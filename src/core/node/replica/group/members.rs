@@ -13,12 +13,12 @@ use crate::node::context::Context;
 use crate::node::event::Report;
 use crate::node::layout::{node_of, replica_id};
 use crate::node::message::Message;
+use crate::node::replica::Replica;
 use crate::node::services::Turn;
 use crate::state::Command;
 use crate::{Duration, Feature, NodeId, Time};
 
 use super::leaving::Leaving;
-use crate::node::replica::Replica;
 
 /// A follower that lacks fewer log entries than this has caught up. Writes wait for the rest if it becomes the leader.
 const LAG_MAX: u64 = 100;
