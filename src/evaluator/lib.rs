@@ -3,7 +3,7 @@
 //! [`Evaluator`] keeps the objects that were used last in memory. Commands read and change these. In the end, what has changed becomes
 //! one [`KeyUpdate`](sterna_core::state::KeyUpdate) for each key, which the partition's leader writes to its log.
 //!
-//! No client waits for the size of another's key: a program that needs much of a large key is *deferred*, and each of the next batches
+//! No client waits for the size of another's key: a program that needs much of a large key is *deferred*, and each of the next rounds
 //! loads a slice of that key.
 
 mod cache;
@@ -22,7 +22,7 @@ mod types;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Batch, BatchOutcome, Evaluate, RESTART_TIME_MAX};
+use sterna_core::evaluation::{EvalRound, Evaluate, RESTART_TIME_MAX, RoundOutcome};
 use sterna_core::state::{Gaps, Records};
 use sterna_core::{PartitionId, Read, StoreError, Time, databases};
 
@@ -81,13 +81,13 @@ impl Evaluator {
         Self { sizes, ..self }
     }
 
-    /// Changes the memory for keys, from the next batch on.
+    /// Changes the memory for keys, from the next round on.
     pub fn limit_cache(&mut self, bytes: usize) {
         self.sizes = self.sizes.with_cache(bytes);
     }
 
-    /// Gives up all that it remembers of a partition, for another thread to free. The next batch of that partition must not rely on
-    /// earlier ones: see [`Batch::changed`].
+    /// Gives up all that it remembers of a partition, for another thread to free. The next round of that partition must not rely on
+    /// earlier ones: see [`EvalRound::changed`].
     pub fn forget(&mut self, partition: PartitionId) -> Discarded {
         let cache = self.caches.remove(&partition).into_iter();
         cache.map(|cache| Box::new(cache) as _).collect()
@@ -103,13 +103,13 @@ impl Evaluator {
         self.expired_keys
     }
 
-    /// Large values that the last batch has given up, so that another thread can free them. Otherwise the next batch does.
+    /// Large values that the last round has given up, so that another thread can free them. Otherwise the next round does.
     pub fn take_discarded(&mut self) -> Discarded {
         let caches = self.caches.values_mut();
         caches.flat_map(Cache::take_discarded).collect()
     }
 
-    /// Makes room between two batches, first in the partition with the key that was not used for longest.
+    /// Makes room between two rounds, first in the partition with the key that was not used for longest.
     fn evict(&mut self) {
         let mut excess = self.cached_bytes().saturating_sub(self.sizes.cache_bytes);
         if excess > 0 {
@@ -129,43 +129,43 @@ impl Evaluate for Evaluator {
         &mut self,
         partition: PartitionId,
         number: u64,
-        mut batch: Batch,
+        mut round: EvalRound,
         store: &dyn Read,
-    ) -> Result<BatchOutcome, StoreError> {
+    ) -> Result<RoundOutcome, StoreError> {
         drop(self.take_discarded());
         let cache = self.caches.entry(partition);
         let cache = cache.or_insert_with(|| Cache::new(Share::of(partition)));
-        let is_in_time = cache.advance(batch.time);
-        cache.begin_batch(number, batch.applied, self.sizes);
-        match batch.changed.take() {
-            Some(_) if !is_in_time => return Ok(BatchOutcome::Outdated),
+        let is_in_time = cache.advance(round.time);
+        cache.begin_round(number, round.applied, self.sizes);
+        match round.changed.take() {
+            Some(_) if !is_in_time => return Ok(RoundOutcome::Outdated),
             Some(changed) => cache.on_merged(&changed),
             None => cache.clear(),
         }
         let source = Source {
             keyspace: partition.records(),
-            time: batch.time,
+            time: round.time,
             gaps: &Gaps::load(partition, store)?,
             store: &Records::open(partition, store)?,
             sizes: self.sizes,
         };
-        cache.schedule(&batch, &source)?;
-        // The batch is evaluated again without what was stopped, so that has changed nothing.
+        cache.schedule(&round, &source)?;
+        // The round is evaluated again without what was stopped, so that has changed nothing.
         let mut stopped = BTreeMap::new();
         let began = self.scripts.now();
         loop {
             let mut db = Db::new(
                 partition,
-                (number, &batch),
+                (number, &round),
                 (cache, &mut self.scripts),
                 source,
             );
-            let stop = match tasks::evaluate(&mut db, &batch, &stopped, began) {
+            let stop = match tasks::evaluate(&mut db, &round, &stopped, began) {
                 Ok(results) => {
                     self.expired_keys += db.swept_keys() as u64;
                     let evaluation = db.finish(results);
                     self.evict();
-                    return Ok(BatchOutcome::Evaluated(evaluation));
+                    return Ok(RoundOutcome::Evaluated(evaluation));
                 }
                 Err(stop) => stop,
             };
@@ -178,7 +178,7 @@ impl Evaluate for Evaluator {
                 )),
             };
             if !db.undo() {
-                return Ok(BatchOutcome::Postponed);
+                return Ok(RoundOutcome::Postponed);
             }
             let has_time = self.scripts.now() < began.after(RESTART_TIME_MAX);
             let program: &mut Stopped = stopped.entry(stop.program).or_default();

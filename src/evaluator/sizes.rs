@@ -17,7 +17,7 @@ pub struct Sizes {
     pub(crate) bulk: usize,
     /// A trim of more items or entries may be written as one record.
     pub(crate) trim: usize,
-    /// A pipeline that has begun goes on until its batch changes so many bytes. The rest costs its client another commit.
+    /// A pipeline that has begun goes on until its round changes so many bytes. The rest costs its client another commit.
     pub(crate) pipeline_bytes: usize,
 }
 

@@ -1,10 +1,10 @@
-//! Evaluates the programs and requests of a batch, one after the other.
+//! Evaluates the programs and requests of a round, one after the other.
 
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use sterna_core::evaluation::{
-    Awaited, Batch, Evaluated, KeyAnswer, KeyError, KeyRequest, Program, ProgramOutcome, Reply,
+    Awaited, EvalRound, Evaluated, KeyAnswer, KeyError, KeyRequest, Program, ProgramOutcome, Reply,
     Step, Task,
 };
 use sterna_core::{Duration, Time};
@@ -14,18 +14,18 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE, commands, requests};
 
-/// A batch gets no further programs if its effects are larger than those that a step may have, divided by this.
+/// A round gets no further programs if its effects are larger than those that a step may have, divided by this.
 const EFFECTS_FULL_DIVISOR: usize = 12;
 /// Nor does one that has read so many records.
 const RECORDS_READ_FULL: usize = 4_096;
 /// Nor does one that has taken so long. Changes of other regions wait for it.
-const BATCH_TIME_FULL: Duration = Duration::from_secs(1);
+const ROUND_TIME_FULL: Duration = Duration::from_secs(1);
 /// A program with replies of this size, in bytes, does no further steps.
 const REPLY_BYTES_FULL: usize = 1 << 20;
 
 /// Something that must not have any effect, although it may have changed objects.
 pub(crate) struct Stop {
-    /// The number of the program in its batch.
+    /// The number of the program in its round.
     pub(crate) program: usize,
     /// The number of the step, unless the steps exceed a limit together.
     pub(crate) step: Option<usize>,
@@ -42,32 +42,32 @@ pub(crate) struct Stopped {
     pub(crate) deferred: Option<(usize, Awaited)>,
 }
 
-/// Evaluates the tasks of a batch that has begun at this time, without the steps that were stopped.
+/// Evaluates the tasks of a round that has begun at this time, without the steps that were stopped.
 pub(crate) fn evaluate(
     db: &mut Db<'_>,
-    batch: &Batch,
+    round: &EvalRound,
     stopped: &BTreeMap<usize, Stopped>,
     began: Time,
 ) -> Result<Vec<Evaluated>, Stop> {
-    let mut results = Vec::with_capacity(batch.programs.len());
+    let mut results = Vec::with_capacity(round.programs.len());
     let stop = |error| Stop {
         program: 0,
         step: None,
         error,
     };
-    db.begin_notifications(batch.applied).map_err(stop)?;
-    if let Some(sweepable) = &batch.sweep {
+    db.begin_notifications(round.applied).map_err(stop)?;
+    if let Some(sweepable) = &round.sweep {
         db.sweep(sweepable).map_err(stop)?;
     }
-    db.evict(&batch.cache.victims).map_err(stop)?;
+    db.evict(&round.cache.victims).map_err(stop)?;
     // The first program gets its reply, and so does one that was stopped, however long that took.
     let last_stopped = stopped.last_key_value().map_or(0, |(index, _)| *index);
     let not_stopped = Stopped::default();
-    for (number, task) in batch.programs.iter().enumerate() {
+    for (number, task) in round.programs.iter().enumerate() {
         let run = Run {
             number,
             stopped: stopped.get(&number).unwrap_or(&not_stopped),
-            full_at: began.after(BATCH_TIME_FULL),
+            full_at: began.after(ROUND_TIME_FULL),
         };
         if has_many_effects(db) || number > last_stopped && run.has_run_long(db) {
             break;
@@ -89,14 +89,14 @@ pub(crate) fn evaluate(
 
 /// The evaluation of one task.
 struct Run<'a> {
-    /// Its number in the batch.
+    /// Its number in the round.
     number: usize,
     stopped: &'a Stopped,
     full_at: Time,
 }
 
 impl Run<'_> {
-    /// Whether other clients have waited long enough for this batch.
+    /// Whether other clients have waited long enough for this round.
     fn has_run_long(&self, db: &Db<'_>) -> bool {
         db.records_read() > RECORDS_READ_FULL || db.scripts.now() > self.full_at
     }
@@ -109,7 +109,7 @@ impl Run<'_> {
         }
     }
 
-    /// Evaluates steps until the batch is full, or one is deferred.
+    /// Evaluates steps until the round is full, or one is deferred.
     fn first_steps(&self, db: &mut Db<'_>, program: &Program) -> Result<Evaluated, Stop> {
         db.begin(program);
         let (mut replies, mut bytes) = (Vec::with_capacity(program.steps.len()), 0);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use fastrand::Rng;
 use sterna_core::evaluation::{
-    Access, Batch, Evaluate as _, Evaluated, Program, ProgramOutcome, Step, Task,
+    Access, EvalRound, Evaluate as _, Evaluated, Program, ProgramOutcome, Step, Task,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time, glob};
@@ -186,7 +186,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         may_wait: false,
         steps: [step].into(),
     };
-    let batch = Batch {
+    let round = EvalRound {
         region: RegionId(1),
         programs: vec![Task::commands(program)],
         level: LEVEL,
@@ -207,7 +207,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         keyspace: KeyspaceId(1),
         index: PartitionId::ONLY,
     };
-    let outcome = evaluator.evaluate(partition, 1, batch, &Memory::default());
+    let outcome = evaluator.evaluate(partition, 1, round, &Memory::default());
     match &outcome.unwrap().evaluation().unwrap().results[..] {
         [Evaluated::Done(ProgramOutcome::Replies(replies))] => {
             String::from_utf8_lossy(&encode_all(replies, 2)).into_owned()

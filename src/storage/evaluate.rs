@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock, Mutex};
 
-use sterna_core::evaluation::{Batch, Evaluate as _};
+use sterna_core::evaluation::{EvalRound, Evaluate as _};
 use sterna_core::node::Input;
 use sterna_core::{PartitionId, StoreError, Time};
 use sterna_evaluator::{Discarded, Evaluator, Sizes};
@@ -20,7 +20,7 @@ use super::{CacheSize, Cores};
 #[derive(Debug)]
 enum Request {
     /// Evaluate this, and send the result with this number.
-    Batch(u64, PartitionId, Box<Batch>),
+    EvalRound(u64, PartitionId, Box<EvalRound>),
     /// Free what is remembered of a partition.
     Forget(PartitionId),
     /// End the thread.
@@ -30,7 +30,7 @@ enum Request {
 /// The event loop's side of the threads.
 pub(super) struct Evaluators {
     threads: Vec<flume::Sender<Request>>,
-    /// The thread of each partition that has had a batch since the node leads it.
+    /// The thread of each partition that has had a round since the node leads it.
     assigned: Mutex<BTreeMap<PartitionId, usize>>,
     sizes: Sizes,
     pub(super) budget: Arc<Budget>,
@@ -68,8 +68,8 @@ impl Evaluators {
         move || thread.run(&requests)
     }
 
-    /// Queues a batch. The first of a partition goes to the thread with the fewest partitions.
-    pub(super) fn evaluate(&self, number: u64, partition: PartitionId, batch: Box<Batch>) {
+    /// Queues a round. The first of a partition goes to the thread with the fewest partitions.
+    pub(super) fn evaluate(&self, number: u64, partition: PartitionId, round: Box<EvalRound>) {
         let mut assigned = lock(&self.assigned);
         let thread = assigned.get(&partition).copied().unwrap_or_else(|| {
             let count = |thread: &usize| assigned.values().filter(|it| *it == thread).count();
@@ -77,7 +77,7 @@ impl Evaluators {
             assigned.insert(partition, thread);
             thread
         });
-        self.send(thread, Request::Batch(number, partition, batch));
+        self.send(thread, Request::EvalRound(number, partition, round));
     }
 
     /// Has all other partitions forgotten.
@@ -109,7 +109,7 @@ pub(super) struct Budget {
 
 impl Budget {
     /// What a thread may use that uses so much now: what the others leave, and at least an equal share. If it needs its share, the
-    /// others make room with their next batches.
+    /// others make room with their next rounds.
     fn limit(&self, own: usize) -> usize {
         let others = self.used.load(Relaxed).saturating_sub(own);
         let left = self.bytes_max.saturating_sub(others);
@@ -131,8 +131,8 @@ impl EvaluatorThread {
         self.shared.watch_thread();
         for request in requests {
             match request {
-                Request::Batch(number, partition, batch) => {
-                    if let Err(error) = self.evaluate(number, partition, *batch) {
+                Request::EvalRound(number, partition, round) => {
+                    if let Err(error) = self.evaluate(number, partition, *round) {
                         return self.shared.fail(&error.into());
                     }
                     free(self.evaluator.take_discarded());
@@ -150,12 +150,12 @@ impl EvaluatorThread {
         &mut self,
         number: u64,
         partition: PartitionId,
-        batch: Batch,
+        round: EvalRound,
     ) -> Result<(), StoreError> {
         let (evaluator, snapshot) = (&mut self.evaluator, self.shared.published.load());
         evaluator.limit_cache(self.budget.limit(self.counted_bytes));
         let before = evaluator.expired_keys();
-        let outcome = evaluator.evaluate(partition, number, batch, &*snapshot)?;
+        let outcome = evaluator.evaluate(partition, number, round, &*snapshot)?;
         let expired = &self.shared.counters.expired_keys;
         expired.fetch_add(evaluator.expired_keys() - before, Relaxed);
         self.shared

@@ -306,7 +306,7 @@ impl Store {
     }
 
     /// Queues a batch of programs. The result carries the same number.
-    pub fn evaluate(&self, number: u64, partition: PartitionId, batch: Box<evaluation::Batch>) {
+    pub fn evaluate(&self, number: u64, partition: PartitionId, batch: Box<evaluation::EvalRound>) {
         self.evaluators.evaluate(number, partition, batch);
     }
 

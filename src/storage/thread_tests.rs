@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_consensus::{Entry, Payload};
 use sterna_core::evaluation::{
-    Access, Batch, BatchOutcome, CacheWork, EFFECTS_BYTES_MAX, Evaluated, Program, ProgramOutcome,
-    Reply, Step, Task,
+    Access, CacheWork, EFFECTS_BYTES_MAX, EvalRound, Evaluated, Program, ProgramOutcome, Reply,
+    RoundOutcome, Step, Task,
 };
 use sterna_core::node::{Applied, Applier, Input, StoreOp, encode};
 use sterna_core::state::KeyTime;
@@ -162,13 +162,13 @@ fn several_threads_stage_the_same_as_one() {
 }
 
 /// A batch that increments a key. The store has none of the earlier ones.
-fn increment_batch(key: String) -> Box<Batch> {
+fn increment_batch(key: String) -> Box<EvalRound> {
     let step = Step {
         database: 0,
         watched: None,
         commands: vec![vec!["INCR".into(), key.into()]],
     };
-    Box::new(Batch {
+    Box::new(EvalRound {
         region: RegionId(1),
         programs: vec![Task::commands(Program {
             protocol: 2,
@@ -202,7 +202,7 @@ fn a_partition_stays_with_its_evaluator_until_the_node_no_longer_leads_it() {
             number += 1;
             store.evaluate(number, partition, increment_batch(key.unwrap()));
             match events.blocking_recv() {
-                Some(Input::Evaluated(_, _, BatchOutcome::Evaluated(found))) => found.results,
+                Some(Input::Evaluated(_, _, RoundOutcome::Evaluated(found))) => found.results,
                 other => panic!("{other:?}"),
             }
         };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{Duration, Eviction, Timestamp, Token};
 
-/// The part of a [`Batch`](super::Batch) for a cache. The default asks for nothing.
+/// The part of a [`EvalRound`](super::EvalRound) for a cache. The default asks for nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CacheWork {
     /// The time to live of a key that is created or overwritten without one.
@@ -26,7 +26,7 @@ pub struct Victim {
     pub birth: Timestamp,
 }
 
-/// How much a batch may add to a partition.
+/// How much a round may add to a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Room {
     /// There is no limit.

@@ -1,13 +1,13 @@
-//! Work that the evaluator spreads over many batches, and why a program must wait.
+//! Work that the evaluator spreads over many rounds, and why a program must wait.
 
 use std::collections::BTreeSet;
 
-/// Background work of the evaluator. Each batch does a slice of one job.
+/// Background work of the evaluator. Each round does a slice of one job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Job {
     /// Reads a large key. Later loads have greater numbers.
     Load(u64),
-    /// Removes the parts that the batch with this number has cut from a key. Meanwhile the key is locked, and nothing is merged.
+    /// Removes the parts that the round with this number has cut from a key. Meanwhile the key is locked, and nothing is merged.
     Removal(u64),
     /// Deletes the expired keys.
     Sweep,

@@ -34,7 +34,7 @@ pub const COMMAND_MICROS_MAX: u64 = 40_000_000;
 pub const EFFECTS_BYTES_MAX: usize = 12 << 20;
 /// All scripts of a program may run for so long.
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(20);
-/// Until a batch has taken so long, the evaluator may begin it again without a step that it has stopped.
+/// Until a round has taken so long, the evaluator may begin it again without a step that it has stopped.
 pub const RESTART_TIME_MAX: Duration = Duration::from_secs(10);
 /// A node stops if its writer needs longer for one batch.
 pub const WRITER_TIME_MAX: Duration = Duration::from_secs(30);
@@ -52,7 +52,7 @@ const _: () = {
 /// What the leader of a partition has evaluated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Task {
-    /// The first steps of a program, as many as fit into a batch. They get [`ProgramOutcome::Replies`].
+    /// The first steps of a program, as many as fit into a round. They get [`ProgramOutcome::Replies`].
     Commands {
         /// The program.
         program: Program,
@@ -160,7 +160,7 @@ impl Program {
 
 /// Programs that are evaluated together.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Batch {
+pub struct EvalRound {
     /// The region.
     pub region: RegionId,
     /// The programs, in order.
@@ -169,13 +169,13 @@ pub struct Batch {
     pub level: u16,
     /// The time for all of them.
     pub time: KeyTime,
-    /// What other regions have changed since the last batch of this partition. `None`: anything may have changed.
+    /// What other regions have changed since the last round of this partition. `None`: anything may have changed.
     pub changed: Option<Vec<RecordKey>>,
-    /// The store has the effects of the batches up to this number. Only the evaluator knows later ones.
+    /// The store has the effects of the rounds up to this number. Only the evaluator knows later ones.
     pub applied: u64,
     /// Loads that no program waits for any more.
     pub cancelled: Vec<Job>,
-    /// No key in the store has an earlier deadline, unless later batches than [`Batch::applied`] have written it.
+    /// No key in the store has an earlier deadline, unless later rounds than [`EvalRound::applied`] have written it.
     pub first_deadline: Wall,
     /// Delete these expired keys.
     pub sweep: Option<Sweepable>,
@@ -193,19 +193,19 @@ pub struct Batch {
     pub cache: CacheWork,
 }
 
-/// What the evaluator has done with a [`Batch`].
+/// What the evaluator has done with a [`EvalRound`].
 #[derive(Clone, PartialEq, Debug)]
-pub enum BatchOutcome {
+pub enum RoundOutcome {
     /// It has evaluated it.
     Evaluated(Evaluation),
-    /// It has evaluated nothing. It needs the programs again when the store has the effects of all earlier batches.
+    /// It has evaluated nothing. It needs the programs again when the store has the effects of all earlier rounds.
     Postponed,
     /// The same, and it must forget what it remembers, because the clock was set back.
     Outdated,
 }
 
-impl BatchOutcome {
-    /// The result, unless the batch was postponed.
+impl RoundOutcome {
+    /// The result, unless the round was postponed.
     pub fn evaluation(self) -> Option<Evaluation> {
         match self {
             Self::Evaluated(evaluation) => Some(evaluation),
@@ -214,7 +214,7 @@ impl BatchOutcome {
     }
 }
 
-/// The result of a [`Batch`].
+/// The result of a [`EvalRound`].
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Evaluation {
     /// For the first programs, in order. The others were not evaluated.
@@ -227,7 +227,7 @@ pub struct Evaluation {
     pub published: Vec<(Bytes, Bytes)>,
     /// The same for the channels of `SPUBLISH`.
     pub shard_published: Vec<(Bytes, Bytes)>,
-    /// The jobs that are left for the next batches.
+    /// The jobs that are left for the next rounds.
     pub jobs: Jobs,
     /// What the leader needs to keep the limit of the keyspace.
     pub cache: CacheReport,
@@ -238,7 +238,7 @@ pub struct Evaluation {
 pub enum Evaluated {
     /// What its client gets.
     Done(ProgramOutcome),
-    /// The same, but it holds only when the [`Job::Removal`] of its batch is finished.
+    /// The same, but it holds only when the [`Job::Removal`] of its round is finished.
     Removing(ProgramOutcome),
     /// It has had no effect, and must be evaluated again.
     Deferred(Awaited),
@@ -270,16 +270,16 @@ pub enum ProgramOutcome {
     Key(Box<KeyAnswer>, BTreeMap<RegionId, Timestamp>),
 }
 
-/// Evaluates batches. It may remember what it has read.
+/// Evaluates rounds. It may remember what it has read.
 pub trait Evaluate {
-    /// Evaluates a batch on the applied state of a partition.
+    /// Evaluates a round on the applied state of a partition.
     fn evaluate(
         &mut self,
         partition: crate::PartitionId,
         number: u64,
-        batch: Batch,
+        round: EvalRound,
         store: &dyn crate::Read,
-    ) -> Result<BatchOutcome, StoreError>;
+    ) -> Result<RoundOutcome, StoreError>;
 }
 
 #[cfg(test)]

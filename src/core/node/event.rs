@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use sterna_consensus::{Persist, WriteId};
 
-use crate::evaluation::{Batch, BatchOutcome};
+use crate::evaluation::{EvalRound, RoundOutcome};
 use crate::node::applier::{Applied, SnapshotItem, StoreOp, SyncId};
 use crate::node::changed_keys::Invalidation;
 use crate::node::clock::ClockDifferences;
@@ -59,7 +59,7 @@ pub enum Input {
     /// The store has answered [`Output::Query`].
     Answered(u64, PartitionId, QueryAnswer),
     /// The evaluator has finished [`Output::Evaluate`].
-    Evaluated(u64, PartitionId, BatchOutcome),
+    Evaluated(u64, PartitionId, RoundOutcome),
     /// The store has answered [`Output::ReadSnapshot`].
     SnapshotRead {
         /// The partition.
@@ -111,7 +111,7 @@ pub enum Output {
     /// Query the store. The number comes back with the answer.
     Query(u64, PartitionId, Query),
     /// Evaluate a batch of programs on what is applied. The number comes back with the result.
-    Evaluate(u64, PartitionId, Box<Batch>),
+    Evaluate(u64, PartitionId, Box<EvalRound>),
     /// Read a part of a snapshot for this node: its number, and about how many bytes. Part 0 begins a new snapshot.
     ReadSnapshot(PartitionId, NodeId, (u32, usize)),
     /// Pass on a message of a program to the subscribers of its channel.

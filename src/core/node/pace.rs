@@ -18,9 +18,9 @@ pub(super) struct Pace {
     pub(super) sharing_max: u16,
     /// The most bytes that a program may change.
     pub(super) effects_bytes_max: usize,
-    /// A batch of programs with so many steps gets no further ones.
-    pub(super) batch_steps_full: usize,
-    /// The most batches of programs that are not answered yet.
+    /// A round of programs with so many steps gets no further ones.
+    pub(super) round_steps_full: usize,
+    /// The most rounds of programs that are not answered yet.
     pub(super) running_max: usize,
     /// The size of a part of a snapshot. Each takes a round trip.
     pub(super) part_bytes: usize,
@@ -29,14 +29,14 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// For a group in one region. Batches are small, so that one can be evaluated while the last is written.
+    /// For a group in one region. Rounds are small, so that one can be evaluated while the last is written.
     const NEAR: Self = Self {
         election_factor: 1,
         entry_bytes_full: 1 << 20,
         frame_bytes_full: 4 << 20,
         sharing_max: 1,
         effects_bytes_max: EFFECTS_BYTES_MAX,
-        batch_steps_full: 256,
+        round_steps_full: 256,
         running_max: 64,
         part_bytes: 1 << 20,
         part_timeout: Duration::from_secs(2),
@@ -50,7 +50,7 @@ impl Pace {
         frame_bytes_full: 256 << 10,
         sharing_max: 16,
         effects_bytes_max: Limits::STRONG_WRITE_BYTES_MAX,
-        batch_steps_full: usize::MAX,
+        round_steps_full: usize::MAX,
         running_max: 512,
         part_bytes: 4 << 20,
         part_timeout: Duration::from_secs(10),

@@ -1,10 +1,10 @@
-//! The queue of background jobs. They take turns, and each batch does a slice of one. So however many there are, other clients wait
+//! The queue of background jobs. They take turns, and each round does a slice of one. So however many there are, other clients wait
 //! for one slice at most, and only the keys of one load may exceed the memory of the cache.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Awaited, Batch, Job, Jobs};
+use sterna_core::evaluation::{Awaited, EvalRound, Job, Jobs};
 use sterna_core::state::Deadline;
 use sterna_core::{KeyChange, Part, StoreError};
 
@@ -42,15 +42,15 @@ struct Load {
 struct Removal {
     key: Bytes,
     parts: VecDeque<Part>,
-    /// The number of the batch that has left them.
-    batch: u64,
+    /// The number of the round that has left them.
+    round: u64,
 }
 
 impl Work {
     fn job(&self) -> Job {
         match self {
             Self::Load(load) => Job::Load(load.number),
-            Self::Removal(removal) => Job::Removal(removal.batch),
+            Self::Removal(removal) => Job::Removal(removal.round),
             Self::Sweep(_) => Job::Sweep,
         }
     }
@@ -61,15 +61,15 @@ impl Work {
 pub(crate) struct JobQueue {
     /// The one that has had the last slice is at the back.
     queue: VecDeque<Work>,
-    /// The job whose slice the current batch does.
+    /// The job whose slice the current round does.
     turn: Option<Job>,
-    /// The last batch with a slice that writes. The next one follows when that is applied, or clients would wait for many.
+    /// The last round with a slice that writes. The next one follows when that is applied, or clients would wait for many.
     written_at: u64,
     /// The number of the last load.
     loads: u64,
-    /// The load that the current batch has finished.
+    /// The load that the current round has finished.
     loaded: Option<Load>,
-    /// Removals join the queue when their batch ends, because that may be undone.
+    /// Removals join the queue when their round ends, because that may be undone.
     new_removals: Vec<Removal>,
     /// The keys that clients have written since the sweep last went on.
     written_keys: usize,
@@ -112,7 +112,7 @@ impl JobQueue {
         })
     }
 
-    /// The keys with removals of earlier batches.
+    /// The keys with removals of earlier rounds.
     pub(super) fn locked(&self) -> impl Iterator<Item = &Bytes> {
         self.removals().map(|removal| &removal.key)
     }
@@ -120,7 +120,7 @@ impl JobQueue {
     /// Defers a command while a key that it uses is locked.
     pub(crate) fn check_unlocked(&self, is_used: impl Fn(&Bytes) -> bool) -> Result<()> {
         match self.removals().find(|removal| is_used(&removal.key)) {
-            Some(removal) => Err(Error::Deferred(Awaited::Job(Job::Removal(removal.batch)))),
+            Some(removal) => Err(Error::Deferred(Awaited::Job(Job::Removal(removal.round)))),
             None => Ok(()),
         }
     }
@@ -160,28 +160,28 @@ impl JobQueue {
         Job::Load(self.loads)
     }
 
-    /// Has parts removed that the batch with this number has cut from a key.
-    pub(crate) fn add_removal(&mut self, batch: u64, key: Bytes, parts: Vec<Part>) {
+    /// Has parts removed that the round with this number has cut from a key.
+    pub(crate) fn add_removal(&mut self, round: u64, key: Bytes, parts: Vec<Part>) {
         assert!(
             self.locked().all(|locked| *locked != key),
             "nobody uses a key that is being trimmed"
         );
         let parts = parts.into();
-        self.new_removals.push(Removal { key, parts, batch });
+        self.new_removals.push(Removal { key, parts, round });
     }
 
-    /// Whether the current batch has called [`JobQueue::add_removal`].
+    /// Whether the current round has called [`JobQueue::add_removal`].
     pub(crate) fn has_new_removals(&self) -> bool {
         !self.new_removals.is_empty()
     }
 
-    /// Takes back the removals of the current batch.
+    /// Takes back the removals of the current round.
     pub(super) fn undo(&mut self, key: &Bytes) -> Vec<Part> {
         let undone = self.new_removals.extract_if(.., |it| it.key == key);
         undone.flat_map(|removal| removal.parts).collect()
     }
 
-    /// The current batch writes a key. A part that it has written again must be removed before that, and not later.
+    /// The current round writes a key. A part that it has written again must be removed before that, and not later.
     pub(super) fn on_written(&mut self, key: &Bytes, change: &mut KeyChange) {
         self.written_keys += 1;
         for removal in self.new_removals.iter_mut().filter(|it| it.key == key) {
@@ -229,7 +229,7 @@ impl JobQueue {
         })
     }
 
-    /// After which key the current batch looks for expired ones, and for how many. Beside its slices, a sweep deletes as many keys as
+    /// After which key the current round looks for expired ones, and for how many. Beside its slices, a sweep deletes as many keys as
     /// clients write, so that expired keys go as fast as they come.
     pub(crate) fn sweep_slice(&mut self) -> (Option<Deadline>, usize) {
         let slice = if self.turn == Some(Job::Sweep) {
@@ -253,7 +253,7 @@ impl JobQueue {
     }
 
     /// From now on, the keys with new removals are locked.
-    pub(super) fn end_batch(&mut self) {
+    pub(super) fn end_round(&mut self) {
         self.queue
             .extend(self.new_removals.drain(..).map(Work::Removal));
         if let Some(loaded) = &self.loaded {
@@ -268,14 +268,14 @@ impl Cache {
     /// Chooses the job whose turn it is. If that is a load, reads its slice.
     pub(crate) fn schedule(
         &mut self,
-        batch: &Batch,
+        round: &EvalRound,
         source: &Source<'_>,
     ) -> std::result::Result<(), StoreError> {
         let jobs = &mut self.jobs;
         jobs.loaded = None;
         jobs.queue
-            .retain(|work| !batch.cancelled.contains(&work.job()));
-        if batch.sweep.is_none() {
+            .retain(|work| !round.cancelled.contains(&work.job()));
+        if round.sweep.is_none() {
             jobs.end_sweep();
         } else if jobs.sweep_cursor().is_none() {
             jobs.queue.push_back(Work::Sweep(None));

@@ -35,14 +35,14 @@ struct Entry {
     bytes: usize,
     /// What is counted of it in [`Cache::effects_bytes`].
     effects_bytes: usize,
-    /// The numbers of the last batches that have used it, and that have written it.
+    /// The numbers of the last rounds that have used it, and that have written it.
     used: u64,
     written: u64,
     /// The last [step](Cache::begin_step) that has used it, and the last that may have changed it.
     step: u64,
     changed_step: u64,
-    /// Whether the current batch may have changed it.
-    is_in_batch: bool,
+    /// Whether the current round may have changed it.
+    is_in_round: bool,
     /// What it had before its changes were undone, which is read again at once. If that deferred their program, a transaction with
     /// several such keys might never finish.
     undone: Option<Need>,
@@ -90,25 +90,25 @@ pub(crate) struct Cache {
     /// The one that was used last is at the back.
     entries: LinkedHashMap<Bytes, Entry>,
     memory: Memory,
-    /// The number of the current batch.
+    /// The number of the current round.
     number: u64,
     /// The number of the current [step](Cache::begin_step).
     step: u64,
-    /// The store has the changes of the batches up to this number.
+    /// The store has the changes of the rounds up to this number.
     applied: u64,
-    /// The keys that later batches have changed, by the numbers of these batches.
+    /// The keys that later rounds have changed, by the numbers of these rounds.
     unapplied: BTreeMap<u64, Vec<Bytes>>,
-    /// The keys that the current batch may have changed.
+    /// The keys that the current round may have changed.
     changed: Vec<Bytes>,
     /// The size of these changes in the log, in bytes.
     effects_bytes: usize,
-    /// How many records the current batch has read.
+    /// How many records the current round has read.
     records_read: usize,
     pub(crate) jobs: JobQueue,
     share: Share,
     pub(crate) flushes: Flushes,
     pub(crate) watches: Watches,
-    /// The time of the last batch.
+    /// The time of the last round.
     time: KeyTime,
 }
 
@@ -131,15 +131,15 @@ impl Cache {
         self.watches.clear();
     }
 
-    /// Takes over the time of a batch. Returns false if the clock was set back: then keys may have expired here and not in the store,
+    /// Takes over the time of a round. Returns false if the clock was set back: then keys may have expired here and not in the store,
     /// or only there.
     pub(crate) fn advance(&mut self, time: KeyTime) -> bool {
         let before = std::mem::replace(&mut self.time, time);
         time.now >= before.now && time.closed <= time.now.max(before.closed)
     }
 
-    /// Begins the batch with this number.
-    pub(crate) fn begin_batch(&mut self, number: u64, applied: u64, sizes: Sizes) {
+    /// Begins the round with this number.
+    pub(crate) fn begin_round(&mut self, number: u64, applied: u64, sizes: Sizes) {
         (self.number, self.applied, self.records_read) = (number, applied, 0);
         self.begin_step();
         self.unapplied = self.unapplied.split_off(&(applied + 1));
@@ -158,7 +158,7 @@ impl Cache {
             .is_some_and(|(_, entry)| entry.step == self.step)
     }
 
-    /// Others have changed these records. The store has them, and all changes of earlier batches.
+    /// Others have changed these records. The store has them, and all changes of earlier rounds.
     pub(crate) fn on_merged(&mut self, changed: &[RecordKey]) {
         for records in changed.chunk_by(|a, b| a.key == b.key) {
             let Some(RecordKey { key, .. }) = records.first() else {
@@ -178,7 +178,7 @@ impl Cache {
         self.watches.commit(self.share);
     }
 
-    /// The keys that this and earlier batches have changed, and whose changes the store does not have yet.
+    /// The keys that this and earlier rounds have changed, and whose changes the store does not have yet.
     pub(crate) fn unapplied(&self) -> impl Iterator<Item = &Bytes> {
         let earlier = self.unapplied.values().flatten();
         earlier.chain(self.jobs.locked()).chain(&self.changed)
@@ -187,20 +187,20 @@ impl Cache {
     /// Whether the store lacks changes of a key.
     pub(crate) fn is_unapplied(&self, key: &Bytes) -> bool {
         let entry = self.entries.get(key);
-        entry.is_some_and(|entry| entry.written > self.applied || entry.is_in_batch)
+        entry.is_some_and(|entry| entry.written > self.applied || entry.is_in_round)
     }
 
-    /// The size of what the current batch changes, in bytes.
+    /// The size of what the current round changes, in bytes.
     pub(crate) fn effects_bytes(&self) -> usize {
         self.effects_bytes
     }
 
-    /// How many records the current batch has read.
+    /// How many records the current round has read.
     pub(crate) fn records_read(&self) -> usize {
         self.records_read
     }
 
-    /// The current batch has read so many records for another purpose than an object.
+    /// The current round has read so many records for another purpose than an object.
     pub(crate) fn count_read(&mut self, records: usize) {
         self.records_read += records;
     }
@@ -262,7 +262,7 @@ impl Cache {
             }
         };
         (entry.used, entry.step) = (self.number, self.step);
-        if entry.written <= self.applied && !entry.is_in_batch {
+        if entry.written <= self.applied && !entry.is_in_round {
             entry.object.on_stored();
         }
         if let Some(had) = entry.undone.take() {
@@ -310,13 +310,13 @@ impl Cache {
         let bytes = entry.object.effects_bytes() + key.len();
         self.effects_bytes += bytes;
         self.effects_bytes -= std::mem::replace(&mut entry.effects_bytes, bytes);
-        if !std::mem::replace(&mut entry.is_in_batch, true) {
+        if !std::mem::replace(&mut entry.is_in_round, true) {
             self.changed.push(key.clone());
         }
     }
 
-    /// Ends a batch that has swept these keys. Passes on the objects that it may have changed, each with its update if it has one.
-    pub(crate) fn end_batch(
+    /// Ends a round that has swept these keys. Passes on the objects that it may have changed, each with its update if it has one.
+    pub(crate) fn end_round(
         &mut self,
         mut written: Vec<Bytes>,
         (level, life, sizes): (u16, Life, Sizes),
@@ -345,7 +345,7 @@ impl Cache {
             let Some(entry) = self.entries.get_mut(&key) else {
                 continue;
             };
-            (entry.is_in_batch, entry.effects_bytes) = (false, 0);
+            (entry.is_in_round, entry.effects_bytes) = (false, 0);
             let mut update = entry.object.take_update(self.time, (level, life));
             self.memory.count(&key, entry);
             if entry.object.value().is_some() {
@@ -362,20 +362,20 @@ impl Cache {
             self.unapplied.insert(self.number, written);
         }
         self.effects_bytes = 0;
-        self.jobs.end_batch();
+        self.jobs.end_round();
         self.flushes.commit();
         self.watches.commit(self.share);
     }
 
-    /// Undoes what the current batch has changed: it will be read from the store again. Returns false if that must wait until the store
-    /// has the changes of earlier batches.
-    pub(crate) fn undo_batch(&mut self) -> bool {
+    /// Undoes what the current round has changed: it will be read from the store again. Returns false if that must wait until the store
+    /// has the changes of earlier rounds.
+    pub(crate) fn undo_round(&mut self) -> bool {
         let mut is_stored = true;
         for key in std::mem::take(&mut self.changed) {
             let Some(entry) = self.entries.get_mut(&key) else {
                 continue;
             };
-            (entry.is_in_batch, entry.effects_bytes) = (false, 0);
+            (entry.is_in_round, entry.effects_bytes) = (false, 0);
             if let Some(had) = entry.object.undo(self.jobs.undo(&key)) {
                 entry.undone.get_or_insert(had);
                 is_stored &= entry.written <= self.applied;
@@ -399,7 +399,7 @@ impl Cache {
         self.memory.bytes
     }
 
-    /// The last batch that has used the object which was not used for longest.
+    /// The last round that has used the object which was not used for longest.
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.entries.front().map(|(_, entry)| entry.used)
     }
@@ -431,7 +431,7 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
-    use sterna_core::evaluation::{Access, Batch, Evaluate as _, Program, Step, Task};
+    use sterna_core::evaluation::{Access, EvalRound, Evaluate as _, Program, Step, Task};
     use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId};
 
     use super::*;
@@ -450,7 +450,7 @@ mod tests {
             watched: None,
             commands: vec![command],
         };
-        let batch = Batch {
+        let round = EvalRound {
             region: RegionId(1),
             programs: vec![Task::commands(Program {
                 protocol: 2,
@@ -477,7 +477,7 @@ mod tests {
             index: PartitionId::ONLY,
         };
         let mut evaluator = Evaluator::default();
-        let evaluation = evaluator.evaluate(partition, 1, batch, &Memory::default());
+        let evaluation = evaluator.evaluate(partition, 1, round, &Memory::default());
         assert_eq!(evaluation.unwrap().evaluation().unwrap().writes.len(), 1);
         assert!(received.is_unique());
     }

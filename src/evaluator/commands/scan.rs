@@ -16,7 +16,7 @@ const PAGE: usize = 10_000;
 const NEIGHBOURS: usize = 64;
 /// Without a census, `DBSIZE` counts so many keys. If there are more, it estimates how many.
 const COUNTED_MAX: usize = 100_000;
-/// The most keys that are deleted in one batch.
+/// The most keys that are deleted in one round.
 const CLEARED_MAX: usize = 5_000;
 /// The lowest bits of a token are not part of a cursor, so that JavaScript can hold it.
 pub(crate) const CURSOR_SHIFT: u32 = 12;
@@ -190,7 +190,7 @@ fn dbsize(db: &mut Db<'_>, _: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::count(count))
 }
 
-/// Deletes all keys, perhaps in several batches.
+/// Deletes all keys, perhaps in several rounds.
 fn flush(db: &mut Db<'_>, mut arguments: Arguments<'_>, databases: Databases) -> Result<Reply> {
     if !arguments.is_empty() {
         let is_known = arguments.accept("async") || arguments.accept("sync");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{
-    Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
+    Access, EvalRound, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, Memory, PartitionId, RegionId, Wall};
@@ -107,7 +107,7 @@ fn with_prefix() -> Access {
     }
 }
 
-fn batch(access: &Access, steps: Vec<Step>) -> Batch {
+fn round(access: &Access, steps: Vec<Step>) -> EvalRound {
     let program = |access: &Access, steps: Vec<Step>| {
         Task::commands(Program {
             protocol: 2,
@@ -116,7 +116,7 @@ fn batch(access: &Access, steps: Vec<Step>) -> Batch {
             steps: steps.into(),
         })
     };
-    Batch {
+    EvalRound {
         region: RegionId(1),
         programs: vec![
             program(&Access::default(), pipeline(SETUP)),
@@ -142,12 +142,12 @@ fn batch(access: &Access, steps: Vec<Step>) -> Batch {
 }
 
 /// Returns the replies of the last program, and all effects.
-fn evaluate(batch: Batch) -> (String, Evaluation) {
+fn evaluate(round: EvalRound) -> (String, Evaluation) {
     let partition = PartitionId {
         keyspace: KeyspaceId(1),
         index: PartitionId::ONLY,
     };
-    let outcome = Evaluator::default().evaluate(partition, 1, batch, &Memory::default());
+    let outcome = Evaluator::default().evaluate(partition, 1, round, &Memory::default());
     let mut effects = outcome.unwrap().evaluation().unwrap();
     let Some(Evaluated::Done(ProgramOutcome::Replies(replies))) =
         std::mem::take(&mut effects.results).pop()
@@ -167,10 +167,10 @@ fn check_refused(access: &Access, step: Step, error: &str) {
     } else {
         "incr k:before|incr k:after"
     });
-    let (_, expected) = evaluate(batch(access, steps.clone()));
+    let (_, expected) = evaluate(round(access, steps.clone()));
     let shown = format!("{step:?}");
     steps.insert(1, step);
-    let (replies, effects) = evaluate(batch(access, steps));
+    let (replies, effects) = evaluate(round(access, steps));
     let is_refused = replies.starts_with(&format!(":1|-{error}")) && replies.ends_with("|:1|");
     assert!(is_refused, "{shown}: {replies}");
     assert_eq!(effects, expected, "{shown}");
@@ -193,7 +193,7 @@ fn check_refused_everywhere(access: &Access, command: &Command, error: &str) {
         "redis.call('incr','k:first')"
     };
     let script = in_script(first, command);
-    let (reply, _) = evaluate(batch(access, vec![alone(script.clone())]));
+    let (reply, _) = evaluate(round(access, vec![alone(script.clone())]));
     if !reply.contains("not allowed from script") {
         check_refused(access, alone(script), error);
     }
@@ -232,7 +232,7 @@ fn the_table_finds_the_keys_of_every_command() {
     for sample in &samples {
         let named = sample.iter().filter(|word| word.starts_with(b"k:"));
         assert!(keys(sample).eq(named), "{sample:?}");
-        let (reply, _) = evaluate(batch(&Access::default(), vec![alone(sample.clone())]));
+        let (reply, _) = evaluate(round(&Access::default(), vec![alone(sample.clone())]));
         assert!(!reply.starts_with('-'), "{sample:?}: {reply}");
     }
 }
@@ -245,8 +245,8 @@ fn check_allowed_everywhere(access: &Access, command: &Command) {
         queued,
         alone(in_script("", command)),
     ] {
-        let expected = evaluate(batch(&Access::default(), vec![step.clone()]));
-        let found = evaluate(batch(access, vec![step]));
+        let expected = evaluate(round(&Access::default(), vec![step.clone()]));
+        let found = evaluate(round(access, vec![step]));
         assert_eq!(found, expected, "{access:?}: {command:?}");
     }
 }
@@ -261,13 +261,13 @@ fn each_token_allows_the_same_alone_in_a_transaction_and_in_a_script() {
         is_write_only: true,
         ..Access::default()
     };
-    let (_, unchanged) = evaluate(batch(&reader, Vec::new()));
+    let (_, unchanged) = evaluate(round(&reader, Vec::new()));
     let flushes = commands("script flush|script FLUSH async");
     let reading = commands("set k:a v get|set k:a v NX GET|zadd k:z incr 0 m|zadd k:z XX INCR 0 m");
     let on_all_keys = "dbsize flushall flushdb keys randomkey scan";
     for command in [commands(SAMPLES), commands(OPTIONS)].concat() {
         let is_in = |names: &str| names.split(' ').any(|name| name == command[0]);
-        let (_, effects) = evaluate(batch(&Access::default(), vec![alone(command.clone())]));
+        let (_, effects) = evaluate(round(&Access::default(), vec![alone(command.clone())]));
         let is_write = effects != unchanged || find(&command[0]).unwrap().is_write();
         let is_flush = flushes.contains(&command);
         let is_foreign = is_in("publish spublish") && command[1] == "c";
@@ -304,12 +304,12 @@ fn only_a_token_that_may_write_all_keys_changes_the_notifications() {
 
 #[test]
 fn notifications_need_level_7() {
-    let mut batch = batch(
+    let mut round = round(
         &Access::default(),
         pipeline("sterna.notify |sterna.notify KEA"),
     );
-    batch.level = 6;
-    let (replies, _) = evaluate(batch);
+    round.level = 6;
+    let (replies, _) = evaluate(round);
     assert!(replies.starts_with("+OK|-ERR") && replies.contains("sterna upgrade finish"));
 }
 
@@ -342,10 +342,10 @@ fn a_command_with_a_key_outside_the_prefix_changes_nothing() {
 fn a_full_disk_refuses_a_transaction_or_script_as_a_whole() {
     let script = pipeline("eval redis.call('publish','c','m')redis.call('incr','k:a') 0").remove(0);
     for step in [transaction(commands("publish c m|incr k:a")), script] {
-        let mut batch = batch(&Access::default(), vec![step]);
-        batch.programs.remove(0);
-        batch.is_space_low = true;
-        let (reply, effects) = evaluate(batch);
+        let mut round = round(&Access::default(), vec![step]);
+        round.programs.remove(0);
+        round.is_space_low = true;
+        let (reply, effects) = evaluate(round);
         assert!(reply.starts_with('-') && reply.contains("OOM"), "{reply}");
         assert_eq!(effects, Evaluation::default());
     }
@@ -354,7 +354,7 @@ fn a_full_disk_refuses_a_transaction_or_script_as_a_whole() {
 #[test]
 fn a_script_publishes_on_a_shard_channel() {
     let script = pipeline("eval redis.call('spublish','c','m') 0");
-    let (_, effects) = evaluate(batch(&Access::default(), script));
+    let (_, effects) = evaluate(round(&Access::default(), script));
     let message = (Bytes::from("c"), Bytes::from("m"));
     assert_eq!(
         (effects.published, effects.shard_published),
@@ -366,7 +366,7 @@ fn a_script_publishes_on_a_shard_channel() {
 fn a_script_may_catch_a_refusal_and_declare_keys_that_it_does_not_use() {
     let steps =
         pipeline("eval redis.pcall('get',KEYS[1])return(redis.call('incr','k:a')) 1 bank:a");
-    assert_eq!(evaluate(batch(&with_prefix(), steps)).0, ":2|");
+    assert_eq!(evaluate(round(&with_prefix(), steps)).0, ":2|");
 }
 
 #[test]
@@ -392,7 +392,7 @@ fn a_transaction_with_an_unknown_script_does_not_begin() {
         transaction(commands("eval return(1) 0|evalsha SHA 0")),
     ];
     assert_eq!(
-        evaluate(batch(&Access::default(), steps)).0,
+        evaluate(round(&Access::default(), steps)).0,
         "+OK|*2|:1|:1|"
     );
 }

@@ -10,7 +10,7 @@ use crate::databases::client_key;
 use crate::error::{Error, Result};
 use crate::object::Need;
 
-/// The state of a batch.
+/// The state of a round.
 #[derive(Debug)]
 pub(super) struct Capacity {
     room: Room,
@@ -29,7 +29,7 @@ pub(super) struct Capacity {
 }
 
 impl Capacity {
-    /// For a batch at this time, in milliseconds since 1970.
+    /// For a round at this time, in milliseconds since 1970.
     pub(super) fn new(work: &CacheWork, now: u64) -> Self {
         let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         Self {
@@ -158,7 +158,7 @@ impl Db<'_> {
         }
     }
 
-    /// Ends the batch.
+    /// Ends the round.
     pub(super) fn take_cache_report(&mut self) -> CacheReport {
         CacheReport {
             written_bytes: self.written_bytes(),

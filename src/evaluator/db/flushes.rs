@@ -14,7 +14,7 @@ const WRITTEN_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Flushes {
     unfinished: BTreeMap<Option<u8>, Flush>,
-    /// Whether the current batch has gone on with any.
+    /// Whether the current round has gone on with any.
     has_advanced: bool,
 }
 
@@ -50,12 +50,12 @@ impl Flushes {
         self.unfinished.insert(database, Flush::at(next));
     }
 
-    /// What the current batch has deleted is final.
+    /// What the current round has deleted is final.
     pub(crate) fn commit(&mut self) {
         self.has_advanced = false;
     }
 
-    /// The current batch is undone. If it has gone on with any, they begin again.
+    /// The current round is undone. If it has gone on with any, they begin again.
     pub(crate) fn undo(&mut self) {
         if self.has_advanced {
             *self = Self::default();

@@ -1,4 +1,4 @@
-//! What commands read and change: the databases of a partition, while a batch is evaluated.
+//! What commands read and change: the databases of a partition, while a round is evaluated.
 
 mod all_keys;
 mod capacity;
@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
-use sterna_core::evaluation::{Access, Batch, Evaluated, Evaluation, Program, Wanted};
+use sterna_core::evaluation::{Access, EvalRound, Evaluated, Evaluation, Program, Wanted};
 use sterna_core::state::{KeyType, Life};
 use sterna_core::{
     Eviction, Feature, Part, PartitionId, RegionId, Timestamp, TrimRange, Wall, Write, WriteOp,
@@ -49,14 +49,14 @@ pub(crate) enum Waiting {
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Db<'a> {
     partition: PartitionId,
-    /// The number of the batch.
+    /// The number of the round.
     number: u64,
     source: Source<'a>,
     cache: &'a mut Cache,
     pub(crate) scripts: &'a mut Scripts,
-    /// The time of the batch, in milliseconds since 1970.
+    /// The time of the round, in milliseconds since 1970.
     pub(crate) now: u64,
-    /// See [`Batch::first_deadline`].
+    /// See [`EvalRound::first_deadline`].
     first_deadline: Wall,
     level: u16,
     /// What holds for the lives of all keys.
@@ -100,7 +100,7 @@ pub(crate) struct Db<'a> {
 impl<'a> Db<'a> {
     pub(crate) fn new(
         partition: PartitionId,
-        (number, batch): (u64, &Batch),
+        (number, round): (u64, &EvalRound),
         (cache, scripts): (&'a mut Cache, &'a mut Scripts),
         source: Source<'a>,
     ) -> Self {
@@ -110,21 +110,21 @@ impl<'a> Db<'a> {
             source,
             cache,
             scripts,
-            now: batch.time.now.0 / 1000,
-            first_deadline: batch.first_deadline,
-            level: batch.level,
+            now: round.time.now.0 / 1000,
+            first_deadline: round.first_deadline,
+            level: round.level,
             life: Life {
-                is_cache: batch.cache.eviction != Eviction::Never,
-                is_alone: batch.is_alone,
+                is_cache: round.cache.eviction != Eviction::Never,
+                is_alone: round.is_alone,
                 ..Life::default()
             },
-            region: batch.region,
-            author: Author::new(batch.region, batch.time.now, number),
-            rng: fastrand::Rng::with_seed(batch.time.now.0),
-            is_space_low: batch.is_space_low,
-            key_bytes_max: batch.key_bytes_max,
-            value_bytes_max: batch.value_bytes_max,
-            effects_bytes_max: batch.effects_bytes_max,
+            region: round.region,
+            author: Author::new(round.region, round.time.now, number),
+            rng: fastrand::Rng::with_seed(round.time.now.0),
+            is_space_low: round.is_space_low,
+            key_bytes_max: round.key_bytes_max,
+            value_bytes_max: round.value_bytes_max,
+            effects_bytes_max: round.effects_bytes_max,
             touched: Vec::new(),
             swept: Vec::new(),
             flushed: Vec::new(),
@@ -133,7 +133,7 @@ impl<'a> Db<'a> {
             published: Vec::new(),
             shard_published: Vec::new(),
             notifications: Notifications::default(),
-            capacity: Capacity::new(&batch.cache, batch.time.now.0 / 1000),
+            capacity: Capacity::new(&round.cache, round.time.now.0 / 1000),
             database: 0,
             slots: partition.slots(),
             access: Access::default(),
@@ -188,17 +188,17 @@ impl<'a> Db<'a> {
         self.level
     }
 
-    /// The size of what this batch changes, in bytes.
+    /// The size of what this round changes, in bytes.
     pub(crate) fn effects_bytes(&self) -> usize {
         self.cache.effects_bytes() + self.published_bytes
     }
 
-    /// Whether this batch changes as much as a pipeline may at once.
+    /// Whether this round changes as much as a pipeline may at once.
     pub(crate) fn is_pipeline_full(&self) -> bool {
         self.effects_bytes() > self.source.sizes.pipeline_bytes
     }
 
-    /// How many records this batch has read.
+    /// How many records this round has read.
     pub(crate) fn records_read(&self) -> usize {
         self.cache.records_read()
     }
@@ -472,7 +472,7 @@ impl<'a> Db<'a> {
         Ok(value.map(|value| value.copy(author)))
     }
 
-    /// Replaces the value of a key, whatever type it had, by one that was made with this batch. It does not expire.
+    /// Replaces the value of a key, whatever type it had, by one that was made with this round. It does not expire.
     pub(crate) fn replace(&mut self, key: &Bytes, value: Value) -> Result<()> {
         self.check_effects(value.written())?;
         self.object_mut(key, Need::TYPE)?.replace(value);
@@ -540,7 +540,7 @@ impl<'a> Db<'a> {
         self.cache.watches.version(&self.stored(key), self.now) == Some(version)
     }
 
-    /// Sends a message to the subscribers of a channel, if the batch is committed.
+    /// Sends a message to the subscribers of a channel, if the round is committed.
     pub(crate) fn publish(&mut self, channel: Bytes, message: Bytes) {
         self.published_bytes += channel.len() + message.len();
         self.changes += 1;
@@ -574,14 +574,14 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// Undoes what the batch has changed. Returns false if it cannot begin again before the store has the changes of earlier batches.
+    /// Undoes what the round has changed. Returns false if it cannot begin again before the store has the changes of earlier rounds.
     pub(crate) fn undo(mut self) -> bool {
         self.settle();
         self.forget_changed();
-        self.cache.undo_batch()
+        self.cache.undo_round()
     }
 
-    /// Ends the batch.
+    /// Ends the round.
     pub(crate) fn finish(mut self, results: Vec<Evaluated>) -> Evaluation {
         let cache = self.take_cache_report();
         let mut writes = std::mem::take(&mut self.swept);
@@ -594,7 +594,7 @@ impl<'a> Db<'a> {
         writes.extend(flushes);
         let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
         let rules = (self.level, self.life, self.source.sizes);
-        self.cache.end_batch(swept, rules, |key, object, update| {
+        self.cache.end_round(swept, rules, |key, object, update| {
             let takeable = object
                 .zip(update.as_ref())
                 .and_then(|(object, (update, _))| object.takeable(update));

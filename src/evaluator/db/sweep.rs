@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::object::Need;
 use crate::types::value::Value;
 
-/// A batch deletes no further keys when it has read so many records for each that it may delete.
+/// A round deletes no further keys when it has read so many records for each that it may delete.
 const RECORDS_PER_KEY: usize = 16;
 
 impl Db<'_> {
@@ -48,7 +48,7 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// How many expired keys this batch deletes.
+    /// How many expired keys this round deletes.
     pub(crate) fn swept_keys(&self) -> usize {
         self.swept.len()
     }

@@ -24,7 +24,7 @@ struct Watch {
 pub(crate) struct Watches {
     keys: LinkedHashMap<Bytes, Watch>,
     bytes: usize,
-    /// What the current batch has replaced, in order.
+    /// What the current round has replaced, in order.
     replaced: Vec<(Bytes, Option<Watch>)>,
     last_version: u64,
     /// Keyspace notifications watch all keys.

@@ -1,4 +1,4 @@
-//! A key in memory: its value, its expiry, and what has changed since the last batch.
+//! A key in memory: its value, its expiry, and what has changed since the last round.
 
 mod load;
 
@@ -65,7 +65,7 @@ pub(crate) struct Object {
     trimmed: Vec<TrimRange>,
     /// [`Value::edits`] when [`Object::has_changed`] was last called.
     seen_edits: u64,
-    /// What it was before the current batch deleted it, unless that is cheap to read again.
+    /// What it was before the current round deleted it, unless that is cheap to read again.
     deleted: Option<Box<Self>>,
     /// The type of the collection that its last update has deleted.
     deleted_type: Option<KeyType>,

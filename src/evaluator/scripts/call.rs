@@ -25,7 +25,7 @@ pub(super) struct Caller<'a, 'db> {
     pub(super) db: &'a mut Db<'db>,
     pub(super) guard: &'a Guard,
     pub(super) is_read_only: bool,
-    /// The bytes that the batch has changed before the script.
+    /// The bytes that the round has changed before the script.
     pub(super) effects_before: usize,
     /// Whether a command that writes or publishes was done.
     pub(super) has_written: bool,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use sterna_core::evaluation::{
-    Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
+    Access, EvalRound, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time};
@@ -34,7 +34,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
         may_wait: true,
         steps: commands.iter().map(step).collect(),
     });
-    let batch = Batch {
+    let round = EvalRound {
         region: RegionId(1),
         programs: programs.map(Task::Level6).collect(),
         level: LEVEL,
@@ -56,7 +56,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
         index: PartitionId::ONLY,
     };
     evaluator
-        .evaluate(partition, 1, batch, &Memory::default())
+        .evaluate(partition, 1, round, &Memory::default())
         .unwrap()
         .evaluation()
         .unwrap()
@@ -128,7 +128,7 @@ fn a_script_with_few_but_slow_instructions_is_stopped() {
     let slow = "for n = 1, 10 do redis.call('incr', 'a') end";
     evaluate(&mut evaluator, &[&["script", "flush"]]);
     let quick = ["eval", "return redis.call('incr', 'a')", "0"];
-    // The batch ends with it.
+    // The round ends with it.
     let stopped = replies(&evaluate(&mut evaluator, &[&["eval", slow, "0"], &quick]));
     assert!(
         matches!(&stopped[..], [reply] if reply.contains("ran for too long")),

@@ -18,7 +18,7 @@ pub(crate) struct Counted {
     text: Option<Bytes>,
     added: Option<i64>,
     fraction: Fraction,
-    /// What has changed since the last batch: the text, the counter before the additions, and the additions.
+    /// What has changed since the last round: the text, the counter before the additions, and the additions.
     is_set: bool,
     is_reset: bool,
     delta: Option<i64>,

@@ -26,7 +26,7 @@ pub(crate) struct Fraction(Option<Box<Units>>);
 #[derive(Clone, Debug, Default)]
 struct Units {
     sum: i128,
-    /// What was added since the last batch.
+    /// What was added since the last round.
     delta: Option<i128>,
 }
 

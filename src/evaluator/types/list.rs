@@ -38,19 +38,19 @@ pub(crate) enum End {
     Right,
 }
 
-/// The batch that inserts an item. It is the last step of the item's position.
+/// The round that inserts an item. It is the last step of the item's position.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Author {
     region: RegionId,
-    /// Another one for each batch of the region. Later ones are greater, unless the clock was set back.
-    batch: u64,
+    /// Another one for each round of the region. Later ones are greater, unless the clock was set back.
+    round: u64,
 }
 
 impl Author {
-    pub(crate) fn new(region: RegionId, now: Wall, batch: u64) -> Self {
-        // Many batches have the same millisecond, and the next leader numbers its batches anew.
-        let batch = (now.0 / 1000) << 20 | batch & 0xf_ffff;
-        Self { region, batch }
+    pub(crate) fn new(region: RegionId, now: Wall, round: u64) -> Self {
+        // Many rounds have the same millisecond, and the next leader numbers its rounds anew.
+        let round = (now.0 / 1000) << 20 | round & 0xf_ffff;
+        Self { region, round }
     }
 }
 
@@ -81,7 +81,7 @@ fn between(before: &[u8], after: &[u8], author: Author) -> Bytes {
     };
     position.put_u64(number);
     position.put_u32(author.region.0);
-    position.put_u64(author.batch);
+    position.put_u64(author.round);
     position.put_u32(author.region.0);
     position.freeze()
 }

@@ -31,7 +31,7 @@ struct Score {
     written: Option<f64>,
     added: Option<i64>,
     fraction: Fraction,
-    /// What has changed since the last batch.
+    /// What has changed since the last round.
     is_set: bool,
     is_reset: bool,
     delta: Option<i64>,

@@ -208,7 +208,7 @@ pub(crate) struct Text {
     value: Counted,
     /// What regions have added to it as a `HyperLogLog`.
     sketches: Vec<Bytes>,
-    /// Whether the only one of these is new since the last batch.
+    /// Whether the only one of these is new since the last round.
     has_new_sketch: bool,
     edits: u64,
 }

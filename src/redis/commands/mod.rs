@@ -30,7 +30,7 @@ use super::routing::cluster;
 /// The version of Redis whose commands there are. Clients decide by it what they use.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
-/// Where in a batch a command may be.
+/// Where in a pipeline a command may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Place {
     Any,

@@ -1,4 +1,4 @@
-//! The endpoint's own commands that need other nodes. Each is the only step of its batch.
+//! The endpoint's own commands that need other nodes. Each is the only step of its pipeline.
 
 use bytes::Bytes;
 use sterna_core::Feature;

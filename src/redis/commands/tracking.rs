@@ -12,7 +12,7 @@ use crate::node::{Stale, Tracker};
 
 use crate::redis::RedisServer;
 use crate::redis::connection::client_state::Session;
-use crate::redis::connection::pipeline::Batch;
+use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::reply::{error, error_text};
 
 /// So long `CLIENT TRACKING ON` waits for the leader to report changes. Until that does, each read is invalidated at once.
@@ -155,7 +155,7 @@ impl Session {
     }
 
     /// Notes which keys the client caches, after it has sent the command with this name. `first_step` is the first that it may have added.
-    pub(crate) fn track(&mut self, name: &[u8], first_step: usize, batch: &mut Batch) {
+    pub(crate) fn track(&mut self, name: &[u8], first_step: usize, pipeline: &mut Pipeline) {
         let is_in_transaction = self.is_in_transaction();
         let Some(tracking) = &mut self.tracking else {
             return;
@@ -167,11 +167,11 @@ impl Session {
             Mode::Broadcast => false,
         };
         tracking.has_exception &= is_in_transaction || name.eq_ignore_ascii_case(b"client");
-        if is_cached && let Some(step) = batch.steps.get(first_step) {
+        if is_cached && let Some(step) = pipeline.steps.get(first_step) {
             let reads = step.commands.iter().filter(|command| is_read(command));
             let read = reads.flat_map(|command| keys(command));
             let allowed = read.filter(|key| self.caller.check_key(key).is_ok());
-            batch.cached.extend(allowed.cloned());
+            pipeline.cached.extend(allowed.cloned());
         }
     }
 

@@ -22,7 +22,7 @@ use crate::redis::routing::cluster;
 use crate::redis::{Port, RedisServer};
 
 use super::parser::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
-use super::pipeline::{Batch, Next, Special, size};
+use super::pipeline::{Next, Pipeline, Special, size};
 use super::reply::{encoded, error};
 
 /// The most keys that a client may watch.
@@ -69,7 +69,7 @@ pub(crate) enum Silence {
 #[derive(Debug, Default)]
 struct Transaction {
     commands: Vec<Vec<Bytes>>,
-    /// See [`Batch::postponed`].
+    /// See [`Pipeline::postponed`].
     postponed: Vec<(usize, Vec<Bytes>)>,
     bytes: usize,
     arguments: usize,
@@ -136,11 +136,11 @@ impl Session {
         queued + size(self.watched.iter().map(|(key, _)| key))
     }
 
-    /// Whether this command may be added to a batch.
+    /// Whether this command may be added to a pipeline.
     pub(crate) fn fits<N: NodeHandle>(
         &self,
         command: &[Bytes],
-        batch: &Batch,
+        pipeline: &Pipeline,
         api: &Api<N>,
     ) -> bool {
         let mut buffer = [0; 24];
@@ -151,10 +151,10 @@ impl Session {
                 .is_ok_and(|it| it.is_strong)
         };
         let place = match commands::find(name) {
-            // Each batch costs a round trip between regions.
+            // Each pipeline costs a round trip between regions.
             _ if matches!(name, b"publish" | b"spublish") && is_strong() => Place::Any,
             // Their messages would overtake it.
-            _ if (name == b"exec" || name.starts_with(b"eval")) && batch.has_unpublished() => {
+            _ if (name == b"exec" || name.starts_with(b"eval")) && pipeline.has_unpublished() => {
                 return false;
             }
             // Libraries send it before each read.
@@ -170,16 +170,16 @@ impl Session {
         };
         match place {
             Place::Any => true,
-            Place::BeforeSteps => batch.steps.is_empty() || self.transaction.is_some(),
-            Place::First => batch.is_empty() || self.transaction.is_some(),
+            Place::BeforeSteps => pipeline.steps.is_empty() || self.transaction.is_some(),
+            Place::First => pipeline.is_empty() || self.transaction.is_some(),
         }
     }
 
-    /// Does what needs no data, and adds the rest to the batch.
+    /// Does what needs no data, and adds the rest to the pipeline.
     pub(crate) fn take<N: NodeHandle>(
         &mut self,
         command: Vec<Bytes>,
-        batch: &mut Batch,
+        pipeline: &mut Pipeline,
         server: &RedisServer<N>,
         api: &Api<N>,
     ) {
@@ -191,57 +191,57 @@ impl Session {
         if is_new && !Feature::SelectInTransaction.is_in(api.node.revision().level) {
             let text =
                 "ERR MOVE and SELECT are available in a transaction after `sterna upgrade finish`";
-            return self.refuse(text.into(), batch);
+            return self.refuse(text.into(), pipeline);
         }
         let is_served = !self.is_stranger() && !self.refuses_all_but(&[], name);
         if is_served
             && self.transaction.is_none()
             && let Some(on_all_keys) = OnAllKeys::of(name, &command, self, api)
         {
-            batch.special = Special::OnAllKeys(on_all_keys);
-            return batch.push(self.step(command));
+            pipeline.special = Special::OnAllKeys(on_all_keys);
+            return pipeline.push(self.step(command));
         }
         if is_served && let Some(text) = self.misdirection(&command, api) {
-            return self.refuse(text, batch);
+            return self.refuse(text, pipeline);
         }
         if let Some(own) = commands::find(name).filter(|_| !needs_data) {
             if !own.accepts(command.len()) && name == b"exec" {
-                self.abort(batch);
+                self.abort(pipeline);
             } else if !own.accepts(command.len()) {
-                self.refuse(own.wrong_count(), batch);
+                self.refuse(own.wrong_count(), pipeline);
             } else if self.refuses_all_but(&commands::WHILE_SUBSCRIBED, name) {
-                self.refuse(while_subscribed(name), batch);
+                self.refuse(while_subscribed(name), pipeline);
             } else if self.is_stranger() && !own.is_open {
-                self.refuse(commands::no_auth(), batch);
+                self.refuse(commands::no_auth(), pipeline);
             } else if self.transaction.is_some() && !commands::ENDS_TRANSACTION.contains(&own.name)
             {
                 // Leaders of earlier releases do not know `SPUBLISH`.
                 if matches!(name, b"info" | b"pubsub" | b"slowlog" | b"spublish") {
-                    self.postpone(command, batch);
+                    self.postpone(command, pipeline);
                 } else if sterna_evaluator::find(name).is_some() {
-                    self.queue(command, batch);
+                    self.queue(command, pipeline);
                 } else {
                     let text = format!("ERR '{}' is not available in a transaction", own.name);
-                    self.refuse(text.into(), batch);
+                    self.refuse(text.into(), pipeline);
                 }
             } else if let Some(remote) = Remote::of(name, &command, api) {
-                batch.special = Special::Remote(remote);
-                batch.push(self.step(command));
+                pipeline.special = Special::Remote(remote);
+                pipeline.push(self.step(command));
             } else {
                 match name {
-                    b"multi" => self.begin(batch),
-                    b"exec" => self.execute(batch),
-                    b"discard" => self.discard(batch),
-                    b"watch" => self.watch(command, batch),
-                    b"publish" | b"spublish" if !batch.steps.is_empty() => {
+                    b"multi" => self.begin(pipeline),
+                    b"exec" => self.execute(pipeline),
+                    b"discard" => self.discard(pipeline),
+                    b"watch" => self.watch(command, pipeline),
+                    b"publish" | b"spublish" if !pipeline.steps.is_empty() => {
                         match self.publication(name, command.get(1..).unwrap_or_default(), api) {
-                            Ok(publication) => batch.publish_later(publication),
-                            Err(refusal) => self.reply(&refusal, batch),
+                            Ok(publication) => pipeline.publish_later(publication),
+                            Err(refusal) => self.reply(&refusal, pipeline),
                         }
                     }
                     b"quit" => {
-                        self.reply(&Reply::OK, batch);
-                        batch.next = Next::Close;
+                        self.reply(&Reply::OK, pipeline);
+                        pipeline.next = Next::Close;
                     }
                     _ => {
                         let began = Instant::now();
@@ -251,29 +251,29 @@ impl Session {
                             let timed = (&command[..], began.elapsed());
                             server.slow_log.on_command(timed, self, api);
                         }
-                        batch.has_published |= name.ends_with(b"publish");
-                        if batch.is_silent && name.ends_with(b"subscribe") {
-                            batch.pushes.extend_from_slice(&reply);
+                        pipeline.has_published |= name.ends_with(b"publish");
+                        if pipeline.is_silent && name.ends_with(b"subscribe") {
+                            pipeline.pushes.extend_from_slice(&reply);
                         }
-                        batch.reply(reply);
+                        pipeline.reply(reply);
                     }
                 }
             }
             return;
         }
         if self.is_stranger() {
-            self.refuse(commands::no_auth(), batch);
+            self.refuse(commands::no_auth(), pipeline);
         } else if self.refuses_all_but(&[], name) {
-            self.refuse(while_subscribed(name), batch);
+            self.refuse(while_subscribed(name), pipeline);
         } else if self.transaction.is_some() {
-            self.queue(command, batch);
+            self.queue(command, pipeline);
         } else {
             match patience(&command) {
                 Patience::None => {}
-                Patience::Flush => batch.special = Special::Flush,
-                Patience::Endless | Patience::Limited(_) => batch.special = Special::Block,
+                Patience::Flush => pipeline.special = Special::Flush,
+                Patience::Endless | Patience::Limited(_) => pipeline.special = Special::Block,
             }
-            batch.push(self.step(command));
+            pipeline.push(self.step(command));
         }
     }
 
@@ -320,30 +320,30 @@ impl Session {
         }
     }
 
-    fn reply(&self, reply: &Reply, batch: &mut Batch) {
-        batch.reply(encoded(reply, self.protocol));
+    fn reply(&self, reply: &Reply, pipeline: &mut Pipeline) {
+        pipeline.reply(encoded(reply, self.protocol));
     }
 
     /// An error instead of doing a command. It also ends an open transaction.
-    fn refuse(&mut self, text: Bytes, batch: &mut Batch) {
+    fn refuse(&mut self, text: Bytes, pipeline: &mut Pipeline) {
         if let Some(open) = &mut self.transaction {
             open.is_broken = true;
         }
-        self.reply(&error(text), batch);
+        self.reply(&error(text), pipeline);
     }
 
-    fn begin(&mut self, batch: &mut Batch) {
+    fn begin(&mut self, pipeline: &mut Pipeline) {
         if self.transaction.is_some() {
-            self.reply(&error("ERR MULTI calls can not be nested"), batch);
+            self.reply(&error("ERR MULTI calls can not be nested"), pipeline);
         } else {
             self.transaction = Some(Transaction::default());
-            self.reply(&Reply::OK, batch);
+            self.reply(&Reply::OK, pipeline);
         }
     }
 
-    fn queue(&mut self, command: Vec<Bytes>, batch: &mut Batch) {
+    fn queue(&mut self, command: Vec<Bytes>, pipeline: &mut Pipeline) {
         if let Err(text) = check(&command) {
-            return self.refuse(text, batch);
+            return self.refuse(text, pipeline);
         }
         let is_too_long = self.transaction_bytes() + size(command.iter()) > COMMAND_BYTES_MAX;
         let Some(open) = &mut self.transaction else {
@@ -355,17 +355,17 @@ impl Session {
             *open = Transaction::default();
             return self.refuse(
                 "ERR the transaction is too long: at most 16 MiB".into(),
-                batch,
+                pipeline,
             );
         }
         if !open.is_broken {
             open.commands.push(command);
         }
-        self.reply(&Reply::Status("QUEUED".into()), batch);
+        self.reply(&Reply::Status("QUEUED".into()), pipeline);
     }
 
     /// The leader gets `PING` instead, and the endpoint replaces its reply.
-    fn postpone(&mut self, command: Vec<Bytes>, batch: &mut Batch) {
+    fn postpone(&mut self, command: Vec<Bytes>, pipeline: &mut Pipeline) {
         let Some(open) = &mut self.transaction else {
             return;
         };
@@ -373,23 +373,23 @@ impl Session {
             let text = format!(
                 "ERR a transaction may have at most {POSTPONED_MAX} of INFO, PUBSUB, SLOWLOG and SPUBLISH"
             );
-            return self.refuse(text.into(), batch);
+            return self.refuse(text.into(), pipeline);
         }
         open.bytes += size(command.iter());
         open.postponed.push((open.commands.len(), command));
-        self.queue(vec!["PING".into()], batch);
+        self.queue(vec!["PING".into()], pipeline);
     }
 
-    fn execute(&mut self, batch: &mut Batch) {
+    fn execute(&mut self, pipeline: &mut Pipeline) {
         let watched = std::mem::take(&mut self.watched);
         match self.transaction.take() {
             None => {
                 self.watched = watched;
-                self.reply(&error("ERR EXEC without MULTI"), batch);
+                self.reply(&error("ERR EXEC without MULTI"), pipeline);
             }
             Some(open) if open.is_broken => {
                 let text = "EXECABORT Transaction discarded because of previous errors.";
-                self.reply(&error(text), batch);
+                self.reply(&error(text), pipeline);
             }
             Some(open) => {
                 let step = Step {
@@ -398,45 +398,45 @@ impl Session {
                     commands: open.commands,
                 };
                 if !self.slots.allows_transaction(&step) {
-                    return self.reply(&error(CROSS_SLOT), batch);
+                    return self.reply(&error(CROSS_SLOT), pipeline);
                 }
                 if let Some(database) = step.commands.iter().rev().find_map(|one| selected(one)) {
-                    batch.special = Special::Select(database);
+                    pipeline.special = Special::Select(database);
                 }
-                batch.postponed = open.postponed;
-                batch.push(step);
+                pipeline.postponed = open.postponed;
+                pipeline.push(step);
             }
         }
     }
 
     /// `EXEC` with arguments.
-    fn abort(&mut self, batch: &mut Batch) {
+    fn abort(&mut self, pipeline: &mut Pipeline) {
         self.transaction = None;
         self.watched.clear();
         let text = "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
-        self.reply(&error(text), batch);
+        self.reply(&error(text), pipeline);
     }
 
-    fn discard(&mut self, batch: &mut Batch) {
+    fn discard(&mut self, pipeline: &mut Pipeline) {
         if self.transaction.take().is_none() {
-            return self.reply(&error("ERR DISCARD without MULTI"), batch);
+            return self.reply(&error("ERR DISCARD without MULTI"), pipeline);
         }
         self.watched.clear();
-        self.reply(&Reply::OK, batch);
+        self.reply(&Reply::OK, pipeline);
     }
 
-    fn watch(&mut self, command: Vec<Bytes>, batch: &mut Batch) {
+    fn watch(&mut self, command: Vec<Bytes>, pipeline: &mut Pipeline) {
         if self.transaction.is_some() {
-            return self.reply(&error("ERR WATCH inside MULTI is not allowed"), batch);
+            return self.reply(&error("ERR WATCH inside MULTI is not allowed"), pipeline);
         }
         let keys: Vec<Bytes> = command.iter().skip(1).cloned().collect();
         if self.transaction_bytes() + size(keys.iter()) > COMMAND_BYTES_MAX
             || self.watched.len() + keys.len() > WATCHED_MAX
         {
-            return self.reply(&error("ERR the client watches too many keys"), batch);
+            return self.reply(&error("ERR the client watches too many keys"), pipeline);
         }
-        batch.special = Special::Watch(keys);
-        batch.push(self.step(command));
+        pipeline.special = Special::Watch(keys);
+        pipeline.push(self.step(command));
     }
 
     /// Remembers the versions of watched keys, and replaces them by what the client gets.
@@ -457,7 +457,7 @@ impl Session {
         self.watched.clear();
     }
 
-    /// The program for the steps of a batch.
+    /// The program for the steps of a pipeline.
     pub(crate) fn program(&self, steps: Vec<Step>) -> Program {
         Program {
             protocol: self.protocol,

@@ -1,6 +1,6 @@
 //! Tells a client, or the connection to which it redirects, which cached keys are stale.
 //!
-//! The connection that tracks does this itself, between its batches. So an invalidation never overtakes the reply that it concerns.
+//! The connection that tracks does this itself, between its pipelines. So an invalidation never overtakes the reply that it concerns.
 
 use std::future::pending;
 use std::sync::Arc;

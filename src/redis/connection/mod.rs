@@ -34,7 +34,7 @@ use super::{Port, RedisServer, commands};
 use client_state::{Session, Silence};
 use input::Input;
 use parser::{COMMAND_BYTES_MAX, Parser, ProtocolError};
-use pipeline::{Batch, Next, Special};
+use pipeline::{Next, Pipeline, Special};
 use reply::{encoded, error};
 
 /// Shorter replies are not counted.
@@ -50,9 +50,9 @@ pub(super) struct Connection<'a, N: NodeHandle, S> {
     pub(super) input: Input<S>,
     pub(super) output: WriteHalf<S>,
     pub(super) parser: Parser,
-    /// The rest of a batch of which the leader has done only the first steps.
-    unfinished: Option<Batch>,
-    /// A command that must begin the next batch.
+    /// The rest of a pipeline of which the leader has done only the first steps.
+    unfinished: Option<Pipeline>,
+    /// A command that must begin the next pipeline.
     pub(super) held: Option<Vec<Bytes>>,
     pub(super) session: Session,
     pub(super) dispatcher: Dispatcher,
@@ -119,8 +119,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 self.write(&self.session.messages(waiting), &api).await?;
                 continue;
             }
-            let mut batch = self.unfinished.take().unwrap_or_else(|| self.collect(&api));
-            if batch.is_empty() && batch.next == Next::Throttle {
+            let mut pipeline = self.unfinished.take().unwrap_or_else(|| self.collect(&api));
+            if pipeline.is_empty() && pipeline.next == Next::Throttle {
                 self.pause(&api).await;
                 if self.input.has_left || close.is_cancelled() {
                     let text = "ERR the token has exceeded its rate: this command and those after it were not done";
@@ -130,7 +130,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 }
                 continue;
             }
-            if batch.is_empty() {
+            if pipeline.is_empty() {
                 self.dispatcher.on_idle();
                 (self.session.leaders, self.session.has_moved) = (None, false);
                 if !self.next(&api, close).await? {
@@ -138,31 +138,32 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 }
                 continue;
             }
-            let pushes = batch.pushes.split().freeze();
-            let replies = self.evaluate(&mut batch, &api, close).await;
-            let replies = if batch.is_silent { pushes } else { replies };
+            let pushes = pipeline.pushes.split().freeze();
+            let replies = self.evaluate(&mut pipeline, &api, close).await;
+            let replies = if pipeline.is_silent { pushes } else { replies };
             // What is too much for the budget is written, too: the commands were done.
             let is_counted = replies.len() > REPLY_BYTES_FREE;
             let _counted = is_counted.then(|| api.budget.reserve(replies.len()));
             api.rates
                 .count_bytes(&self.session.caller, replies.len() as u64);
             self.write(&replies, &api).await?;
-            if !batch.steps.is_empty() {
-                self.unfinished = Some(batch);
+            if !pipeline.steps.is_empty() {
+                self.unfinished = Some(pipeline);
                 continue;
             }
             // A client that has given up waiting for a leader may have sent its commands elsewhere.
-            if batch.next == Next::Close || self.input.has_left && self.dispatcher.is_unserved() {
+            if pipeline.next == Next::Close || self.input.has_left && self.dispatcher.is_unserved()
+            {
                 return Ok(());
             }
         }
     }
 
     /// Takes the commands that have arrived and can be done together.
-    fn collect(&mut self, api: &Api<N>) -> Batch {
-        let mut batch = Batch::new(self.session.silence != Silence::None);
+    fn collect(&mut self, api: &Api<N>) -> Pipeline {
+        let mut pipeline = Pipeline::new(self.session.silence != Silence::None);
         let mut last = Bytes::new();
-        while !batch.is_full() {
+        while !pipeline.is_full() {
             let is_stranger = self.session.is_stranger();
             let next = match self.held.take() {
                 Some(command) => Ok(Some(command)),
@@ -173,18 +174,18 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 Ok(Some(command)) => command,
                 Err(why) => {
                     if let ProtocolError::Reply(text) = why {
-                        batch.reply(encoded(&error(text), self.session.protocol));
+                        pipeline.reply(encoded(&error(text), self.session.protocol));
                     }
-                    batch.next = Next::Close;
+                    pipeline.next = Next::Close;
                     break;
                 }
             };
-            if !self.session.fits(&command, &batch, api) {
+            if !self.session.fits(&command, &pipeline, api) {
                 self.held = Some(command);
                 break;
             }
             if api.rates.count_request(&self.session.caller).is_err() {
-                (self.held, batch.next) = (Some(command), Next::Throttle);
+                (self.held, pipeline.next) = (Some(command), Next::Throttle);
                 break;
             }
             let bytes = command.iter().map(|argument| argument.len() as u64);
@@ -192,17 +193,17 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             last = command.first().cloned().unwrap_or_default();
             let silence = self.session.silence;
             let audited = api.audit.as_ref().map(|_log| audit::name(&command));
-            let first_step = batch.steps.len();
-            self.session.take(command, &mut batch, self.server, api);
-            self.session.track(&last, first_step, &mut batch);
-            stats::on_command(&api.metrics.redis, &last, batch.last_reply());
-            if let (Some(name), Some(reply)) = (audited, batch.last_reply())
+            let first_step = pipeline.steps.len();
+            self.session.take(command, &mut pipeline, self.server, api);
+            self.session.track(&last, first_step, &mut pipeline);
+            stats::on_command(&api.metrics.redis, &last, pipeline.last_reply());
+            if let (Some(name), Some(reply)) = (audited, pipeline.last_reply())
                 && !reply.starts_with(b"+QUEUED")
             {
                 self.session.audit(&name, reply, api);
             }
             if self.session.silence != silence {
-                batch.is_silent = self.session.silence != Silence::None;
+                pipeline.is_silent = self.session.silence != Silence::None;
                 break;
             }
             if silence == Silence::Once {
@@ -211,7 +212,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
             // Its reply may be long, and the next command must wait for the rate of that.
             if self.session.caller.has_byte_rate()
-                && !batch.steps.is_empty()
+                && !pipeline.steps.is_empty()
                 && find(&last).is_none_or(|found| !found.is_write)
             {
                 break;
@@ -221,7 +222,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             self.session
                 .show(commands::known_name(&last).unwrap_or("unknown"));
         }
-        batch
+        pipeline
     }
 
     /// Reads more, and writes messages of channels. `false` if nothing will come, or nothing more may be taken.
@@ -283,31 +284,31 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             .await;
     }
 
-    /// Has the first steps of a batch done, and takes them and their replies out of it.
+    /// Has the first steps of a pipeline done, and takes them and their replies out of it.
     async fn evaluate(
         &mut self,
-        batch: &mut Batch,
+        pipeline: &mut Pipeline,
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Bytes {
         let publish = |publication| api.node.publish(publication);
-        if batch.has_published {
+        if pipeline.has_published {
             self.dispatcher.on_effect();
         }
-        if batch.steps.is_empty() {
-            return batch.join(&[], self.session.protocol, publish);
+        if pipeline.steps.is_empty() {
+            return pipeline.join(&[], self.session.protocol, publish);
         }
-        let program = self.session.program(std::mem::take(&mut batch.steps));
+        let program = self.session.program(std::mem::take(&mut pipeline.steps));
         let steps = Arc::clone(&program.steps);
-        let is_blocking = matches!(batch.special, Special::Block);
+        let is_blocking = matches!(pipeline.special, Special::Block);
         if let Some(tracking) = &self.session.tracking
             && !is_blocking
-            && !matches!(batch.special, Special::Remote(_))
+            && !matches!(pipeline.special, Special::Remote(_))
         {
-            tracking.tracker.on_read(&batch.cached);
+            tracking.tracker.on_read(&pipeline.cached);
         }
         let began = Instant::now();
-        let done = match &batch.special {
+        let done = match &pipeline.special {
             Special::OnAllKeys(command) => {
                 let reply = Box::pin(self.on_all_keys(command, api, close)).await;
                 reply.map(|reply| vec![reply])
@@ -325,29 +326,31 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         let mut replies = done.unwrap_or_else(|why| vec![self.error_reply(&why, api, close)]);
         if let Some(tracking) = self.session.tracking.as_ref().filter(|_| is_blocking) {
             // Invalidations have overtaken its reply, so that must not be cached.
-            tracking.tracker.invalidate(&batch.cached);
+            tracking.tracker.invalidate(&pipeline.cached);
         }
-        self.observe((&steps, &replies), &batch.special, began.elapsed(), api);
-        batch.steps = steps.get(replies.len()..).unwrap_or_default().to_vec();
+        self.observe((&steps, &replies), &pipeline.special, began.elapsed(), api);
+        pipeline.steps = steps.get(replies.len()..).unwrap_or_default().to_vec();
         match (
-            &batch.special,
-            replies.last_mut().filter(|_| batch.steps.is_empty()),
+            &pipeline.special,
+            replies.last_mut().filter(|_| pipeline.steps.is_empty()),
         ) {
             (Special::Watch(keys), Some(reply)) => self.session.on_watched(keys, reply),
             (Special::Select(database), Some(Reply::Array(_))) => self.session.database = *database,
             _ => {}
         }
-        if let Some(Reply::Array(results)) = replies.last_mut().filter(|_| batch.steps.is_empty()) {
-            for (index, command) in &batch.postponed {
+        if let Some(Reply::Array(results)) =
+            replies.last_mut().filter(|_| pipeline.steps.is_empty())
+        {
+            for (index, command) in &pipeline.postponed {
                 if let Some(result) = results.get_mut(*index) {
                     *result = Box::pin(self.postponed(command, api)).await;
                 }
             }
         }
-        batch.join(&replies, self.session.protocol, publish)
+        pipeline.join(&replies, self.session.protocol, publish)
     }
 
-    /// Does one of [`Batch::postponed`].
+    /// Does one of [`Pipeline::postponed`].
     async fn postponed(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
         let arguments = command.get(1..).unwrap_or_default();
         match command.first().and_then(|name| commands::known_name(name)) {
@@ -364,7 +367,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
     }
 
-    /// Counts and logs the first steps of a batch, which have got these replies in this time.
+    /// Counts and logs the first steps of a pipeline, which have got these replies in this time.
     fn observe(
         &self,
         (steps, replies): (&[Step], &[Reply]),

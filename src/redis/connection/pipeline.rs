@@ -8,23 +8,23 @@ use sterna_wire::resp::encode;
 use crate::redis::commands::remote::Remote;
 use crate::redis::routing::all_keys::OnAllKeys;
 
-/// The most commands in a batch.
+/// The most commands in a pipeline.
 const COMMANDS_MAX: usize = 1000;
-/// A batch of this size, in bytes, gets no further commands.
+/// A pipeline of this size, in bytes, gets no further commands.
 const BYTES_FULL: usize = 1 << 20;
 
-/// What follows the replies of a batch.
+/// What follows the replies of a pipeline.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Next {
     #[default]
-    Batch,
+    Pipeline,
     /// The connection ends.
     Close,
     /// The next command waits until the rate of its token allows it.
     Throttle,
 }
 
-/// How the last step of a batch differs from others.
+/// How the last step of a pipeline differs from others.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Special {
     #[default]
@@ -55,7 +55,7 @@ struct LocalReply {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub(crate) struct Pipeline {
     /// For the leader of the data.
     pub(crate) steps: Vec<Step>,
     replies: Vec<LocalReply>,
@@ -74,7 +74,7 @@ pub(crate) struct Batch {
     pub(crate) pushes: BytesMut,
 }
 
-impl Batch {
+impl Pipeline {
     pub(crate) fn new(is_silent: bool) -> Self {
         Self {
             is_silent,
@@ -92,7 +92,7 @@ impl Batch {
             || self.bytes >= BYTES_FULL
             || self.special != Special::Nothing
             || !self.postponed.is_empty()
-            || self.next != Next::Batch
+            || self.next != Next::Pipeline
     }
 
     pub(crate) fn push(&mut self, step: Step) {
@@ -121,7 +121,7 @@ impl Batch {
         });
     }
 
-    /// Whether [`Batch::publish_later`] was called.
+    /// Whether [`Pipeline::publish_later`] was called.
     pub(crate) fn has_unpublished(&self) -> bool {
         self.has_published && self.replies.iter().any(|it| it.publication.is_some())
     }

@@ -56,7 +56,7 @@ async fn a_pipeline_is_done_although_nobody_takes_its_replies() {
     let server = Server::start().await;
     let mut client = server.client().await;
     server.hold();
-    // Each flush is a batch, whose reply is written before the next one begins.
+    // Each flush is a pipeline, whose reply is written before the next one begins.
     client
         .send(command("FLUSHDB").repeat(9) + &command("SET a 1"))
         .await;

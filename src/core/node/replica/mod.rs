@@ -18,7 +18,7 @@ use sterna_consensus::{
     Config, Error, LogIndex, LogWrite, Persist, Raft, ReplicaId, Saved, Term, WriteId,
 };
 
-use crate::evaluation::BatchOutcome;
+use crate::evaluation::RoundOutcome;
 use crate::node::applier::{Applied, StoreOp, encode};
 use crate::node::context::{Context, Neighbour};
 use crate::node::event::{Output, Report};
@@ -707,8 +707,8 @@ impl Replica {
     }
 
     /// The evaluator has finished a batch.
-    pub(super) fn on_evaluated(&mut self, number: u64, found: BatchOutcome, turn: &mut Turn<'_>) {
-        if let BatchOutcome::Evaluated(evaluation) = &found {
+    pub(super) fn on_evaluated(&mut self, number: u64, found: RoundOutcome, turn: &mut Turn<'_>) {
+        if let RoundOutcome::Evaluated(evaluation) = &found {
             self.evictions
                 .on_used(turn.present.time, &evaluation.cache.used);
         }

@@ -1,4 +1,4 @@
-//! Programs on the leader. The tests play the evaluator: they decide when a batch ends, and with what.
+//! Programs on the leader. The tests play the evaluator: they decide when a round ends, and with what.
 
 use super::*;
 use crate::evaluation::{
@@ -87,16 +87,16 @@ impl Cluster {
         request
     }
 
-    /// Ends the batch that a node is evaluating, and returns it.
-    fn end_batch(&mut self, id: NodeId, outcome: BatchOutcome) -> Batch {
-        let (number, batch) = self.machine(id).batches.pop_front().expect("a batch");
+    /// Ends the round that a node is evaluating, and returns it.
+    fn end_round(&mut self, id: NodeId, outcome: RoundOutcome) -> EvalRound {
+        let (number, round) = self.machine(id).rounds.pop_front().expect("a batch");
         self.input(id, Input::Evaluated(number, PROGRAMS, outcome));
         self.deliver_messages();
-        batch
+        round
     }
 
-    pub(super) fn evaluate(&mut self, id: NodeId, evaluation: Evaluation) -> Batch {
-        self.end_batch(id, BatchOutcome::Evaluated(evaluation))
+    pub(super) fn evaluate(&mut self, id: NodeId, evaluation: Evaluation) -> EvalRound {
+        self.end_round(id, RoundOutcome::Evaluated(evaluation))
     }
 
     fn outcome(&self, request: RequestId) -> Option<Outcome> {
@@ -173,11 +173,11 @@ fn a_program_that_has_read_unapplied_effects_is_answered_after_them() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.pause_writer(A);
     cluster.send_program(A);
-    let (number, _) = cluster.machine(A).batches[0];
+    let (number, _) = cluster.machine(A).rounds[0];
     cluster.evaluate(A, adds(1));
     let read = cluster.send_program(A);
-    let batch = cluster.evaluate(A, reads(1));
-    assert!(batch.changed.is_some() && batch.applied < number);
+    let round = cluster.evaluate(A, reads(1));
+    assert!(round.changed.is_some() && round.applied < number);
     assert_eq!(cluster.outcome(read), None);
     cluster.resume_writer(A);
     assert_eq!(cluster.outcome(read), Some(DONE));
@@ -199,7 +199,7 @@ fn programs_gather_while_an_entry_for_followers_is_written() {
         for _ in 0..queued {
             cluster.send_program(A);
         }
-        assert_eq!(cluster.machine(A).batches.len(), begins_at_once.into());
+        assert_eq!(cluster.machine(A).rounds.len(), begins_at_once.into());
         cluster.machine(A).is_hung = false;
         cluster.advance(10 * MILLISECOND);
         assert_eq!(cluster.evaluate(A, reads(1)).programs.len(), queued);
@@ -207,7 +207,7 @@ fn programs_gather_while_an_entry_for_followers_is_written() {
 }
 
 #[test]
-fn a_large_batch_does_not_wait_for_more_programs() {
+fn a_large_round_does_not_wait_for_more_programs() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.machine(A).is_hung = true;
     cluster.send_program(A);
@@ -219,11 +219,11 @@ fn a_large_batch_does_not_wait_for_more_programs() {
     let steps = [step].into();
     let large = Program { steps, ..program() };
     cluster.request(A, Operation::Evaluate(Box::new(large)));
-    assert_eq!(cluster.machine(A).batches.len(), 1);
+    assert_eq!(cluster.machine(A).rounds.len(), 1);
 }
 
 #[test]
-fn programs_that_were_not_evaluated_begin_the_next_batch() {
+fn programs_that_were_not_evaluated_begin_the_next_round() {
     let mut cluster = start(&[A], &[]);
     let requests = [(); 3].map(|()| cluster.send_program(A));
     assert_eq!(cluster.evaluate(A, adds(1)).programs.len(), 1);
@@ -235,15 +235,15 @@ fn programs_that_were_not_evaluated_begin_the_next_batch() {
 }
 
 #[test]
-fn a_postponed_batch_begins_again_when_the_store_has_all_effects() {
+fn a_postponed_round_begins_again_when_the_store_has_all_effects() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.pause_writer(A);
     cluster.send_program(A);
     cluster.evaluate(A, adds(1));
     let request = cluster.send_program(A);
-    cluster.end_batch(A, BatchOutcome::Postponed);
+    cluster.end_round(A, RoundOutcome::Postponed);
     cluster.advance(100 * MILLISECOND);
-    assert!(cluster.machine(A).batches.is_empty());
+    assert!(cluster.machine(A).rounds.is_empty());
     cluster.resume_writer(A);
     assert_eq!(cluster.evaluate(A, adds(1)).changed, Some(Vec::new()));
     assert_eq!(cluster.outcome(request), Some(DONE));
@@ -258,16 +258,16 @@ fn a_leader_that_resigns_passes_on_what_it_is_evaluating() {
     cluster.heal();
     cluster.evaluate(leader, adds(1));
     assert_eq!(cluster.outcome(request), Some(DONE));
-    // It leads again, and its evaluator ends the old batch while the next one waits.
+    // It leads again, and its evaluator ends the old round while the next one waits.
     cluster.advance(5 * SECOND);
     let next = cluster.send_program(A);
-    assert_eq!(cluster.machine(A).batches.len(), 2);
+    assert_eq!(cluster.machine(A).rounds.len(), 2);
     cluster.evaluate(A, adds(1));
     assert_eq!((cluster.outcome(next), cluster.counter(A)), (None, 1));
 }
 
 #[test]
-fn a_batch_that_cannot_be_proposed_is_evaluated_by_the_next_leader() {
+fn a_round_that_cannot_be_proposed_is_evaluated_by_the_next_leader() {
     let mut cluster = start(&[A, B, C], &[]);
     let request = cluster.send_program(A);
     // While it transfers its leadership, a leader appends nothing.
@@ -307,7 +307,7 @@ fn a_deposed_leader_answers_no_program_that_only_reads() {
 }
 
 #[test]
-fn batches_that_were_replaced_in_the_log_are_evaluated_again() {
+fn rounds_that_were_replaced_in_the_log_are_evaluated_again() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.cut(A, &[B, C]);
     let requests = [adds(1), reads(1), adds(1)].map(|evaluation| {
@@ -329,7 +329,7 @@ fn batches_that_were_replaced_in_the_log_are_evaluated_again() {
 }
 
 #[test]
-fn a_batch_that_the_next_leader_commits_is_not_evaluated_again() {
+fn a_round_that_the_next_leader_commits_is_not_evaluated_again() {
     let mut cluster = start(&[A, B, C], &[]);
     let request = cluster.send_program(A);
     // The followers get the entry, and the leader hears no more of them.
@@ -337,7 +337,7 @@ fn a_batch_that_the_next_leader_commits_is_not_evaluated_again() {
     cluster.evaluate(A, adds(1));
     let leader = cluster.replace_leader();
     cluster.heal();
-    assert!(cluster.machine(leader).batches.is_empty());
+    assert!(cluster.machine(leader).rounds.is_empty());
     assert_eq!(cluster.outcome(request), Some(DONE));
     assert_eq!(cluster.counter(leader), 1);
 }
@@ -347,18 +347,18 @@ fn a_leader_of_a_new_term_does_not_trust_its_cache() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.replace_leader();
     cluster.heal();
-    // Otherwise a sweep would be its first batch.
+    // Otherwise a sweep would be its first round.
     cluster.pause_writer(A);
     cluster.advance(5 * SECOND);
     assert_eq!(cluster.leader(), Some(A));
     cluster.send_program(A);
-    assert!(cluster.machine(A).batches.is_empty());
+    assert!(cluster.machine(A).rounds.is_empty());
     cluster.resume_writer(A);
     assert_eq!(cluster.evaluate(A, reads(1)).changed, None);
 }
 
 #[test]
-fn a_batch_below_an_installed_snapshot_is_unknown() {
+fn a_round_below_an_installed_snapshot_is_unknown() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.cut(A, &[B, C]);
     let request = cluster.send_program(A);
@@ -390,7 +390,7 @@ fn a_proposed_program_that_times_out_is_unknown() {
     assert_eq!(cluster.counter(A), 1);
 }
 
-/// Its leader never learns what became of the batches, as if it was removed from its group.
+/// Its leader never learns what became of the rounds, as if it was removed from its group.
 #[test]
 fn a_program_without_effects_between_proposed_ones_times_out_too() {
     let mut cluster = start(&[A, B, C], &[]);
@@ -416,7 +416,7 @@ fn a_queued_program_that_times_out_is_never_evaluated() {
     assert_eq!(cluster.outcome(queued), Some(FAILED));
     cluster.evaluate(A, adds(1));
     assert_eq!(cluster.outcome(slow), Some(DONE));
-    assert!(cluster.machine(A).batches.is_empty());
+    assert!(cluster.machine(A).rounds.is_empty());
 }
 
 /// Below level 8, its node gives it up, and its client asks again.
@@ -520,7 +520,7 @@ fn a_program_that_has_done_a_part_is_sent_again() {
 }
 
 #[test]
-fn changes_of_other_regions_wait_while_a_batch_is_evaluated() {
+fn changes_of_other_regions_wait_while_a_round_is_evaluated() {
     let mut cluster = start(&[A], &[D]);
     cluster.send_program(A);
     cluster.send_program(D);
@@ -532,15 +532,15 @@ fn changes_of_other_regions_wait_while_a_batch_is_evaluated() {
 }
 
 #[test]
-fn a_batch_waits_until_changes_of_other_regions_are_applied() {
+fn a_round_waits_until_changes_of_other_regions_are_applied() {
     let mut cluster = start(&[A], &[D]);
     cluster.pause_writer(A);
     cluster.send_program(D);
     cluster.evaluate(D, adds(1));
     cluster.send_program(A);
-    assert!(cluster.machine(A).batches.is_empty());
+    assert!(cluster.machine(A).rounds.is_empty());
     cluster.resume_writer(A);
-    assert_eq!(cluster.machine(A).batches.len(), 1);
+    assert_eq!(cluster.machine(A).rounds.len(), 1);
 }
 
 /// The command may give a key more time, so the other region must not delete it.
@@ -580,7 +580,7 @@ fn no_status_overtakes_a_command_of_an_earlier_leader() {
     assert_eq!(cluster.counter(D), 1);
 }
 
-/// A batch that removes a slice. Unless that is the last one, it leaves the removal of the batch with this number.
+/// A round that removes a slice. Unless that is the last one, it leaves the removal of the round with this number.
 fn slice(left: Option<u64>) -> Evaluation {
     Evaluation {
         results: Vec::new(),
@@ -592,7 +592,7 @@ fn slice(left: Option<u64>) -> Evaluation {
 const LOAD: Job = Job::Load(1);
 pub(super) const DEFERRED: Evaluated = Evaluated::Deferred(Awaited::Job(LOAD));
 
-/// A batch that leaves a key to be loaded.
+/// A round that leaves a key to be loaded.
 pub(super) fn loading(results: Vec<Evaluated>) -> Evaluation {
     Evaluation {
         results,
@@ -601,11 +601,11 @@ pub(super) fn loading(results: Vec<Evaluated>) -> Evaluation {
     }
 }
 
-/// Sends a program that leaves parts to be removed, and also returns the number of its batch.
+/// Sends a program that leaves parts to be removed, and also returns the number of its round.
 fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
     cluster.machine(A).works_aside = true;
     let request = cluster.send_program(A);
-    let (number, _) = cluster.machine(A).batches[0];
+    let (number, _) = cluster.machine(A).rounds[0];
     let results = vec![Evaluated::Removing(REPLY)];
     cluster.evaluate(
         A,
@@ -625,8 +625,8 @@ fn a_deferred_program_waits_for_its_key_and_others_do_not() {
     cluster.evaluate(A, loading(vec![DEFERRED]));
     let other = cluster.send_program(A);
     assert!(cluster.evaluate(A, loading(Vec::new())).programs.is_empty());
-    let batch = cluster.evaluate(A, loading(vec![Evaluated::Done(REPLY)]));
-    assert_eq!(batch.programs.len(), 1);
+    let round = cluster.evaluate(A, loading(vec![Evaluated::Done(REPLY)]));
+    assert_eq!(round.programs.len(), 1);
     assert_eq!(
         (cluster.outcome(deferred), cluster.outcome(other)),
         (None, Some(DONE))
@@ -653,7 +653,7 @@ fn a_load_ends_when_the_last_of_its_programs_has_timed_out() {
             Some(Outcome::Unavailable(Unavailable::Overloaded))
         );
         cluster.evaluate(A, loading(Vec::new()));
-        assert_eq!(cluster.machine(A).batches[0].1.cancelled, cancelled);
+        assert_eq!(cluster.machine(A).rounds[0].1.cancelled, cancelled);
     }
 }
 
@@ -673,7 +673,7 @@ fn a_removal_is_acknowledged_when_its_last_slice_is_applied() {
 fn a_removal_that_the_evaluator_has_forgotten_is_not_acknowledged() {
     let mut cluster = start(&[A, B, C], &[]);
     let (request, _) = trim(&mut cluster);
-    cluster.end_batch(A, BatchOutcome::Outdated);
+    cluster.end_round(A, RoundOutcome::Outdated);
     cluster.send_program(A);
     assert_eq!(cluster.evaluate(A, adds(1)).changed, None);
     cluster.advance(100 * MILLISECOND);
@@ -681,7 +681,7 @@ fn a_removal_that_the_evaluator_has_forgotten_is_not_acknowledged() {
 }
 
 #[test]
-fn sweeps_follow_each_other_and_no_batch_waits_for_them() {
+fn sweeps_follow_each_other_and_no_round_waits_for_them() {
     let mut cluster = start(&[A], &[]);
     let members = WriteOp::ChangeSet {
         add: (0..2_000).map(|it| it.to_string().into()).collect(),
@@ -706,17 +706,17 @@ fn sweeps_follow_each_other_and_no_batch_waits_for_them() {
 }
 
 #[test]
-fn a_batch_follows_at_once_while_expired_keys_are_left() {
+fn a_round_follows_at_once_while_expired_keys_are_left() {
     let mut cluster = start(&[A], &[]);
     cluster.send_program(A);
-    let (first, _) = cluster.machine(A).batches[0];
+    let (first, _) = cluster.machine(A).rounds[0];
     let evaluation = Evaluation {
         jobs: Jobs([Job::Sweep].into()),
         ..adds(1)
     };
     cluster.evaluate(A, evaluation);
     cluster.send_program(A);
-    assert_eq!(cluster.machine(A).batches[0].0, first + 2);
+    assert_eq!(cluster.machine(A).rounds[0].0, first + 2);
 }
 
 /// Sends a program that may wait, and whose client has since this time.
@@ -760,7 +760,7 @@ fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
     let outcomes = requests.map(|request| cluster.outcome(request));
     assert_eq!(outcomes, [None, Some(SEND_AGAIN), Some(SEND_AGAIN)]);
     let second = send_taker_since(&mut cluster, A, 2);
-    assert!(cluster.machine(A).batches.is_empty());
+    assert!(cluster.machine(A).rounds.is_empty());
     let first = send_taker_since(&mut cluster, A, 1);
     cluster.evaluate(A, adds(1));
     assert_eq!(
@@ -777,8 +777,8 @@ fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
     let (slow, old) = (cluster.request(B, task), cluster.send_program(B));
     cluster.pause_writer(A);
     cluster.deliver_messages();
-    while !cluster.machine(A).batches.is_empty() {
-        let count = cluster.machine(A).batches[0].1.programs.len();
+    while !cluster.machine(A).rounds.is_empty() {
+        let count = cluster.machine(A).rounds[0].1.programs.len();
         cluster.evaluate(A, adds(count));
     }
     cluster.advance(20 * SECOND);

@@ -70,7 +70,7 @@ fn a_blocking_command_or_flush_on_its_way_is_unknown_and_a_read_settles_it() {
     cluster.cuts.clear();
     cluster.held = late;
     cluster.release();
-    assert!(cluster.machine(A).batches.is_empty());
+    assert!(cluster.machine(A).rounds.is_empty());
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_deferred_command_that_was_given_up_is_not_begun_after_a_later_one() {
     cluster.evaluate(A, loading(Vec::new()));
     cluster.machine(A).works_aside = false;
     cluster.evaluate(A, reads(1));
-    assert!(cluster.machine(A).batches.is_empty());
+    assert!(cluster.machine(A).rounds.is_empty());
 }
 
 #[test]

@@ -27,8 +27,8 @@ fn batches_in_ten_seconds(index: u16) -> usize {
     let mut batches = 0;
     for _ in 0..100 {
         cluster.advance(100 * MILLISECOND);
-        if let Some((number, _)) = cluster.machine(A).batches.pop_front() {
-            let outcome = BatchOutcome::Evaluated(Evaluation::default());
+        if let Some((number, _)) = cluster.machine(A).rounds.pop_front() {
+            let outcome = RoundOutcome::Evaluated(Evaluation::default());
             cluster.input(A, Input::Evaluated(number, partition, outcome));
             batches += 1;
         }

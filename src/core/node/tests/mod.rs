@@ -24,7 +24,7 @@ use bytes::Bytes;
 use sterna_consensus::{Body, Config, WriteId};
 
 use super::*;
-use crate::evaluation::{Batch, BatchOutcome, Evaluation};
+use crate::evaluation::{EvalRound, Evaluation, RoundOutcome};
 use crate::node::clock::RegionClock;
 use crate::replicate::Settings;
 use crate::request::{
@@ -62,7 +62,7 @@ struct Machine {
     unapplied: Option<Vec<StoreOp>>,
     snapshots: BTreeMap<NodeId, (Memory, SnapshotCursor, u64)>,
     /// Batches of programs, with their numbers, that the test has yet to evaluate.
-    batches: VecDeque<(u64, Batch)>,
+    rounds: VecDeque<(u64, EvalRound)>,
     /// Whether the test also evaluates batches without programs.
     works_aside: bool,
 }
@@ -225,7 +225,7 @@ impl Cluster {
             unsynced: Vec::new(),
             unapplied: None,
             snapshots: BTreeMap::new(),
-            batches: VecDeque::new(),
+            rounds: VecDeque::new(),
             works_aside: false,
         };
         self.machines.insert(id, machine);
@@ -318,13 +318,13 @@ impl Cluster {
                     next.push(Input::Answered(number, partition, found));
                 }
                 // A sweep finds nothing.
-                Output::Evaluate(number, partition, batch)
-                    if batch.programs.is_empty() && !machine.works_aside =>
+                Output::Evaluate(number, partition, round)
+                    if round.programs.is_empty() && !machine.works_aside =>
                 {
-                    let outcome = BatchOutcome::Evaluated(Evaluation::default());
+                    let outcome = RoundOutcome::Evaluated(Evaluation::default());
                     next.push(Input::Evaluated(number, partition, outcome));
                 }
-                Output::Evaluate(number, _, batch) => machine.batches.push_back((number, *batch)),
+                Output::Evaluate(number, _, round) => machine.rounds.push_back((number, *round)),
                 Output::Publish(publication) => self.published.push(publication),
                 Output::Invalidate(_, what) => self.invalidations.push((id, what)),
                 Output::ReadSnapshot(partition, to, (part, _)) => {

@@ -73,7 +73,7 @@ fn at_an_earlier_cluster_version_the_leader_counts_a_forwarded_write() {
 }
 
 #[test]
-fn a_command_batch_waits_for_the_one_before_and_counts_if_it_writes() {
+fn a_command_round_waits_for_the_one_before_and_counts_if_it_writes() {
     let mut cluster = start(&[A], &[]);
     cluster.send_program(A);
     cluster.pause(1);

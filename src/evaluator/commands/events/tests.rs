@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
-    Access, Batch, EFFECTS_BYTES_MAX, Evaluate as _, KeyRequest, KeyWrite, Program, Step, Task,
+    Access, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, KeyRequest, KeyWrite, Program, Step, Task,
 };
 use sterna_core::state::{KeyTime, Records, Sweepable};
 use sterna_core::{
@@ -24,14 +24,14 @@ const RULES: Rules = Rules {
     conflicts_kept_s: 0,
 };
 
-/// A region with one replica, whose writer applies batches when it is told to.
+/// A region with one replica, whose writer applies rounds when it is told to.
 struct Region {
     origin: Origin,
     store: Memory,
     machine: StateMachine,
     evaluator: Evaluator,
     now_ms: u64,
-    batches: u64,
+    rounds: u64,
     applied: u64,
     unapplied: Vec<Vec<Write>>,
     changed: Option<Vec<RecordKey>>,
@@ -51,7 +51,7 @@ impl Region {
             store,
             evaluator: Evaluator::default(),
             now_ms: 1_000_000,
-            batches: 0,
+            rounds: 0,
             applied: 0,
             unapplied: Vec::new(),
             changed: None,
@@ -73,10 +73,10 @@ impl Region {
         reply.unwrap()
     }
 
-    /// Evaluates a batch. Returns its events, each with its key.
+    /// Evaluates a round. Returns its events, each with its key.
     fn evaluate(&mut self, task: Task) -> Vec<String> {
         let now = Wall(self.now_ms * 1000);
-        let batch = Batch {
+        let round = EvalRound {
             region: self.origin.region,
             programs: vec![task],
             level: LEVEL,
@@ -99,8 +99,8 @@ impl Region {
             value_bytes_max: 100,
             effects_bytes_max: EFFECTS_BYTES_MAX,
         };
-        self.batches += 1;
-        let outcome = (self.evaluator).evaluate(PARTITION, self.batches, batch, &self.store);
+        self.rounds += 1;
+        let outcome = (self.evaluator).evaluate(PARTITION, self.rounds, round, &self.store);
         let evaluation = outcome.unwrap().evaluation().unwrap();
         self.unapplied.push(evaluation.writes);
         let shown = |(channel, key): &(Bytes, Bytes)| {
@@ -123,7 +123,7 @@ impl Region {
                 writes,
             });
         }
-        self.applied = self.batches;
+        self.applied = self.rounds;
     }
 
     /// Evaluates and applies commands, between which stands `|`.
@@ -138,7 +138,7 @@ impl Region {
         self
     }
 
-    /// Merges the changes of another region, and returns the events of the next batch.
+    /// Merges the changes of another region, and returns the events of the next round.
     fn merge(&mut self, other: &Self) -> Vec<String> {
         let query = PageQuery {
             origin: other.origin,
@@ -261,7 +261,7 @@ fn a_stopped_script_has_no_events_and_repeats_none() {
 }
 
 #[test]
-fn the_events_of_a_batch_have_a_limit() {
+fn the_events_of_a_round_have_a_limit() {
     let script = "eval for\ti=1,5000\tdo\tredis.call('get',('k'):rep(8000))end 0";
     let events = Region::new(1, "Em").run(script);
     assert!((4_000..5_000).contains(&events.len()), "{}", events.len());

@@ -1,7 +1,7 @@
 //! Events that no command causes: `expired`, and changes from other regions.
 //!
 //! With several regions, the sweep deletes a key long after its deadline. So `expired` does not wait for it: before its commands, each
-//! batch reads the deadlines that have passed since the last one. The leader begins a batch at least four times a second.
+//! round reads the deadlines that have passed since the last one. The leader begins a round at least four times a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,14 +16,14 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::sizes::Share;
 
-/// A batch reads at most so many deadlines.
+/// A round reads at most so many deadlines.
 const DEADLINES_MAX: usize = 2_048;
 /// It reads no further ones after so many records.
 const RECORDS_FULL: usize = 16 * DEADLINES_MAX;
 /// So many expired keys are remembered, in about 12 MiB. For an earlier one, the sweep of another region looks like a deletion.
 const GONE_MAX: usize = 200_000;
 
-/// A key that a batch has written.
+/// A key that a round has written.
 pub(in crate::db) struct Written {
     pub(in crate::db) key: Bytes,
     pub(in crate::db) exists: bool,
@@ -44,7 +44,7 @@ pub(super) struct Expiries {
     cursor: Cursor,
     /// The tokens of keys whose deadlines have passed, and that were not written since. They get no further event.
     gone: LinkedHashSet<u64>,
-    /// Deadlines that the store may not have yet, in milliseconds since 1970, after the numbers of their batches.
+    /// Deadlines that the store may not have yet, in milliseconds since 1970, after the numbers of their rounds.
     unapplied: BTreeMap<Bytes, (u64, u64)>,
 }
 
@@ -56,7 +56,7 @@ impl Expiries {
         expiries
     }
 
-    /// A batch has published its events.
+    /// A round has published its events.
     pub(super) fn on_notified(
         &mut self,
         now: Wall,
@@ -78,7 +78,7 @@ impl Expiries {
         }
     }
 
-    /// The batch with this number has written keys.
+    /// The round with this number has written keys.
     pub(super) fn on_written(&mut self, number: u64, written: Vec<Written>) {
         for written in written {
             if written.exists {
@@ -122,11 +122,11 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// Publishes `expired` for the deadlines that have passed since the last batch.
+    /// Publishes `expired` for the deadlines that have passed since the last round.
     pub(super) fn notify_expired(&mut self, applied: u64) -> Result<()> {
         let now = self.now;
         let expiries = &mut self.notifier().expiries;
-        expiries.unapplied.retain(|_, (batch, _)| *batch > applied);
+        expiries.unapplied.retain(|_, (round, _)| *round > applied);
         let passed = expiries.unapplied.iter().filter(|(_, (_, at))| *at <= now);
         let passed: Vec<Bytes> = passed.map(|(key, _)| key.clone()).collect();
         let cursor = expiries.cursor.clone();
@@ -169,7 +169,7 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// While more keys expire than the batches read: publishes `expired` for a key before a command uses it.
+    /// While more keys expire than the rounds read: publishes `expired` for a key before a command uses it.
     pub(crate) fn catch_up_on(&mut self, key: &Bytes) -> Result<()> {
         if self.notifications.behind_at.is_none() {
             return Ok(());

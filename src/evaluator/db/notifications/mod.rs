@@ -23,18 +23,18 @@ pub(super) use background::Written;
 use background::{Cursor, Expiries};
 pub(crate) use classes::{Class, Classes};
 
-/// A batch drops further events when they take so many bytes. They are not in the log, so its limits do not hold for them.
+/// A round drops further events when they take so many bytes. They are not in the log, so its limits do not hold for them.
 const EVENTS_BYTES_MAX: usize = 32 << 20;
 /// What a message costs in memory beside the key, in bytes.
 const MESSAGE_BYTES: usize = 112;
 
-/// What a partition remembers from one batch to the next.
+/// What a partition remembers from one round to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
     /// `None` if they must be read from the store.
     classes: Option<Classes>,
     is_active: bool,
-    /// The keys that the current command has changed. Between two batches: those that other regions have.
+    /// The keys that the current command has changed. Between two rounds: those that other regions have.
     changed: Vec<Bytes>,
     /// Keys that other regions have changed, and that have had no event yet.
     merged: Vec<Bytes>,
@@ -52,7 +52,7 @@ impl Notifier {
     }
 }
 
-/// The notifications of a batch. The [`Notifier`] learns of them only in the end, because a batch may begin again.
+/// The notifications of a round. The [`Notifier`] learns of them only in the end, because a round may begin again.
 #[derive(Debug, Default)]
 pub(super) struct Notifications {
     classes: Classes,
@@ -66,7 +66,7 @@ pub(super) struct Notifications {
 }
 
 impl Db<'_> {
-    /// Reads the setting, and publishes what has happened since the last batch. The store has the batches up to `applied`.
+    /// Reads the setting, and publishes what has happened since the last round. The store has the rounds up to `applied`.
     pub(crate) fn begin_notifications(&mut self, applied: u64) -> Result<()> {
         let classes = match self.notifier().classes {
             Some(classes) => classes,
@@ -172,7 +172,7 @@ impl Db<'_> {
         }
     }
 
-    /// Ends a batch that has written these keys.
+    /// Ends a round that has written these keys.
     pub(super) fn end_notifications(&mut self, written: Vec<Written>) {
         let (done, now) = (
             std::mem::take(&mut self.notifications),

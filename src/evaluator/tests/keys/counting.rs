@@ -12,11 +12,11 @@ use sterna_core::{ColumnFamily, Memory, Order, Read, Span, Store, StoreError, Vi
 pub(crate) struct Cost {
     pub(crate) lookups: usize,
     pub(crate) scans: usize,
-    /// As in the server, a row counts once for each batch that writes or deletes it.
+    /// As in the server, a row counts once for each round that writes or deletes it.
     pub(crate) rows: usize,
 }
 
-/// The store during one batch.
+/// The store during one round.
 pub(crate) struct Counting<'a, S> {
     store: S,
     cost: &'a RefCell<Cost>,

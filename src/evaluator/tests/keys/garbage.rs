@@ -13,7 +13,7 @@ fn expiring(prefix: &str, count: usize) -> Program {
     pipeline((0..count).map(|number| words(&format!("SET {prefix}{number} v PX 1000"))))
 }
 
-/// Scans all keys. Returns them, and the most records that a batch has read.
+/// Scans all keys. Returns them, and the most records that a round has read.
 fn scan(region: &mut Region) -> (Vec<String>, usize) {
     let (mut keys, mut cursor, mut most) = (Vec::new(), "0".to_owned(), 0);
     loop {
@@ -35,7 +35,7 @@ fn scan(region: &mut Region) -> (Vec<String>, usize) {
 fn expired_keys_go_in_short_steps_and_as_fast_as_keys_are_written() {
     let mut region = Region::new("us-east", Sizes::DEFAULT);
     region.finish(NOW, &expiring("old", 3_000));
-    // The writer lags, so that only the first batch has a step of its own.
+    // The writer lags, so that only the first round has a step of its own.
     region.lag();
     for round in 0..3 {
         let programs = vec![expiring(&format!("new{round}-"), 1_000)];

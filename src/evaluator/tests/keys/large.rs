@@ -1,4 +1,4 @@
-//! What large keys and long names cost, in records that are read and in batches.
+//! What large keys and long names cost, in records that are read and in rounds.
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Awaited, Evaluated, Job, ProgramOutcome, Reply};
@@ -358,7 +358,7 @@ fn a_small_removal_does_not_wait_for_a_large_one() {
     fill(&mut region, "RPUSH l", "same", ELEMENTS);
     region.evaluate(NOW, vec![program(0, "LREM l 0 same")], false);
     region.evaluate(NOW, vec![program(0, "ZREMRANGEBYRANK z 0 10999")], false);
-    let small = region.batches;
+    let small = region.rounds;
     let mut slices = std::iter::repeat_with(|| region.evaluate(NOW, Vec::new(), false));
     let last = slices.find(|slice| !slice.jobs.contains(Job::Removal(small)));
     assert!(last.unwrap().jobs.contains(Job::Removal(small - 1)));
@@ -500,7 +500,7 @@ fn loads_keep_to_the_size_of_the_cache() {
             }
             let released = deferred.extract_if(.., |(job, _)| !evaluation.jobs.contains(*job));
             queue.splice(..0, released.map(|(_, commands)| commands));
-            assert!(region.evaluator.cached_bytes() <= CACHE_BYTES && region.batches < 1_000);
+            assert!(region.evaluator.cached_bytes() <= CACHE_BYTES && region.rounds < 1_000);
         }
         assert_eq!(replies, vec![Reply::Bulk("3500".into()); 20]);
     }

@@ -238,9 +238,9 @@ impl Nodes {
                 let found = answer(partition, 1, query, &machine.store);
                 return vec![Input::Answered(number, partition, found)];
             }
-            Output::Evaluate(number, partition, batch) => {
+            Output::Evaluate(number, partition, round) => {
                 let outcome =
-                    (machine.evaluator).evaluate(partition, number, *batch, &machine.store);
+                    (machine.evaluator).evaluate(partition, number, *round, &machine.store);
                 return vec![Input::Evaluated(number, partition, outcome.unwrap())];
             }
             Output::Reply(id, Outcome::Evaluated(ProgramOutcome::Replies(replies))) => {

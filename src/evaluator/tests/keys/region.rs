@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
-    Access, Batch, BatchOutcome, CacheWork, Evaluate as _, Evaluated, Evaluation, Job, KeyAnswer,
-    KeyCount, KeyRequest, Program, ProgramOutcome, Step, Task,
+    Access, CacheWork, EvalRound, Evaluate as _, Evaluated, Evaluation, Job, KeyAnswer, KeyCount,
+    KeyRequest, Program, ProgramOutcome, RoundOutcome, Step, Task,
 };
 use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
 use sterna_core::state::{KeyTime, LiveSize, Records, Sweepable, audit, feed};
@@ -47,17 +47,17 @@ pub(crate) struct Region {
     pub(crate) machine: StateMachine,
     pub(crate) evaluator: Evaluator,
     index: u64,
-    /// The number of the last batch.
-    pub(crate) batches: u64,
-    /// What the evaluator sees while the writer lags, and the last batch in that.
+    /// The number of the last round.
+    pub(crate) rounds: u64,
+    /// What the evaluator sees while the writer lags, and the last round in that.
     lagging: Option<(Memory, u64)>,
-    /// What the other region has changed since the last batch.
+    /// What the other region has changed since the last round.
     changed: Option<Vec<RecordKey>>,
     /// How many records the evaluator has read.
     pub(crate) reads: Cell<usize>,
     /// What the evaluator and the state machine have asked of the store.
     pub(crate) cost: RefCell<Cost>,
-    /// The loads that the next batch ends.
+    /// The loads that the next round ends.
     pub(crate) cancelled: Vec<Job>,
     /// How programs are sent.
     pub(crate) form: fn(Program) -> Task,
@@ -92,7 +92,7 @@ impl Region {
             machine,
             store,
             evaluator: Evaluator::default().with_sizes(sizes),
-            batches: 0,
+            rounds: 0,
             lagging: None,
             changed: None,
             reads: Cell::new(0),
@@ -228,7 +228,7 @@ impl Region {
 
     /// From now on, the evaluator does not find in the store what it has changed.
     pub(crate) fn lag(&mut self) {
-        self.lagging = Some((self.store.clone(), self.batches));
+        self.lagging = Some((self.store.clone(), self.rounds));
     }
 
     pub(crate) fn catch_up(&mut self) {
@@ -247,11 +247,11 @@ impl Region {
         applied.unwrap()
     }
 
-    /// Evaluates a batch as the leader does. With `sweep`, also deletes what has expired.
+    /// Evaluates a round as the leader does. With `sweep`, also deletes what has expired.
     pub(crate) fn evaluate(&mut self, now: u64, programs: Vec<Program>, sweep: bool) -> Evaluation {
         let lagging = self.lagging.as_ref();
-        let (store, applied) = lagging.map_or((&self.store, self.batches), |(it, to)| (it, *to));
-        let batch = Batch {
+        let (store, applied) = lagging.map_or((&self.store, self.rounds), |(it, to)| (it, *to));
+        let round = EvalRound {
             region: self.origin.region,
             programs: programs.iter().cloned().map(self.form).collect(),
             level: LEVEL,
@@ -281,13 +281,13 @@ impl Region {
             value_bytes_max: 2 << 20,
             effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
         };
-        self.batches += 1;
+        self.rounds += 1;
         let store = Counting::new(store, &self.cost);
         let outcome = self
             .evaluator
-            .evaluate(self.partition, self.batches, batch, &store);
+            .evaluate(self.partition, self.rounds, round, &store);
         self.reads.update(|reads| reads + store.reads.get());
-        let BatchOutcome::Evaluated(mut evaluation) = outcome.unwrap() else {
+        let RoundOutcome::Evaluated(mut evaluation) = outcome.unwrap() else {
             assert!(self.lagging.take().is_some(), "postponed without a reason");
             return self.evaluate(now, programs, sweep);
         };

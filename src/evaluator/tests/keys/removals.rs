@@ -117,9 +117,9 @@ fn a_transaction_that_trims_many_cold_keys_loads_each_aside_once() {
     let entries = (0..STREAMS * 1_500).map(|n| words(&format!("XADD x{} * f v", n % STREAMS)));
     region.finish(NOW, &pipeline(entries));
     region.restart();
-    let before = region.batches;
+    let before = region.rounds;
     let trims = (0..STREAMS).map(|n| words(&format!("XTRIM x{n} MAXLEN 100")));
     let replies = region.finish(NOW, &transaction(Vec::new(), trims.collect()));
     assert_eq!(shown("", &replies), ["1400"; 8].join(" "));
-    assert!(region.batches - before <= 4 * STREAMS);
+    assert!(region.rounds - before <= 4 * STREAMS);
 }

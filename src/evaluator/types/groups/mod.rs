@@ -27,7 +27,7 @@ const RECORD_BYTES: usize = 256;
 pub(crate) struct Groups {
     /// Each has a record.
     groups: BTreeMap<Bytes, Group>,
-    /// The positions that have changed since the last batch, with their values.
+    /// The positions that have changed since the last round, with their values.
     changed: BTreeMap<Bytes, Option<Bytes>>,
     written: usize,
 }

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use fastrand::Rng;
 use sterna_consensus::{Config, WriteId};
 use sterna_core::codec;
-use sterna_core::evaluation::{Batch, Evaluate as _};
+use sterna_core::evaluation::{EvalRound, Evaluate as _};
 use sterna_core::node::{
     self, Applied, DiskSpace, Input, LOG_BYTES_MAX, Layout, Message, Node, NodeConfig, Output,
     Present, ProcessId, Query, QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId, TICK,
@@ -52,7 +52,7 @@ enum Event {
     /// A reader thread answers a query.
     Answer(u64, PartitionId, Query),
     /// The evaluator takes a batch of programs.
-    Evaluate(u64, PartitionId, Box<Batch>),
+    Evaluate(u64, PartitionId, Box<EvalRound>),
     ReadSnapshot(PartitionId, NodeId, u32),
     /// The Redis connection with this number goes on.
     Connection(usize),

@@ -214,7 +214,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule(
         "9: a position is used once",
         "evaluator/types/list.rs",
-        "author.batch",
+        "author.round",
         "0",
     ),
     rule(

@@ -1,8 +1,8 @@
 //! The programs of clients on the leader of a partition, until they are answered.
 //!
-//! One batch at a time is evaluated. Until its effects are proposed, nothing else that changes the data is. So they follow what was
-//! read directly, and need no condition. The next batch need not wait until these effects are applied, because the evaluator
-//! remembers them. If they are lost, so are those of all later batches. See [`crate::evaluation`].
+//! One round at a time is evaluated. Until its effects are proposed, nothing else that changes the data is. So they follow what was
+//! read directly, and need no condition. The next round need not wait until these effects are applied, because the evaluator
+//! remembers them. If they are lost, so are those of all later rounds. See [`crate::evaluation`].
 
 pub(crate) mod blocked_clients;
 mod parked;
@@ -14,8 +14,8 @@ use bytes::Bytes;
 use sterna_consensus::{LogIndex, PendingRead, Position, Raft, ReadState, Term};
 
 use crate::evaluation::{
-    Awaited, Batch, BatchOutcome, COMMAND_MICROS_MAX, CacheWork, Evaluated, Evaluation, Job, Jobs,
-    ProgramOutcome, Room,
+    Awaited, COMMAND_MICROS_MAX, CacheWork, EvalRound, Evaluated, Evaluation, Job, Jobs,
+    ProgramOutcome, Room, RoundOutcome,
 };
 use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
@@ -35,22 +35,22 @@ use super::eviction::Evictions;
 use blocked_clients::{SEND_AGAIN, Takers, since};
 use parked::{Parked, Reason};
 
-/// The most programs in a batch.
-const BATCH_PROGRAMS_MAX: usize = 256;
-/// A batch of this size, in bytes, gets no further programs.
-const BATCH_BYTES_FULL: usize = 4 << 20;
+/// The most programs in a round.
+const ROUND_PROGRAMS_MAX: usize = 256;
+/// A round of this size, in bytes, gets no further programs.
+const ROUND_BYTES_FULL: usize = 4 << 20;
 /// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
-/// The same while no key has expired or was merged. Each batch costs a round of messages.
-const IDLE_BATCH_EVERY: Duration = Duration::from_secs(2);
-/// After so many merges, a batch of programs comes first.
+/// The same while no key has expired or was merged. Each round costs a round of messages.
+const IDLE_ROUND_EVERY: Duration = Duration::from_secs(2);
+/// After so many merges, a round of programs comes first.
 const MERGES_MAX: usize = 8;
 /// A log entry must fit into a message. The evaluator refuses programs with larger effects, so this is never reached.
 const ENTRY_BYTES_MAX: usize = 18 << 20;
-/// With so many records that were merged since the last batch, a batch comes first, too.
+/// With so many records that were merged since the last round, a round comes first, too.
 const CHANGED_FULL: usize = 10_000;
 
-/// A batch that is being evaluated or written.
+/// A round that is being evaluated or written.
 #[derive(Debug)]
 struct Running {
     number: u64,
@@ -64,7 +64,7 @@ struct Running {
     evaluation: Option<Evaluation>,
     /// Where its effects are in the log, if it has any.
     position: Option<Position>,
-    /// Whether it may remove a slice of what an earlier batch has left.
+    /// Whether it may remove a slice of what an earlier round has left.
     has_slice: bool,
     /// Whether it evicts keys.
     has_victims: bool,
@@ -126,24 +126,24 @@ pub(super) struct Evaluations {
     running: VecDeque<Running>,
     takers: Takers,
     parked: Parked,
-    /// What the last evaluated batch has left.
+    /// What the last evaluated round has left.
     jobs: Jobs,
-    /// The number of the last batch with which the evaluator has forgotten everything, and so what was left to be removed.
+    /// The number of the last round with which the evaluator has forgotten everything, and so what was left to be removed.
     first_remembered: u64,
-    /// What other regions have changed since the last batch. `None` if the evaluator has to read everything again.
+    /// What other regions have changed since the last round. `None` if the evaluator has to read everything again.
     changed: Option<Vec<RecordKey>>,
-    /// The term of the last batch.
+    /// The term of the last round.
     term: Term,
     /// The last effects in the log.
     last: Option<Position>,
-    /// The number of the last batch whose effects are applied.
+    /// The number of the last round whose effects are applied.
     applied: u64,
-    /// The entry before the last cleanups in a row, and the last of these. No batch waits for them.
+    /// The entry before the last cleanups in a row, and the last of these. No round waits for them.
     cleanups: Option<(Position, Position)>,
     swept_at: Time,
     /// Keys with later deadlines are not swept yet.
     sweep_limit: Option<Wall>,
-    /// Merges since the last batch began.
+    /// Merges since the last round began.
     merges: usize,
 }
 
@@ -188,7 +188,7 @@ impl Evaluations {
         last.is_some_and(|running| running.evaluation.is_none())
     }
 
-    /// Whether evictions are in a batch that is not applied yet.
+    /// Whether evictions are in a round that is not applied yet.
     pub(super) fn is_evicting(&self) -> bool {
         self.running.iter().any(|running| running.has_victims)
     }
@@ -205,7 +205,7 @@ impl Evaluations {
         evaluations.map(|it| it.cache.written_bytes).sum()
     }
 
-    /// Whether changes of other regions must wait: effects are not in the log yet, or a batch has waited for many of them.
+    /// Whether changes of other regions must wait: effects are not in the log yet, or a round has waited for many of them.
     pub(super) fn must_merges_wait(&self) -> bool {
         let has_waited =
             (!self.queue.is_empty() || self.jobs.has_load()) && self.merges >= MERGES_MAX;
@@ -224,7 +224,7 @@ impl Evaluations {
         self.running.front().is_some_and(is_old)
     }
 
-    /// The time that the oldest batch sees whose effects are not applied.
+    /// The time that the oldest round sees whose effects are not applied.
     pub(super) fn oldest_time(&self) -> Option<Wall> {
         self.running.front().map(|running| running.now)
     }
@@ -256,35 +256,35 @@ impl Evaluations {
         at_end.map_or(end, |(before, _)| before)
     }
 
-    /// Whether a batch without programs would find nothing to do, and the last was not long ago.
+    /// Whether a round without programs would find nothing to do, and the last was not long ago.
     fn may_rest(&self, term: Term, local: &Local<'_>, present: Present) -> bool {
-        present.time.since(self.swept_at) < IDLE_BATCH_EVERY
+        present.time.since(self.swept_at) < IDLE_ROUND_EVERY
             && self.term == term
             && self.changed.as_ref().is_some_and(Vec::is_empty)
             && local.first_deadline.is_none_or(|at| at > present.wall)
     }
 
-    /// How many of the queued programs the next batch takes, and whether it gains by waiting for more.
-    fn next_batch(&self, pace: &Pace) -> (usize, bool) {
+    /// How many of the queued programs the next round takes, and whether it gains by waiting for more.
+    fn next_round(&self, pace: &Pace) -> (usize, bool) {
         let (mut count, mut steps, mut bytes) = (0, 0, 0);
-        for pending in self.queue.iter().take(BATCH_PROGRAMS_MAX) {
+        for pending in self.queue.iter().take(ROUND_PROGRAMS_MAX) {
             if pending.cache_hints().unless.is_some() {
-                // It needs a batch of its own.
+                // It needs a round of its own.
                 return (count.max(1), false);
             }
             let program = pending.request.operation.program();
             count += 1;
             steps += program.map_or(1, |program| program.steps.len());
             bytes += pending.size();
-            if steps >= pace.batch_steps_full || bytes >= BATCH_BYTES_FULL {
+            if steps >= pace.round_steps_full || bytes >= ROUND_BYTES_FULL {
                 break;
             }
         }
-        let is_small = steps < pace.batch_steps_full && bytes < pace.entry_bytes_full;
+        let is_small = steps < pace.round_steps_full && bytes < pace.entry_bytes_full;
         (count, is_small && !self.jobs.has_load())
     }
 
-    /// Begins the next batch, if there is something to do, and the evaluator knows or can read everything in the log.
+    /// Begins the next round, if there is something to do, and the evaluator knows or can read everything in the log.
     pub(super) fn begin(
         &mut self,
         raft: &mut Raft,
@@ -315,13 +315,13 @@ impl Evaluations {
         let last = self.without_cleanups(raft.last());
         let store_has_log =
             applied.last_applied.index >= last.index && applied.last_applied.term == raft.term();
-        // After any other entry, no batch begins until that is applied. So all unapplied entries are batches or cleanups.
+        // After any other entry, no round begins until that is applied. So all unapplied entries are rounds or cleanups.
         let cache_has_log = is_cache_valid && self.last == Some(last);
         let is_current = store_has_log || cache_has_log;
         if is_busy || !has_work || !is_current || applied.cache.is_emptying() {
             return;
         }
-        let (count, may_grow) = self.next_batch(pace);
+        let (count, may_grow) = self.next_round(pace);
         // Each entry costs messages and a sync on every follower. So programs gather while the last one is written.
         let is_writing = raft.durable_index() < last.index && raft.followers().next().is_some();
         if is_writing && (may_grow || layout.is_strong(self.partition.keyspace)) {
@@ -351,7 +351,7 @@ impl Evaluations {
             eviction: options.capacity.map(|it| it.eviction).unwrap_or_default(),
             victims: evictions.take_victims(),
         };
-        let batch = Batch {
+        let round = EvalRound {
             region: layout.group(self.partition),
             programs: programs
                 .iter()
@@ -374,12 +374,12 @@ impl Evaluations {
             cache,
         };
         assert_eq!(
-            batch.programs.len(),
+            round.programs.len(),
             programs.len(),
             "only tasks are queued"
         );
         let number = turn.services.next_number();
-        if batch.changed.is_none() {
+        if round.changed.is_none() {
             self.first_remembered = number;
         }
         self.running.push_back(Running {
@@ -390,18 +390,18 @@ impl Evaluations {
             evaluation: None,
             position: None,
             has_slice: self.jobs.has_removal(),
-            has_victims: !batch.cache.victims.is_empty(),
+            has_victims: !round.cache.victims.is_empty(),
             times: EntryTimes::begin(now),
         });
-        let output = Output::Evaluate(number, self.partition, Box::new(batch));
+        let output = Output::Evaluate(number, self.partition, Box::new(round));
         turn.services.outputs.push(output);
     }
 
-    /// The evaluator has finished a batch. Proposes its effects.
+    /// The evaluator has finished a round. Proposes its effects.
     pub(super) fn on_evaluated(
         &mut self,
         number: u64,
-        outcome: BatchOutcome,
+        outcome: RoundOutcome,
         (raft, rules): (&mut Raft, Rules),
         turn: &mut Turn<'_>,
     ) {
@@ -413,9 +413,9 @@ impl Evaluations {
             return self.take_back_running();
         }
         let mut evaluation = match outcome {
-            BatchOutcome::Evaluated(evaluation) => evaluation,
-            BatchOutcome::Outdated => return self.take_back_running(),
-            BatchOutcome::Postponed => {
+            RoundOutcome::Evaluated(evaluation) => evaluation,
+            RoundOutcome::Outdated => return self.take_back_running(),
+            RoundOutcome::Postponed => {
                 let programs = std::mem::take(&mut running.programs);
                 self.running.pop_back();
                 self.last = None;
@@ -473,7 +473,7 @@ impl Evaluations {
                     |key: &Bytes| matches!(result, Evaluated::Waits(..)) || is_changed(key);
                 self.takers.on_evaluated(since, is_used, now, outputs);
             }
-            // It waits from now on, so that it misses no merge while its batch is being confirmed.
+            // It waits from now on, so that it misses no merge while its round is being confirmed.
             if let Evaluated::Waits(keys, wanted) = result
                 && let Some(program) = program.take()
             {
@@ -514,7 +514,7 @@ impl Evaluations {
         }
     }
 
-    /// Answers batches without effects once ReadIndex has confirmed them, after those before them.
+    /// Answers rounds without effects once ReadIndex has confirmed them, after those before them.
     pub(super) fn answer_confirmed(&mut self, raft: &Raft, state: &State, turn: &mut Turn<'_>) {
         while let Some(first) = self.running.front()
             && first.position.is_none()
@@ -608,10 +608,10 @@ impl Evaluations {
                     turn.reply_after(program, Outcome::Evaluated(outcome), times);
                 }
                 Evaluated::Removing(reply) => {
-                    let batch = running.number;
-                    self.parked.push(Reason::Removing { batch, reply }, program);
+                    let round = running.number;
+                    self.parked.push(Reason::Removing { round, reply }, program);
                 }
-                // These have left their batch.
+                // These have left their round.
                 Evaluated::Deferred(_) | Evaluated::Waits(..) => {}
             }
         }
@@ -635,7 +635,7 @@ impl Evaluations {
         }
     }
 
-    /// Takes back the batches after the last one that is in the log.
+    /// Takes back the rounds after the last one that is in the log.
     fn take_back_running(&mut self) {
         let is_proposed = |running: &Running| running.position.is_some();
         let last = self.running.iter().rposition(is_proposed);

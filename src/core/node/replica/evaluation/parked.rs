@@ -13,8 +13,8 @@ use crate::request::{Outcome, Unavailable};
 pub(super) enum Reason {
     /// It has had no effect yet.
     Deferred(Awaited),
-    /// Its reply holds when the [`Job::Removal`] of its batch is finished.
-    Removing { batch: u64, reply: ProgramOutcome },
+    /// Its reply holds when the [`Job::Removal`] of its round is finished.
+    Removing { round: u64, reply: ProgramOutcome },
 }
 
 /// The parked programs of a partition, in the order in which they came.
@@ -58,18 +58,18 @@ impl Parked {
             .collect()
     }
 
-    /// Answers the programs whose removals are not among the jobs that an applied batch has left.
+    /// Answers the programs whose removals are not among the jobs that an applied round has left.
     pub(super) fn finish_removals(&mut self, left: &Jobs, outputs: &mut Vec<Output>) {
-        for (reason, program) in self.take_removals(|batch| !left.contains(Job::Removal(batch))) {
+        for (reason, program) in self.take_removals(|round| !left.contains(Job::Removal(round))) {
             if let Reason::Removing { reply, .. } = reason {
                 program.reply(Outcome::Evaluated(reply), outputs);
             }
         }
     }
 
-    /// The evaluator has forgotten the removals of all batches before this one. A part of each may be done.
+    /// The evaluator has forgotten the removals of all rounds before this one. A part of each may be done.
     pub(super) fn forget_removals(&mut self, before: u64, outputs: &mut Vec<Output>) {
-        for (_, program) in self.take_removals(|batch| batch < before) {
+        for (_, program) in self.take_removals(|round| round < before) {
             program.reply_unknown(outputs);
         }
     }
@@ -80,7 +80,7 @@ impl Parked {
     ) -> impl Iterator<Item = (Reason, Pending)> {
         self.programs.extract_if(
             ..,
-            move |(reason, _)| matches!(reason, Reason::Removing { batch, .. } if is_taken(*batch)),
+            move |(reason, _)| matches!(reason, Reason::Removing { round, .. } if is_taken(*round)),
         )
     }
 

@@ -39,10 +39,10 @@ const CANDIDATES_MIN: usize = 32;
 const CANDIDATES_FULL: usize = 16_384;
 /// The same for the length of their keys, in bytes.
 const CANDIDATE_BYTES_FULL: usize = 4 << 20;
-/// A batch evicts at most so many keys, so that clients need not wait long.
-const BATCH_VICTIMS_MAX: usize = 512;
+/// A round evicts at most so many keys, so that clients need not wait long.
+const ROUND_VICTIMS_MAX: usize = 512;
 /// It gets no further ones if their keys have so many bytes.
-const BATCH_VICTIM_BYTES_FULL: usize = 64 << 10;
+const ROUND_VICTIM_BYTES_FULL: usize = 64 << 10;
 
 /// A region that takes longer to answer is not waited for, until it has answered again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -70,7 +70,7 @@ pub(super) struct Situation<'a> {
     pub(super) is_clearing: bool,
     /// The first deadline of any key.
     pub(super) first_deadline: Option<Wall>,
-    /// Whether victims are in a batch that is not applied yet.
+    /// Whether victims are in a round that is not applied yet.
     pub(super) is_evicting: bool,
     /// The other regions that can be asked.
     pub(super) reachable: &'a [RegionId],
@@ -116,7 +116,7 @@ enum Phase {
     },
     Reading(Sample),
     Asking(Question),
-    /// The victims that are in no batch yet, and the size when they were chosen.
+    /// The victims that are in no round yet, and the size when they were chosen.
     Deleting(Vec<Victim>, u64),
 }
 
@@ -400,12 +400,12 @@ impl Evictions {
         matches!(&self.phase, Phase::Deleting(victims, _) if !victims.is_empty())
     }
 
-    /// The keys that the next batch evicts. If it is lost, a later round finds others.
+    /// The keys that the next round evicts. If it is lost, a later round finds others.
     pub(super) fn take_victims(&mut self) -> Vec<Victim> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Phase::Deleting(victims, _) = &mut self.phase
-            && taken.len() < BATCH_VICTIMS_MAX
-            && bytes < BATCH_VICTIM_BYTES_FULL
+            && taken.len() < ROUND_VICTIMS_MAX
+            && bytes < ROUND_VICTIM_BYTES_FULL
             && let Some(victim) = victims.pop()
         {
             bytes += victim.key.len();
@@ -414,7 +414,7 @@ impl Evictions {
         taken
     }
 
-    /// What the next batch may write, beside so many bytes of earlier ones that are not applied yet.
+    /// What the next round may write, beside so many bytes of earlier ones that are not applied yet.
     pub(super) fn room(&self, unapplied: usize) -> Room {
         let Some(capacity) = self.capacity else {
             return Room::Unlimited;

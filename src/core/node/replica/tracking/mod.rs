@@ -21,7 +21,7 @@ impl Replica {
         };
         let max_offset = turn.context.config.layout.limits.max_offset;
         let now = KeyTime::new(turn.timestamp(), &self.applied.state, max_offset).now;
-        // The deadlines that a batch sets are not in the store yet.
+        // The deadlines that a round sets are not in the store yet.
         let now = self.evaluations.oldest_time().map_or(now, |it| it.min(now));
         self.expiries.take_if(|(since, _)| *since != term);
         let (_, expiries) = self

@@ -141,7 +141,7 @@ impl Simulation {
                 all.iter().map(|text| Command::other(text)).collect()
             }
             10 => {
-                // With tiny sizes, each write fills a batch. So the read is done before the commands that precede it.
+                // With tiny sizes, each write fills a round. So the read is done before the commands that precede it.
                 let [busy, cached] =
                     [self.rng.u16(..count), partition].map(|it| key(it, count, "cached"));
                 let write = |key| Command::other(&format!("SET {key} {}", self.now));

@@ -74,9 +74,9 @@ pub(crate) struct Connections {
     is_paused: bool,
     /// A scene is played, whose times count.
     pub(crate) is_in_scene: bool,
-    /// What the next batch with a blocking command takes, and what each other batch does, in microseconds.
+    /// What the next round with a blocking command takes, and what each other round does, in microseconds.
     slow_script: u64,
-    slow_batches: u64,
+    slow_rounds: u64,
 }
 
 impl Connections {

@@ -1,6 +1,6 @@
 //! What connections do in a healthy cluster, after the faults: these coincidences are too rare to wait for.
 
-use sterna_core::evaluation::{Batch, Reply, Task};
+use sterna_core::evaluation::{EvalRound, Reply, Task};
 use sterna_core::{NodeId, PartitionId};
 
 use super::Connection;
@@ -31,19 +31,19 @@ impl Simulation {
         }
     }
 
-    /// How much longer than usual the evaluator takes for a batch, in microseconds.
-    pub(crate) fn slowness(&mut self, partition: PartitionId, batch: &Batch) -> u64 {
+    /// How much longer than usual the evaluator takes for a round, in microseconds.
+    pub(crate) fn slowness(&mut self, partition: PartitionId, round: &EvalRound) -> u64 {
         let blocks = |task: &Task| matches!(task, Task::Commands { since: Some(_), .. });
         if partition.keyspace != QUEUES {
             0
-        } else if batch.programs.iter().any(blocks) {
+        } else if round.programs.iter().any(blocks) {
             std::mem::take(&mut self.connections.slow_script)
         } else {
-            self.connections.slow_batches
+            self.connections.slow_rounds
         }
     }
 
-    /// During a long trim, a blocking command shares its batch with a slow script, and a flush must wait. All succeed.
+    /// During a long trim, a blocking command shares its round with a slow script, and a flush must wait. All succeed.
     fn busy_leader(&mut self, node: NodeId) -> SimResult {
         let [trimmer, taker, flusher] = [(); 3].map(|()| self.open(node));
         let [list, jobs] = ["long", "quick"].map(|name| self.scene_key(name));
@@ -52,13 +52,13 @@ impl Simulation {
         self.send_pipeline(trimmer, fill.iter().map(|it| Command::other(it)).collect())?;
         self.wait_for(trimmer, 10 * SECOND)?;
         self.connections.slow_script = 2_200 * MILLISECOND;
-        self.connections.slow_batches = 250 * MILLISECOND;
+        self.connections.slow_rounds = 250 * MILLISECOND;
         self.send_text(trimmer, &format!("LREM {list} 27 x"))?;
         self.run(600 * MILLISECOND)?;
         self.send_text(taker, &format!("BLPOP {jobs} 0.01"))?;
         self.send_pipeline(flusher, vec![Command::other("FLUSHDB").private(flusher)])?;
         self.wait_for(trimmer, 20 * SECOND)?;
-        self.connections.slow_batches = 0;
+        self.connections.slow_rounds = 0;
         self.wait_for(flusher, 20 * SECOND)?;
         self.expect_item(taker, SECOND)?;
         self.count("busy leaders");
@@ -79,7 +79,7 @@ impl Simulation {
         self.wait_for(remover, 10 * SECOND)?;
         // The broken connection is a fault, so commands may fail.
         self.connections.is_calm = false;
-        self.connections.slow_batches = 50 * MILLISECOND;
+        self.connections.slow_rounds = 50 * MILLISECOND;
         self.send_text(remover, &format!("LREM {list} 0 x"))?;
         self.send_text(writer, &format!("LLEN {list}|SET {value} old"))?;
         self.run(150 * MILLISECOND)?;

@@ -2,8 +2,8 @@
 
 use sterna_consensus::Payload;
 use sterna_core::evaluation::{
-    Access, Batch, CacheWork, EFFECTS_BYTES_MAX, Evaluate as _, Evaluated, Program, ProgramOutcome,
-    Reply, Task,
+    Access, CacheWork, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, Program,
+    ProgramOutcome, Reply, Task,
 };
 use sterna_core::node::StoreOp;
 use sterna_core::state::KeyTime;
@@ -117,7 +117,7 @@ impl Simulation {
             steps: [Command::other(text).step].into(),
         });
         let now = self.present(node).wall;
-        let batch = Batch {
+        let round = EvalRound {
             region: self.group_of(self.region_of(node)),
             programs: vec![task],
             level: LEVEL,
@@ -138,7 +138,7 @@ impl Simulation {
         let outcome = self
             .connections
             .inspector
-            .evaluate(partition, 1, batch, disk);
+            .evaluate(partition, 1, round, disk);
         let evaluation = outcome.map_err(|error| error.to_string())?.evaluation();
         if let Some(Evaluated::Done(ProgramOutcome::Replies(mut replies))) =
             evaluation.and_then(|mut it| it.results.pop())

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 use sterna_consensus::Position;
-use sterna_core::evaluation::Batch;
+use sterna_core::evaluation::EvalRound;
 use sterna_core::state::{KeyTime, feed};
 use sterna_core::{
     Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, LEVEL, Memory, Origin, RegionId,
@@ -98,11 +98,11 @@ impl Backup {
         }
         let (region, mut store) = (RegionId(9), Memory::default());
         let time = KeyTime { now, closed: now };
-        let batch = Batch {
+        let round = EvalRound {
             programs: vec![client::program(commands, Kind::Pipeline)],
-            ..client::batch(region, time)
+            ..client::round(region, time)
         };
-        let evaluation = client::evaluate(&mut Evaluator::default(), 1, batch, &store)?;
+        let evaluation = client::evaluate(&mut Evaluator::default(), 1, round, &store)?;
         let origin = Origin {
             region,
             incarnation: 1,

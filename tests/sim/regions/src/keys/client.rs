@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::evaluation::{
-    Access, Batch, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
+    Access, EvalRound, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{LEVEL, Memory, PartitionId, RegionId};
@@ -21,9 +21,9 @@ pub(super) const PARTITION: PartitionId = PartitionId {
     index: 0x8001,
 };
 
-/// A batch without programs, for an evaluator that knows nothing yet.
-pub(super) fn batch(region: RegionId, time: KeyTime) -> Batch {
-    Batch {
+/// A round without programs, for an evaluator that knows nothing yet.
+pub(super) fn round(region: RegionId, time: KeyTime) -> EvalRound {
+    EvalRound {
         region,
         programs: Vec::new(),
         level: LEVEL,
@@ -104,21 +104,21 @@ pub(super) fn seen(commands: &[Words], kind: Kind, reply: &Bytes) -> SimResult<V
     Ok(seen)
 }
 
-/// Evaluates a batch that need not wait for earlier ones.
+/// Evaluates a round that need not wait for earlier ones.
 pub(super) fn evaluate(
     evaluator: &mut Evaluator,
     number: u64,
-    batch: Batch,
+    round: EvalRound,
     store: &Memory,
 ) -> SimResult<Evaluation> {
-    let outcome = evaluator.evaluate(PARTITION, number, batch, store);
+    let outcome = evaluator.evaluate(PARTITION, number, round, store);
     Ok(outcome
         .map_err(text)?
         .evaluation()
         .ok_or("a batch is postponed")?)
 }
 
-/// The reply to the only program of a batch.
+/// The reply to the only program of a round.
 pub(super) fn reply(results: Vec<Evaluated>) -> SimResult<Bytes> {
     match <[Evaluated; 1]>::try_from(results) {
         Ok([Evaluated::Done(ProgramOutcome::Replies(replies))]) => Ok(encode_all(&replies, 2)),
@@ -129,7 +129,7 @@ pub(super) fn reply(results: Vec<Evaluated>) -> SimResult<Bytes> {
 /// What an evaluator shows of each of [`KEYS`]. `SCAN` and `DBSIZE` must agree.
 pub(super) fn views(
     evaluator: &mut Evaluator,
-    mut batch: Batch,
+    mut round: EvalRound,
     store: &Memory,
 ) -> SimResult<Vec<View>> {
     // First, because keys that were read are in the cache.
@@ -139,10 +139,10 @@ pub(super) fn views(
         on_all_keys.into_iter().chain(reads).map(bytes),
         Kind::Pipeline,
     );
-    batch.programs = vec![program];
+    round.programs = vec![program];
     // The keyspace may be a cache. For reads, that only makes the count look out for incomplete keys.
-    batch.cache.eviction = sterna_core::Eviction::AllKeys;
-    let reply = reply(evaluate(evaluator, u64::MAX, batch, store)?.results)?;
+    round.cache.eviction = sterna_core::Eviction::AllKeys;
+    let reply = reply(evaluate(evaluator, u64::MAX, round, store)?.results)?;
     let mut replies = Replies::new(&reply);
     let (counted, listed) = (replies.next()?.concat(), replies.next()?);
     // The first word is the cursor.
@@ -162,16 +162,16 @@ pub(super) fn views(
 
 /// What a new leader would show of each of [`KEYS`].
 pub(super) fn stored(store: &Memory, time: KeyTime) -> SimResult<Vec<View>> {
-    views(&mut Evaluator::default(), batch(RegionId(1), time), store)
+    views(&mut Evaluator::default(), round(RegionId(1), time), store)
 }
 
 /// The replies of a new leader to commands, as they are sent.
 pub(super) fn ask(store: &Memory, time: KeyTime, commands: &[Words]) -> SimResult<Bytes> {
-    let batch = Batch {
+    let round = EvalRound {
         programs: vec![program(commands.iter().cloned().map(bytes), Kind::Pipeline)],
-        ..batch(RegionId(1), time)
+        ..round(RegionId(1), time)
     };
-    reply(evaluate(&mut Evaluator::default(), 1, batch, store)?.results)
+    reply(evaluate(&mut Evaluator::default(), 1, round, store)?.results)
 }
 
 /// Compares two results of [`views`].

@@ -19,7 +19,7 @@ pub(super) struct Seen {
     pub(super) after: View,
 }
 
-/// What the commands of one batch have written to a key.
+/// What the commands of one round have written to a key.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     pub(super) dot: Dot,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Batch, CacheWork, Evaluate as _, Victim};
+use sterna_core::evaluation::{CacheWork, EvalRound, Evaluate as _, Victim};
 use sterna_core::replicate::Settings;
 use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, audit, candidates, expiry};
 use sterna_core::{
@@ -24,20 +24,20 @@ use super::view::{View, Words};
 
 const SECOND: u64 = 1_000_000;
 const HOUR: u64 = 3_600 * SECOND;
-/// The longest time from the evaluation of a batch until it is applied, in microseconds.
+/// The longest time from the evaluation of a round until it is applied, in microseconds.
 const COMMAND_MAX: u64 = 39 * SECOND;
 
 /// What the leader of a region keeps for its clients.
 #[derive(Default)]
 struct Leader {
     evaluator: Evaluator,
-    /// See [`Batch::changed`].
+    /// See [`EvalRound::changed`].
     changed: Option<Vec<RecordKey>>,
-    /// The number of the last batch that is applied.
+    /// The number of the last round that is applied.
     applied: u64,
-    /// The batches whose writes are in the log.
+    /// The rounds whose writes are in the log.
     proposed: VecDeque<Proposed>,
-    /// What the next batch evicts.
+    /// What the next round evicts.
     victims: Vec<Victim>,
     /// The last creation of each key that the region knew when it chose these.
     chosen: BTreeMap<&'static str, Timestamp>,
@@ -88,7 +88,7 @@ pub(super) struct Answered {
 pub(super) struct Regions {
     pub(super) network: Network,
     leaders: BTreeMap<RegionId, Leader>,
-    batches: u64,
+    rounds: u64,
     histories: BTreeMap<&'static str, History>,
     /// One server that gets all commands and stores nothing, as Redis. `None` once commands were concurrent, or clocks differed.
     pub(super) single: Option<Evaluator>,
@@ -109,7 +109,7 @@ impl Regions {
         let mut regions = Self {
             network,
             leaders: ids.iter().map(|id| (*id, Leader::new(*id))).collect(),
-            batches: 0,
+            rounds: 0,
             histories: KEYS.map(|key| (key, History::default())).into(),
             single: Some(Evaluator::default()),
             has_guarantees: true,
@@ -133,7 +133,7 @@ impl Regions {
         }
     }
 
-    /// Lets a region choose the keys that its next batch evicts: all that it may.
+    /// Lets a region choose the keys that its next round evicts: all that it may.
     pub(super) fn choose_victims(&mut self, id: RegionId) -> SimResult {
         let query = CandidatesQuery {
             from: Vec::new(),
@@ -201,7 +201,7 @@ impl Regions {
         kind: Kind,
         delay: u64,
     ) -> SimResult {
-        // The evaluator knows the writes of its own batches, but nothing else that is not applied. Cleanups do not matter to it.
+        // The evaluator knows the writes of its own rounds, but nothing else that is not applied. Cleanups do not matter to it.
         let is_known = self.leader(id)?.changed.is_some();
         let mut log = self.network.region(id)?.log.iter();
         if !is_known
@@ -216,8 +216,8 @@ impl Regions {
         if !commands.is_empty() && !self.has_all(id)? {
             self.single = None;
         }
-        self.batches += 1;
-        let (number, time, began) = (self.batches, self.time(id)?, self.network.now);
+        self.rounds += 1;
+        let (number, time, began) = (self.rounds, self.time(id)?, self.network.now);
         let is_alone = self.leaders.len() == 1;
         let leader = self.leaders.get_mut(&id).ok_or("no such region")?;
         // An eviction comes some time after the choice.
@@ -230,7 +230,7 @@ impl Regions {
         let has_victims = !victims.is_empty();
         let region = self.network.region(id)?;
         let state = region.machine.state();
-        let batch = Batch {
+        let round = EvalRound {
             programs: vec![client::observed(&commands, kind)],
             changed: leader.changed.replace(Vec::new()),
             applied: leader.applied,
@@ -242,10 +242,10 @@ impl Regions {
                 victims,
                 ..CacheWork::default()
             },
-            ..client::batch(id, time)
+            ..client::round(id, time)
         };
         let evaluator = &mut leader.evaluator;
-        let evaluation = evaluator.evaluate(PARTITION, number, batch, &region.store);
+        let evaluation = evaluator.evaluate(PARTITION, number, round, &region.store);
         let Some(evaluation) = evaluation.map_err(text)?.evaluation() else {
             self.forget(id)?;
             return self.evaluate(id, commands, kind, delay);
@@ -374,28 +374,28 @@ impl Regions {
         Ok(true)
     }
 
-    fn add_to_histories(&mut self, batch: &Proposed, results: &[Written]) {
+    fn add_to_histories(&mut self, round: &Proposed, results: &[Written]) {
         for (key, history) in &mut self.histories {
             let mut last = None;
-            for (write, written) in batch.writes.iter().zip(results) {
+            for (write, written) in round.writes.iter().zip(results) {
                 if matches!(write.op, WriteOp::Flush(_)) {
                     history.flushed = history.flushed.max(written.timestamp);
                 } else if write.key == *key {
                     // A key may be swept, and then written.
                     last = written.dot.map(|dot| (dot, written.timestamp));
-                    let chosen = batch.chosen.get(key).filter(|_| is_eviction(write));
+                    let chosen = round.chosen.get(key).filter(|_| is_eviction(write));
                     history.evicted = history.evicted.max(chosen.copied());
                 }
             }
-            let commands = batch.seen.iter().filter(|seen| seen.key == *key);
+            let commands = round.seen.iter().filter(|seen| seen.key == *key);
             let commands: Vec<Seen> = commands.cloned().collect();
             if let Some((dot, timestamp)) = last.filter(|_| !commands.is_empty()) {
                 history.add(Change {
                     dot,
                     timestamp,
-                    now: batch.time.now.0,
-                    applied: batch.applied.clone(),
-                    arrived: batch.arrived.clone(),
+                    now: round.time.now.0,
+                    applied: round.applied.clone(),
+                    arrived: round.arrived.clone(),
                     commands,
                     born: Born::default(),
                 });
@@ -420,9 +420,9 @@ impl Regions {
 
     /// Notes the deadlines that a region sees passed, when clients change these keys.
     fn note_written_after(&mut self, id: RegionId, time: KeyTime, keys: &[&str]) -> SimResult {
-        let batch = self.leaders.get(&id).and_then(|it| it.proposed.front());
+        let round = self.leaders.get(&id).and_then(|it| it.proposed.front());
         let is_changed = |key: &str| {
-            batch
+            round
                 .iter()
                 .flat_map(|it| &it.seen)
                 .any(|it| it.key == key && it.before != it.after)
@@ -444,39 +444,39 @@ impl Regions {
         Ok(())
     }
 
-    /// A batch is acknowledged: the store must have what its client saw, and without concurrency a single server would, too.
-    fn answer(&mut self, id: RegionId, batch: &Proposed) -> SimResult {
+    /// A round is acknowledged: the store must have what its client saw, and without concurrency a single server would, too.
+    fn answer(&mut self, id: RegionId, round: &Proposed) -> SimResult {
         self.answered.push(Answered {
-            commands: batch.commands.clone(),
-            kind: batch.kind,
-            reply: batch.reply.clone(),
+            commands: round.commands.clone(),
+            kind: round.kind,
+            reply: round.reply.clone(),
         });
-        for seen in batch.seen.iter().filter(|it| it.deletes()) {
+        for seen in round.seen.iter().filter(|it| it.deletes()) {
             let history = self.histories.get_mut(seen.key).ok_or("no such key")?;
-            history.deleted = history.deleted.max(Timestamp::at(batch.time.now));
+            history.deleted = history.deleted.max(Timestamp::at(round.time.now));
         }
-        let last = batch.seen.iter().map(|seen| (seen.key, &seen.after));
+        let last = round.seen.iter().map(|seen| (seen.key, &seen.after));
         // The creation of a key also shows what has arrived early of another one.
-        if self.eviction == Eviction::Never || batch.arrived == batch.applied {
-            check_cache(&last.collect(), &self.network.region(id)?.store, batch.time)?;
+        if self.eviction == Eviction::Never || round.arrived == round.applied {
+            check_cache(&last.collect(), &self.network.region(id)?.store, round.time)?;
         }
-        let Some(single) = self.single.as_mut().filter(|_| !batch.commands.is_empty()) else {
+        let Some(single) = self.single.as_mut().filter(|_| !round.commands.is_empty()) else {
             return Ok(());
         };
-        let same = Batch {
-            programs: vec![client::observed(&batch.commands, Kind::Pipeline)],
+        let same = EvalRound {
+            programs: vec![client::observed(&round.commands, Kind::Pipeline)],
             changed: Some(Vec::new()),
-            ..client::batch(id, batch.time)
+            ..client::round(id, round.time)
         };
-        let evaluation = client::evaluate(single, batch.number, same, &Memory::default())?;
+        let evaluation = client::evaluate(single, round.number, same, &Memory::default())?;
         let reply = client::reply(evaluation.results)?;
-        let expected = client::seen(&batch.commands, Kind::Pipeline, &reply)?;
+        let expected = client::seen(&round.commands, Kind::Pipeline, &reply)?;
         for (
             expected,
             Seen {
                 key, before, after, ..
             },
-        ) in expected.iter().zip(&batch.seen)
+        ) in expected.iter().zip(&round.seen)
         {
             if (before, after) != (&expected.before, &expected.after) {
                 let (command, right) = (expected.command.join(" "), &expected.after);
@@ -528,7 +528,7 @@ impl Regions {
     fn note_final_deadlines(&mut self, id: RegionId) -> SimResult {
         let proposed = self.leaders.values().flat_map(|leader| &leader.proposed);
         let open: Vec<&str> = proposed
-            .flat_map(|batch| &batch.seen)
+            .flat_map(|round| &round.seen)
             .map(|seen| seen.key)
             .collect();
         let keys: Vec<&str> = KEYS.into_iter().filter(|key| !open.contains(key)).collect();
@@ -551,7 +551,7 @@ impl Regions {
         Ok(())
     }
 
-    /// Applies the batches that must not be unapplied after so many more microseconds.
+    /// Applies the rounds that must not be unapplied after so many more microseconds.
     fn make_time(&mut self, micros: u64) -> SimResult {
         for id in self.network.ids() {
             let first = self.leader(id)?.proposed.front().map(|first| first.began);
@@ -679,14 +679,14 @@ impl Regions {
         for id in self.network.ids() {
             self.note_final_deadlines(id)?;
             let leader = self.leaders.get_mut(&id).ok_or("no such region")?;
-            let batch = Batch {
+            let round = EvalRound {
                 changed: leader.changed.take(),
                 applied: leader.applied,
-                ..client::batch(id, time)
+                ..client::round(id, time)
             };
             let store = &self.network.region(id)?.store;
             audit(PARTITION, 1, store, &mut |_| ControlFlow::Continue(())).map_err(text)?;
-            let cached = client::views(&mut leader.evaluator, batch, store)?;
+            let cached = client::views(&mut leader.evaluator, round, store)?;
             client::compare(&views, &cached, "K1: in the cache")?;
         }
         let mut rng = self.network.rng.fork();
@@ -694,11 +694,11 @@ impl Regions {
             backup.check(&self.network.region(first)?.store, time, &mut rng)?;
         }
         if let Some(single) = &mut self.single {
-            let batch = Batch {
+            let round = EvalRound {
                 changed: Some(Vec::new()),
-                ..client::batch(first, time)
+                ..client::round(first, time)
             };
-            let expected = client::views(single, batch, &Memory::default())?;
+            let expected = client::views(single, round, &Memory::default())?;
             client::compare(&expected, &views, "K2: in the end")?;
         }
         if self.has_guarantees {

@@ -372,7 +372,7 @@ fn many_expired_parts_beside_a_new_one_are_removed_by_one_record() {
 }
 
 #[test]
-fn a_time_to_live_counts_although_its_key_is_deleted_in_the_same_batch() {
+fn a_time_to_live_counts_although_its_key_is_deleted_in_the_same_round() {
     check(
         "us: SADD k a, EXPIRE k 900; eu: SADD k b, EXPIRE k 900; eu: DEL k; eu: SADD k c; eu: EXPIRE k 900, DEL k",
         "set a, expires",
