@@ -1,4 +1,4 @@
-//! Why a request was not done: a stable kind for programs, and a text that says what to do.
+//! Why a request was not done: a stable kind for command batches, and a text that says what to do.
 
 use std::borrow::Cow;
 

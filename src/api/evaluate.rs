@@ -1,7 +1,7 @@
-//! Evaluates the programs of Redis clients.
+//! Evaluates the command batches of Redis clients.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, Program, Reply, Task};
+use sterna_core::evaluation::{Access, CommandBatch, Reply, Task};
 use sterna_core::{Feature, Operation};
 use sterna_dispatch::replies_of;
 
@@ -15,7 +15,7 @@ use super::operations::Api;
 use super::request::RequestContext;
 
 impl<N: NodeHandle> Api<N> {
-    /// The keyspace for the programs of this caller: that of its token, or else the first one for programs.
+    /// The keyspace for the command batches of this caller: that of its token, or else the first one for command batches.
     pub(crate) fn redis_keyspace(&self, caller: &Caller) -> Option<&Keyspace> {
         let own = caller.own_keyspace();
         self.topology.keyspaces.iter().find(|keyspace| {
@@ -24,7 +24,7 @@ impl<N: NodeHandle> Api<N> {
     }
 
     /// The same, or why there is none.
-    pub(crate) fn program_keyspace(&self, caller: &Caller) -> Result<&Keyspace, Error> {
+    pub(crate) fn keyspace_for_commands(&self, caller: &Caller) -> Result<&Keyspace, Error> {
         self.redis_keyspace(caller).ok_or_else(|| {
             let message = match caller.own_keyspace() {
                 Some(own) => format!("the token is for keyspace `{own}`, which is not for Redis clients"),
@@ -35,22 +35,22 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// Has the leader of a partition evaluate a program once, and returns the replies to its first steps. The others must be sent again.
+    /// Has the leader of a partition evaluate a command batch once, and returns the replies to its first steps. The others must be sent again.
     pub(super) async fn evaluate(
         &self,
         partition: u16,
-        program: Program,
+        batch: CommandBatch,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Reply>, Error> {
         let operation = if Feature::Tasks.is_in(self.node.revision().level) {
-            Operation::Task(partition, Box::new(Task::commands(program)))
+            Operation::Task(partition, Box::new(Task::commands(batch)))
         } else {
-            Operation::Evaluate(Box::new(program))
+            Operation::Evaluate(Box::new(batch))
         };
         self.replies(operation, request).await
     }
 
-    /// The replies to a program in either form.
+    /// The replies to a command batch in either form.
     pub(crate) async fn replies(
         &self,
         operation: Operation,
@@ -74,8 +74,8 @@ impl Caller {
         }
     }
 
-    /// What a program may do that the node has written for this caller. It may read, because the caller does not get its replies.
-    pub(crate) fn program_access(&self) -> Access {
+    /// What a command batch may do that the node has written for this caller. It may read, because the caller does not get its replies.
+    pub(crate) fn batch_access(&self) -> Access {
         Access {
             is_write_only: false,
             ..self.command_access()

@@ -98,7 +98,7 @@ impl Token {
 pub enum KeyspaceKind {
     /// Values, counters, sets and maps. The writes of clients go into the log as they are.
     Http,
-    /// Redis keys. The leader evaluates programs, and logs their effects.
+    /// Redis keys. The leader evaluates command batches, and logs their effects.
     Redis,
 }
 

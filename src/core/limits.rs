@@ -48,7 +48,7 @@ impl Limits {
     pub const VALUE_BYTES_MAX: usize = 8 << 20;
     /// The same below level 7.
     pub const EARLIER_VALUE_BYTES_MAX: usize = 4 << 20;
-    /// The most bytes that one write or program changes in a strong keyspace. On a link of 100 Mbit/s, a larger log entry would hold up
+    /// The most bytes that one write or command batch changes in a strong keyspace. On a link of 100 Mbit/s, a larger log entry would hold up
     /// the heartbeats until another leader is elected.
     pub const STRONG_WRITE_BYTES_MAX: usize = 2 << 20;
 }

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::evaluation::{KeyRequest, LEADER_GRACE, Program, ProgramOutcome, Task};
+use crate::evaluation::{CommandBatch, KeyRequest, LEADER_GRACE, Task, TaskOutcome};
 use crate::state::{
     FeedAnswer, FeedQuery, FieldValue, Inspection, KeyChange, KeyPage, KeyQuery, KeyUpdate, Life,
     ListPage, ListQuery, LiveValue, MembersPage, Value,
@@ -81,7 +81,7 @@ pub enum Operation {
         query: KeyQuery,
     },
     /// Evaluates commands as [`Task::Level6`]. Since level 4.
-    Evaluate(Box<Program>),
+    Evaluate(Box<CommandBatch>),
     /// Reads the change feed. Since level 5.
     Feed {
         /// The partition.
@@ -131,19 +131,19 @@ impl Operation {
         if let Self::Task(_, task) = self {
             return Some(Task::clone(task));
         }
-        self.program().cloned().map(Task::Level6)
+        self.batch().cloned().map(Task::Level6)
     }
 
     /// Its commands, if it has any.
-    pub fn program(&self) -> Option<&Program> {
-        if let Self::Evaluate(program) = self {
-            return Some(program);
+    pub fn batch(&self) -> Option<&CommandBatch> {
+        if let Self::Evaluate(batch) = self {
+            return Some(batch);
         }
         let Self::Task(_, task) = self else {
             return None;
         };
         match &**task {
-            Task::Commands { program, .. } | Task::Level6(program) => Some(program),
+            Task::Commands { batch, .. } | Task::Level6(batch) => Some(batch),
             Task::Key(_) => None,
         }
     }
@@ -158,9 +158,9 @@ impl Operation {
         Some(request)
     }
 
-    /// Whether it is a program that may wait for something to take.
+    /// Whether it is a command batch that may wait for something to take.
     pub fn may_wait(&self) -> bool {
-        self.program().is_some_and(|program| program.may_wait)
+        self.batch().is_some_and(|batch| batch.may_wait)
     }
 
     /// How long after its deadline a leader may still work on it.
@@ -228,7 +228,7 @@ impl Consistency {
         Self::AllRegions,
         Self::Strong,
     ];
-    /// Names of an earlier release, which programs and topology files may still use.
+    /// Names of an earlier release, which command batches and topology files may still use.
     const OLD_NAMES: [(&str, Self); 5] = [
         ("one", Self::Eventual),
         ("unsafe-one", Self::Eventual),
@@ -322,8 +322,8 @@ pub enum Outcome {
     Unavailable(Unavailable),
     /// UNKNOWN: the write may have taken effect, or may still do so, as a whole or not at all.
     Unknown,
-    /// The outcome of a program.
-    Evaluated(ProgramOutcome),
+    /// The outcome of a command batch.
+    Evaluated(TaskOutcome),
 }
 
 /// The result of a read.
@@ -462,11 +462,11 @@ pub enum WriteOp {
     },
     /// Removes all members or fields.
     Clear(Collection),
-    /// Changes parts of a key. Since level 4. Up to level 6, it is the effect of programs.
+    /// Changes parts of a key. Since level 4. Up to level 6, it is the effect of command batches.
     Change(Box<KeyChange>),
-    /// The effect of programs at level 7.
+    /// The effect of command batches at level 7.
     Update(Box<KeyUpdate>),
-    /// The effect of programs. Since level 8.
+    /// The effect of command batches. Since level 8.
     LifeUpdate(Box<KeyUpdate>, Life, Vec<TrimRange>),
     /// A database of a cache was flushed, or all of them: keys that were born before end when they arrive. Since level 8.
     Flush(Option<u8>),

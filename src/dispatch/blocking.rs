@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Program, Reply, Step};
+use sterna_core::evaluation::{CommandBatch, Reply, Statement};
 use sterna_core::{Feature, Time, Wall};
 use sterna_evaluator::{Blocks, find};
 
 use crate::circumstances::Circumstances;
 
-/// The leader lets a program wait for at most two seconds, so that the connection can look whether its client is still there.
+/// The leader lets a command batch wait for at most two seconds, so that the connection can look whether its client is still there.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long a command may wait.
@@ -33,7 +33,7 @@ pub(crate) struct Blocked {
     began: Option<(Time, Wall)>,
     /// See [`last_ids`]. Empty once they are replaced.
     last_ids: Vec<(usize, Bytes)>,
-    /// The replies to the first steps of their [`query`].
+    /// The replies to the first statements of their [`query`].
     found_ids: Vec<Reply>,
     has_waited: bool,
     /// Its last attempt has ended without a reply.
@@ -42,7 +42,7 @@ pub(crate) struct Blocked {
 
 /// What one attempt carries.
 pub(crate) struct Share {
-    pub(crate) program: Program,
+    pub(crate) batch: CommandBatch,
     /// For a blocking command: since when its client waits.
     pub(crate) since: Option<Wall>,
     /// How long it may wait.
@@ -50,16 +50,16 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// For a program that does not block. A flush may wait for keys that are being trimmed.
-    pub(crate) fn of(program: Program) -> Self {
+    /// For a command batch that does not block. A flush may wait for keys that are being trimmed.
+    pub(crate) fn of(batch: CommandBatch) -> Self {
         Self {
-            wait: if program.may_wait {
+            wait: if batch.may_wait {
                 WAIT_MAX
             } else {
                 Duration::ZERO
             },
             since: None,
-            program,
+            batch,
         }
     }
 }
@@ -74,11 +74,11 @@ pub(crate) enum Next {
 }
 
 impl Blocked {
-    pub(crate) fn new(program: &Program, timeout: Option<Duration>) -> Self {
+    pub(crate) fn new(batch: &CommandBatch, timeout: Option<Duration>) -> Self {
         Self {
             timeout,
             began: None,
-            last_ids: last_ids(program),
+            last_ids: last_ids(batch),
             found_ids: Vec::new(),
             has_waited: false,
             may_be_woken: false,
@@ -91,10 +91,10 @@ impl Blocked {
     }
 
     /// Decides the next attempt. The last one, after the timeout, does not wait.
-    pub(crate) fn next(&mut self, program: &mut Program, now: &Circumstances) -> Next {
+    pub(crate) fn next(&mut self, batch: &mut CommandBatch, now: &Circumstances) -> Next {
         let (began, since) = *self.began.get_or_insert((now.now, now.wall));
         if let Some(left @ [_, ..]) = self.last_ids.get(self.found_ids.len()..) {
-            return Next::Send(Share::of(query(program, left)));
+            return Next::Send(Share::of(query(batch, left)));
         }
         if let Some(reply) = &now.unblocked {
             // The leader may have woken it for an element that another client must get now.
@@ -111,28 +111,32 @@ impl Blocked {
             Some(left) => left.min(WAIT_MAX),
             None => WAIT_MAX,
         };
-        program.may_wait = !wait.is_zero();
+        batch.may_wait = !wait.is_zero();
         Next::Send(Share {
-            program: program.clone(),
+            batch: batch.clone(),
             since: Some(since),
             wait,
         })
     }
 
     /// An attempt has got these replies. Returns those for the client.
-    pub(crate) fn on_replies(&mut self, program: &mut Program, replies: Vec<Reply>) -> Vec<Reply> {
+    pub(crate) fn on_replies(
+        &mut self,
+        batch: &mut CommandBatch,
+        replies: Vec<Reply>,
+    ) -> Vec<Reply> {
         if !self.has_last_ids() {
             self.found_ids.extend(replies);
             if self.found_ids.len() >= self.last_ids.len() {
                 let last_ids = std::mem::take(&mut self.last_ids);
-                replace(program, &last_ids, &self.found_ids);
+                replace(batch, &last_ids, &self.found_ids);
             }
             return Vec::new();
         }
         self.may_be_woken = replies.is_empty();
         self.has_waited |= self.may_be_woken;
         if self.has_waited {
-            after_wait(program, replies)
+            after_wait(batch, replies)
         } else {
             replies
         }
@@ -170,10 +174,10 @@ fn block_option(command: &[Bytes]) -> Option<&Bytes> {
     }
 }
 
-/// The places of `$`, the last id, in an `XREAD`, with the keys for which they stand. They must be replaced before the program waits,
+/// The places of `$`, the last id, in an `XREAD`, with the keys for which they stand. They must be replaced before the command batch waits,
 /// because it is evaluated again after it was woken.
-fn last_ids(program: &Program) -> Vec<(usize, Bytes)> {
-    let Some(Step { commands, .. }) = program.steps.last() else {
+fn last_ids(batch: &CommandBatch) -> Vec<(usize, Bytes)> {
+    let Some(Statement { commands, .. }) = batch.statements.last() else {
         return Vec::new();
     };
     let command = commands.first().map_or(&[][..], Vec::as_slice);
@@ -191,10 +195,13 @@ fn last_ids(program: &Program) -> Vec<(usize, Bytes)> {
         .collect()
 }
 
-/// The program that finds out the last ids.
-fn query(program: &Program, last_ids: &[(usize, Bytes)]) -> Program {
-    let step = |(_, key): &(usize, Bytes)| Step {
-        database: program.steps.last().map_or(0, |step| step.database),
+/// The command batch that finds out the last ids.
+fn query(batch: &CommandBatch, last_ids: &[(usize, Bytes)]) -> CommandBatch {
+    let statement = |(_, key): &(usize, Bytes)| Statement {
+        database: batch
+            .statements
+            .last()
+            .map_or(0, |statement| statement.database),
         watched: None,
         commands: vec![vec![
             "XREVRANGE".into(),
@@ -205,16 +212,16 @@ fn query(program: &Program, last_ids: &[(usize, Bytes)]) -> Program {
             "1".into(),
         ]],
     };
-    Program {
-        steps: last_ids.iter().map(step).collect(),
-        ..program.clone()
+    CommandBatch {
+        statements: last_ids.iter().map(statement).collect(),
+        ..batch.clone()
     }
 }
 
 /// Replaces the last ids by those in the replies to [`query`]. Those with an error stay, and lead to the same error again.
-fn replace(program: &mut Program, last_ids: &[(usize, Bytes)], replies: &[Reply]) {
-    let step = Arc::make_mut(&mut program.steps).last_mut();
-    let Some(command) = step.and_then(|step| step.commands.first_mut()) else {
+fn replace(batch: &mut CommandBatch, last_ids: &[(usize, Bytes)], replies: &[Reply]) {
+    let statement = Arc::make_mut(&mut batch.statements).last_mut();
+    let Some(command) = statement.and_then(|statement| statement.commands.first_mut()) else {
         return;
     };
     for ((index, _), reply) in last_ids.iter().zip(replies) {
@@ -227,12 +234,12 @@ fn replace(program: &mut Program, last_ids: &[(usize, Bytes)], replies: &[Reply]
     }
 }
 
-/// The replies to a program that has waited. If the stream or group of an `XREADGROUP` has gone meanwhile, Redis says so.
-fn after_wait(program: &Program, mut replies: Vec<Reply>) -> Vec<Reply> {
-    let name = program
-        .steps
+/// The replies to a command batch that has waited. If the stream or group of an `XREADGROUP` has gone meanwhile, Redis says so.
+fn after_wait(batch: &CommandBatch, mut replies: Vec<Reply>) -> Vec<Reply> {
+    let name = batch
+        .statements
         .last()
-        .and_then(|step| step.commands.first()?.first());
+        .and_then(|statement| statement.commands.first()?.first());
     if name.is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"))
         && let Some(Reply::Error(text)) = replies.last_mut()
     {
@@ -270,27 +277,30 @@ mod tests {
     }
 
     #[test]
-    fn last_ids_are_replaced_before_a_program_waits() {
+    fn last_ids_are_replaced_before_a_batch_waits() {
         let command = "XREAD BLOCK 0 STREAMS a b wrong c $ 5 $ $";
-        let step = Step {
+        let statement = Statement {
             database: 3,
             watched: None,
             commands: vec![command.split(' ').map(Bytes::from).collect()],
         };
-        let mut program = Program {
+        let mut batch = CommandBatch {
             protocol: 2,
             access: Access::default(),
             may_wait: false,
-            steps: [step].into(),
+            statements: [statement].into(),
         };
-        let found = last_ids(&program);
-        let query = query(&program, &found);
-        assert_eq!((query.steps.len(), query.steps[0].database), (3, 3));
-        assert_eq!(query.steps[2].commands[0][1], "c");
+        let found = last_ids(&batch);
+        let query = query(&batch, &found);
+        assert_eq!(
+            (query.statements.len(), query.statements[0].database),
+            (3, 3)
+        );
+        assert_eq!(query.statements[2].commands[0][1], "c");
         let entries = Reply::Array(vec![Reply::bulks(["1-7".into()])]);
         let replies = [entries, Reply::Error("WRONGTYPE".into()), Reply::bulks([])];
-        replace(&mut program, &found, &replies);
+        replace(&mut batch, &found, &replies);
         let expected = b"XREAD BLOCK 0 STREAMS a b wrong c 1-7 5 $ 0-0";
-        assert_eq!(program.steps[0].commands[0].join(&b' '), expected);
+        assert_eq!(batch.statements[0].commands[0].join(&b' '), expected);
     }
 }

@@ -1,7 +1,7 @@
 //! Commands on their way to the leaders, and the attempts that carry them.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{CacheHints, ClientId, Program, Reply, Task};
+use sterna_core::evaluation::{CacheHints, ClientId, CommandBatch, Reply, Task};
 use sterna_core::{Duration, Feature, Operation, Time};
 use sterna_evaluator::{Blocks, find, is_allowed};
 
@@ -15,13 +15,13 @@ use crate::slots::Slots;
 /// closes the connection.
 pub const TIMEOUT: Duration = Duration::from_millis(1900);
 
-/// A program, until its first steps have their replies. A [`Dispatcher`](crate::Dispatcher) drives it.
+/// A command batch, until its first statements have their replies. A [`Dispatcher`](crate::Dispatcher) drives it.
 #[derive(Debug)]
 pub struct Call {
-    pub(crate) program: Program,
+    pub(crate) batch: CommandBatch,
     pub(crate) kind: Kind,
     pub(crate) slots: Slots,
-    /// `None` if its steps are for several partitions.
+    /// `None` if its statements are for several partitions.
     pub(crate) partition: Option<u16>,
     /// Its client caches keys, and does not want to hear of its own writes.
     silent_client: Option<ClientId>,
@@ -41,9 +41,9 @@ pub struct Call {
 #[derive(Debug)]
 pub(crate) struct Sent {
     pub(crate) partition: u16,
-    /// The client's steps in it.
-    pub(crate) program: Program,
-    /// The steps for scripts that it has besides.
+    /// The client's statements in it.
+    pub(crate) batch: CommandBatch,
+    /// The statements for scripts that it has besides.
     pub(crate) added: Option<Added>,
 }
 
@@ -75,22 +75,22 @@ pub struct Attempt {
 }
 
 impl Call {
-    /// For the commands of a client. One that waits or flushes must be the only step.
-    pub fn new(mut program: Program, slots: Slots, silent_client: Option<ClientId>) -> Self {
-        let only = match &*program.steps {
-            [step] if step.watched.is_none() => step.commands.first(),
+    /// For the commands of a client. One that waits or flushes must be the only statement.
+    pub fn new(mut batch: CommandBatch, slots: Slots, silent_client: Option<ClientId>) -> Self {
+        let only = match &*batch.statements {
+            [statement] if statement.watched.is_none() => statement.commands.first(),
             _ => None,
         };
         let kind = match only.map_or(Patience::None, |command| patience(command)) {
             Patience::None => Kind::Pipeline,
             Patience::Flush => Kind::Flush { has_begun: false },
-            Patience::Endless => Kind::Blocking(Blocked::new(&program, None)),
-            Patience::Limited(timeout) => Kind::Blocking(Blocked::new(&program, Some(timeout))),
+            Patience::Endless => Kind::Blocking(Blocked::new(&batch, None)),
+            Patience::Limited(timeout) => Kind::Blocking(Blocked::new(&batch, Some(timeout))),
         };
-        program.may_wait = matches!(kind, Kind::Flush { .. });
+        batch.may_wait = matches!(kind, Kind::Flush { .. });
         Self {
-            partition: slots.common_partition(&program.steps),
-            program,
+            partition: slots.common_partition(&batch.statements),
+            batch,
             kind,
             slots,
             silent_client,
@@ -103,8 +103,8 @@ impl Call {
     }
 
     /// For a command of the endpoint itself. Without a partition, it is routed like that of a client.
-    pub fn internal(program: Program, slots: Slots, partition: Option<u16>) -> Self {
-        let call = Self::new(program, slots, None);
+    pub fn internal(batch: CommandBatch, slots: Slots, partition: Option<u16>) -> Self {
+        let call = Self::new(batch, slots, None);
         Self {
             kind: Kind::Internal,
             partition: partition.or(call.partition),
@@ -121,27 +121,27 @@ impl Call {
         scripts: &Scripts,
     ) -> Attempt {
         let Share {
-            mut program,
+            mut batch,
             since,
             wait,
         } = share;
-        let hints = self.cache_hints(&program);
+        let hints = self.cache_hints(&batch);
         self.sent.push(Sent {
             partition,
-            program: program.clone(),
-            added: scripts.add_steps(&mut program),
+            batch: batch.clone(),
+            added: scripts.add_statements(&mut batch),
         });
         let operation = if Feature::Tasks.is_in(now.level) {
             Operation::Task(
                 partition,
                 Box::new(Task::Commands {
-                    program,
+                    batch,
                     since,
                     hints,
                 }),
             )
         } else {
-            Operation::Evaluate(Box::new(program))
+            Operation::Evaluate(Box::new(batch))
         };
         Attempt {
             partition,
@@ -151,25 +151,30 @@ impl Call {
     }
 
     /// What a share means for clients that cache keys.
-    fn cache_hints(&self, program: &Program) -> CacheHints {
+    fn cache_hints(&self, batch: &CommandBatch) -> CacheHints {
         let is_flush = |command: &Vec<Bytes>| {
             let found = command.first().and_then(|name| find(name));
             found.is_some_and(|found| found.blocks == Blocks::UntilFinished)
-                && is_allowed(&program.access, command)
+                && is_allowed(&batch.access, command)
         };
         let is_alone = matches!(self.kind, Kind::Flush { .. });
-        let may_flush = program.steps.iter();
-        let may_flush = may_flush.filter(|step| is_alone || step.watched.is_some());
+        let may_flush = batch.statements.iter();
+        let may_flush = may_flush.filter(|statement| is_alone || statement.watched.is_some());
         CacheHints {
-            unless: self.silent_client.filter(|_| may_write(program)),
-            is_flush: may_flush.flat_map(|step| &step.commands).any(is_flush),
+            unless: self.silent_client.filter(|_| may_write(batch)),
+            is_flush: may_flush
+                .flat_map(|statement| &statement.commands)
+                .any(is_flush),
         }
     }
 }
 
-/// Whether a program has more than commands that only read.
-pub(crate) fn may_write(program: &Program) -> bool {
-    let commands = program.steps.iter().flat_map(|step| &step.commands);
+/// Whether a command batch has more than commands that only read.
+pub(crate) fn may_write(batch: &CommandBatch) -> bool {
+    let commands = batch
+        .statements
+        .iter()
+        .flat_map(|statement| &statement.commands);
     let mut names = commands.filter_map(|command| command.first());
     names.any(|name| find(name).is_none_or(|found| found.is_write || found.is_plain))
 }

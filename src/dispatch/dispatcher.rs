@@ -3,7 +3,7 @@
 //! An attempt is repeated only if it is known to have had no effect, or to have asked for that. An unknown outcome of anything that may
 //! write always reaches the client.
 
-use sterna_core::evaluation::{Program, Reply};
+use sterna_core::evaluation::{CommandBatch, Reply};
 use sterna_core::{Duration, Operation, Time};
 
 use crate::blocking::{Next, Share};
@@ -30,7 +30,7 @@ pub struct Dispatcher {
     has_just_written: bool,
     /// Since when the commands that have arrived together wait in vain for a leader.
     unserved_since: Option<Time>,
-    /// The first unanswered steps, if several partitions are at work on them. It lasts for several calls.
+    /// The first unanswered statements, if several partitions are at work on them. It lasts for several calls.
     division: Division,
 }
 
@@ -41,7 +41,7 @@ pub enum Action {
     Send(Vec<Attempt>),
     /// Read ahead for [`PAUSE`].
     Pause,
-    /// The call has ended. These are the replies to its first steps, at least one. The others need a new call.
+    /// The call has ended. These are the replies to its first statements, at least one. The others need a new call.
     Reply(Vec<Reply>),
 }
 
@@ -66,10 +66,10 @@ impl Dispatcher {
         }
         if let Some(partition) = call.partition.filter(|_| self.division.is_empty()) {
             let Kind::Blocking(blocked) = &mut call.kind else {
-                let share = Share::of(call.program.clone());
+                let share = Share::of(call.batch.clone());
                 return Action::Send(vec![call.attempt(partition, share, now, scripts)]);
             };
-            return match blocked.next(&mut call.program, now) {
+            return match blocked.next(&mut call.batch, now) {
                 Next::Reply(reply) => Action::Reply(vec![reply]),
                 Next::StopWaiting(since) => Action::Send(vec![Attempt {
                     partition,
@@ -83,7 +83,7 @@ impl Dispatcher {
         }
         call.partition = None;
         if self.division.is_empty() {
-            self.division = Division::new(&call.program.steps, call.slots);
+            self.division = Division::new(&call.batch.statements, call.slots);
             // Whichever partition fails, another one may write.
             self.note_effect(call);
         }
@@ -91,10 +91,10 @@ impl Dispatcher {
         if round.is_empty() {
             return Action::Reply(self.division.take_replies());
         }
-        let shares = round.into_iter().map(|(partition, steps)| {
-            let share = Share::of(Program {
-                steps,
-                ..call.program.clone()
+        let shares = round.into_iter().map(|(partition, statements)| {
+            let share = Share::of(CommandBatch {
+                statements,
+                ..call.batch.clone()
             });
             call.attempt(partition, share, now, scripts)
         });
@@ -112,13 +112,13 @@ impl Dispatcher {
         let Some(place) = call.sent.iter().position(|it| it.partition == partition) else {
             return;
         };
-        let Sent { program, added, .. } = call.sent.swap_remove(place);
+        let Sent { batch, added, .. } = call.sent.swap_remove(place);
         let replies = match (result, added) {
             (Ok(replies), Some(added)) => scripts.take_replies(added, replies),
             (Ok(replies), None) => replies,
             (Err(mut why), _) => {
                 if why.kind == FailureKind::Unknown {
-                    if may_write(&program) {
+                    if may_write(&batch) {
                         self.note_effect(call);
                     } else {
                         why.kind = FailureKind::NotYet;
@@ -129,7 +129,7 @@ impl Dispatcher {
             }
         };
         let replies = match &mut call.kind {
-            Kind::Blocking(blocked) => blocked.on_replies(&mut call.program, replies),
+            Kind::Blocking(blocked) => blocked.on_replies(&mut call.batch, replies),
             Kind::Flush { has_begun } => {
                 *has_begun = true;
                 replies
@@ -161,17 +161,17 @@ impl Dispatcher {
         self.unserved_since.is_some()
     }
 
-    /// Whether replies wait for those to earlier steps. Invalidations must wait, too, or a client would cache a stale value.
+    /// Whether replies wait for those to earlier statements. Invalidations must wait, too, or a client would cache a stale value.
     pub fn holds_replies(&self) -> bool {
         !self.division.is_empty()
     }
 
-    /// The size of the replies that wait for those to earlier steps, in bytes.
+    /// The size of the replies that wait for those to earlier statements, in bytes.
     pub fn held_bytes(&self) -> usize {
         self.division.held_bytes()
     }
 
-    /// The error for a step that has failed. Some libraries also repeat a pipeline after `CLUSTERDOWN`.
+    /// The error for a statement that has failed. Some libraries also repeat a pipeline after `CLUSTERDOWN`.
     pub fn error_reply(&self, why: &Failure, now: &Circumstances) -> Reply {
         Reply::Error(
             if why.kind.is_retryable() && now.is_cluster_down && !self.has_just_written {
@@ -195,7 +195,7 @@ impl Dispatcher {
         let is_internal = matches!(call.kind, Kind::Internal);
         let is_news =
             !self.has_written || call.slots.port == Port::Cluster && !self.has_just_written;
-        if is_news && !is_internal && may_write(&call.program) {
+        if is_news && !is_internal && may_write(&call.batch) {
             (self.has_written, self.has_just_written) = (true, true);
         }
     }
@@ -219,7 +219,7 @@ impl Dispatcher {
             }
             let error = self.error_reply(&why, now);
             match call.partition {
-                Some(_) => call.replies = vec![error; call.program.steps.len()],
+                Some(_) => call.replies = vec![error; call.batch.statements.len()],
                 None => self.division.on_failure(partition, error),
             }
         }
@@ -239,7 +239,7 @@ impl Dispatcher {
             && blocked.has_last_ids()
         {
             // It waits for a leader as it waits for something to take.
-            return call.program.may_wait;
+            return call.batch.may_wait;
         }
         let is_overloaded = kind == FailureKind::Overloaded;
         let is_flush = matches!(call.kind, Kind::Flush { .. });

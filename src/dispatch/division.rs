@@ -1,26 +1,26 @@
-//! Divides steps among partitions, and joins the replies. The steps of each partition stay in their order.
+//! Divides statements among partitions, and joins the replies. The statements of each partition stay in their order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Reply, Step};
+use sterna_core::evaluation::{Reply, Statement};
 use sterna_evaluator::{Joined, ScriptUse, find, keys};
 
 use crate::slots::{Divisible, Route, Slots};
 
-/// So many partitions get their steps at the same time.
+/// So many partitions get their statements at the same time.
 const ROUND_PARTITIONS_MAX: usize = 32;
-/// With so many bytes of replies that cannot be written yet, or if the node has less memory left, only the first step goes on.
+/// With so many bytes of replies that cannot be written yet, or if the node has less memory left, only the first statement goes on.
 const HELD_BYTES_FULL: usize = 32 << 20;
 /// With so many, it fails if it is divided.
 const HELD_BYTES_MAX: usize = 256 << 20;
 
-/// The first steps of a batch, until all their replies are taken.
+/// The first statements of a batch, until all their replies are taken.
 #[derive(Debug, Default)]
 pub(crate) struct Division {
     parts: BTreeMap<u16, Part>,
-    /// For each step, in order.
+    /// For each statement, in order.
     joins: VecDeque<Join>,
     /// The size of the replies in `parts`.
     held_bytes: usize,
@@ -30,11 +30,11 @@ pub(crate) struct Division {
 #[derive(Debug, Default)]
 struct Part {
     /// Those without a reply.
-    steps: Arc<[Step]>,
+    statements: Arc<[Statement]>,
     replies: VecDeque<Reply>,
 }
 
-/// How the replies of partitions become that to a step or command.
+/// How the replies of partitions become that to a statement or command.
 #[derive(Debug)]
 struct Join {
     /// Each has one reply to it.
@@ -57,13 +57,13 @@ enum How {
 }
 
 impl Division {
-    /// Divides the first steps: as many as may overtake each other if they are for different partitions.
-    pub(crate) fn new(steps: &[Step], slots: Slots) -> Self {
-        let mut shares: BTreeMap<u16, Vec<Step>> = BTreeMap::new();
+    /// Divides the first statements: as many as may overtake each other if they are for different partitions.
+    pub(crate) fn new(statements: &[Statement], slots: Slots) -> Self {
+        let mut shares: BTreeMap<u16, Vec<Statement>> = BTreeMap::new();
         let (mut joins, mut has_new_script) = (VecDeque::new(), false);
-        for step in steps {
-            let route = slots.route(step);
-            let uses = || step.commands.iter().filter_map(|it| ScriptUse::of(it));
+        for statement in statements {
+            let route = slots.route(statement);
+            let uses = || statement.commands.iter().filter_map(|it| ScriptUse::of(it));
             let is_alone = matches!(route, Route::Anywhere | Route::Everywhere);
             // This node must learn the text first, because the other partition does not have it.
             let may_need_script =
@@ -73,21 +73,21 @@ impl Division {
             }
             has_new_script |=
                 uses().any(|it| matches!(it, ScriptUse::Eval(_) | ScriptUse::Load(_)));
-            joins.push_back(divide(step, route, slots, |number, share| {
+            joins.push_back(divide(statement, route, slots, |number, share| {
                 shares.entry(number).or_default().push(share);
             }));
             if is_alone {
                 break;
             }
         }
-        let part = |steps: Vec<Step>| Part {
-            steps: steps.into(),
+        let part = |statements: Vec<Statement>| Part {
+            statements: statements.into(),
             replies: VecDeque::new(),
         };
         Self {
             parts: shares
                 .into_iter()
-                .map(|(number, steps)| (number, part(steps)))
+                .map(|(number, statements)| (number, part(statements)))
                 .collect(),
             joins,
             held_bytes: 0,
@@ -102,11 +102,11 @@ impl Division {
         self.held_bytes
     }
 
-    /// What to send next, to which partitions, if the node has so much memory left. Empty if the first step has all its replies.
-    pub(crate) fn next_round(&mut self, free_bytes: usize) -> Vec<(u16, Arc<[Step]>)> {
+    /// What to send next, to which partitions, if the node has so much memory left. Empty if the first statement has all its replies.
+    pub(crate) fn next_round(&mut self, free_bytes: usize) -> Vec<(u16, Arc<[Statement]>)> {
         let is_due = |number: &u16| {
             let part = self.parts.get(number);
-            part.is_some_and(|part| part.replies.is_empty() && !part.steps.is_empty())
+            part.is_some_and(|part| part.replies.is_empty() && !part.statements.is_empty())
         };
         let first = self
             .joins
@@ -129,40 +129,47 @@ impl Division {
             let later = self.joins.iter().flat_map(|join| &join.partitions).copied();
             numbers.extend(later.filter(|number| chosen.insert(*number) && is_due(number)));
         }
-        let program = |number| {
-            let steps = &self.parts.get(&number)?.steps;
+        let batch = |number| {
+            let statements = &self.parts.get(&number)?.statements;
             Some((
                 number,
                 if is_full {
-                    steps.get(..1)?.into()
+                    statements.get(..1)?.into()
                 } else {
-                    Arc::clone(steps)
+                    Arc::clone(statements)
                 },
             ))
         };
         numbers
             .into_iter()
             .take(ROUND_PARTITIONS_MAX)
-            .filter_map(program)
+            .filter_map(batch)
             .collect()
     }
 
-    /// A partition has done its first steps.
+    /// A partition has done its first statements.
     pub(crate) fn on_replies(&mut self, number: u16, replies: Vec<Reply>) {
         if let Some(part) = self.parts.get_mut(&number) {
-            part.steps = part.steps.get(replies.len()..).unwrap_or_default().into();
+            part.statements = part
+                .statements
+                .get(replies.len()..)
+                .unwrap_or_default()
+                .into();
             self.held_bytes += replies.iter().map(Reply::size).sum::<usize>();
             part.replies.extend(replies);
         }
     }
 
-    /// All steps that a partition has left get this error.
+    /// All statements that a partition has left get this error.
     pub(crate) fn on_failure(&mut self, number: u16, error: Reply) {
-        let left = self.parts.get(&number).map_or(0, |part| part.steps.len());
+        let left = self
+            .parts
+            .get(&number)
+            .map_or(0, |part| part.statements.len());
         self.on_replies(number, vec![error; left]);
     }
 
-    /// The replies to the first steps, as far as they are complete.
+    /// The replies to the first statements, as far as they are complete.
     pub(crate) fn take_replies(&mut self) -> Vec<Reply> {
         let mut joined = Vec::new();
         loop {
@@ -187,34 +194,39 @@ impl Division {
     }
 }
 
-/// Passes on the share of each partition in a step.
-fn divide(step: &Step, route: Route, slots: Slots, mut add: impl FnMut(u16, Step)) -> Join {
+/// Passes on the share of each partition in a statement.
+fn divide(
+    statement: &Statement,
+    route: Route,
+    slots: Slots,
+    mut add: impl FnMut(u16, Statement),
+) -> Join {
     let partitions = match route {
         Route::Anywhere => vec![slots.home()],
         Route::To(number) => vec![number],
         Route::Everywhere => (0..slots.count).collect(),
         Route::Divided => {
             let mut shares: BTreeMap<u16, Vec<Vec<Bytes>>> = BTreeMap::new();
-            let first = step
+            let first = statement
                 .commands
                 .iter()
                 .find_map(|command| keys(command).next());
             let home = first.map_or(0, |key| slots.number_of(key));
-            let commands = step.commands.iter();
+            let commands = statement.commands.iter();
             let mut joins: Vec<Join> = commands
                 .map(|it| divide_command(it, home, slots, &mut shares))
                 .collect();
-            let single = step.watched.is_none().then(|| joins.pop()).flatten();
+            let single = statement.watched.is_none().then(|| joins.pop()).flatten();
             let join = single.unwrap_or_else(|| Join {
                 partitions: shares.keys().copied().collect(),
                 is_write: joins.iter().any(|join| join.is_write),
                 how: How::Transaction(joins),
             });
             for (number, commands) in shares {
-                let (database, watched) = (step.database, step.watched.clone());
+                let (database, watched) = (statement.database, statement.watched.clone());
                 add(
                     number,
-                    Step {
+                    Statement {
                         database,
                         watched,
                         commands,
@@ -226,8 +238,8 @@ fn divide(step: &Step, route: Route, slots: Slots, mut add: impl FnMut(u16, Step
     };
     partitions
         .iter()
-        .for_each(|number| add(*number, step.clone()));
-    let command = step.commands.first().map_or(&[][..], Vec::as_slice);
+        .for_each(|number| add(*number, statement.clone()));
+    let command = statement.commands.first().map_or(&[][..], Vec::as_slice);
     let is_everywhere = route == Route::Everywhere;
     let asks_for_scripts =
         is_everywhere && matches!(ScriptUse::of(command), Some(ScriptUse::Exists(_)));
@@ -355,7 +367,7 @@ impl Join {
     }
 }
 
-/// The error for a step of which some partitions have failed. If others have written, no client may think that nothing was done.
+/// The error for a statement of which some partitions have failed. If others have written, no client may think that nothing was done.
 fn failure(replies: &[Reply], is_write: bool) -> Option<Reply> {
     let is_error = |reply: &&Reply| matches!(reply, Reply::Error(_));
     let unknown = replies.iter().find(|reply| reply.is_error("UNKNOWN"));
@@ -381,7 +393,7 @@ mod tests {
             keyspace: KeyspaceId(1),
             index: *PartitionId::indexes(KeyspaceKind::Redis, 2).start(),
         };
-        let step = |command: &str| Step {
+        let statement = |command: &str| Statement {
             database: 0,
             watched: None,
             commands: vec![
@@ -391,13 +403,15 @@ mod tests {
                     .collect(),
             ],
         };
-        let steps: Vec<Step> = commands.split('|').map(step).collect();
-        Division::new(&steps, Slots::new(Some(first), Port::Ordinary, 0))
+        let statements: Vec<Statement> = commands.split('|').map(statement).collect();
+        Division::new(&statements, Slots::new(Some(first), Port::Ordinary, 0))
     }
 
     fn round(division: &mut Division) -> Vec<(u16, usize)> {
         let round = division.next_round(1 << 30).into_iter();
-        round.map(|(number, steps)| (number, steps.len())).collect()
+        round
+            .map(|(number, statements)| (number, statements.len()))
+            .collect()
     }
 
     #[test]

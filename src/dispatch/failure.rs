@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use sterna_core::evaluation::{ProgramOutcome, Reply};
+use sterna_core::evaluation::{Reply, TaskOutcome};
 use sterna_core::{Outcome, Unavailable};
 use sterna_wire::resp;
 
@@ -54,7 +54,7 @@ impl FailureKind {
 }
 
 impl Failure {
-    /// The text of the error: a word that programs know, and what to do.
+    /// The text of the error: a word that command batches know, and what to do.
     pub fn text(&self) -> String {
         let word = match self.kind {
             FailureKind::Unknown => {
@@ -69,22 +69,22 @@ impl Failure {
     }
 }
 
-/// The replies to the first steps of a program. There are none if it must be sent again.
+/// The replies to the first statements of a command batch. There are none if it must be sent again.
 ///
 /// # Errors
-/// The outcome itself, if it is not that of an evaluated program.
+/// The outcome itself, if it is not that of an evaluated command batch.
 pub fn replies_of(outcome: Outcome) -> Result<Vec<Reply>, Box<Outcome>> {
-    if let Outcome::Evaluated(ProgramOutcome::Replies(replies)) = outcome {
+    if let Outcome::Evaluated(TaskOutcome::Replies(replies)) = outcome {
         return Ok(replies);
     }
-    if let Outcome::Evaluated(ProgramOutcome::Resp(bytes)) = &outcome {
+    if let Outcome::Evaluated(TaskOutcome::Resp(bytes)) = &outcome {
         let mut rest = bytes.clone();
         let replies = std::iter::from_fn(|| resp::decode(&mut rest)).collect();
         if rest.is_empty() {
             return Ok(replies);
         }
     }
-    if outcome == Outcome::Evaluated(ProgramOutcome::SendAgain) {
+    if outcome == Outcome::Evaluated(TaskOutcome::SendAgain) {
         return Ok(Vec::new());
     }
     Err(Box::new(outcome))

@@ -4,39 +4,42 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Program, Reply, Step};
+use sterna_core::evaluation::{CommandBatch, Reply, Statement};
 use sterna_evaluator::{ScriptTexts, ScriptUse, is_allowed};
 
 use crate::COMMAND_BYTES_MAX;
 
-/// The most scripts of a program that are loaded again or learnt.
+/// The most scripts of a command batch that are loaded again or learnt.
 const SCRIPTS_MAX: usize = 256;
 
 /// The texts of the scripts that this node has seen.
 #[derive(Debug, Default)]
 pub struct Scripts(Mutex<ScriptTexts>);
 
-/// The steps that were added to a program.
+/// The statements that were added to a command batch.
 #[derive(Debug, Default)]
 pub(crate) struct Added {
     /// So many stand before the client's, and load scripts.
     loads: usize,
-    /// The number of the client's steps.
-    steps: usize,
+    /// The number of the client's statements.
+    statements: usize,
     /// For each of those after them, which ask for a script: its text, if the client has sent that.
     questions: Vec<Option<Bytes>>,
     has_flush: bool,
 }
 
 impl Scripts {
-    /// Adds steps that load the scripts which this node has, and that ask the leader for the others. `None` if it uses no scripts.
-    pub(crate) fn add_steps(&self, program: &mut Program) -> Option<Added> {
-        let commands = program.steps.iter().flat_map(|step| &step.commands);
+    /// Adds statements that load the scripts which this node has, and that ask the leader for the others. `None` if it uses no scripts.
+    pub(crate) fn add_statements(&self, batch: &mut CommandBatch) -> Option<Added> {
+        let commands = batch
+            .statements
+            .iter()
+            .flat_map(|statement| &statement.commands);
         let mut uses = commands.filter_map(|one| ScriptUse::of(one)).peekable();
         uses.peek()?;
         let mut added = Added::default();
         let mut texts = self.texts();
-        let mut room = COMMAND_BYTES_MAX.saturating_sub(program.size());
+        let mut room = COMMAND_BYTES_MAX.saturating_sub(batch.size());
         let (mut before, mut after, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
         for used in uses {
             let computed;
@@ -48,7 +51,7 @@ impl Scripts {
                 ScriptUse::Run(sha) => (std::slice::from_ref(sha), None),
                 ScriptUse::Exists(shas) => (shas, None),
                 ScriptUse::Flush
-                    if !is_allowed(&program.access, &["SCRIPT".into(), "FLUSH".into()]) =>
+                    if !is_allowed(&batch.access, &["SCRIPT".into(), "FLUSH".into()]) =>
                 {
                     continue;
                 }
@@ -65,28 +68,28 @@ impl Scripts {
                 match texts.text(sha).filter(|_| !added.has_flush) {
                     Some(text) if sent.is_none() && text.len() <= room => {
                         room -= text.len();
-                        before.push(step("LOAD", text));
+                        before.push(statement("LOAD", text));
                     }
                     Some(_) => {}
                     // Leaders of earlier releases answer `SHOW` with an error.
                     None => {
-                        after.push(step(sent.map_or("SHOW", |_| "EXISTS"), sha.clone()));
+                        after.push(statement(sent.map_or("SHOW", |_| "EXISTS"), sha.clone()));
                         added.questions.push(sent.cloned());
                     }
                 }
             }
         }
         drop(texts);
-        (added.loads, added.steps) = (before.len(), program.steps.len());
+        (added.loads, added.statements) = (before.len(), batch.statements.len());
         if before.len() + after.len() > 0 {
-            before.extend_from_slice(&program.steps);
+            before.extend_from_slice(&batch.statements);
             before.append(&mut after);
-            program.steps = Arc::from(before);
+            batch.statements = Arc::from(before);
         }
         Some(added)
     }
 
-    /// Learns from the replies to the added steps, and returns the others.
+    /// Learns from the replies to the added statements, and returns the others.
     pub(crate) fn take_replies(&self, added: Added, mut replies: Vec<Reply>) -> Vec<Reply> {
         if added.has_flush {
             *self.texts() = ScriptTexts::default();
@@ -95,7 +98,7 @@ impl Scripts {
         if added.questions.is_empty() {
             return replies;
         }
-        let answers = replies.split_off(added.steps.min(replies.len()));
+        let answers = replies.split_off(added.statements.min(replies.len()));
         for question in added.questions.into_iter().zip(answers) {
             match question {
                 (Some(text), Reply::Array(exists)) if exists == [Reply::ONE] => {
@@ -113,8 +116,8 @@ impl Scripts {
     }
 }
 
-fn step(subcommand: &'static str, argument: Bytes) -> Step {
-    Step {
+fn statement(subcommand: &'static str, argument: Bytes) -> Statement {
+    Statement {
         database: 0,
         watched: None,
         commands: vec![vec!["SCRIPT".into(), subcommand.into(), argument]],

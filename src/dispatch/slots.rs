@@ -1,9 +1,9 @@
 //! Which partition a command is for, and whether its keys may be used together.
 //!
-//! What is allowed depends on slots, never on partitions. So a program works with any number of them.
+//! What is allowed depends on slots, never on partitions. So a command batch works with any number of them.
 
 use bytes::Bytes;
-use sterna_core::evaluation::Step;
+use sterna_core::evaluation::Statement;
 use sterna_core::{PartitionId, Slot};
 use sterna_evaluator::{Joined, Routing, find, keys};
 
@@ -46,7 +46,7 @@ pub struct Slots {
     home: u16,
 }
 
-/// Where a step must go.
+/// Where a statement must go.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Route {
     /// It names no key.
@@ -113,20 +113,24 @@ impl Slots {
     }
 
     /// The same for a transaction whose commands are allowed.
-    pub fn allows_transaction(self, step: &Step) -> bool {
+    pub fn allows_transaction(self, statement: &Statement) -> bool {
         let is_joint =
             |command: &Vec<Bytes>| matches!(routing(command), Routing::Joint | Routing::Everywhere);
         let may_divide = || {
             self.splits_transactions
-                && step.watched.iter().all(Vec::is_empty)
-                && !step.commands.iter().any(is_joint)
+                && statement.watched.iter().all(Vec::is_empty)
+                && !statement.commands.iter().any(is_joint)
         };
-        self.count == 1 || may_divide() || have_one_slot(step_keys(step))
+        self.count == 1 || may_divide() || have_one_slot(statement_keys(statement))
     }
 
-    pub(crate) fn route(self, step: &Step) -> Route {
-        let mut numbers = step_keys(step).map(|key| self.number_of(key));
-        match (numbers.next(), &step.watched, step.commands.first()) {
+    pub(crate) fn route(self, statement: &Statement) -> Route {
+        let mut numbers = statement_keys(statement).map(|key| self.number_of(key));
+        match (
+            numbers.next(),
+            &statement.watched,
+            statement.commands.first(),
+        ) {
             (Some(first), ..) if numbers.all(|number| number == first) => Route::To(first),
             (Some(_), ..) => Route::Divided,
             (None, None, Some(command)) if routing(command) == Routing::Everywhere => {
@@ -136,14 +140,14 @@ impl Slots {
         }
     }
 
-    /// The partition that can do all these steps, if there is one.
-    pub(crate) fn common_partition(self, steps: &[Step]) -> Option<u16> {
+    /// The partition that can do all these statements, if there is one.
+    pub(crate) fn common_partition(self, statements: &[Statement]) -> Option<u16> {
         if self.count == 1 {
             return Some(0);
         }
         let mut common = None;
-        for step in steps {
-            match self.route(step) {
+        for statement in statements {
+            match self.route(statement) {
                 Route::Anywhere => {}
                 Route::To(number) if *common.get_or_insert(number) == number => {}
                 Route::To(_) | Route::Divided | Route::Everywhere => return None,
@@ -152,7 +156,7 @@ impl Slots {
         Some(common.unwrap_or(self.home))
     }
 
-    /// The partition for a step without keys.
+    /// The partition for a statement without keys.
     pub(crate) fn home(self) -> u16 {
         self.home
     }
@@ -187,15 +191,15 @@ fn routing(command: &[Bytes]) -> Routing {
     found.map_or(Routing::Slot, |found| found.routing)
 }
 
-/// The keys that a step names or has watched.
-fn step_keys(step: &Step) -> impl Iterator<Item = &[u8]> {
+/// The keys that a statement names or has watched.
+fn statement_keys(statement: &Statement) -> impl Iterator<Item = &[u8]> {
     // The number of its database stands before a watched key.
-    let watched = step
+    let watched = statement
         .watched
         .iter()
         .flatten()
         .filter_map(|(key, _)| key.get(1..));
-    let named = step.commands.iter().flat_map(|command| keys(command));
+    let named = statement.commands.iter().flat_map(|command| keys(command));
     named.map(|key| &key[..]).chain(watched)
 }
 

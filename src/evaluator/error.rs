@@ -10,7 +10,7 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 /// Why a command has no result.
 #[derive(Clone, Debug)]
 pub(crate) enum Error {
-    /// The client gets this error: a word that programs know, such as `ERR`, and a text.
+    /// The client gets this error: a word that command batches know, such as `ERR`, and a text.
     Reply(Bytes),
     /// The same, because of a limit or permission that Redis does not have. The command has changed nothing, and a transaction or script
     /// that fails with it must not, either.

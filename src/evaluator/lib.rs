@@ -3,7 +3,7 @@
 //! [`Evaluator`] keeps the objects that were used last in memory. Commands read and change these. In the end, what has changed becomes
 //! one [`KeyUpdate`](sterna_core::state::KeyUpdate) for each key, which the partition's leader writes to its log.
 //!
-//! No client waits for the size of another's key: a program that needs much of a large key is *deferred*, and each of the next rounds
+//! No client waits for the size of another's key: a command batch that needs much of a large key is *deferred*, and each of the next rounds
 //! loads a slice of that key.
 
 mod cache;
@@ -47,14 +47,14 @@ pub use scripts::{NO_SCRIPT, ScriptTexts, ScriptUse};
 pub use sizes::Sizes;
 pub use sterna_core::evaluation::Reply;
 
-/// The reply to a step must fit into a message.
+/// The reply to a statement must fit into a message.
 const REPLY_BYTES_MAX: usize = 14 << 20;
 /// The refusal.
 const REPLY_TOO_LARGE: Error = Error::Stopped(Bytes::from_static(
     b"ERR the reply would take more than 14 MiB: nothing was written; ask for less at once",
 ));
 
-/// Evaluates programs, and remembers what it has read.
+/// Evaluates command batches, and remembers what it has read.
 #[derive(Debug, Default)]
 pub struct Evaluator {
     caches: BTreeMap<PartitionId, Cache>,
@@ -181,11 +181,11 @@ impl Evaluate for Evaluator {
                 return Ok(RoundOutcome::Postponed);
             }
             let has_time = self.scripts.now() < began.after(RESTART_TIME_MAX);
-            let program: &mut Stopped = stopped.entry(stop.program).or_default();
-            match (text, stop.step.filter(|_| has_time)) {
-                (Err(awaited), _) => program.deferred = stop.step.zip(Some(awaited)),
-                (Ok(text), Some(step)) => drop(program.steps.insert(step, text)),
-                (Ok(text), None) => program.all = Some(text),
+            let batch: &mut Stopped = stopped.entry(stop.batch).or_default();
+            match (text, stop.statement.filter(|_| has_time)) {
+                (Err(awaited), _) => batch.deferred = stop.statement.zip(Some(awaited)),
+                (Ok(text), Some(statement)) => drop(batch.statements.insert(statement, text)),
+                (Ok(text), None) => batch.all = Some(text),
             }
         }
     }

@@ -1,11 +1,11 @@
-//! Evaluates the programs and requests of a round, one after the other.
+//! Evaluates the command batches and requests of a round, one after the other.
 
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use sterna_core::evaluation::{
-    Awaited, EvalRound, Evaluated, KeyAnswer, KeyError, KeyRequest, Program, ProgramOutcome, Reply,
-    Step, Task,
+    Awaited, CommandBatch, EvalRound, Evaluated, KeyAnswer, KeyError, KeyRequest, Reply, Statement,
+    Task, TaskOutcome,
 };
 use sterna_core::{Duration, Time};
 use sterna_wire::resp;
@@ -14,45 +14,45 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE, commands, requests};
 
-/// A round gets no further programs if its effects are larger than those that a step may have, divided by this.
+/// A round gets no further command batches if its effects are larger than those that a statement may have, divided by this.
 const EFFECTS_FULL_DIVISOR: usize = 12;
 /// Nor does one that has read so many records.
 const RECORDS_READ_FULL: usize = 4_096;
 /// Nor does one that has taken so long. Changes of other regions wait for it.
 const ROUND_TIME_FULL: Duration = Duration::from_secs(1);
-/// A program with replies of this size, in bytes, does no further steps.
+/// A command batch with replies of this size, in bytes, does no further statements.
 const REPLY_BYTES_FULL: usize = 1 << 20;
 
 /// Something that must not have any effect, although it may have changed objects.
 pub(crate) struct Stop {
-    /// The number of the program in its round.
-    pub(crate) program: usize,
-    /// The number of the step, unless the steps exceed a limit together.
-    pub(crate) step: Option<usize>,
+    /// The number of the command batch in its round.
+    pub(crate) batch: usize,
+    /// The number of the statement, unless the statements exceed a limit together.
+    pub(crate) statement: Option<usize>,
     pub(crate) error: Error,
 }
 
-/// The steps of a program that were stopped, with their errors.
+/// The statements of a command batch that were stopped, with their errors.
 #[derive(Default)]
 pub(crate) struct Stopped {
-    pub(crate) steps: BTreeMap<usize, Bytes>,
-    /// The error for all other steps, if the program was stopped as a whole.
+    pub(crate) statements: BTreeMap<usize, Bytes>,
+    /// The error for all other statements, if the command batch was stopped as a whole.
     pub(crate) all: Option<Bytes>,
-    /// The step that was deferred after something had changed, and what it waits for.
+    /// The statement that was deferred after something had changed, and what it waits for.
     pub(crate) deferred: Option<(usize, Awaited)>,
 }
 
-/// Evaluates the tasks of a round that has begun at this time, without the steps that were stopped.
+/// Evaluates the tasks of a round that has begun at this time, without the statements that were stopped.
 pub(crate) fn evaluate(
     db: &mut Db<'_>,
     round: &EvalRound,
     stopped: &BTreeMap<usize, Stopped>,
     began: Time,
 ) -> Result<Vec<Evaluated>, Stop> {
-    let mut results = Vec::with_capacity(round.programs.len());
+    let mut results = Vec::with_capacity(round.tasks.len());
     let stop = |error| Stop {
-        program: 0,
-        step: None,
+        batch: 0,
+        statement: None,
         error,
     };
     db.begin_notifications(round.applied).map_err(stop)?;
@@ -60,10 +60,10 @@ pub(crate) fn evaluate(
         db.sweep(sweepable).map_err(stop)?;
     }
     db.evict(&round.cache.victims).map_err(stop)?;
-    // The first program gets its reply, and so does one that was stopped, however long that took.
+    // The first command batch gets its reply, and so does one that was stopped, however long that took.
     let last_stopped = stopped.last_key_value().map_or(0, |(index, _)| *index);
     let not_stopped = Stopped::default();
-    for (number, task) in round.programs.iter().enumerate() {
+    for (number, task) in round.tasks.iter().enumerate() {
         let run = Run {
             number,
             stopped: stopped.get(&number).unwrap_or(&not_stopped),
@@ -72,10 +72,10 @@ pub(crate) fn evaluate(
         if has_many_effects(db) || number > last_stopped && run.has_run_long(db) {
             break;
         }
-        db.begin_step();
+        db.begin_statement();
         let result = match task {
-            Task::Commands { program, .. } => run.first_steps(db, program)?,
-            Task::Level6(program) => run.all_steps(db, program)?,
+            Task::Commands { batch, .. } => run.first_statements(db, batch)?,
+            Task::Level6(batch) => run.all_statements(db, batch)?,
             Task::Key(request) => run.request(db, request)?,
         };
         if let (Evaluated::Done(outcome), true) = (&result, db.has_left_removals()) {
@@ -101,35 +101,35 @@ impl Run<'_> {
         db.records_read() > RECORDS_READ_FULL || db.scripts.now() > self.full_at
     }
 
-    fn stop(&self, step: Option<usize>, error: Error) -> Stop {
+    fn stop(&self, statement: Option<usize>, error: Error) -> Stop {
         Stop {
-            program: self.number,
-            step,
+            batch: self.number,
+            statement,
             error,
         }
     }
 
-    /// Evaluates steps until the round is full, or one is deferred.
-    fn first_steps(&self, db: &mut Db<'_>, program: &Program) -> Result<Evaluated, Stop> {
-        db.begin(program);
-        let (mut replies, mut bytes) = (Vec::with_capacity(program.steps.len()), 0);
+    /// Evaluates statements until the round is full, or one is deferred.
+    fn first_statements(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Stop> {
+        db.begin(batch);
+        let (mut replies, mut bytes) = (Vec::with_capacity(batch.statements.len()), 0);
         let (unchanged, mut has_used_keys) = (db.changes(), false);
-        let last_stopped = self.stopped.steps.keys().next_back().copied();
-        for (index, step) in program.steps.iter().enumerate() {
+        let last_stopped = self.stopped.statements.keys().next_back().copied();
+        for (index, statement) in batch.statements.iter().enumerate() {
             let is_full = has_many_effects(db) && db.is_pipeline_full() || bytes > REPLY_BYTES_FULL;
             let has_run_long = || index > last_stopped.unwrap_or(0) && self.has_run_long(db);
             if is_full || db.has_left_removals() || has_run_long() {
                 break;
             }
-            db.begin_step();
-            match self.step(db, index, step, db.changes())? {
+            db.begin_statement();
+            match self.statement(db, index, statement, db.changes())? {
                 Ok(reply) => {
                     bytes += reply.size();
                     replies.push(reply);
-                    has_used_keys |= db.has_step_used_keys();
+                    has_used_keys |= db.has_statement_used_keys();
                 }
                 Err(unfinished) if index == 0 => return Ok(unfinished),
-                // The earlier steps may only have loaded scripts. After a partial reply, their node would resend them at once.
+                // The earlier statements may only have loaded scripts. After a partial reply, their node would resend them at once.
                 Err(deferred @ Evaluated::Deferred(_))
                     if db.changes() == unchanged && !has_used_keys && last_stopped.is_none() =>
                 {
@@ -138,20 +138,20 @@ impl Run<'_> {
                 Err(_) => break,
             }
         }
-        Ok(Evaluated::Done(ProgramOutcome::Replies(replies)))
+        Ok(Evaluated::Done(TaskOutcome::Replies(replies)))
     }
 
-    /// Evaluates all steps or none, and replies in RESP.
-    fn all_steps(&self, db: &mut Db<'_>, program: &Program) -> Result<Evaluated, Stop> {
+    /// Evaluates all statements or none, and replies in RESP.
+    fn all_statements(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Stop> {
         if let Some((_, awaited)) = self.stopped.deferred {
             return Ok(Evaluated::Deferred(awaited));
         }
-        db.begin(program);
+        db.begin(batch);
         let (before, changes) = (db.effects_bytes(), db.changes());
         let mut out = BytesMut::new();
-        for (index, step) in program.steps.iter().enumerate() {
-            match self.step(db, index, step, changes)? {
-                Ok(reply) => resp::encode(&reply, program.protocol, &mut out),
+        for (index, statement) in batch.statements.iter().enumerate() {
+            match self.statement(db, index, statement, changes)? {
+                Ok(reply) => resp::encode(&reply, batch.protocol, &mut out),
                 Err(unfinished) => return Ok(unfinished),
             }
             if out.len() > REPLY_BYTES_MAX {
@@ -160,30 +160,30 @@ impl Run<'_> {
         }
         db.check_effects(db.effects_bytes().saturating_sub(before))
             .map_err(|error| self.stop(None, error))?;
-        Ok(Evaluated::Done(ProgramOutcome::Resp(out.freeze())))
+        Ok(Evaluated::Done(TaskOutcome::Resp(out.freeze())))
     }
 
-    /// The reply to a step, or why it has none yet. If it is deferred, what has happened since `kept` changes must be undone.
-    fn step(
+    /// The reply to a statement, or why it has none yet. If it is deferred, what has happened since `kept` changes must be undone.
+    fn statement(
         &self,
         db: &mut Db<'_>,
         index: usize,
-        step: &Step,
+        statement: &Statement,
         kept: usize,
     ) -> Result<Result<Reply, Evaluated>, Stop> {
         let Stopped {
-            steps,
+            statements,
             all,
             deferred,
         } = self.stopped;
-        if let Some(text) = steps.get(&index).or(all.as_ref()) {
+        if let Some(text) = statements.get(&index).or(all.as_ref()) {
             return Ok(Ok(Reply::Error(text.clone())));
         }
         if let Some((_, awaited)) = deferred.filter(|(at, _)| *at == index) {
             return Ok(Err(Evaluated::Deferred(awaited)));
         }
         let (changes, waiting) = (db.changes(), db.waiting);
-        let result = run_step(db, step);
+        let result = run_statement(db, statement);
         assert_eq!(
             db.waiting, waiting,
             "a transaction or script has ended with its step"
@@ -196,11 +196,11 @@ impl Run<'_> {
             Err(Error::Deferred(awaited)) if db.changes() == kept => {
                 Err(Evaluated::Deferred(awaited))
             }
-            Err(Error::Wait(keys, wanted)) if step.watched.is_none() => {
+            Err(Error::Wait(keys, wanted)) if statement.watched.is_none() => {
                 Err(Evaluated::Waits(keys, wanted))
             }
-            Err(Error::Again) if step.watched.is_none() => {
-                Err(Evaluated::Done(ProgramOutcome::SendAgain))
+            Err(Error::Again) if statement.watched.is_none() => {
+                Err(Evaluated::Done(TaskOutcome::SendAgain))
             }
             Err(error) => return Err(self.stop(Some(index), error)),
         })
@@ -225,18 +225,21 @@ impl Run<'_> {
             Err(error @ Error::Store(_)) => return Err(self.stop(None, error)),
             Err(_) => KeyAnswer::Failed(KeyError::Invalid),
         };
-        let outcome = ProgramOutcome::Key(Box::new(answer), BTreeMap::new());
+        let outcome = TaskOutcome::Key(Box::new(answer), BTreeMap::new());
         Ok(Evaluated::Done(outcome))
     }
 }
 
 /// Evaluates a command or a transaction.
-fn run_step(db: &mut Db<'_>, step: &Step) -> Result<Reply, Error> {
+fn run_statement(db: &mut Db<'_>, statement: &Statement) -> Result<Reply, Error> {
     let before = db.effects_bytes();
-    db.select(step.database);
-    let reply = match &step.watched {
-        None => commands::call(db, step.commands.first().map_or(&[][..], Vec::as_slice))?,
-        Some(watched) => commands::transaction(db, watched, &step.commands)?,
+    db.select(statement.database);
+    let reply = match &statement.watched {
+        None => commands::call(
+            db,
+            statement.commands.first().map_or(&[][..], Vec::as_slice),
+        )?,
+        Some(watched) => commands::transaction(db, watched, &statement.commands)?,
     };
     if reply.size() > REPLY_BYTES_MAX {
         return Err(REPLY_TOO_LARGE);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use fastrand::Rng;
 use sterna_core::evaluation::{
-    Access, EvalRound, Evaluate as _, Evaluated, Program, ProgramOutcome, Step, Task,
+    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Statement, Task, TaskOutcome,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time, glob};
@@ -175,20 +175,20 @@ fn fuzz_script(examples: &[[&[u8]; 2]], script: &str) {
 fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
     let script = format!("(function(...) {script} end)(ARGV[1], ARGV[2]) return 1");
     let command = [b"eval", script.as_bytes(), b"0", &input[0], &input[1]];
-    let step = Step {
+    let statement = Statement {
         database: 0,
         watched: None,
         commands: vec![command.map(Bytes::copy_from_slice).to_vec()],
     };
-    let program = Program {
+    let batch = CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
-        steps: [step].into(),
+        statements: [statement].into(),
     };
     let round = EvalRound {
         region: RegionId(1),
-        programs: vec![Task::commands(program)],
+        tasks: vec![Task::commands(batch)],
         level: LEVEL,
         time: KeyTime::default(),
         changed: None,
@@ -209,7 +209,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
     };
     let outcome = evaluator.evaluate(partition, 1, round, &Memory::default());
     match &outcome.unwrap().evaluation().unwrap().results[..] {
-        [Evaluated::Done(ProgramOutcome::Replies(replies))] => {
+        [Evaluated::Done(TaskOutcome::Replies(replies))] => {
             String::from_utf8_lossy(&encode_all(replies, 2)).into_owned()
         }
         other => panic!("{other:?}"),

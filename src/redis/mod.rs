@@ -1,6 +1,6 @@
 //! The endpoint for Redis clients.
 //!
-//! A connection takes all complete commands out of its buffer and sends them to the leader of the data as one program
+//! A connection takes all complete commands out of its buffer and sends them to the leader of the data as one command batch
 //! ([`sterna_core::evaluation`]), or as one for each partition. It reads ahead only while that waits, or while the client takes no replies.
 //! Commands that concern the connection or the node are done
 //! here. Everything that a client can make it hold has a limit: connections, bytes in flight, arguments, and half commands.

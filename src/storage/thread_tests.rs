@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_consensus::{Entry, Payload};
 use sterna_core::evaluation::{
-    Access, CacheWork, EFFECTS_BYTES_MAX, EvalRound, Evaluated, Program, ProgramOutcome, Reply,
-    RoundOutcome, Step, Task,
+    Access, CacheWork, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluated, Reply, RoundOutcome,
+    Statement, Task, TaskOutcome,
 };
 use sterna_core::node::{Applied, Applier, Input, StoreOp, encode};
 use sterna_core::state::KeyTime;
@@ -163,18 +163,18 @@ fn several_threads_stage_the_same_as_one() {
 
 /// A batch that increments a key. The store has none of the earlier ones.
 fn increment_batch(key: String) -> Box<EvalRound> {
-    let step = Step {
+    let statement = Statement {
         database: 0,
         watched: None,
         commands: vec![vec!["INCR".into(), key.into()]],
     };
     Box::new(EvalRound {
         region: RegionId(1),
-        programs: vec![Task::commands(Program {
+        tasks: vec![Task::commands(CommandBatch {
             protocol: 2,
             access: Access::default(),
             may_wait: false,
-            steps: [step].into(),
+            statements: [statement].into(),
         })],
         level: LEVEL,
         time: KeyTime::default(),
@@ -208,7 +208,7 @@ fn a_partition_stays_with_its_evaluator_until_the_node_no_longer_leads_it() {
         };
         let reply = |sum| {
             let replies = vec![Reply::Integer(sum)];
-            [Evaluated::Done(ProgramOutcome::Replies(replies))]
+            [Evaluated::Done(TaskOutcome::Replies(replies))]
         };
         for sum in 1..=3 {
             for partition in partitions() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
-use sterna_core::evaluation::{Program, Reply, Step};
+use sterna_core::evaluation::{CommandBatch, Reply, Statement};
 use sterna_core::{Consistency, Feature};
 use sterna_evaluator::commands_of;
 use sterna_wire::line::{Change, Content, Deletion};
@@ -16,7 +16,7 @@ use crate::api::request::RequestContext;
 
 use super::write::{IndexedLine, Outcomes};
 
-/// A program gets no further lines after so many commands, or bytes.
+/// A command batch gets no further lines after so many commands, or bytes.
 const COMMANDS_FULL: usize = 500;
 /// See [`COMMANDS_FULL`].
 const BYTES_FULL: usize = 2 << 20;
@@ -41,14 +41,14 @@ impl<N: NodeHandle> Api<N> {
         written.into_iter().flatten().collect()
     }
 
-    /// Writes the lines of a partition, some with each program.
+    /// Writes the lines of a partition, some with each command batch.
     async fn write_partition_lines(
         &self,
         (partition, lines): (u16, Vec<IndexedLine>),
         request: &RequestContext<'_>,
     ) -> Outcomes {
         let mut outcomes = Outcomes::new();
-        let (mut steps, mut owners, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut statements, mut owners, mut bytes) = (Vec::new(), Vec::new(), 0);
         let now = self.node.now();
         let level = self.node.revision().level;
         for (index, mut line) in lines {
@@ -63,28 +63,29 @@ impl<N: NodeHandle> Api<N> {
             for command in commands {
                 bytes += command.iter().map(Bytes::len).sum::<usize>();
                 owners.push((index, matches!(line.change, Change::Delete(_))));
-                steps.push(Step {
+                statements.push(Statement {
                     database: line.database,
                     watched: None,
                     commands: vec![command],
                 });
             }
-            if steps.len() >= COMMANDS_FULL || bytes >= BYTES_FULL {
+            if statements.len() >= COMMANDS_FULL || bytes >= BYTES_FULL {
                 bytes = 0;
-                let (steps, owners) = (std::mem::take(&mut steps), std::mem::take(&mut owners));
-                self.write_steps((partition, steps), owners, request, &mut outcomes)
+                let (statements, owners) =
+                    (std::mem::take(&mut statements), std::mem::take(&mut owners));
+                self.write_statements((partition, statements), owners, request, &mut outcomes)
                     .await;
             }
         }
-        self.write_steps((partition, steps), owners, request, &mut outcomes)
+        self.write_statements((partition, statements), owners, request, &mut outcomes)
             .await;
         outcomes
     }
 
-    /// `owners` has the line of each step, and whether it deletes something.
-    async fn write_steps(
+    /// `owners` has the line of each statement, and whether it deletes something.
+    async fn write_statements(
         &self,
-        (partition, steps): (u16, Vec<Step>),
+        (partition, statements): (u16, Vec<Statement>),
         owners: Vec<(usize, bool)>,
         request: &RequestContext<'_>,
         outcomes: &mut Outcomes,
@@ -94,14 +95,14 @@ impl<N: NodeHandle> Api<N> {
             ..request.clone()
         };
         let mut owners = owners.into_iter();
-        while let Some(left @ [_, ..]) = steps.get(steps.len() - owners.len()..) {
-            let program = Program {
+        while let Some(left @ [_, ..]) = statements.get(statements.len() - owners.len()..) {
+            let batch = CommandBatch {
                 protocol: 2,
-                access: request.caller.program_access(),
+                access: request.caller.batch_access(),
                 may_wait: false,
-                steps: left.into(),
+                statements: left.into(),
             };
-            let replies = match self.evaluate(partition, program, &request).await {
+            let replies = match self.evaluate(partition, batch, &request).await {
                 Ok(replies) => replies,
                 Err(error) => {
                     return outcomes.extend(owners.map(|(index, _)| (index, Err(error.clone()))));

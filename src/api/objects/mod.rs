@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::evaluation::{
-    KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite, ProgramOutcome, Task,
+    KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite, Task, TaskOutcome,
 };
 use sterna_core::state::KeyType;
 use sterna_core::{
@@ -150,7 +150,7 @@ impl<N: NodeHandle> Api<N> {
         let (answer, latest) = if Feature::Tasks.is_in(self.node.revision().level) {
             let task = Operation::Task(partition, Box::new(Task::Key(asked)));
             let outcome = self.call(op, task, request).await;
-            let Outcome::Evaluated(ProgramOutcome::Key(answer, latest)) = outcome else {
+            let Outcome::Evaluated(TaskOutcome::Key(answer, latest)) = outcome else {
                 return Err(self.error(&outcome, request));
             };
             (*answer, latest)

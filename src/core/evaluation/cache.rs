@@ -32,7 +32,7 @@ pub enum Room {
     /// There is no limit.
     #[default]
     Unlimited,
-    /// When it has written so many bytes, further steps that need room are deferred.
+    /// When it has written so many bytes, further statements that need room are deferred.
     Bytes(usize),
     /// They are refused.
     Full,

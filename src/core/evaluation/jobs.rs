@@ -1,4 +1,4 @@
-//! Work that the evaluator spreads over many rounds, and why a program must wait.
+//! Work that the evaluator spreads over many rounds, and why a command batch must wait.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ impl Jobs {
     }
 }
 
-/// What a program waits for before it is evaluated again.
+/// What a command batch waits for before it is evaluated again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Awaited {
     /// The end of a job.

@@ -1,4 +1,4 @@
-//! Programs: commands whose effect depends on what is stored. Since level 4.
+//! Command batches: commands whose effect depends on what is stored. Since level 4.
 //!
 //! The leader of a partition has them evaluated one after another, and proposes what they change as one log entry. So the log does not
 //! depend on the commands, and this crate does not know them.
@@ -32,9 +32,9 @@ pub use reply::Reply;
 pub const COMMAND_MICROS_MAX: u64 = 40_000_000;
 /// The most bytes that a command, a transaction or a script may change. Its log entry must fit into a message.
 pub const EFFECTS_BYTES_MAX: usize = 12 << 20;
-/// All scripts of a program may run for so long.
+/// All scripts of a command batch may run for so long.
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(20);
-/// Until a round has taken so long, the evaluator may begin it again without a step that it has stopped.
+/// Until a round has taken so long, the evaluator may begin it again without a statement that it has stopped.
 pub const RESTART_TIME_MAX: Duration = Duration::from_secs(10);
 /// A node stops if its writer needs longer for one batch.
 pub const WRITER_TIME_MAX: Duration = Duration::from_secs(30);
@@ -52,38 +52,38 @@ const _: () = {
 /// What the leader of a partition has evaluated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Task {
-    /// The first steps of a program, as many as fit into a round. They get [`ProgramOutcome::Replies`].
+    /// The first statements of a command batch, as many as fit into a round. They get [`TaskOutcome::Replies`].
     Commands {
-        /// The program.
-        program: Program,
+        /// The command batch.
+        batch: CommandBatch,
         /// If it may wait: since when its client does. Those that have waited longest are served first.
         since: Option<Wall>,
         /// What they mean for clients that cache keys.
         hints: CacheHints,
     },
-    /// All steps of a program together, as nodes ask up to level 6. They get [`ProgramOutcome::Resp`].
-    Level6(Program),
-    /// It gets [`ProgramOutcome::Key`].
+    /// All statements of a command batch together, as nodes ask up to level 6. They get [`TaskOutcome::Resp`].
+    Level6(CommandBatch),
+    /// It gets [`TaskOutcome::Key`].
     Key(KeyRequest),
 }
 
 impl Task {
     /// The commands of a client that does not wait.
-    pub fn commands(program: Program) -> Self {
+    pub fn commands(batch: CommandBatch) -> Self {
         Self::Commands {
-            program,
+            batch,
             since: None,
             hints: CacheHints::default(),
         }
     }
 }
 
-/// How the leader reports the effects of a program to clients that cache keys.
+/// How the leader reports the effects of a command batch to clients that cache keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CacheHints {
-    /// This client does not want to hear of them. The program is evaluated by itself, so that they are not mixed with others.
+    /// This client does not want to hear of them. The command batch is evaluated by itself, so that they are not mixed with others.
     pub unless: Option<ClientId>,
-    /// The program deletes all keys, so everything is invalidated.
+    /// The command batch deletes all keys, so everything is invalidated.
     pub is_flush: bool,
 }
 
@@ -98,21 +98,21 @@ pub struct ClientId {
 
 /// Commands that a client has sent together.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Program {
+pub struct CommandBatch {
     /// The version of the protocol that the client reads.
     pub protocol: u8,
     /// What the client may do.
     pub access: Access,
     /// Whether to wait if there is nothing to take.
     pub may_wait: bool,
-    /// The steps, in order. Who may have to send them again keeps them, too.
+    /// The statements, in order. Who may have to send them again keeps them, too.
     #[serde(with = "shared")]
-    pub steps: Arc<[Step]>,
+    pub statements: Arc<[Statement]>,
 }
 
 /// A command, or a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Step {
+pub struct Statement {
     /// The number of the database.
     pub database: u8,
     /// For a transaction: the keys that must not have changed, with their versions.
@@ -121,7 +121,7 @@ pub struct Step {
     pub commands: Vec<Vec<Bytes>>,
 }
 
-/// What a program may do.
+/// What a command batch may do.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Access {
     /// Only keys that begin with this.
@@ -132,39 +132,47 @@ pub struct Access {
     pub is_read_only: bool,
 }
 
-/// Steps are sent like a `Vec`.
+/// Statements are sent like a `Vec`.
 mod shared {
     use std::sync::Arc;
 
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 
-    use super::Step;
+    use super::Statement;
 
-    pub(super) fn serialize<S: Serializer>(steps: &[Step], to: S) -> Result<S::Ok, S::Error> {
-        steps.serialize(to)
+    pub(super) fn serialize<S: Serializer>(
+        statements: &[Statement],
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        statements.serialize(to)
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Arc<[Step]>, D::Error> {
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        from: D,
+    ) -> Result<Arc<[Statement]>, D::Error> {
         Vec::deserialize(from).map(Arc::from)
     }
 }
 
-impl Program {
+impl CommandBatch {
     /// Its approximate size, in bytes.
     pub fn size(&self) -> usize {
-        let commands = self.steps.iter().flat_map(|step| &step.commands);
+        let commands = self
+            .statements
+            .iter()
+            .flat_map(|statement| &statement.commands);
         let arguments = commands.flatten().map(|argument| argument.len() + 8);
         arguments.sum::<usize>() + 64
     }
 }
 
-/// Programs that are evaluated together.
+/// Command batches that are evaluated together.
 #[derive(Clone, PartialEq, Debug)]
 pub struct EvalRound {
     /// The region.
     pub region: RegionId,
-    /// The programs, in order.
-    pub programs: Vec<Task>,
+    /// The command batches, in order.
+    pub tasks: Vec<Task>,
     /// The level of the partition.
     pub level: u16,
     /// The time for all of them.
@@ -173,7 +181,7 @@ pub struct EvalRound {
     pub changed: Option<Vec<RecordKey>>,
     /// The store has the effects of the rounds up to this number. Only the evaluator knows later ones.
     pub applied: u64,
-    /// Loads that no program waits for any more.
+    /// Loads that no command batch waits for any more.
     pub cancelled: Vec<Job>,
     /// No key in the store has an earlier deadline, unless later rounds than [`EvalRound::applied`] have written it.
     pub first_deadline: Wall,
@@ -187,7 +195,7 @@ pub struct EvalRound {
     pub key_bytes_max: usize,
     /// The longest value, in bytes.
     pub value_bytes_max: usize,
-    /// A step with larger effects is refused, in bytes. At most [`EFFECTS_BYTES_MAX`].
+    /// A statement with larger effects is refused, in bytes. At most [`EFFECTS_BYTES_MAX`].
     pub effects_bytes_max: usize,
     /// The limit of the keyspace, and what follows from it.
     pub cache: CacheWork,
@@ -198,7 +206,7 @@ pub struct EvalRound {
 pub enum RoundOutcome {
     /// It has evaluated it.
     Evaluated(Evaluation),
-    /// It has evaluated nothing. It needs the programs again when the store has the effects of all earlier rounds.
+    /// It has evaluated nothing. It needs the command batches again when the store has the effects of all earlier rounds.
     Postponed,
     /// The same, and it must forget what it remembers, because the clock was set back.
     Outdated,
@@ -217,11 +225,11 @@ impl RoundOutcome {
 /// The result of a [`EvalRound`].
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Evaluation {
-    /// For the first programs, in order. The others were not evaluated.
+    /// For the first command batches, in order. The others were not evaluated.
     pub results: Vec<Evaluated>,
-    /// What the programs change.
+    /// What the command batches change.
     pub writes: Vec<Write>,
-    /// The changed keys that have something to take, each with the number of its new elements, for programs that wait.
+    /// The changed keys that have something to take, each with the number of its new elements, for command batches that wait.
     pub ready: Vec<(Bytes, usize)>,
     /// Messages for the subscribers of channels.
     pub published: Vec<(Bytes, Bytes)>,
@@ -233,20 +241,20 @@ pub struct Evaluation {
     pub cache: CacheReport,
 }
 
-/// The result of a program.
+/// The result of a command batch.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Evaluated {
     /// What its client gets.
-    Done(ProgramOutcome),
+    Done(TaskOutcome),
     /// The same, but it holds only when the [`Job::Removal`] of its round is finished.
-    Removing(ProgramOutcome),
+    Removing(TaskOutcome),
     /// It has had no effect, and must be evaluated again.
     Deferred(Awaited),
     /// There is nothing to take: ask again when one of these keys has something.
     Waits(Vec<Bytes>, Wanted),
 }
 
-/// What a program waits for in a key. Those that want the same compete for it.
+/// What a command batch waits for in a key. Those that want the same compete for it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Wanted {
     /// An element of a list or sorted set.
@@ -257,14 +265,14 @@ pub enum Wanted {
     Entries,
 }
 
-/// What the client of a program gets. The first two have the bytes of an `Option<Bytes>`.
+/// What the client of a command batch gets. The first two have the bytes of an `Option<Bytes>`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum ProgramOutcome {
+pub enum TaskOutcome {
     /// Send it again: it has waited for something to take or for a large key, or has done a part of its work.
     SendAgain,
-    /// The replies to all its steps, in the client's protocol.
+    /// The replies to all its statements, in the client's protocol.
     Resp(Bytes),
-    /// The replies to its first steps. The others were not done. Since level 7.
+    /// The replies to its first statements. The others were not done. Since level 7.
     Replies(#[serde(with = "reply")] Vec<Reply>),
     /// The answer, and for each region the timestamp of the latest change that it may depend on or have made. Since level 7.
     Key(Box<KeyAnswer>, BTreeMap<RegionId, Timestamp>),
@@ -291,8 +299,8 @@ mod tests {
     fn outcomes_have_the_bytes_that_earlier_releases_send() {
         let replies = Bytes::from_static(b"ok");
         for (outcome, earlier) in [
-            (ProgramOutcome::SendAgain, None),
-            (ProgramOutcome::Resp(replies.clone()), Some(replies)),
+            (TaskOutcome::SendAgain, None),
+            (TaskOutcome::Resp(replies.clone()), Some(replies)),
         ] {
             assert_eq!(encode(1, &outcome).unwrap(), encode(1, &earlier).unwrap());
         }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub enum Reply {
     /// A status such as `OK`.
     Status(Bytes),
-    /// An error: a word that programs know, and a text.
+    /// An error: a word that command batches know, and a text.
     Error(Bytes),
     /// An integer.
     Integer(i64),
@@ -170,13 +170,13 @@ pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<Reply>
 mod tests {
     use super::*;
     use crate::codec::{decode, encode};
-    use crate::evaluation::ProgramOutcome;
+    use crate::evaluation::TaskOutcome;
 
     #[test]
     fn replies_arrive_as_they_were_sent_unless_they_are_too_deep() {
         let sent = |replies| {
-            let outcome = ProgramOutcome::Replies(replies);
-            let received = decode::<ProgramOutcome>(1, &encode(1, &outcome).unwrap());
+            let outcome = TaskOutcome::Replies(replies);
+            let received = decode::<TaskOutcome>(1, &encode(1, &outcome).unwrap());
             received.is_ok_and(|received| received == outcome)
         };
         let pair = (

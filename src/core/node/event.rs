@@ -110,11 +110,11 @@ pub enum Output {
     Store(StoreOp),
     /// Query the store. The number comes back with the answer.
     Query(u64, PartitionId, Query),
-    /// Evaluate a batch of programs on what is applied. The number comes back with the result.
+    /// Evaluate a batch of command batches on what is applied. The number comes back with the result.
     Evaluate(u64, PartitionId, Box<EvalRound>),
     /// Read a part of a snapshot for this node: its number, and about how many bytes. Part 0 begins a new snapshot.
     ReadSnapshot(PartitionId, NodeId, (u32, usize)),
-    /// Pass on a message of a program to the subscribers of its channel.
+    /// Pass on a message of a command batch to the subscribers of its channel.
     Publish(Publication),
     /// Tell the clients that cache keys of this keyspace, before any later reply.
     Invalidate(KeyspaceId, Invalidation),

@@ -16,11 +16,11 @@ pub(super) struct Pace {
     pub(super) frame_bytes_full: usize,
     /// The limit of the bytes in flight to a follower is divided among the partitions of a keyspace, but among no more than these.
     pub(super) sharing_max: u16,
-    /// The most bytes that a program may change.
+    /// The most bytes that a command batch may change.
     pub(super) effects_bytes_max: usize,
-    /// A round of programs with so many steps gets no further ones.
-    pub(super) round_steps_full: usize,
-    /// The most rounds of programs that are not answered yet.
+    /// A round of command batches with so many statements gets no further ones.
+    pub(super) round_statements_full: usize,
+    /// The most rounds of command batches that are not answered yet.
     pub(super) running_max: usize,
     /// The size of a part of a snapshot. Each takes a round trip.
     pub(super) part_bytes: usize,
@@ -36,7 +36,7 @@ impl Pace {
         frame_bytes_full: 4 << 20,
         sharing_max: 1,
         effects_bytes_max: EFFECTS_BYTES_MAX,
-        round_steps_full: 256,
+        round_statements_full: 256,
         running_max: 64,
         part_bytes: 1 << 20,
         part_timeout: Duration::from_secs(2),
@@ -50,7 +50,7 @@ impl Pace {
         frame_bytes_full: 256 << 10,
         sharing_max: 16,
         effects_bytes_max: Limits::STRONG_WRITE_BYTES_MAX,
-        round_steps_full: usize::MAX,
+        round_statements_full: usize::MAX,
         running_max: 512,
         part_bytes: 4 << 20,
         part_timeout: Duration::from_secs(10),

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::evaluation::{CacheHints, KeyRequest, Program, Task};
+use crate::evaluation::{CacheHints, CommandBatch, KeyRequest, Task};
 use crate::node::event::{Output, RequestId};
 use crate::node::fence::Fence;
 use crate::node::layout::METADATA;
@@ -69,7 +69,7 @@ impl Pending {
             operation @ (Operation::Evaluate(_) | Operation::Task(..)) => {
                 match operation.key_request() {
                     Some(KeyRequest::Write(write)) => write.key.len() + write.op.size(),
-                    Some(_) | None => operation.program().map_or(0, Program::size),
+                    Some(_) | None => operation.batch().map_or(0, CommandBatch::size),
                 }
             }
             Operation::Read { .. }
@@ -85,7 +85,7 @@ impl Pending {
         }
     }
 
-    /// What its program means for clients that cache keys.
+    /// What its command batch means for clients that cache keys.
     pub(super) fn cache_hints(&self) -> CacheHints {
         if let Operation::Task(_, task) = &self.request.operation
             && let Task::Commands { hints, .. } = **task

@@ -1,6 +1,6 @@
 //! Client requests: validating them, and passing them to the leader of their partition.
 
-use crate::evaluation::ProgramOutcome;
+use crate::evaluation::TaskOutcome;
 use crate::node::Node;
 use crate::node::event::{DiskSpace, Present};
 use crate::node::fence::{Fenced, ProcessId};
@@ -106,8 +106,8 @@ impl Node {
         {
             return Err(Refusal::MergePolicy);
         }
-        // The evaluator checks what programs change.
-        if request.operation.program().is_none()
+        // The evaluator checks what command batches change.
+        if request.operation.batch().is_none()
             && pending.size() > Limits::STRONG_WRITE_BYTES_MAX
             && layout.is_strong(request.keyspace)
         {
@@ -417,7 +417,7 @@ impl Node {
             ..
         } = forwarded;
         if is_waiting {
-            let send_again = Outcome::Evaluated(ProgramOutcome::SendAgain);
+            let send_again = Outcome::Evaluated(TaskOutcome::SendAgain);
             pending.reply(send_again, &mut self.services.outputs);
         } else if pending.is_write() {
             self.give_up(pending);

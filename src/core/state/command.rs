@@ -159,7 +159,7 @@ pub enum Reply {
     Merged {
         /// Versions of this region that lost to concurrent ones, by the winning region.
         lost: BTreeMap<RegionId, u64>,
-        /// The records of the page, if programs are evaluated in the partition.
+        /// The records of the page, if command batches are evaluated in the partition.
         changed: Vec<RecordKey>,
     },
     /// A page would leave a gap, or its sender does not know the current incarnations. It was ignored.
@@ -168,7 +168,7 @@ pub enum Reply {
     Repaired {
         /// How many records differed although both regions had their changes.
         records: usize,
-        /// The records that were compared, if programs are evaluated in the partition.
+        /// The records that were compared, if command batches are evaluated in the partition.
         changed: Vec<RecordKey>,
     },
     /// Any key may have changed: after a [`Command::Empty`], or a [`Command::Adopt`] that has closed [`Gaps`](super::Gaps).

@@ -19,7 +19,7 @@ pub(super) const FEW: usize = 8;
 /// writes it again must know.
 const EXPIRY_KEPT: u64 = 20 * 60 * 1_000_000;
 
-/// What programs change about a key: first its deletion, then the removals, then the rest. Since level 4.
+/// What command batches change about a key: first its deletion, then the removals, then the rest. Since level 4.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyChange {
     /// Whether to delete everything that the key has.

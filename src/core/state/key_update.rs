@@ -1,4 +1,4 @@
-//! Applies what programs change about a Redis key; see [`crate::evaluation`], and `docs/replication.md` for the rules.
+//! Applies what command batches change about a Redis key; see [`crate::evaluation`], and `docs/replication.md` for the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -20,7 +20,7 @@ use super::merge::read_record;
 use super::write::Change;
 use super::{StateMachine, entries};
 
-/// What programs change about a key: first what they do not keep, then its time to live, then its parts. Since level 7.
+/// What command batches change about a key: first what they do not keep, then its time to live, then its parts. Since level 7.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyUpdate {
     /// When they saw the key. What was visible then is not hidden, however late this is applied.

@@ -27,7 +27,7 @@ enum Work {
     Sweep(Option<Deadline>),
 }
 
-/// A key that a deferred program needs.
+/// A key that a deferred command batch needs.
 #[derive(Debug)]
 struct Load {
     number: u64,
@@ -257,7 +257,7 @@ impl JobQueue {
         self.queue
             .extend(self.new_removals.drain(..).map(Work::Removal));
         if let Some(loaded) = &self.loaded {
-            // Its program may need a second key, which must not wait behind later loads. So those end, and their programs ask again.
+            // Its command batch may need a second key, which must not wait behind later loads. So those end, and their command batches ask again.
             self.queue
                 .retain(|work| !matches!(work, Work::Load(load) if load.number > loaded.number));
         }
@@ -287,7 +287,7 @@ impl Cache {
                 match self.prepare(&load.key, load.need, source.sizes.slice, source) {
                     Err(Error::Store(error)) => return Err(error),
                     Ok(false) => self.jobs.queue.push_back(Work::Load(load)),
-                    // Its programs will get the error.
+                    // Its command batches will get the error.
                     Ok(true) | Err(_) => self.jobs.loaded = Some(load),
                 }
             }

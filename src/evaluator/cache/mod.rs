@@ -38,12 +38,12 @@ struct Entry {
     /// The numbers of the last rounds that have used it, and that have written it.
     used: u64,
     written: u64,
-    /// The last [step](Cache::begin_step) that has used it, and the last that may have changed it.
-    step: u64,
-    changed_step: u64,
+    /// The last [statement](Cache::begin_step) that has used it, and the last that may have changed it.
+    statement: u64,
+    changed_statement: u64,
     /// Whether the current round may have changed it.
     is_in_round: bool,
-    /// What it had before its changes were undone, which is read again at once. If that deferred their program, a transaction with
+    /// What it had before its changes were undone, which is read again at once. If that deferred their command batch, a transaction with
     /// several such keys might never finish.
     undone: Option<Need>,
 }
@@ -92,8 +92,8 @@ pub(crate) struct Cache {
     memory: Memory,
     /// The number of the current round.
     number: u64,
-    /// The number of the current [step](Cache::begin_step).
-    step: u64,
+    /// The number of the current [statement](Cache::begin_step).
+    statement: u64,
     /// The store has the changes of the rounds up to this number.
     applied: u64,
     /// The keys that later rounds have changed, by the numbers of these rounds.
@@ -141,21 +141,21 @@ impl Cache {
     /// Begins the round with this number.
     pub(crate) fn begin_round(&mut self, number: u64, applied: u64, sizes: Sizes) {
         (self.number, self.applied, self.records_read) = (number, applied, 0);
-        self.begin_step();
+        self.begin_statement();
         self.unapplied = self.unapplied.split_off(&(applied + 1));
         self.memory.entry_bytes_max = sizes.cache_bytes / LARGEST_SHARE;
     }
 
     /// Begins a command, a transaction or a request, whose keys must be in memory together.
-    pub(crate) fn begin_step(&mut self) {
-        self.step += 1;
+    pub(crate) fn begin_statement(&mut self) {
+        self.statement += 1;
     }
 
-    /// Whether the current step has used a key.
-    pub(crate) fn has_step_used_keys(&self) -> bool {
+    /// Whether the current statement has used a key.
+    pub(crate) fn has_statement_used_keys(&self) -> bool {
         self.entries
             .back()
-            .is_some_and(|(_, entry)| entry.step == self.step)
+            .is_some_and(|(_, entry)| entry.statement == self.statement)
     }
 
     /// Others have changed these records. The store has them, and all changes of earlier rounds.
@@ -218,7 +218,7 @@ impl Cache {
                 && self
                     .entries
                     .back()
-                    .is_some_and(|(_, entry)| entry.changed_step == self.step)
+                    .is_some_and(|(_, entry)| entry.changed_statement == self.statement)
             {
                 // Its transaction is undone. Then the key has other ends, and to load only those might never be enough.
                 need = Need::ALL;
@@ -227,7 +227,7 @@ impl Cache {
                 .entries
                 .iter()
                 .rev()
-                .take_while(|(_, entry)| entry.step == self.step);
+                .take_while(|(_, entry)| entry.statement == self.statement);
             let load = self
                 .jobs
                 .add_load(key, need, used.map(|(key, _)| key.clone()));
@@ -261,7 +261,7 @@ impl Cache {
                 free.insert(Bytes::copy_from_slice(key), entry).1
             }
         };
-        (entry.used, entry.step) = (self.number, self.step);
+        (entry.used, entry.statement) = (self.number, self.statement);
         if entry.written <= self.applied && !entry.is_in_round {
             entry.object.on_stored();
         }
@@ -302,7 +302,7 @@ impl Cache {
         let Some(entry) = self.entries.get_mut(key) else {
             return;
         };
-        entry.changed_step = self.step;
+        entry.changed_statement = self.statement;
         if entry.object.has_changed() {
             self.watches.on_changed(key);
         }
@@ -431,7 +431,9 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
-    use sterna_core::evaluation::{Access, EvalRound, Evaluate as _, Program, Step, Task};
+    use sterna_core::evaluation::{
+        Access, CommandBatch, EvalRound, Evaluate as _, Statement, Task,
+    };
     use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId};
 
     use super::*;
@@ -445,18 +447,18 @@ mod tests {
             received.slice(4..7),
             received.slice(8..13),
         ];
-        let step = Step {
+        let statement = Statement {
             database: 0,
             watched: None,
             commands: vec![command],
         };
         let round = EvalRound {
             region: RegionId(1),
-            programs: vec![Task::commands(Program {
+            tasks: vec![Task::commands(CommandBatch {
                 protocol: 2,
                 access: Access::default(),
                 may_wait: false,
-                steps: [step].into(),
+                statements: [statement].into(),
             })],
             level: LEVEL,
             time: KeyTime::default(),

@@ -319,7 +319,7 @@ fn admit(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
     if found.effect == Effect::Write
         && let Some(eviction) = db.await_room()?
     {
-        // Programs know the beginning.
+        // Command batches know the beginning.
         return Err(Error::refused(format!(
             "OOM command not allowed when used memory > 'maxmemory': {}",
             eviction.refusal()

@@ -392,7 +392,7 @@ pub(super) fn check_timeout(db: &Db<'_>, mut arguments: Arguments<'_>) -> Result
     Ok(())
 }
 
-/// A program that waits is evaluated several times. So its node replaces `$`, the last id, before.
+/// A command batch that waits is evaluated several times. So its node replaces `$`, the last id, before.
 fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (mut most, mut waits) = (0, false);
     while arguments.len() < 2 || !arguments.accept("streams") {

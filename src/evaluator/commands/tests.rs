@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{
-    Access, EvalRound, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
+    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Statement, Task,
+    TaskOutcome,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, Memory, PartitionId, RegionId, Wall};
@@ -73,20 +74,20 @@ fn commands(text: &str) -> Vec<Command> {
     text.split('|').map(command).collect()
 }
 
-fn alone(command: Command) -> Step {
-    Step {
+fn alone(command: Command) -> Statement {
+    Statement {
         database: 0,
         watched: None,
         commands: vec![command],
     }
 }
 
-fn pipeline(text: &str) -> Vec<Step> {
+fn pipeline(text: &str) -> Vec<Statement> {
     commands(text).into_iter().map(alone).collect()
 }
 
-fn transaction(commands: Vec<Command>) -> Step {
-    Step {
+fn transaction(commands: Vec<Command>) -> Statement {
+    Statement {
         database: 0,
         watched: Some(Vec::new()),
         commands,
@@ -107,20 +108,20 @@ fn with_prefix() -> Access {
     }
 }
 
-fn round(access: &Access, steps: Vec<Step>) -> EvalRound {
-    let program = |access: &Access, steps: Vec<Step>| {
-        Task::commands(Program {
+fn round(access: &Access, statements: Vec<Statement>) -> EvalRound {
+    let batch = |access: &Access, statements: Vec<Statement>| {
+        Task::commands(CommandBatch {
             protocol: 2,
             access: access.clone(),
             may_wait: false,
-            steps: steps.into(),
+            statements: statements.into(),
         })
     };
     EvalRound {
         region: RegionId(1),
-        programs: vec![
-            program(&Access::default(), pipeline(SETUP)),
-            program(access, steps),
+        tasks: vec![
+            batch(&Access::default(), pipeline(SETUP)),
+            batch(access, statements),
         ],
         level: sterna_core::LEVEL,
         time: KeyTime {
@@ -141,7 +142,7 @@ fn round(access: &Access, steps: Vec<Step>) -> EvalRound {
     }
 }
 
-/// Returns the replies of the last program, and all effects.
+/// Returns the replies of the last command batch, and all effects.
 fn evaluate(round: EvalRound) -> (String, Evaluation) {
     let partition = PartitionId {
         keyspace: KeyspaceId(1),
@@ -149,7 +150,7 @@ fn evaluate(round: EvalRound) -> (String, Evaluation) {
     };
     let outcome = Evaluator::default().evaluate(partition, 1, round, &Memory::default());
     let mut effects = outcome.unwrap().evaluation().unwrap();
-    let Some(Evaluated::Done(ProgramOutcome::Replies(replies))) =
+    let Some(Evaluated::Done(TaskOutcome::Replies(replies))) =
         std::mem::take(&mut effects.results).pop()
     else {
         panic!("a program has no replies");
@@ -160,17 +161,17 @@ fn evaluate(round: EvalRound) -> (String, Evaluation) {
     )
 }
 
-/// Checks that a step gets this error and changes nothing, and that its neighbours in a pipeline are done.
-fn check_refused(access: &Access, step: Step, error: &str) {
-    let mut steps = pipeline(if access.is_read_only {
+/// Checks that a statement gets this error and changes nothing, and that its neighbours in a pipeline are done.
+fn check_refused(access: &Access, statement: Statement, error: &str) {
+    let mut statements = pipeline(if access.is_read_only {
         "exists k:a|exists k:b"
     } else {
         "incr k:before|incr k:after"
     });
-    let (_, expected) = evaluate(round(access, steps.clone()));
-    let shown = format!("{step:?}");
-    steps.insert(1, step);
-    let (replies, effects) = evaluate(round(access, steps));
+    let (_, expected) = evaluate(round(access, statements.clone()));
+    let shown = format!("{statement:?}");
+    statements.insert(1, statement);
+    let (replies, effects) = evaluate(round(access, statements));
     let is_refused = replies.starts_with(&format!(":1|-{error}")) && replies.ends_with("|:1|");
     assert!(is_refused, "{shown}: {replies}");
     assert_eq!(effects, expected, "{shown}");
@@ -240,13 +241,13 @@ fn the_table_finds_the_keys_of_every_command() {
 /// Checks that a command gets the same replies as with all permissions: alone, in a transaction, and in a script.
 fn check_allowed_everywhere(access: &Access, command: &Command) {
     let queued = transaction(vec![command.clone()]);
-    for step in [
+    for statement in [
         alone(command.clone()),
         queued,
         alone(in_script("", command)),
     ] {
-        let expected = evaluate(round(&Access::default(), vec![step.clone()]));
-        let found = evaluate(round(access, vec![step]));
+        let expected = evaluate(round(&Access::default(), vec![statement.clone()]));
+        let found = evaluate(round(access, vec![statement]));
         assert_eq!(found, expected, "{access:?}: {command:?}");
     }
 }
@@ -341,9 +342,9 @@ fn a_command_with_a_key_outside_the_prefix_changes_nothing() {
 #[test]
 fn a_full_disk_refuses_a_transaction_or_script_as_a_whole() {
     let script = pipeline("eval redis.call('publish','c','m')redis.call('incr','k:a') 0").remove(0);
-    for step in [transaction(commands("publish c m|incr k:a")), script] {
-        let mut round = round(&Access::default(), vec![step]);
-        round.programs.remove(0);
+    for statement in [transaction(commands("publish c m|incr k:a")), script] {
+        let mut round = round(&Access::default(), vec![statement]);
+        round.tasks.remove(0);
         round.is_space_low = true;
         let (reply, effects) = evaluate(round);
         assert!(reply.starts_with('-') && reply.contains("OOM"), "{reply}");
@@ -364,9 +365,9 @@ fn a_script_publishes_on_a_shard_channel() {
 
 #[test]
 fn a_script_may_catch_a_refusal_and_declare_keys_that_it_does_not_use() {
-    let steps =
+    let statements =
         pipeline("eval redis.pcall('get',KEYS[1])return(redis.call('incr','k:a')) 1 bank:a");
-    assert_eq!(evaluate(round(&with_prefix(), steps)).0, ":2|");
+    assert_eq!(evaluate(round(&with_prefix(), statements)).0, ":2|");
 }
 
 #[test]
@@ -387,12 +388,12 @@ fn a_transaction_with_an_unknown_script_does_not_begin() {
         transaction(commands(&unknown)),
         "NOSCRIPT",
     );
-    let steps = vec![
+    let statements = vec![
         pipeline("script flush").remove(0),
         transaction(commands("eval return(1) 0|evalsha SHA 0")),
     ];
     assert_eq!(
-        evaluate(round(&Access::default(), steps)).0,
+        evaluate(round(&Access::default(), statements)).0,
         "+OK|*2|:1|:1|"
     );
 }

@@ -23,7 +23,7 @@ pub(super) struct Capacity {
     eviction_bytes: usize,
     /// What the written parts of collections count in the partition beyond their size in the log, in bytes.
     part_bytes: usize,
-    /// Whether the room was used up when the current step began. A step that has begun may write any amount, or it might never end.
+    /// Whether the room was used up when the current statement began. A statement that has begun may write any amount, or it might never end.
     is_used_up: bool,
     report: CacheReport,
 }
@@ -56,7 +56,7 @@ impl Capacity {
 }
 
 impl Db<'_> {
-    /// Deletes these stored keys. Must be called before any program has changed something.
+    /// Deletes these stored keys. Must be called before any command batch has changed something.
     pub(crate) fn evict(&mut self, victims: &[Victim]) -> Result<()> {
         let (eviction, has_floors) = (self.capacity.eviction, Feature::Floors.is_in(self.level));
         for Victim { key, birth } in victims {

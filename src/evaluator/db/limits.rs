@@ -79,7 +79,7 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// Checks how many bytes a step changes.
+    /// Checks how many bytes a statement changes.
     pub(crate) fn check_effects(&self, bytes: usize) -> Result<()> {
         if bytes > self.effects_bytes_max {
             return Err(Error::effects_too_large(self.effects_bytes_max));

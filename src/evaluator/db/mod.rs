@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
-use sterna_core::evaluation::{Access, EvalRound, Evaluated, Evaluation, Program, Wanted};
+use sterna_core::evaluation::{Access, CommandBatch, EvalRound, Evaluated, Evaluation, Wanted};
 use sterna_core::state::{KeyType, Life};
 use sterna_core::{
     Eviction, Feature, Part, PartitionId, RegionId, Timestamp, TrimRange, Wall, Write, WriteOp,
@@ -84,7 +84,7 @@ pub(crate) struct Db<'a> {
     database: u8,
     /// The slots of the keys that the current command may use, if the keyspace has several partitions.
     pub(crate) slots: Option<Range<u16>>,
-    /// What the current program may do.
+    /// What the current command batch may do.
     pub(crate) access: Access,
     /// The version of the protocol that its client reads.
     pub(crate) protocol: u8,
@@ -145,12 +145,12 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// Begins a program.
-    pub(crate) fn begin(&mut self, program: &Program) {
-        self.scripts.begin_program();
-        self.access = program.access.clone();
-        self.protocol = program.protocol;
-        self.waiting = if program.may_wait {
+    /// Begins a command batch.
+    pub(crate) fn begin(&mut self, batch: &CommandBatch) {
+        self.scripts.begin_batch();
+        self.access = batch.access.clone();
+        self.protocol = batch.protocol;
+        self.waiting = if batch.may_wait {
             Waiting::Possible
         } else {
             Waiting::Over
@@ -158,14 +158,14 @@ impl<'a> Db<'a> {
     }
 
     /// Begins a command, a transaction or a request.
-    pub(crate) fn begin_step(&mut self) {
+    pub(crate) fn begin_statement(&mut self) {
         self.measure_room();
-        self.cache.begin_step();
+        self.cache.begin_statement();
     }
 
-    /// Whether the current step has used a key.
-    pub(crate) fn has_step_used_keys(&self) -> bool {
-        self.cache.has_step_used_keys()
+    /// Whether the current statement has used a key.
+    pub(crate) fn has_statement_used_keys(&self) -> bool {
+        self.cache.has_statement_used_keys()
     }
 
     /// Begins a request of another client than those of Redis.

@@ -15,7 +15,7 @@ use crate::types::value::Value;
 const RECORDS_PER_KEY: usize = 16;
 
 impl Db<'_> {
-    /// Deletes the next expired keys. Must be called before any program has changed something.
+    /// Deletes the next expired keys. Must be called before any command batch has changed something.
     pub(crate) fn sweep(&mut self, sweepable: &Sweepable) -> Result<()> {
         let (mut after, most) = self.cache.jobs.sweep_slice();
         if most == 0 {

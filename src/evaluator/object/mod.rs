@@ -188,7 +188,7 @@ impl Object {
         }
     }
 
-    /// How many waiting programs this update could serve. `None` if the key has nothing to take.
+    /// How many waiting command batches this update could serve. `None` if the key has nothing to take.
     pub(crate) fn takeable(&self, update: &KeyUpdate) -> Option<usize> {
         if self.deleted_type == Some(KeyType::Stream) {
             // Its consumers must learn that their groups are gone.

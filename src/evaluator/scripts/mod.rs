@@ -51,7 +51,7 @@ const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
     clock: Option<Clock>,
-    /// Until when those of the current program may run.
+    /// Until when those of the current command batch may run.
     deadline: Time,
     sandbox: Option<Arc<Sandbox>>,
     recent: HashMap<Bytes, Script, Xxh3DefaultBuilder>,
@@ -93,8 +93,8 @@ impl Scripts {
         self.clock.map_or(Time(0), |clock| clock())
     }
 
-    /// A program begins.
-    pub(crate) fn begin_program(&mut self) {
+    /// A command batch begins.
+    pub(crate) fn begin_batch(&mut self) {
         self.deadline = self.now().after(SCRIPTS_TIME_MAX);
     }
 

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use sterna_core::evaluation::{
-    Access, EvalRound, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
+    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Statement, Task,
+    TaskOutcome,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time};
@@ -15,7 +16,7 @@ use crate::Evaluator;
 const GAPS: &str = "local t = 'return { 1, 2, 3, 4' for i = 0, 27 do t = t .. ', [5 * 2 ^ ' .. i .. '] = 1' end \
     t = loadstring(t .. '}')() assert(#t > 1e8)";
 
-/// Evaluates programs with one command each, on an empty store.
+/// Evaluates command batches with one command each, on an empty store.
 fn evaluate(evaluator: &mut Evaluator, commands: &[&[&str]]) -> Evaluation {
     let pipelines: Vec<_> = commands.chunks(1).collect();
     evaluate_pipelines(evaluator, &pipelines)
@@ -23,20 +24,20 @@ fn evaluate(evaluator: &mut Evaluator, commands: &[&[&str]]) -> Evaluation {
 
 fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Evaluation {
     let argument = |text: &&str| Bytes::copy_from_slice(text.as_bytes());
-    let step = |command: &&[&str]| Step {
+    let statement = |command: &&[&str]| Statement {
         database: 0,
         watched: None,
         commands: vec![command.iter().map(argument).collect()],
     };
-    let programs = pipelines.iter().map(|commands| Program {
+    let tasks = pipelines.iter().map(|commands| CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: true,
-        steps: commands.iter().map(step).collect(),
+        statements: commands.iter().map(statement).collect(),
     });
     let round = EvalRound {
         region: RegionId(1),
-        programs: programs.map(Task::Level6).collect(),
+        tasks: tasks.map(Task::Level6).collect(),
         level: LEVEL,
         time: KeyTime::default(),
         changed: None,
@@ -65,7 +66,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
 /// The reply to each command.
 fn replies(evaluation: &Evaluation) -> Vec<String> {
     let results = evaluation.results.iter().map(|result| match result {
-        Evaluated::Done(ProgramOutcome::Resp(replies)) => {
+        Evaluated::Done(TaskOutcome::Resp(replies)) => {
             String::from_utf8_lossy(replies).into_owned()
         }
         other => panic!("{other:?}"),

@@ -190,7 +190,7 @@ impl Value {
         each!(self, inner => inner.copy(author).into_value())
     }
 
-    /// How many waiting programs it could serve.
+    /// How many waiting command batches it could serve.
     pub(crate) fn takeable(&self) -> Option<usize> {
         match self {
             Self::SortedSet(set) => Some(set.len()),

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use serde_json::json;
-use sterna_core::evaluation::{Access, Program, ProgramOutcome, Step};
+use sterna_core::evaluation::{Access, CommandBatch, Statement, TaskOutcome};
 use sterna_core::{
     Duration, KeyspaceId, Operation, Outcome, Request, Session, Unavailable, WhenBehind,
 };
@@ -53,21 +53,21 @@ async fn start(level: u16) -> Server {
 /// Does a command as a Redis client, and returns the reply with spaces for line breaks.
 async fn redis(server: &Server, command: &str) -> String {
     let words = command.split(' ').map(|word| Bytes::from(word.to_owned()));
-    let step = Step {
+    let statement = Statement {
         database: 0,
         watched: None,
         commands: vec![words.collect()],
     };
-    let program = Program {
+    let batch = CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
-        steps: [step].into(),
+        statements: [statement].into(),
     };
     let request = Request {
         region: None,
         keyspace: KeyspaceId::of("redis"),
-        operation: Operation::Evaluate(Box::new(program)),
+        operation: Operation::Evaluate(Box::new(batch)),
         consistency: None,
         session: Session::default(),
         fresh_as_of: None,
@@ -75,7 +75,7 @@ async fn redis(server: &Server, command: &str) -> String {
         when_behind: WhenBehind::Refuse,
     };
     let outcome = server.fake.call(request, Duration::from_secs(1)).await;
-    let Outcome::Evaluated(ProgramOutcome::Resp(reply)) = outcome else {
+    let Outcome::Evaluated(TaskOutcome::Resp(reply)) = outcome else {
         panic!("{outcome:?}");
     };
     let reply = String::from_utf8(reply.to_vec()).unwrap();

@@ -70,7 +70,7 @@ impl Session {
     fn choose_keyspace<N: NodeHandle>(&mut self, user: &[u8], api: &Api<N>) -> Result<(), Bytes> {
         let name = String::from_utf8_lossy(user);
         if name != "default" {
-            let found = api.program_keyspace(&Caller::in_keyspace(&name));
+            let found = api.keyspace_for_commands(&Caller::in_keyspace(&name));
             let Ok(keyspace) = found else {
                 // A lock that was sent with a mistyped name must not be taken in a keyspace that merges.
                 if api.topology.keyspaces.iter().any(|it| it.is_strong) {
@@ -187,7 +187,7 @@ fn check_token<N: NodeHandle>(user: &[u8], token: &[u8], api: &Api<N>) -> Result
         .ok()
         .filter(is_user)
         .ok_or(WRONG_PASSWORD)?;
-    match api.program_keyspace(&holder) {
+    match api.keyspace_for_commands(&holder) {
         Ok(_) => Ok(text.into_owned()),
         Err(why) => Err(format!("NOPERM {}", why.message).into()),
     }

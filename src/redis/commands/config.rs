@@ -200,7 +200,7 @@ pub(crate) fn changes<N: NodeHandle>(
 
 /// The limit of the caller's keyspace. As in Redis, 0 stands for none.
 fn capacity<N: NodeHandle>(caller: &Caller, api: &Api<N>) -> Capacity {
-    let keyspace = api.program_keyspace(caller).ok();
+    let keyspace = api.keyspace_for_commands(caller).ok();
     keyspace.and_then(|it| it.capacity).unwrap_or(Capacity {
         bytes_max: 0,
         eviction: Eviction::Never,

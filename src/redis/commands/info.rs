@@ -63,7 +63,7 @@ impl<N: NodeHandle> RedisServer<N> {
         };
         let redis = &api.metrics.redis;
         let stored = |name| api.node.stats().value(name).unwrap_or(0);
-        let keyspace = api.program_keyspace(caller).ok();
+        let keyspace = api.keyspace_for_commands(caller).ok();
         let cache = || CacheStats::of(keyspace?, (api.node.node(), &api.node.view()), redis);
         match section {
             "server" => {

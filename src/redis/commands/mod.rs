@@ -35,7 +35,7 @@ pub(super) const REDIS_VERSION: &str = "7.0.15";
 pub(super) enum Place {
     Any,
     /// Not after commands that need data: it changes how they are done, or is seen at once.
-    BeforeSteps,
+    BeforeStatements,
     /// It changes who gets replies, or it waits.
     First,
 }
@@ -63,7 +63,7 @@ const fn any(name: &'static str, arity: i32) -> Own {
 
 const fn before(name: &'static str, arity: i32) -> Own {
     Own {
-        place: Place::BeforeSteps,
+        place: Place::BeforeStatements,
         ..any(name, arity)
     }
 }
@@ -326,7 +326,7 @@ impl Session {
         match numbers.collect::<Option<Vec<_>>>().as_deref() {
             None => error("ERR value is not an integer or out of range"),
             Some([_, timeout]) if *timeout < 0 => error("ERR timeout is negative"),
-            Some(_) => match api.program_keyspace(&self.caller) {
+            Some(_) => match api.keyspace_for_commands(&self.caller) {
                 Ok(keyspace) => Reply::count(replicas(keyspace, &api.topology) / 2),
                 Err(_) => Reply::ZERO,
             },
@@ -383,7 +383,7 @@ fn memory(arguments: &[Bytes]) -> Reply {
     }
 }
 
-/// There are no functions, but programs that clean up or list everything ask for them.
+/// There are no functions, but command batches that clean up or list everything ask for them.
 fn function(arguments: &[Bytes]) -> Reply {
     let subcommand = arguments.first().map(|name| name.to_ascii_lowercase());
     match subcommand.as_deref() {

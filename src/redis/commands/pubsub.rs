@@ -253,17 +253,19 @@ impl Session {
         need: Need,
         api: &Api<N>,
     ) -> Result<KeyspaceId, Reply> {
-        let checked = api.program_keyspace(&self.caller).and_then(|keyspace| {
-            self.caller.check(need, Some(&keyspace.name))?;
-            // On these channels, each message is checked by the key that it is about.
-            let is_about_keys =
-                |topic: &Bytes| topic.starts_with(NOTIFICATIONS) || topic == INVALIDATIONS;
-            topics
-                .into_iter()
-                .filter(|topic| need != Need::Read || !is_about_keys(topic))
-                .try_for_each(|topic| self.check_topic(kind, topic))?;
-            Ok(keyspace.id)
-        });
+        let checked = api
+            .keyspace_for_commands(&self.caller)
+            .and_then(|keyspace| {
+                self.caller.check(need, Some(&keyspace.name))?;
+                // On these channels, each message is checked by the key that it is about.
+                let is_about_keys =
+                    |topic: &Bytes| topic.starts_with(NOTIFICATIONS) || topic == INVALIDATIONS;
+                topics
+                    .into_iter()
+                    .filter(|topic| need != Need::Read || !is_about_keys(topic))
+                    .try_for_each(|topic| self.check_topic(kind, topic))?;
+                Ok(keyspace.id)
+            });
         checked.map_err(|why| error(error_text(&why)))
     }
 

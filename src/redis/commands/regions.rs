@@ -103,7 +103,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             return Err(error(wrong_count("sterna.wait")));
         };
         let deadline = Instant::now() + parse_timeout(timeout)?;
-        let keyspace = api.program_keyspace(&self.session.caller);
+        let keyspace = api.keyspace_for_commands(&self.session.caller);
         let keyspace = keyspace.map_err(|why| error(error_text(&why)))?;
         let regions = named_regions(names, keyspace, api)?;
         let waits = regions.into_iter().map(|region| async move {

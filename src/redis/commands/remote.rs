@@ -1,8 +1,8 @@
-//! The endpoint's own commands that need other nodes. Each is the only step of its pipeline.
+//! The endpoint's own commands that need other nodes. Each is the only statement of its pipeline.
 
 use bytes::Bytes;
 use sterna_core::Feature;
-use sterna_core::evaluation::{Reply, Step};
+use sterna_core::evaluation::{Reply, Statement};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
@@ -47,11 +47,13 @@ impl Remote {
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     pub(crate) async fn remote(
         &mut self,
-        (kind, steps): (Remote, &[Step]),
+        (kind, statements): (Remote, &[Statement]),
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Reply, Error> {
-        let command = steps.first().and_then(|step| step.commands.first());
+        let command = statements
+            .first()
+            .and_then(|statement| statement.commands.first());
         let arguments = command.and_then(|all| all.get(1..)).unwrap_or_default();
         let reply = match kind {
             Remote::Wait => self.wait_for_regions(arguments, api, close).await,

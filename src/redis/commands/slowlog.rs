@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::KeyspaceId;
-use sterna_core::evaluation::Step;
+use sterna_core::evaluation::Statement;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
@@ -57,7 +57,7 @@ struct Author {
 
 impl Author {
     fn of<N: NodeHandle>(session: &Session, api: &Api<N>) -> Self {
-        let keyspace = api.program_keyspace(&session.caller).ok();
+        let keyspace = api.keyspace_for_commands(&session.caller).ok();
         Self {
             user: session.user().to_owned(),
             keyspace: keyspace.map(|keyspace| keyspace.id),
@@ -75,17 +75,17 @@ impl SlowLog {
         self.lock().entries.truncate(entries_max);
     }
 
-    /// Logs the commands of steps if they were slow. They have taken this time together.
-    pub(crate) fn on_steps<N: NodeHandle>(
+    /// Logs the commands of statements if they were slow. They have taken this time together.
+    pub(crate) fn on_statements<N: NodeHandle>(
         &self,
-        (steps, time): (&[Step], Duration),
+        (statements, time): (&[Statement], Duration),
         session: &Session,
         api: &Api<N>,
     ) {
         if !self.is_slow(time) {
             return;
         }
-        let commands = steps.iter().flat_map(|step| &step.commands);
+        let commands = statements.iter().flat_map(|statement| &statement.commands);
         let count = commands.clone().count();
         let each = time / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
         if !self.is_slow(each)

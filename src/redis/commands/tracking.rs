@@ -82,10 +82,12 @@ impl Session {
                 "ERR CLIENT TRACKING is available after `sterna upgrade finish`",
             ));
         }
-        let keyspace = api.program_keyspace(&self.caller).and_then(|keyspace| {
-            self.caller.check(Need::Read, Some(&keyspace.name))?;
-            Ok(keyspace.id)
-        });
+        let keyspace = api
+            .keyspace_for_commands(&self.caller)
+            .and_then(|keyspace| {
+                self.caller.check(Need::Read, Some(&keyspace.name))?;
+                Ok(keyspace.id)
+            });
         let keyspace = keyspace.map_err(|why| error(error_text(&why)))?;
         check_change(self.tracking.as_ref(), options.mode, &prefixes)?;
         if options.mode == Mode::Broadcast && prefixes.is_empty() {
@@ -154,8 +156,8 @@ impl Session {
         Reply::Map(named.into())
     }
 
-    /// Notes which keys the client caches, after it has sent the command with this name. `first_step` is the first that it may have added.
-    pub(crate) fn track(&mut self, name: &[u8], first_step: usize, pipeline: &mut Pipeline) {
+    /// Notes which keys the client caches, after it has sent the command with this name. `first_statement` is the first that it may have added.
+    pub(crate) fn track(&mut self, name: &[u8], first_statement: usize, pipeline: &mut Pipeline) {
         let is_in_transaction = self.is_in_transaction();
         let Some(tracking) = &mut self.tracking else {
             return;
@@ -167,8 +169,8 @@ impl Session {
             Mode::Broadcast => false,
         };
         tracking.has_exception &= is_in_transaction || name.eq_ignore_ascii_case(b"client");
-        if is_cached && let Some(step) = pipeline.steps.get(first_step) {
-            let reads = step.commands.iter().filter(|command| is_read(command));
+        if is_cached && let Some(statement) = pipeline.statements.get(first_statement) {
+            let reads = statement.commands.iter().filter(|command| is_read(command));
             let read = reads.flat_map(|command| keys(command));
             let allowed = read.filter(|key| self.caller.check_key(key).is_ok());
             pipeline.cached.extend(allowed.cloned());
@@ -180,7 +182,7 @@ impl Session {
         let Some(tracking) = &mut self.tracking else {
             return;
         };
-        if let Ok(keyspace) = api.program_keyspace(&self.caller)
+        if let Ok(keyspace) = api.keyspace_for_commands(&self.caller)
             && keyspace.id != tracking.tracker.keyspace()
         {
             let tracker = api.node.trackers().add(keyspace.id, self.record.id);

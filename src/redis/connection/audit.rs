@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::Serialize;
-use sterna_core::evaluation::{Reply, Step};
+use sterna_core::evaluation::{Reply, Statement};
 use sterna_wire::Utc;
 
 use crate::api::{Api, Entry, NodeHandle};
@@ -66,26 +66,27 @@ impl Session {
         }
     }
 
-    /// Logs the commands of steps. Those of a transaction share its outcome.
-    pub(super) fn audit_steps<N: NodeHandle>(
+    /// Logs the commands of statements. Those of a transaction share its outcome.
+    pub(super) fn audit_statements<N: NodeHandle>(
         &self,
-        steps: &[Step],
+        statements: &[Statement],
         replies: &[Reply],
         api: &Api<N>,
     ) {
         if api.audit.is_none() {
             return;
         }
-        for (step, reply) in steps.iter().zip(replies) {
+        for (statement, reply) in statements.iter().zip(replies) {
             let outcome = if matches!(reply, Reply::Error(_)) {
                 encoded(reply, self.protocol)
-            } else if step.watched.is_some() && matches!(reply, Reply::NullArray | Reply::Null) {
+            } else if statement.watched.is_some() && matches!(reply, Reply::NullArray | Reply::Null)
+            {
                 // A watched key has changed.
                 "-EXECABORT".into()
             } else {
                 Bytes::new()
             };
-            for command in &step.commands {
+            for command in &statement.commands {
                 self.audit(&name(command), &outcome, api);
             }
         }

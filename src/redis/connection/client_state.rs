@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Program, Step};
+use sterna_core::evaluation::{CommandBatch, Statement};
 use sterna_core::node::View;
 use sterna_core::{Feature, Session as Seen};
 use sterna_dispatch::{CROSS_SLOT, Patience, Slots, patience};
@@ -147,7 +147,7 @@ impl Session {
         let name = lowercase(command, &mut buffer);
         let is_caching = |word: &Bytes| word.eq_ignore_ascii_case(b"caching");
         let is_strong = || {
-            api.program_keyspace(&self.caller)
+            api.keyspace_for_commands(&self.caller)
                 .is_ok_and(|it| it.is_strong)
         };
         let place = match commands::find(name) {
@@ -159,9 +159,9 @@ impl Session {
             }
             // Libraries send it before each read.
             _ if name == b"client" && command.get(1).is_some_and(is_caching) => Place::Any,
-            _ if matches!(name, b"keys" | b"dbsize" | b"info") => Place::BeforeSteps,
+            _ if matches!(name, b"keys" | b"dbsize" | b"info") => Place::BeforeStatements,
             _ if matches!(name, b"scan" | b"randomkey") && !self.slots.is_whole() => {
-                Place::BeforeSteps
+                Place::BeforeStatements
             }
             Some(own) => own.place,
             // What comes before it must not wait for its reply.
@@ -170,7 +170,7 @@ impl Session {
         };
         match place {
             Place::Any => true,
-            Place::BeforeSteps => pipeline.steps.is_empty() || self.transaction.is_some(),
+            Place::BeforeStatements => pipeline.statements.is_empty() || self.transaction.is_some(),
             Place::First => pipeline.is_empty() || self.transaction.is_some(),
         }
     }
@@ -199,7 +199,7 @@ impl Session {
             && let Some(on_all_keys) = OnAllKeys::of(name, &command, self, api)
         {
             pipeline.special = Special::OnAllKeys(on_all_keys);
-            return pipeline.push(self.step(command));
+            return pipeline.push(self.statement(command));
         }
         if is_served && let Some(text) = self.misdirection(&command, api) {
             return self.refuse(text, pipeline);
@@ -226,14 +226,14 @@ impl Session {
                 }
             } else if let Some(remote) = Remote::of(name, &command, api) {
                 pipeline.special = Special::Remote(remote);
-                pipeline.push(self.step(command));
+                pipeline.push(self.statement(command));
             } else {
                 match name {
                     b"multi" => self.begin(pipeline),
                     b"exec" => self.execute(pipeline),
                     b"discard" => self.discard(pipeline),
                     b"watch" => self.watch(command, pipeline),
-                    b"publish" | b"spublish" if !pipeline.steps.is_empty() => {
+                    b"publish" | b"spublish" if !pipeline.statements.is_empty() => {
                         match self.publication(name, command.get(1..).unwrap_or_default(), api) {
                             Ok(publication) => pipeline.publish_later(publication),
                             Err(refusal) => self.reply(&refusal, pipeline),
@@ -273,7 +273,7 @@ impl Session {
                 Patience::Flush => pipeline.special = Special::Flush,
                 Patience::Endless | Patience::Limited(_) => pipeline.special = Special::Block,
             }
-            pipeline.push(self.step(command));
+            pipeline.push(self.statement(command));
         }
     }
 
@@ -312,8 +312,8 @@ impl Session {
             && !allowed.iter().any(|allowed| allowed.as_bytes() == name)
     }
 
-    fn step(&self, command: Vec<Bytes>) -> Step {
-        Step {
+    fn statement(&self, command: Vec<Bytes>) -> Statement {
+        Statement {
             database: self.database,
             watched: None,
             commands: vec![command],
@@ -392,19 +392,24 @@ impl Session {
                 self.reply(&error(text), pipeline);
             }
             Some(open) => {
-                let step = Step {
+                let statement = Statement {
                     database: self.database,
                     watched: Some(watched),
                     commands: open.commands,
                 };
-                if !self.slots.allows_transaction(&step) {
+                if !self.slots.allows_transaction(&statement) {
                     return self.reply(&error(CROSS_SLOT), pipeline);
                 }
-                if let Some(database) = step.commands.iter().rev().find_map(|one| selected(one)) {
+                if let Some(database) = statement
+                    .commands
+                    .iter()
+                    .rev()
+                    .find_map(|one| selected(one))
+                {
                     pipeline.special = Special::Select(database);
                 }
                 pipeline.postponed = open.postponed;
-                pipeline.push(step);
+                pipeline.push(statement);
             }
         }
     }
@@ -436,7 +441,7 @@ impl Session {
             return self.reply(&error("ERR the client watches too many keys"), pipeline);
         }
         pipeline.special = Special::Watch(keys);
-        pipeline.push(self.step(command));
+        pipeline.push(self.statement(command));
     }
 
     /// Remembers the versions of watched keys, and replaces them by what the client gets.
@@ -457,13 +462,13 @@ impl Session {
         self.watched.clear();
     }
 
-    /// The program for the steps of a pipeline.
-    pub(crate) fn program(&self, steps: Vec<Step>) -> Program {
-        Program {
+    /// The command batch for the statements of a pipeline.
+    pub(crate) fn batch(&self, statements: Vec<Statement>) -> CommandBatch {
+        CommandBatch {
             protocol: self.protocol,
             access: self.caller.command_access(),
             may_wait: false,
-            steps: steps.into(),
+            statements: statements.into(),
         }
     }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_core::evaluation::Step;
+use sterna_core::evaluation::Statement;
 use sterna_dispatch::Dispatcher;
 use sterna_evaluator::{Reply, find};
 use tokio::io::{AsyncRead, AsyncWrite, WriteHalf};
@@ -50,7 +50,7 @@ pub(super) struct Connection<'a, N: NodeHandle, S> {
     pub(super) input: Input<S>,
     pub(super) output: WriteHalf<S>,
     pub(super) parser: Parser,
-    /// The rest of a pipeline of which the leader has done only the first steps.
+    /// The rest of a pipeline of which the leader has done only the first statements.
     unfinished: Option<Pipeline>,
     /// A command that must begin the next pipeline.
     pub(super) held: Option<Vec<Bytes>>,
@@ -147,7 +147,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             api.rates
                 .count_bytes(&self.session.caller, replies.len() as u64);
             self.write(&replies, &api).await?;
-            if !pipeline.steps.is_empty() {
+            if !pipeline.statements.is_empty() {
                 self.unfinished = Some(pipeline);
                 continue;
             }
@@ -193,9 +193,9 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             last = command.first().cloned().unwrap_or_default();
             let silence = self.session.silence;
             let audited = api.audit.as_ref().map(|_log| audit::name(&command));
-            let first_step = pipeline.steps.len();
+            let first_statement = pipeline.statements.len();
             self.session.take(command, &mut pipeline, self.server, api);
-            self.session.track(&last, first_step, &mut pipeline);
+            self.session.track(&last, first_statement, &mut pipeline);
             stats::on_command(&api.metrics.redis, &last, pipeline.last_reply());
             if let (Some(name), Some(reply)) = (audited, pipeline.last_reply())
                 && !reply.starts_with(b"+QUEUED")
@@ -212,7 +212,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
             // Its reply may be long, and the next command must wait for the rate of that.
             if self.session.caller.has_byte_rate()
-                && !pipeline.steps.is_empty()
+                && !pipeline.statements.is_empty()
                 && find(&last).is_none_or(|found| !found.is_write)
             {
                 break;
@@ -284,7 +284,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             .await;
     }
 
-    /// Has the first steps of a pipeline done, and takes them and their replies out of it.
+    /// Has the first statements of a pipeline done, and takes them and their replies out of it.
     async fn evaluate(
         &mut self,
         pipeline: &mut Pipeline,
@@ -295,11 +295,11 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         if pipeline.has_published {
             self.dispatcher.on_effect();
         }
-        if pipeline.steps.is_empty() {
+        if pipeline.statements.is_empty() {
             return pipeline.join(&[], self.session.protocol, publish);
         }
-        let program = self.session.program(std::mem::take(&mut pipeline.steps));
-        let steps = Arc::clone(&program.steps);
+        let batch = self.session.batch(std::mem::take(&mut pipeline.statements));
+        let statements = Arc::clone(&batch.statements);
         let is_blocking = matches!(pipeline.special, Special::Block);
         if let Some(tracking) = &self.session.tracking
             && !is_blocking
@@ -314,32 +314,40 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 reply.map(|reply| vec![reply])
             }
             Special::Remote(kind) => {
-                let reply = Box::pin(self.remote((*kind, &steps), api, close)).await;
+                let reply = Box::pin(self.remote((*kind, &statements), api, close)).await;
                 reply.map(|reply| vec![reply])
             }
             Special::Nothing
             | Special::Watch(_)
             | Special::Select(_)
             | Special::Block
-            | Special::Flush => Ok(self.call(program, is_blocking, api, close).await),
+            | Special::Flush => Ok(self.call(batch, is_blocking, api, close).await),
         };
         let mut replies = done.unwrap_or_else(|why| vec![self.error_reply(&why, api, close)]);
         if let Some(tracking) = self.session.tracking.as_ref().filter(|_| is_blocking) {
             // Invalidations have overtaken its reply, so that must not be cached.
             tracking.tracker.invalidate(&pipeline.cached);
         }
-        self.observe((&steps, &replies), &pipeline.special, began.elapsed(), api);
-        pipeline.steps = steps.get(replies.len()..).unwrap_or_default().to_vec();
+        self.observe(
+            (&statements, &replies),
+            &pipeline.special,
+            began.elapsed(),
+            api,
+        );
+        pipeline.statements = statements.get(replies.len()..).unwrap_or_default().to_vec();
         match (
             &pipeline.special,
-            replies.last_mut().filter(|_| pipeline.steps.is_empty()),
+            replies
+                .last_mut()
+                .filter(|_| pipeline.statements.is_empty()),
         ) {
             (Special::Watch(keys), Some(reply)) => self.session.on_watched(keys, reply),
             (Special::Select(database), Some(Reply::Array(_))) => self.session.database = *database,
             _ => {}
         }
-        if let Some(Reply::Array(results)) =
-            replies.last_mut().filter(|_| pipeline.steps.is_empty())
+        if let Some(Reply::Array(results)) = replies
+            .last_mut()
+            .filter(|_| pipeline.statements.is_empty())
         {
             for (index, command) in &pipeline.postponed {
                 if let Some(result) = results.get_mut(*index) {
@@ -367,29 +375,29 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
     }
 
-    /// Counts and logs the first steps of a pipeline, which have got these replies in this time.
+    /// Counts and logs the first statements of a pipeline, which have got these replies in this time.
     fn observe(
         &self,
-        (steps, replies): (&[Step], &[Reply]),
+        (statements, replies): (&[Statement], &[Reply]),
         special: &Special,
         time: Duration,
         api: &Api<N>,
     ) {
-        let keyspace = api.program_keyspace(&self.session.caller).ok();
+        let keyspace = api.keyspace_for_commands(&self.session.caller).ok();
         let keyspace = keyspace.map(|keyspace| keyspace.id);
-        stats::on_replies(&api.metrics, keyspace, steps, replies, time);
-        self.session.audit_steps(steps, replies, api);
+        stats::on_replies(&api.metrics, keyspace, statements, replies, time);
+        self.session.audit_statements(statements, replies, api);
         // A command that is meant to wait is not slow.
         let waits = matches!(
             special,
             Special::Block | Special::Remote(Remote::Wait | Remote::Session)
         );
         let time = if waits { Duration::ZERO } else { time };
-        let done = steps.get(..replies.len()).unwrap_or(steps);
+        let done = statements.get(..replies.len()).unwrap_or(statements);
         // What was refused may have a password among its arguments.
         if !matches!((special, replies), (Special::Remote(_), [Reply::Error(_)])) {
             let slow_log = &self.server.slow_log;
-            slow_log.on_steps((done, time), &self.session, api);
+            slow_log.on_statements((done, time), &self.session, api);
         }
     }
 }

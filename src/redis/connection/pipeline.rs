@@ -1,7 +1,7 @@
 //! The commands that are done together, and their replies in order.
 
 use bytes::{Bytes, BytesMut};
-use sterna_core::evaluation::{Reply, Step};
+use sterna_core::evaluation::{Reply, Statement};
 use sterna_core::node::Publication;
 use sterna_wire::resp::encode;
 
@@ -24,7 +24,7 @@ pub(crate) enum Next {
     Throttle,
 }
 
-/// How the last step of a pipeline differs from others.
+/// How the last statement of a pipeline differs from others.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Special {
     #[default]
@@ -33,23 +33,23 @@ pub(crate) enum Special {
     Watch(Vec<Bytes>),
     /// It is a transaction. If that is done, this database is selected.
     Select(u8),
-    /// It is the only step, and may wait until there is something to take.
+    /// It is the only statement, and may wait until there is something to take.
     Block,
-    /// It is the only step, and deletes all keys page by page.
+    /// It is the only statement, and deletes all keys page by page.
     Flush,
-    /// It is the only step, and the endpoint does it in parts.
+    /// It is the only statement, and the endpoint does it in parts.
     OnAllKeys(OnAllKeys),
-    /// It is the only step, and the endpoint does it with other nodes.
+    /// It is the only statement, and the endpoint does it with other nodes.
     Remote(Remote),
 }
 
 /// The reply to a command that needs no data.
 #[derive(Debug)]
 struct LocalReply {
-    /// The number of steps before it.
-    steps: usize,
+    /// The number of statements before it.
+    statements: usize,
     reply: Bytes,
-    /// A message to publish when those steps are done. Then the reply is the number of its receivers.
+    /// A message to publish when those statements are done. Then the reply is the number of its receivers.
     publication: Option<Box<Publication>>,
 }
 
@@ -57,13 +57,13 @@ struct LocalReply {
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
     /// For the leader of the data.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) statements: Vec<Statement>,
     replies: Vec<LocalReply>,
     bytes: usize,
     pub(crate) special: Special,
-    /// If its last step is a transaction: the commands that the endpoint does after it, such as `INFO`, with their places.
+    /// If its last statement is a transaction: the commands that the endpoint does after it, such as `INFO`, with their places.
     pub(crate) postponed: Vec<(usize, Vec<Bytes>)>,
-    /// The keys that its steps read, and that the client caches.
+    /// The keys that its statements read, and that the client caches.
     pub(crate) cached: Vec<Bytes>,
     pub(crate) next: Next,
     /// One of its commands publishes a message from this node.
@@ -83,39 +83,39 @@ impl Pipeline {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.steps.is_empty() && self.replies.is_empty() && self.next != Next::Close
+        self.statements.is_empty() && self.replies.is_empty() && self.next != Next::Close
     }
 
     /// Whether no other command may be added.
     pub(crate) fn is_full(&self) -> bool {
-        self.steps.len() + self.replies.len() >= COMMANDS_MAX
+        self.statements.len() + self.replies.len() >= COMMANDS_MAX
             || self.bytes >= BYTES_FULL
             || self.special != Special::Nothing
             || !self.postponed.is_empty()
             || self.next != Next::Pipeline
     }
 
-    pub(crate) fn push(&mut self, step: Step) {
-        self.bytes += size(step.commands.iter().flatten());
-        self.steps.push(step);
+    pub(crate) fn push(&mut self, statement: Statement) {
+        self.bytes += size(statement.commands.iter().flatten());
+        self.statements.push(statement);
     }
 
     pub(crate) fn reply(&mut self, reply: Bytes) {
         self.bytes += reply.len();
-        let steps = self.steps.len();
+        let statements = self.statements.len();
         self.replies.push(LocalReply {
-            steps,
+            statements,
             reply,
             publication: None,
         });
     }
 
-    /// Publishes a message after the steps so far. Until then, the command counts as successful.
+    /// Publishes a message after the statements so far. Until then, the command counts as successful.
     pub(crate) fn publish_later(&mut self, publication: Publication) {
         self.bytes += publication.channel.len() + publication.message.len();
         self.has_published = true;
         self.replies.push(LocalReply {
-            steps: self.steps.len(),
+            statements: self.statements.len(),
             reply: Bytes::from_static(b":0\r\n"),
             publication: Some(Box::new(publication)),
         });
@@ -126,13 +126,13 @@ impl Pipeline {
         self.has_published && self.replies.iter().any(|it| it.publication.is_some())
     }
 
-    /// The reply to the last command, unless that is a step.
+    /// The reply to the last command, unless that is a statement.
     pub(crate) fn last_reply(&self) -> Option<&Bytes> {
         let last = self.replies.last()?;
-        (last.steps == self.steps.len()).then_some(&last.reply)
+        (last.statements == self.statements.len()).then_some(&last.reply)
     }
 
-    /// Puts the replies to the first steps between the others, and publishes what has waited for them. What comes after them stays.
+    /// Puts the replies to the first statements between the others, and publishes what has waited for them. What comes after them stays.
     pub(crate) fn join(
         &mut self,
         evaluated: &[Reply],
@@ -143,10 +143,10 @@ impl Pipeline {
             BytesMut::with_capacity(evaluated.iter().map(Reply::size).sum::<usize>() + 32);
         let due = self
             .replies
-            .partition_point(|it| it.steps <= evaluated.len());
+            .partition_point(|it| it.statements <= evaluated.len());
         let mut own = self.replies.drain(..due).peekable();
         for done in 0..=evaluated.len() {
-            while let Some(local) = own.next_if(|it| it.steps == done) {
+            while let Some(local) = own.next_if(|it| it.statements == done) {
                 match local.publication {
                     Some(message) => encode(&Reply::count(publish(*message)), protocol, &mut out),
                     None => out.extend_from_slice(&local.reply),
@@ -158,7 +158,7 @@ impl Pipeline {
         }
         drop(own);
         for local in &mut self.replies {
-            local.steps -= evaluated.len();
+            local.statements -= evaluated.len();
         }
         out.freeze()
     }

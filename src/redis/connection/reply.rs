@@ -14,12 +14,12 @@ pub(crate) fn encoded(reply: &Reply, protocol: u8) -> Bytes {
     out.freeze()
 }
 
-/// An error: a word that programs know, and a text.
+/// An error: a word that command batches know, and a text.
 pub(crate) fn error(text: impl Into<Bytes>) -> Reply {
     Reply::Error(text.into())
 }
 
-/// The text of an error: a word that programs know, and what to do.
+/// The text of an error: a word that command batches know, and what to do.
 pub(crate) fn error_text(why: &Error) -> String {
     failure(why).text()
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::KeyspaceId;
-use sterna_core::evaluation::Step;
+use sterna_core::evaluation::Statement;
 use sterna_evaluator::{Reply, commands, find, keys, stored_key};
 
 use crate::metrics::{Lookups, Metrics, RedisStats};
@@ -30,20 +30,23 @@ pub(crate) fn on_command(stats: &RedisStats, name: &[u8], reply: Option<&Bytes>)
     }
 }
 
-/// Counts the replies to steps that took `time` together.
+/// Counts the replies to statements that took `time` together.
 pub(crate) fn on_replies(
     metrics: &Metrics,
     keyspace: Option<KeyspaceId>,
-    steps: &[Step],
+    statements: &[Statement],
     replies: &[Reply],
     time: Duration,
 ) {
     let stats = &metrics.redis;
     let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX) / replies.len().max(1) as u64;
     let (mut hits, mut misses) = (0, 0);
-    for (step, reply) in steps.iter().zip(replies) {
-        let first = step.commands.first().and_then(|command| command.first());
-        let (name, results) = match (&step.watched, reply) {
+    for (statement, reply) in statements.iter().zip(replies) {
+        let first = statement
+            .commands
+            .first()
+            .and_then(|command| command.first());
+        let (name, results) = match (&statement.watched, reply) {
             (None, _) => (
                 first.map_or(&[][..], |name| name),
                 std::slice::from_ref(reply),
@@ -57,13 +60,13 @@ pub(crate) fn on_replies(
                 counters.failed.inc_by(1);
             }
         }
-        for (command, reply) in step.commands.iter().zip(results) {
+        for (command, reply) in statement.commands.iter().zip(results) {
             // Its client may have named a key that its token does not allow.
             if matches!(reply, Reply::Error(_)) {
                 continue;
             }
             if let Some(keyspace) = keyspace {
-                let stored = || keys(command).map(|key| stored_key(step.database, key));
+                let stored = || keys(command).map(|key| stored_key(statement.database, key));
                 metrics.busiest.count(keyspace, stored);
             }
             let (found, wanted) = lookups(command, reply);

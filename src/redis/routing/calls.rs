@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use sterna_core::evaluation::{ClientId, Program, Step};
+use sterna_core::evaluation::{ClientId, CommandBatch, Statement};
 use sterna_core::{Session as Seen, Time, WhenBehind};
 use sterna_dispatch::{Action, Attempt, Call, Circumstances, Failure, PAUSE, TIMEOUT};
 use sterna_evaluator::Reply;
@@ -33,10 +33,10 @@ const OPTION_NAMES: OptionNames = OptionNames {
 };
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    /// Has the first steps of the client's program done, and returns their replies.
+    /// Has the first statements of the client's command batch done, and returns their replies.
     pub(crate) async fn call(
         &mut self,
-        program: Program,
+        batch: CommandBatch,
         is_blocking: bool,
         api: &Api<N>,
         close: &CancellationToken,
@@ -47,7 +47,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             node: api.node.node(),
             number: self.session.record.id,
         });
-        let call = Call::new(program, self.session.slots, silent_client);
+        let call = Call::new(batch, self.session.slots, silent_client);
         let blocked = is_blocking.then(|| Blocked::new(&self.server.blocked, &self.session.record));
         self.drive(call, blocked, api, close).await
     }
@@ -60,12 +60,12 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Reply {
-        let program = self.session.program(vec![Step {
+        let batch = self.session.batch(vec![Statement {
             database: self.session.database,
             watched: None,
             commands: vec![command],
         }]);
-        let call = Call::internal(program, self.session.slots, partition);
+        let call = Call::internal(batch, self.session.slots, partition);
         let mut replies = Box::pin(self.drive(call, None, api, close)).await;
         replies.pop().unwrap_or(Reply::Null)
     }
@@ -197,7 +197,7 @@ async fn send_all<N: NodeHandle>(
     }
 }
 
-/// The request for a program that may wait for so long.
+/// The request for a command batch that may wait for so long.
 pub(crate) fn request<'a, N: NodeHandle>(
     api: &'a Api<N>,
     caller: &'a Caller,
@@ -212,7 +212,7 @@ pub(crate) fn request<'a, N: NodeHandle>(
         when_behind: WhenBehind::Refuse,
         names: &OPTION_NAMES,
     };
-    let keyspace = api.program_keyspace(caller)?;
+    let keyspace = api.keyspace_for_commands(caller)?;
     api.request(caller, Need::Known, keyspace, options)
 }
 

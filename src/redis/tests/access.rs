@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use sterna_core::Outcome;
-use sterna_core::evaluation::ProgramOutcome;
+use sterna_core::evaluation::TaskOutcome;
 use sterna_wire::hash_token;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
@@ -104,10 +104,10 @@ async fn a_command_that_waits_ends_with_its_token() {
         let mut client = client_with(&server, "a", token("a", &[Read, Write])).await;
         server
             .fake
-            .script(Outcome::Evaluated(ProgramOutcome::SendAgain));
+            .script(Outcome::Evaluated(TaskOutcome::SendAgain));
         server
             .fake
-            .script(Outcome::Evaluated(ProgramOutcome::Resp("+data\r\n".into())));
+            .script(Outcome::Evaluated(TaskOutcome::Resp("+data\r\n".into())));
         server.hold();
         client.send(command(words)).await;
         server.held().await;

@@ -1,12 +1,12 @@
 //! Clients that leave before they have their replies.
 
-use sterna_core::evaluation::ProgramOutcome;
+use sterna_core::evaluation::TaskOutcome;
 use sterna_core::{Outcome, Unavailable};
 use tokio::io::AsyncWriteExt as _;
 
 use super::client::{Server, command, pipeline};
 
-const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
+const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
 
 /// Ends the input while the first of these commands is under way, and returns all replies.
 async fn leave(server: &Server, commands: &str) -> String {

@@ -1,6 +1,6 @@
 //! What is sent together, transactions, and commands that wait.
 
-use sterna_core::evaluation::ProgramOutcome;
+use sterna_core::evaluation::TaskOutcome;
 use sterna_core::{Operation, Outcome, Unavailable};
 
 use super::client::{Server, command};
@@ -18,10 +18,10 @@ async fn a_pipeline_costs_one_trip() {
     }
     assert_eq!(server.fake.calls.lock().unwrap().len(), 1);
     let (request, _) = server.fake.take_call();
-    let Operation::Evaluate(program) = request.operation else {
+    let Operation::Evaluate(batch) = request.operation else {
         panic!("{request:?}");
     };
-    assert_eq!(program.steps.len(), 16);
+    assert_eq!(batch.statements.len(), 16);
 }
 
 #[tokio::test]
@@ -90,11 +90,11 @@ async fn a_command_that_waits_is_sent_again_until_its_timeout() {
     let mut client = server.client().await;
     server
         .fake
-        .script(Outcome::Evaluated(ProgramOutcome::SendAgain));
+        .script(Outcome::Evaluated(TaskOutcome::SendAgain));
     server
         .fake
-        .script(Outcome::Evaluated(ProgramOutcome::SendAgain));
-    server.fake.script(Outcome::Evaluated(ProgramOutcome::Resp(
+        .script(Outcome::Evaluated(TaskOutcome::SendAgain));
+    server.fake.script(Outcome::Evaluated(TaskOutcome::Resp(
         "*2\r\n$1\r\na\r\n$1\r\nb\r\n".into(),
     )));
     client.send(command("BLPOP list 0")).await;

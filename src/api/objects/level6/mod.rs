@@ -8,7 +8,9 @@ mod write;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, KeyAnswer, KeyError, KeyRequest, Program, Reply, Step};
+use sterna_core::evaluation::{
+    Access, CommandBatch, KeyAnswer, KeyError, KeyRequest, Reply, Statement,
+};
 use sterna_core::state::KeyType;
 use sterna_core::{Consistency, Denied, Operation, Outcome, ReadWhat};
 
@@ -62,19 +64,19 @@ impl<N: NodeHandle> Api<N> {
         };
         let about_key = |name: &'static str| vec![name.into(), key.clone()];
         let commands = [command, about_key("PEXPIRETIME"), about_key("TYPE")];
-        let steps = commands.map(|command| Step {
+        let statements = commands.map(|command| Statement {
             database: 0,
             watched: None,
             commands: vec![command],
         });
-        let program = Program {
+        let batch = CommandBatch {
             protocol: 2,
             access: Access::default(),
             may_wait: false,
-            steps: steps.into(),
+            statements: statements.into(),
         };
         let replies = self
-            .replies(Operation::Evaluate(Box::new(program)), request)
+            .replies(Operation::Evaluate(Box::new(batch)), request)
             .await?;
         let answer = match (asked, <[Reply; 3]>::try_from(replies)) {
             (KeyRequest::Count(_), _) | (_, Err(_)) => None,

@@ -678,17 +678,17 @@ impl Replica {
             return Vec::new();
         }
         let writes = self.writes.take_queued().into_iter();
-        let programs = if self.keeps_commands() {
+        let tasks = if self.keeps_commands() {
             Vec::new()
         } else {
             self.evaluations.take_unserved()
         };
         let reads = self.reads.take();
         let waiting = self.region_waits.take_incoming();
-        writes.chain(reads).chain(programs).chain(waiting).collect()
+        writes.chain(reads).chain(tasks).chain(waiting).collect()
     }
 
-    /// Answers programs, and has the next ones evaluated.
+    /// Answers command batches, and has the next ones evaluated.
     fn evaluate(&mut self, turn: &mut Turn<'_>) {
         if self.partition.kind() != KeyspaceKind::Redis {
             return;
@@ -853,10 +853,10 @@ impl Replica {
     /// Answers the requests whose deadline has passed.
     pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
         let writes = self.writes.expire(now, outputs).into_iter();
-        let programs =
+        let tasks =
             self.evaluations
                 .expire(now, self.keeps_commands(), self.given_to_applier, outputs);
-        for pending in writes.chain(self.reads.expire(now)).chain(programs) {
+        for pending in writes.chain(self.reads.expire(now)).chain(tasks) {
             pending.fail(Unavailable::NoLeader, outputs);
         }
     }

@@ -1,52 +1,52 @@
-//! Programs on the leader. The tests play the evaluator: they decide when a round ends, and with what.
+//! Command batches on the leader. The tests play the evaluator: they decide when a round ends, and with what.
 
 use super::*;
 use crate::evaluation::{
-    Access, Awaited, COMMAND_MICROS_MAX, CacheHints, Evaluated, Job, Jobs, Program, ProgramOutcome,
-    Step, Task, Wanted,
+    Access, Awaited, COMMAND_MICROS_MAX, CacheHints, CommandBatch, Evaluated, Job, Jobs, Statement,
+    Task, TaskOutcome, Wanted,
 };
 
-const PROGRAMS: PartitionId = PartitionId {
+const TASKS: PartitionId = PartitionId {
     index: PartitionId::ONLY,
     ..PARTITION
 };
-/// The counter to which programs add, and the key for which they wait.
+/// The counter to which command batches add, and the key for which they wait.
 const KEY: Bytes = Bytes::from_static(b"n");
-const REPLY: ProgramOutcome = ProgramOutcome::Resp(Bytes::from_static(b"+OK\r\n"));
+const REPLY: TaskOutcome = TaskOutcome::Resp(Bytes::from_static(b"+OK\r\n"));
 const DONE: Outcome = Outcome::Evaluated(REPLY);
-const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
+const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
 const FAILED: Outcome = Outcome::Unavailable(Unavailable::NoLeader);
 
-/// Starts nodes with a keyspace for programs. The first of each region leads.
+/// Starts nodes with a keyspace for command batches. The first of each region leads.
 pub(super) fn start(us: &[NodeId], eu: &[NodeId]) -> Cluster {
     let mut cluster = Cluster::down(us);
     cluster.layout.level = crate::LEVEL;
     cluster.layout.nodes.extend(eu.iter().map(|id| (*id, EU)));
     let mut regions = BTreeMap::from([(US, us.to_vec()), (EU, eu.to_vec())]);
     regions.retain(|_, nodes| !nodes.is_empty());
-    let keyspace = cluster.layout.keyspaces.get_mut(&PROGRAMS.keyspace);
-    keyspace.unwrap().replicas = BTreeMap::from([(PROGRAMS.index, regions)]);
+    let keyspace = cluster.layout.keyspaces.get_mut(&TASKS.keyspace);
+    keyspace.unwrap().replicas = BTreeMap::from([(TASKS.index, regions)]);
     us.iter().chain(eu).for_each(|id| cluster.start(*id));
     cluster.advance(5 * SECOND);
-    assert!(cluster.machine(A).node.replicas[&PROGRAMS].is_leader());
+    assert!(cluster.machine(A).node.replicas[&TASKS].is_leader());
     cluster
 }
 
-fn program() -> Program {
-    let step = Step {
+fn batch() -> CommandBatch {
+    let statement = Statement {
         database: 0,
         watched: None,
         commands: vec![vec![KEY]],
     };
-    Program {
+    CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
-        steps: [step].into(),
+        statements: [statement].into(),
     }
 }
 
-/// So many programs have only read.
+/// So many command batches have only read.
 pub(super) fn reads(count: usize) -> Evaluation {
     Evaluation {
         results: vec![Evaluated::Done(REPLY); count],
@@ -54,7 +54,7 @@ pub(super) fn reads(count: usize) -> Evaluation {
     }
 }
 
-/// So many programs have each added 1 to the counter.
+/// So many command batches have each added 1 to the counter.
 pub(super) fn adds(count: usize) -> Evaluation {
     Evaluation {
         writes: vec![Write::new(KEY, WriteOp::Add(1)); count],
@@ -63,20 +63,20 @@ pub(super) fn adds(count: usize) -> Evaluation {
 }
 
 impl Cluster {
-    pub(super) fn send_program(&mut self, id: NodeId) -> RequestId {
-        self.request(id, Operation::Evaluate(Box::new(program())))
+    pub(super) fn send_batch(&mut self, id: NodeId) -> RequestId {
+        self.request(id, Operation::Evaluate(Box::new(batch())))
     }
 
-    /// Sends a program that may wait.
+    /// Sends a command batch that may wait.
     pub(super) fn send_taker(&mut self, id: NodeId) -> RequestId {
-        let program = Program {
+        let batch = CommandBatch {
             may_wait: true,
-            ..program()
+            ..batch()
         };
-        self.request(id, Operation::Evaluate(Box::new(program)))
+        self.request(id, Operation::Evaluate(Box::new(batch)))
     }
 
-    /// Sends a program that finds nothing to take from a key.
+    /// Sends a command batch that finds nothing to take from a key.
     fn wait_for(&mut self, key: Bytes) -> RequestId {
         let request = self.send_taker(A);
         let evaluation = Evaluation {
@@ -90,7 +90,7 @@ impl Cluster {
     /// Ends the round that a node is evaluating, and returns it.
     fn end_round(&mut self, id: NodeId, outcome: RoundOutcome) -> EvalRound {
         let (number, round) = self.machine(id).rounds.pop_front().expect("a batch");
-        self.input(id, Input::Evaluated(number, PROGRAMS, outcome));
+        self.input(id, Input::Evaluated(number, TASKS, outcome));
         self.deliver_messages();
         round
     }
@@ -141,16 +141,16 @@ impl Cluster {
 
     /// The other region has all changes that this one had made by then.
     fn complete_as_of(&mut self) -> u64 {
-        let replica = &self.machine(D).node.replicas[&PROGRAMS];
+        let replica = &self.machine(D).node.replicas[&TASKS];
         replica.replicator().expect("a leader").as_of(US).0
     }
 }
 
 #[test]
-fn a_program_is_answered_when_its_effects_are_applied() {
+fn a_batch_is_answered_when_its_effects_are_applied() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.pause_writer(A);
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     let published = vec![(KEY, KEY)];
     cluster.evaluate(
         A,
@@ -169,24 +169,24 @@ fn a_program_is_answered_when_its_effects_are_applied() {
 }
 
 #[test]
-fn a_program_that_has_read_unapplied_effects_is_answered_after_them() {
+fn a_batch_that_has_read_unapplied_effects_is_answered_after_them() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.pause_writer(A);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     let (number, _) = cluster.machine(A).rounds[0];
     cluster.evaluate(A, adds(1));
-    let read = cluster.send_program(A);
+    let read = cluster.send_batch(A);
     let round = cluster.evaluate(A, reads(1));
     assert!(round.changed.is_some() && round.applied < number);
     assert_eq!(cluster.outcome(read), None);
     cluster.resume_writer(A);
     assert_eq!(cluster.outcome(read), Some(DONE));
-    cluster.send_program(A);
+    cluster.send_batch(A);
     assert_eq!(cluster.evaluate(A, reads(1)).applied, number);
 }
 
 #[test]
-fn programs_gather_while_an_entry_for_followers_is_written() {
+fn tasks_gather_while_an_entry_for_followers_is_written() {
     for (nodes, queued, begins_at_once) in [
         (&[A, B, C][..], 255, false),
         (&[A, B, C], 256, true),
@@ -194,40 +194,43 @@ fn programs_gather_while_an_entry_for_followers_is_written() {
     ] {
         let mut cluster = start(nodes, &[]);
         cluster.machine(A).is_hung = true;
-        cluster.send_program(A);
+        cluster.send_batch(A);
         cluster.evaluate(A, adds(1));
         for _ in 0..queued {
-            cluster.send_program(A);
+            cluster.send_batch(A);
         }
         assert_eq!(cluster.machine(A).rounds.len(), begins_at_once.into());
         cluster.machine(A).is_hung = false;
         cluster.advance(10 * MILLISECOND);
-        assert_eq!(cluster.evaluate(A, reads(1)).programs.len(), queued);
+        assert_eq!(cluster.evaluate(A, reads(1)).tasks.len(), queued);
     }
 }
 
 #[test]
-fn a_large_round_does_not_wait_for_more_programs() {
+fn a_large_round_does_not_wait_for_more_tasks() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.machine(A).is_hung = true;
-    cluster.send_program(A);
+    cluster.send_batch(A);
     cluster.evaluate(A, adds(1));
-    let step = Step {
+    let statement = Statement {
         commands: vec![vec![vec![0; 1 << 20].into()]],
-        ..program().steps[0].clone()
+        ..batch().statements[0].clone()
     };
-    let steps = [step].into();
-    let large = Program { steps, ..program() };
+    let statements = [statement].into();
+    let large = CommandBatch {
+        statements,
+        ..batch()
+    };
     cluster.request(A, Operation::Evaluate(Box::new(large)));
     assert_eq!(cluster.machine(A).rounds.len(), 1);
 }
 
 #[test]
-fn programs_that_were_not_evaluated_begin_the_next_round() {
+fn tasks_that_were_not_evaluated_begin_the_next_round() {
     let mut cluster = start(&[A], &[]);
-    let requests = [(); 3].map(|()| cluster.send_program(A));
-    assert_eq!(cluster.evaluate(A, adds(1)).programs.len(), 1);
-    assert_eq!(cluster.evaluate(A, adds(1)).programs.len(), 2);
+    let requests = [(); 3].map(|()| cluster.send_batch(A));
+    assert_eq!(cluster.evaluate(A, adds(1)).tasks.len(), 1);
+    assert_eq!(cluster.evaluate(A, adds(1)).tasks.len(), 2);
     let outcomes = requests.map(|request| cluster.outcome(request));
     assert_eq!(outcomes, [Some(DONE), Some(DONE), None]);
     cluster.evaluate(A, adds(1));
@@ -238,9 +241,9 @@ fn programs_that_were_not_evaluated_begin_the_next_round() {
 fn a_postponed_round_begins_again_when_the_store_has_all_effects() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.pause_writer(A);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     cluster.evaluate(A, adds(1));
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     cluster.end_round(A, RoundOutcome::Postponed);
     cluster.advance(100 * MILLISECOND);
     assert!(cluster.machine(A).rounds.is_empty());
@@ -253,14 +256,14 @@ fn a_postponed_round_begins_again_when_the_store_has_all_effects() {
 #[test]
 fn a_leader_that_resigns_passes_on_what_it_is_evaluating() {
     let mut cluster = start(&[A, B, C], &[]);
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     let leader = cluster.replace_leader();
     cluster.heal();
     cluster.evaluate(leader, adds(1));
     assert_eq!(cluster.outcome(request), Some(DONE));
     // It leads again, and its evaluator ends the old round while the next one waits.
     cluster.advance(5 * SECOND);
-    let next = cluster.send_program(A);
+    let next = cluster.send_batch(A);
     assert_eq!(cluster.machine(A).rounds.len(), 2);
     cluster.evaluate(A, adds(1));
     assert_eq!((cluster.outcome(next), cluster.counter(A)), (None, 1));
@@ -269,7 +272,7 @@ fn a_leader_that_resigns_passes_on_what_it_is_evaluating() {
 #[test]
 fn a_round_that_cannot_be_proposed_is_evaluated_by_the_next_leader() {
     let mut cluster = start(&[A, B, C], &[]);
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     // While it transfers its leadership, a leader appends nothing.
     cluster.input(A, Input::Stopping);
     cluster.evaluate(A, adds(1));
@@ -284,7 +287,7 @@ fn a_round_that_cannot_be_proposed_is_evaluated_by_the_next_leader() {
 #[test]
 fn effects_that_fit_into_no_message_are_refused() {
     let mut cluster = start(&[A], &[]);
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     let (value, context) = (Bytes::from(vec![0; 19 << 20]), None);
     let writes = vec![Write::new(KEY, WriteOp::Put { value, context })];
     cluster.evaluate(A, Evaluation { writes, ..reads(1) });
@@ -294,10 +297,10 @@ fn effects_that_fit_into_no_message_are_refused() {
 }
 
 #[test]
-fn a_deposed_leader_answers_no_program_that_only_reads() {
+fn a_deposed_leader_answers_no_batch_that_only_reads() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.cut(A, &[B, C]);
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     cluster.evaluate(A, reads(1));
     let leader = cluster.replace_leader();
     cluster.heal();
@@ -311,7 +314,7 @@ fn rounds_that_were_replaced_in_the_log_are_evaluated_again() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.cut(A, &[B, C]);
     let requests = [adds(1), reads(1), adds(1)].map(|evaluation| {
-        let request = cluster.send_program(A);
+        let request = cluster.send_batch(A);
         cluster.evaluate(A, evaluation);
         request
     });
@@ -320,7 +323,7 @@ fn rounds_that_were_replaced_in_the_log_are_evaluated_again() {
     assert_eq!(requests.map(|one| cluster.outcome(one)), [None, None, None]);
     cluster.evaluate(leader, adds(1));
     assert_eq!(cluster.outcome(requests[0]), Some(DONE));
-    assert_eq!(cluster.evaluate(leader, adds(2)).programs.len(), 2);
+    assert_eq!(cluster.evaluate(leader, adds(2)).tasks.len(), 2);
     assert_eq!(
         requests.map(|one| cluster.outcome(one)),
         [DONE; 3].map(Some)
@@ -331,7 +334,7 @@ fn rounds_that_were_replaced_in_the_log_are_evaluated_again() {
 #[test]
 fn a_round_that_the_next_leader_commits_is_not_evaluated_again() {
     let mut cluster = start(&[A, B, C], &[]);
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     // The followers get the entry, and the leader hears no more of them.
     cluster.cuts.extend([(B, A), (C, A)]);
     cluster.evaluate(A, adds(1));
@@ -351,7 +354,7 @@ fn a_leader_of_a_new_term_does_not_trust_its_cache() {
     cluster.pause_writer(A);
     cluster.advance(5 * SECOND);
     assert_eq!(cluster.leader(), Some(A));
-    cluster.send_program(A);
+    cluster.send_batch(A);
     assert!(cluster.machine(A).rounds.is_empty());
     cluster.resume_writer(A);
     assert_eq!(cluster.evaluate(A, reads(1)).changed, None);
@@ -361,14 +364,14 @@ fn a_leader_of_a_new_term_does_not_trust_its_cache() {
 fn a_round_below_an_installed_snapshot_is_unknown() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.cut(A, &[B, C]);
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     cluster.evaluate(A, adds(1));
     let leader = cluster.replace_leader();
     for number in 0..20_u8 {
         let (value, context) = (Bytes::from(vec![0; 1_000_000]), None);
         let put = WriteOp::Put { value, context };
         let writes = vec![Write::new(vec![number].into(), put)];
-        cluster.send_program(leader);
+        cluster.send_batch(leader);
         cluster.evaluate(leader, Evaluation { writes, ..reads(1) });
     }
     cluster.advance(300 * MILLISECOND);
@@ -378,11 +381,11 @@ fn a_round_below_an_installed_snapshot_is_unknown() {
 }
 
 #[test]
-fn a_proposed_program_that_times_out_is_unknown() {
+fn a_proposed_batch_that_times_out_is_unknown() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.pause_writer(A);
     cluster.timeout = 100 * MILLISECOND;
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     cluster.evaluate(A, adds(1));
     cluster.advance(200 * MILLISECOND);
     assert_eq!(cluster.outcome(request), Some(Outcome::Unknown));
@@ -392,12 +395,12 @@ fn a_proposed_program_that_times_out_is_unknown() {
 
 /// Its leader never learns what became of the rounds, as if it was removed from its group.
 #[test]
-fn a_program_without_effects_between_proposed_ones_times_out_too() {
+fn a_batch_without_effects_between_proposed_ones_times_out_too() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.cut(A, &[B, C]);
     cluster.timeout = SECOND;
     let requests = [adds(1), reads(1), adds(1)].map(|evaluation| {
-        let request = cluster.send_program(A);
+        let request = cluster.send_batch(A);
         cluster.evaluate(A, evaluation);
         request
     });
@@ -408,10 +411,10 @@ fn a_program_without_effects_between_proposed_ones_times_out_too() {
 }
 
 #[test]
-fn a_queued_program_that_times_out_is_never_evaluated() {
+fn a_queued_batch_that_times_out_is_never_evaluated() {
     let mut cluster = start(&[A], &[]);
     cluster.timeout = 100 * MILLISECOND;
-    let (slow, queued) = (cluster.send_program(A), cluster.send_program(A));
+    let (slow, queued) = (cluster.send_batch(A), cluster.send_batch(A));
     cluster.advance(200 * MILLISECOND);
     assert_eq!(cluster.outcome(queued), Some(FAILED));
     cluster.evaluate(A, adds(1));
@@ -421,7 +424,7 @@ fn a_queued_program_that_times_out_is_never_evaluated() {
 
 /// Below level 8, its node gives it up, and its client asks again.
 #[test]
-fn a_program_that_waits_takes_nothing_after_its_deadline() {
+fn a_batch_that_waits_takes_nothing_after_its_deadline() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.machine(B).node.context.config.layout.level = 7;
     cluster.timeout = 100 * MILLISECOND;
@@ -433,10 +436,10 @@ fn a_program_that_waits_takes_nothing_after_its_deadline() {
 }
 
 #[test]
-fn as_many_programs_are_woken_as_there_are_things_to_take() {
+fn as_many_tasks_are_woken_as_there_are_things_to_take() {
     let mut cluster = start(&[A], &[]);
     let requests = [Bytes::from("other"), KEY, KEY, KEY].map(|key| cluster.wait_for(key));
-    cluster.send_program(A);
+    cluster.send_batch(A);
     let ready = vec![(KEY, 2)];
     cluster.evaluate(A, Evaluation { ready, ..adds(1) });
     let outcomes = requests.map(|request| cluster.outcome(request));
@@ -444,22 +447,22 @@ fn as_many_programs_are_woken_as_there_are_things_to_take() {
 }
 
 #[test]
-fn a_change_of_another_region_wakes_programs_and_reaches_the_evaluator() {
+fn a_change_of_another_region_wakes_tasks_and_reaches_the_evaluator() {
     let mut cluster = start(&[A], &[D]);
     let request = cluster.wait_for(KEY);
-    cluster.send_program(D);
+    cluster.send_batch(D);
     cluster.evaluate(D, adds(1));
     assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
-    cluster.send_program(A);
+    cluster.send_batch(A);
     let changed = cluster.evaluate(A, reads(1)).changed.unwrap();
     assert!(changed.iter().any(|record| record.key == KEY));
 }
 
 #[test]
-fn a_record_of_another_region_wakes_one_program() {
+fn a_record_of_another_region_wakes_one_batch() {
     let mut cluster = start(&[A], &[D]);
     let requests = [KEY; 3].map(|key| cluster.wait_for(key));
-    cluster.send_program(D);
+    cluster.send_batch(D);
     cluster.evaluate(D, adds(1));
     let outcomes = requests.map(|request| cluster.outcome(request));
     assert_eq!(outcomes, [Some(SEND_AGAIN), None, None]);
@@ -480,7 +483,7 @@ fn a_client_that_has_left_passes_its_wake_up_on() {
         );
         request
     });
-    cluster.send_program(A);
+    cluster.send_batch(A);
     let ready = vec![(KEY, 1)];
     cluster.evaluate(A, Evaluation { ready, ..adds(1) });
     cluster.request(A, Operation::StopWaiting(0, Wall(1)));
@@ -489,7 +492,7 @@ fn a_client_that_has_left_passes_its_wake_up_on() {
 }
 
 #[test]
-fn a_program_waits_only_as_long_as_its_request_says() {
+fn a_batch_waits_only_as_long_as_its_request_says() {
     let mut cluster = start(&[A], &[]);
     let request = cluster.wait_for(KEY);
     cluster.advance(400 * MILLISECOND);
@@ -499,7 +502,7 @@ fn a_program_waits_only_as_long_as_its_request_says() {
 }
 
 #[test]
-fn a_program_that_waits_follows_the_leader() {
+fn a_batch_that_waits_follows_the_leader() {
     let mut cluster = start(&[A, B, C], &[]);
     let request = cluster.wait_for(KEY);
     cluster.input(A, Input::Stopping);
@@ -510,10 +513,10 @@ fn a_program_that_waits_follows_the_leader() {
 }
 
 #[test]
-fn a_program_that_has_done_a_part_is_sent_again() {
+fn a_batch_that_has_done_a_part_is_sent_again() {
     let mut cluster = start(&[A], &[]);
     let request = cluster.send_taker(A);
-    let results = vec![Evaluated::Done(ProgramOutcome::SendAgain)];
+    let results = vec![Evaluated::Done(TaskOutcome::SendAgain)];
     cluster.evaluate(A, Evaluation { results, ..adds(1) });
     assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
     assert_eq!(cluster.counter(A), 1);
@@ -522,8 +525,8 @@ fn a_program_that_has_done_a_part_is_sent_again() {
 #[test]
 fn changes_of_other_regions_wait_while_a_round_is_evaluated() {
     let mut cluster = start(&[A], &[D]);
-    cluster.send_program(A);
-    cluster.send_program(D);
+    cluster.send_batch(A);
+    cluster.send_batch(D);
     cluster.evaluate(D, adds(1));
     assert_eq!(cluster.counter(A), 0);
     cluster.evaluate(A, adds(1));
@@ -535,9 +538,9 @@ fn changes_of_other_regions_wait_while_a_round_is_evaluated() {
 fn a_round_waits_until_changes_of_other_regions_are_applied() {
     let mut cluster = start(&[A], &[D]);
     cluster.pause_writer(A);
-    cluster.send_program(D);
+    cluster.send_batch(D);
     cluster.evaluate(D, adds(1));
-    cluster.send_program(A);
+    cluster.send_batch(A);
     assert!(cluster.machine(A).rounds.is_empty());
     cluster.resume_writer(A);
     assert_eq!(cluster.machine(A).rounds.len(), 1);
@@ -547,7 +550,7 @@ fn a_round_waits_until_changes_of_other_regions_are_applied() {
 #[test]
 fn no_status_overtakes_a_slow_script_with_a_slow_writer() {
     let mut cluster = start(&[A], &[D]);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     cluster.advance(19 * SECOND);
     cluster.pause_writer(A);
     let limit = cluster.evaluate(A, adds(1)).time.now.0 + COMMAND_MICROS_MAX;
@@ -562,7 +565,7 @@ fn no_status_overtakes_a_slow_script_with_a_slow_writer() {
 #[test]
 fn no_status_overtakes_a_command_of_an_earlier_leader() {
     let mut cluster = start(&[A, B, C], &[D]);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     cluster.cuts.extend([(B, A), (C, A)]);
     let limit = cluster.evaluate(A, adds(1)).time.now.0 + COMMAND_MICROS_MAX;
     cluster.stop(A);
@@ -601,10 +604,10 @@ pub(super) fn loading(results: Vec<Evaluated>) -> Evaluation {
     }
 }
 
-/// Sends a program that leaves parts to be removed, and also returns the number of its round.
+/// Sends a command batch that leaves parts to be removed, and also returns the number of its round.
 fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
     cluster.machine(A).works_aside = true;
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     let (number, _) = cluster.machine(A).rounds[0];
     let results = vec![Evaluated::Removing(REPLY)];
     cluster.evaluate(
@@ -618,15 +621,15 @@ fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
 }
 
 #[test]
-fn a_deferred_program_waits_for_its_key_and_others_do_not() {
+fn a_deferred_batch_waits_for_its_key_and_others_do_not() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.machine(A).works_aside = true;
-    let deferred = cluster.send_program(A);
+    let deferred = cluster.send_batch(A);
     cluster.evaluate(A, loading(vec![DEFERRED]));
-    let other = cluster.send_program(A);
-    assert!(cluster.evaluate(A, loading(Vec::new())).programs.is_empty());
+    let other = cluster.send_batch(A);
+    assert!(cluster.evaluate(A, loading(Vec::new())).tasks.is_empty());
     let round = cluster.evaluate(A, loading(vec![Evaluated::Done(REPLY)]));
-    assert_eq!(round.programs.len(), 1);
+    assert_eq!(round.tasks.len(), 1);
     assert_eq!(
         (cluster.outcome(deferred), cluster.outcome(other)),
         (None, Some(DONE))
@@ -637,13 +640,13 @@ fn a_deferred_program_waits_for_its_key_and_others_do_not() {
 }
 
 #[test]
-fn a_load_ends_when_the_last_of_its_programs_has_timed_out() {
+fn a_load_ends_when_the_last_of_its_tasks_has_timed_out() {
     let mut cluster = start(&[A], &[]);
     cluster.machine(A).works_aside = true;
     cluster.timeout = SECOND;
-    let first = cluster.send_program(A);
+    let first = cluster.send_batch(A);
     cluster.timeout = 3 * SECOND;
-    let second = cluster.send_program(A);
+    let second = cluster.send_batch(A);
     cluster.evaluate(A, loading(vec![DEFERRED]));
     cluster.evaluate(A, loading(vec![DEFERRED]));
     for (request, cancelled) in [(first, vec![]), (second, vec![LOAD])] {
@@ -674,7 +677,7 @@ fn a_removal_that_the_evaluator_has_forgotten_is_not_acknowledged() {
     let mut cluster = start(&[A, B, C], &[]);
     let (request, _) = trim(&mut cluster);
     cluster.end_round(A, RoundOutcome::Outdated);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     assert_eq!(cluster.evaluate(A, adds(1)).changed, None);
     cluster.advance(100 * MILLISECOND);
     assert_eq!(cluster.outcome(request), Some(Outcome::Unknown));
@@ -690,7 +693,7 @@ fn sweeps_follow_each_other_and_no_round_waits_for_them() {
     let writes = [members, WriteOp::Clear(crate::Collection::Set)];
     let writes = writes.map(|op| Write::new(KEY, op)).into();
     cluster.pause_writer(A);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     cluster.evaluate(A, Evaluation { writes, ..reads(1) });
     let machine = cluster.machine(A);
     let ops = machine.unapplied.take().unwrap();
@@ -698,32 +701,32 @@ fn sweeps_follow_each_other_and_no_round_waits_for_them() {
     cluster.pause_writer(A);
     cluster.input(A, Input::Applied(applied));
     assert_eq!(cluster.machine(A).unapplied.as_ref().unwrap().len(), 1);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     cluster.evaluate(A, reads(1));
     cluster.resume_writer(A);
-    let applied = cluster.machine(A).node.replicas[&PROGRAMS].applied();
+    let applied = cluster.machine(A).node.replicas[&TASKS].applied();
     assert_eq!(applied.sweeps.sweeps, 4);
 }
 
 #[test]
 fn a_round_follows_at_once_while_expired_keys_are_left() {
     let mut cluster = start(&[A], &[]);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     let (first, _) = cluster.machine(A).rounds[0];
     let evaluation = Evaluation {
         jobs: Jobs([Job::Sweep].into()),
         ..adds(1)
     };
     cluster.evaluate(A, evaluation);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     assert_eq!(cluster.machine(A).rounds[0].0, first + 2);
 }
 
-/// Sends a program that may wait, and whose client has since this time.
+/// Sends a command batch that may wait, and whose client has since this time.
 pub(super) fn send_taker_since(cluster: &mut Cluster, id: NodeId, since: u64) -> RequestId {
-    let program = Program {
+    let batch = CommandBatch {
         may_wait: true,
-        ..program()
+        ..batch()
     };
     let since = Some(Wall(since));
     cluster.request(
@@ -731,7 +734,7 @@ pub(super) fn send_taker_since(cluster: &mut Cluster, id: NodeId, since: u64) ->
         Operation::Task(
             0,
             Box::new(Task::Commands {
-                program,
+                batch,
                 since,
                 hints: CacheHints::default(),
             }),
@@ -754,7 +757,7 @@ fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
         );
         request
     });
-    cluster.send_program(A);
+    cluster.send_batch(A);
     let ready = vec![(KEY, 2)];
     cluster.evaluate(A, Evaluation { ready, ..adds(1) });
     let outcomes = requests.map(|request| cluster.outcome(request));
@@ -773,12 +776,12 @@ fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
 fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.timeout = 2 * SECOND;
-    let task = Operation::Task(0, Box::new(Task::commands(program())));
-    let (slow, old) = (cluster.request(B, task), cluster.send_program(B));
+    let task = Operation::Task(0, Box::new(Task::commands(batch())));
+    let (slow, old) = (cluster.request(B, task), cluster.send_batch(B));
     cluster.pause_writer(A);
     cluster.deliver_messages();
     while !cluster.machine(A).rounds.is_empty() {
-        let count = cluster.machine(A).rounds[0].1.programs.len();
+        let count = cluster.machine(A).rounds[0].1.tasks.len();
         cluster.evaluate(A, adds(count));
     }
     cluster.advance(20 * SECOND);
@@ -794,7 +797,7 @@ fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
 fn committed_commands_are_answered_by_a_former_leader_that_applies_them_slowly() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.timeout = 2 * SECOND;
-    let request = cluster.request(A, Operation::Task(0, Box::new(Task::commands(program()))));
+    let request = cluster.request(A, Operation::Task(0, Box::new(Task::commands(batch()))));
     cluster.pause_writer(A);
     cluster.evaluate(A, adds(1));
     cluster.replace_leader();
@@ -812,7 +815,7 @@ fn a_node_that_may_have_missed_a_change_invalidates_everything() {
         invalidations.map(|(_, what)| what).collect::<Vec<_>>()
     };
     let write = |cluster: &mut Cluster| {
-        cluster.send_program(A);
+        cluster.send_batch(A);
         cluster.evaluate(A, adds(1));
     };
     let mut cluster = start(&[A, B, C], &[]);
@@ -822,7 +825,7 @@ fn a_node_that_may_have_missed_a_change_invalidates_everything() {
     assert!(cluster.held.is_empty(), "nobody tracks");
 
     cluster.is_held = |_| false;
-    cluster.input(B, Input::Tracked([PROGRAMS.keyspace].into()));
+    cluster.input(B, Input::Tracked([TASKS.keyspace].into()));
     assert_eq!(after(&mut cluster, SECOND), [Invalidation::Resumed]);
     write(&mut cluster);
     let changed = Invalidation::Changed(Changed::Keys(vec![KEY], None));
@@ -849,10 +852,10 @@ fn a_node_that_may_have_missed_a_change_invalidates_everything() {
 impl Cluster {
     /// Lets A begin to hand over to B. The messages that `is_held` names keep that from ending.
     fn begin_handover(&mut self, is_held: fn(&Message) -> bool) {
-        let keyspace = self.layout.keyspaces.get_mut(&PROGRAMS.keyspace).unwrap();
+        let keyspace = self.layout.keyspaces.get_mut(&TASKS.keyspace).unwrap();
         keyspace
             .replicas
-            .insert(PROGRAMS.index, [(US, vec![B, A, C])].into());
+            .insert(TASKS.index, [(US, vec![B, A, C])].into());
         self.layout.epoch += 1;
         self.is_held = is_held;
         for me in [A, B, C] {
@@ -877,7 +880,7 @@ fn has_body(message: &Message, is_wanted: fn(&Body) -> bool) -> bool {
 fn a_removal_in_slices_does_not_begin_during_a_handover() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.begin_handover(|it| has_body(it, |body| matches!(body, Body::TimeoutNow)));
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     let begun = Evaluation {
         results: vec![Evaluated::Removing(REPLY)],
         jobs: Jobs([Job::Removal(1)].into()),
@@ -895,10 +898,7 @@ fn a_command_that_has_waited_at_the_leader_follows_a_handover() {
     for asked in [A, B, C] {
         let mut cluster = start(&[A, B, C], &[]);
         cluster.timeout = SECOND;
-        let request = cluster.request(
-            asked,
-            Operation::Task(0, Box::new(Task::commands(program()))),
-        );
+        let request = cluster.request(asked, Operation::Task(0, Box::new(Task::commands(batch()))));
         cluster.deliver_messages();
         cluster.machine(A).works_aside = true;
         cluster.evaluate(A, loading(vec![DEFERRED]));

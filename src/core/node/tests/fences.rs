@@ -2,7 +2,7 @@
 
 use super::evaluations::{DEFERRED, adds, loading, reads, send_taker_since, start};
 use super::*;
-use crate::evaluation::{Evaluated, ProgramOutcome, Wanted};
+use crate::evaluation::{Evaluated, TaskOutcome, Wanted};
 
 fn is_forward(message: &Message) -> bool {
     matches!(message, Message::Forward(_))
@@ -64,7 +64,7 @@ fn a_write_that_was_given_up_does_not_follow_a_later_one() {
 fn a_blocking_command_or_flush_on_its_way_is_unknown_and_a_read_settles_it() {
     let mut cluster = start(&[A, B, C], &[]);
     let late = cluster.stall(|cluster| cluster.send_taker(B));
-    cluster.send_program(B);
+    cluster.send_batch(B);
     cluster.deliver_messages();
     cluster.evaluate(A, reads(1));
     cluster.cuts.clear();
@@ -76,12 +76,12 @@ fn a_blocking_command_or_flush_on_its_way_is_unknown_and_a_read_settles_it() {
 #[test]
 fn a_deferred_command_that_was_given_up_is_not_begun_after_a_later_one() {
     let mut cluster = start(&[A, B, C], &[]);
-    let request = cluster.send_program(B);
+    let request = cluster.send_batch(B);
     cluster.deliver_messages();
     cluster.machine(A).works_aside = true;
     cluster.evaluate(A, loading(vec![DEFERRED]));
     cluster.stall(|_| request);
-    cluster.send_program(B);
+    cluster.send_batch(B);
     cluster.deliver_messages();
     cluster.evaluate(A, loading(Vec::new()));
     cluster.machine(A).works_aside = false;
@@ -103,7 +103,7 @@ fn a_client_that_only_waits_does_not_hear_that_its_leader_has_failed() {
         },
     );
     cluster.stop(A);
-    let send_again = Outcome::Evaluated(ProgramOutcome::SendAgain);
+    let send_again = Outcome::Evaluated(TaskOutcome::SendAgain);
     assert_eq!(cluster.outcomes.get(&request), Some(&send_again));
 }
 
@@ -116,7 +116,7 @@ fn a_blocking_command_on_a_busy_leader_gets_what_it_has_taken() {
     cluster.evaluate(A, adds(1));
     let outcome = cluster.outcomes.get(&request);
     assert!(
-        matches!(outcome, Some(Outcome::Evaluated(ProgramOutcome::Resp(_)))),
+        matches!(outcome, Some(Outcome::Evaluated(TaskOutcome::Resp(_)))),
         "{outcome:?}"
     );
 }
@@ -260,9 +260,9 @@ fn recover_with_one_behind(disk_of_b: DiskId) {
 fn a_command_that_was_evaluated_during_a_pause_is_not_begun_again() {
     let mut cluster = start(&[A], &[]);
     cluster.timeout = SECOND;
-    let request = cluster.send_program(A);
+    let request = cluster.send_batch(A);
     cluster.now += 3 * SECOND;
-    cluster.send_program(A);
+    cluster.send_batch(A);
     let results = vec![DEFERRED];
     cluster.evaluate(
         A,
@@ -271,7 +271,7 @@ fn a_command_that_was_evaluated_during_a_pause_is_not_begun_again() {
             ..reads(0)
         },
     );
-    assert_eq!(cluster.evaluate(A, reads(1)).programs.len(), 1);
+    assert_eq!(cluster.evaluate(A, reads(1)).tasks.len(), 1);
     let failed = Outcome::Unavailable(Unavailable::NoLeader);
     assert_eq!(cluster.outcomes.get(&request), Some(&failed));
 }

@@ -61,9 +61,9 @@ struct Machine {
     /// Log entries that are not applied yet. `None` if the writer applies them at once.
     unapplied: Option<Vec<StoreOp>>,
     snapshots: BTreeMap<NodeId, (Memory, SnapshotCursor, u64)>,
-    /// Batches of programs, with their numbers, that the test has yet to evaluate.
+    /// Batches of command batches, with their numbers, that the test has yet to evaluate.
     rounds: VecDeque<(u64, EvalRound)>,
-    /// Whether the test also evaluates batches without programs.
+    /// Whether the test also evaluates batches without command batches.
     works_aside: bool,
 }
 
@@ -319,7 +319,7 @@ impl Cluster {
                 }
                 // A sweep finds nothing.
                 Output::Evaluate(number, partition, round)
-                    if round.programs.is_empty() && !machine.works_aside =>
+                    if round.tasks.is_empty() && !machine.works_aside =>
                 {
                     let outcome = RoundOutcome::Evaluated(Evaluation::default());
                     next.push(Input::Evaluated(number, partition, outcome));

@@ -75,9 +75,9 @@ fn at_an_earlier_cluster_version_the_leader_counts_a_forwarded_write() {
 #[test]
 fn a_command_round_waits_for_the_one_before_and_counts_if_it_writes() {
     let mut cluster = start(&[A], &[]);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     cluster.pause(1);
-    cluster.send_program(A);
+    cluster.send_batch(A);
     cluster.pause(2);
     cluster.evaluate(A, reads(1));
     assert_eq!(cluster.take_stages(A), []);

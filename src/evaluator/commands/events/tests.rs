@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
-    Access, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, KeyRequest, KeyWrite, Program, Step, Task,
+    Access, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, KeyRequest, KeyWrite,
+    Statement, Task,
 };
 use sterna_core::state::{KeyTime, Records, Sweepable};
 use sterna_core::{
@@ -78,7 +79,7 @@ impl Region {
         let now = Wall(self.now_ms * 1000);
         let round = EvalRound {
             region: self.origin.region,
-            programs: vec![task],
+            tasks: vec![task],
             level: LEVEL,
             time: KeyTime {
                 now,
@@ -160,16 +161,16 @@ impl Region {
 }
 
 fn pipeline(commands: &str) -> Task {
-    let step = |command: &str| Step {
+    let statement = |command: &str| Statement {
         database: 0,
         watched: None,
         commands: vec![command.split(' ').map(|it| it.to_owned().into()).collect()],
     };
-    Task::commands(Program {
+    Task::commands(CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
-        steps: commands.split('|').map(step).collect(),
+        statements: commands.split('|').map(statement).collect(),
     })
 }
 

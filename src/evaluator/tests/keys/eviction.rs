@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use fastrand::Rng;
-use sterna_core::evaluation::{Program, Reply};
+use sterna_core::evaluation::{CommandBatch, Reply};
 use sterna_core::node::{Input, Report};
 use sterna_core::{CacheOptions, Capacity, Duration, Eviction, RegionId};
 
@@ -41,7 +41,7 @@ fn hash(key: u64) -> String {
     format!("HSET h{key}{}", fields.collect::<String>())
 }
 
-fn each(keys: impl IntoIterator<Item = u64>, command: impl Fn(u64) -> String) -> Program {
+fn each(keys: impl IntoIterator<Item = u64>, command: impl Fn(u64) -> String) -> CommandBatch {
     pipeline(keys.into_iter().map(|key| words(&command(key))))
 }
 
@@ -49,11 +49,11 @@ impl Nodes {
     /// Each of these regions writes keys of its own as fast as it may, in pipelines of 50. Nothing may be refused.
     fn flood(&mut self, regions: &[u32], keys: Range<u64>, command: impl Fn(u64) -> String) {
         for first in keys.step_by(50) {
-            let programs = regions.iter().map(|region| {
+            let tasks = regions.iter().map(|region| {
                 let first = first + 1_000_000 * u64::from(*region);
                 (*region, each(first..first + 50, &command))
             });
-            for reply in self.call_all(programs.collect()).concat() {
+            for reply in self.call_all(tasks.collect()).concat() {
                 assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
             }
         }
@@ -183,7 +183,7 @@ fn hits_are_as_many_as_with_an_exact_lru() {
                 .zip(replies)
                 .filter(|(_, it)| *it == Reply::Null);
             let writes = each(missing.map(|(key, _)| *key), set);
-            hits += (keys.len() - writes.steps.len()) as u64;
+            hits += (keys.len() - writes.statements.len()) as u64;
             writes
         });
         nodes.call_all((0..).zip(writes).collect());
@@ -371,9 +371,9 @@ fn a_wait_for_a_write_that_was_given_up_ends_when_the_old_value_is_gone() {
     }
     nodes.when_emptying = Some(|nodes| nodes.await_replication(1, 0));
     nodes.cut_off = None;
-    let mut steps = 0..4_000;
+    let mut statements = 0..4_000;
     while nodes.confirmed_waits == 0 {
-        assert!(steps.next().is_some(), "the wait does not end");
+        assert!(statements.next().is_some(), "the wait does not end");
         nodes.advance(Duration::from_millis(5));
     }
     assert_eq!(nodes.run(0, "GET changed"), "(nil)");

@@ -1,15 +1,15 @@
 //! How fast expired keys go, and what deleted and expired data costs a scan.
 
-use sterna_core::evaluation::{Job, Program};
+use sterna_core::evaluation::{CommandBatch, Job};
 use sterna_evaluator::Sizes;
 
 use crate::large::{NOW, fill};
-use crate::region::{Region, pipeline, program, shown, words};
+use crate::region::{Region, batch, pipeline, shown, words};
 
 const LATER: u64 = NOW + 2_000_000;
 
 /// Sets keys that expire in the same millisecond, before [`LATER`].
-fn expiring(prefix: &str, count: usize) -> Program {
+fn expiring(prefix: &str, count: usize) -> CommandBatch {
     pipeline((0..count).map(|number| words(&format!("SET {prefix}{number} v PX 1000"))))
 }
 
@@ -17,7 +17,7 @@ fn expiring(prefix: &str, count: usize) -> Program {
 fn scan(region: &mut Region) -> (Vec<String>, usize) {
     let (mut keys, mut cursor, mut most) = (Vec::new(), "0".to_owned(), 0);
     loop {
-        let reply = region.attempt(LATER, &program(0, &format!("SCAN {cursor}")));
+        let reply = region.attempt(LATER, &batch(0, &format!("SCAN {cursor}")));
         most = most.max(region.reads.take());
         let Some(reply) = reply else { continue };
         let reply = shown("SCAN", &reply.1);
@@ -32,16 +32,16 @@ fn scan(region: &mut Region) -> (Vec<String>, usize) {
 }
 
 #[test]
-fn expired_keys_go_in_short_steps_and_as_fast_as_keys_are_written() {
+fn expired_keys_go_in_short_statements_and_as_fast_as_keys_are_written() {
     let mut region = Region::new("us-east", Sizes::DEFAULT);
     region.finish(NOW, &expiring("old", 3_000));
-    // The writer lags, so that only the first round has a step of its own.
+    // The writer lags, so that only the first round has a statement of its own.
     region.lag();
     for round in 0..3 {
-        let programs = vec![expiring(&format!("new{round}-"), 1_000)];
+        let tasks = vec![expiring(&format!("new{round}-"), 1_000)];
         assert!(
             region
-                .evaluate(LATER, programs, true)
+                .evaluate(LATER, tasks, true)
                 .jobs
                 .contains(Job::Sweep)
         );
@@ -54,19 +54,19 @@ fn expired_keys_go_in_short_steps_and_as_fast_as_keys_are_written() {
     );
     region.catch_up();
     assert_eq!(region.copy().run(NOW, "DBSIZE"), "3000", "only new ones");
-    let mut steps = 1;
+    let mut statements = 1;
     while region
         .evaluate(2 * LATER, Vec::new(), true)
         .jobs
         .contains(Job::Sweep)
     {
-        steps += 1;
+        statements += 1;
     }
-    assert_eq!(steps, 3_000_usize.div_ceil(256));
+    assert_eq!(statements, 3_000_usize.div_ceil(256));
 }
 
 #[test]
-fn a_step_of_a_scan_reads_little_of_what_has_gone() {
+fn a_statement_of_a_scan_reads_little_of_what_has_gone() {
     const COUNT: usize = 20_000;
     let mut region = Region::new("us-east", Sizes::DEFAULT);
     fill(&mut region, "MSET", "deleted# v", COUNT);
@@ -115,7 +115,7 @@ fn keys_are_counted_without_being_read() {
         leader.reads.set(0);
         assert_eq!(leader.run(NOW, "DBSIZE"), "119010");
         assert_eq!(leader.run(LATER, "DBSIZE"), "119000");
-        assert_eq!(leader.finish(LATER, &program(3, "DBSIZE")), ":1\r\n");
+        assert_eq!(leader.finish(LATER, &batch(3, "DBSIZE")), ":1\r\n");
         assert!(leader.reads.get() < 50, "{:?}", leader.reads);
     }
 }

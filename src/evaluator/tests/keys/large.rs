@@ -1,10 +1,10 @@
 //! What large keys and long names cost, in records that are read and in rounds.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Awaited, Evaluated, Job, ProgramOutcome, Reply};
+use sterna_core::evaluation::{Awaited, Evaluated, Job, Reply, TaskOutcome};
 use sterna_evaluator::Sizes;
 
-use crate::region::{Region, Regions, pipeline, program, shown, transaction, words};
+use crate::region::{Region, Regions, batch, pipeline, shown, transaction, words};
 
 pub(crate) const NOW: u64 = 1_000_000_000_000;
 const ELEMENTS: usize = 20_000;
@@ -122,16 +122,16 @@ fn few_large_elements_are_scanned_in_pages() {
 fn only_the_clients_of_a_large_key_wait_while_it_is_loaded() {
     let mut region = large_keys(Sizes::DEFAULT);
     region.restart();
-    let both = vec![program(0, "ZCOUNT z -inf +inf"), program(0, "INCR n")];
+    let both = vec![batch(0, "ZCOUNT z -inf +inf"), batch(0, "INCR n")];
     let mut evaluation = region.evaluate(NOW, both, false);
-    let one = Evaluated::Done(ProgramOutcome::Replies(vec![Reply::ONE]));
+    let one = Evaluated::Done(TaskOutcome::Replies(vec![Reply::ONE]));
     assert_eq!(
         evaluation.results,
         [Evaluated::Deferred(Awaited::Job(Job::Load(1))), one]
     );
     while evaluation.jobs.has_load() {
         region.reads.set(0);
-        evaluation = region.evaluate(NOW, vec![program(0, "ZREM z m9999")], false);
+        evaluation = region.evaluate(NOW, vec![batch(0, "ZREM z m9999")], false);
         assert!(matches!(evaluation.results[..], [Evaluated::Done(_)]));
         assert!(region.reads.get() < 2 * FEW_READS);
     }
@@ -224,11 +224,11 @@ fn large_removals_are_written_in_slices_while_their_key_is_locked() {
         ("LTRIM l -100 -1", "LLEN l"),
         ("ZREMRANGEBYSCORE z 100 +inf", "ZCARD z"),
     ] {
-        let mut evaluation = region.evaluate(NOW, vec![program(0, trim)], false);
+        let mut evaluation = region.evaluate(NOW, vec![batch(0, trim)], false);
         assert!(matches!(evaluation.results[..], [Evaluated::Removing(_)]));
         let mut slices = 0;
         while evaluation.jobs.has_removal() {
-            let both = vec![program(0, count), program(0, "GET other")];
+            let both = vec![batch(0, count), batch(0, "GET other")];
             evaluation = region.evaluate(NOW, both, false);
             assert!(matches!(
                 evaluation.results[..],
@@ -267,7 +267,7 @@ fn a_transaction_removes_at_once_what_fits_into_its_change_or_does_nothing() {
     let script = "redis.call('incr','done');redis.call('zremrangebyrank','jobs',1,-1)";
     for whole in [
         transaction(Vec::new(), vec![words(count), words(trim)]),
-        program(0, &format!("EVAL {script} 0")),
+        batch(0, &format!("EVAL {script} 0")),
     ] {
         let reply = shown("", &region.finish(NOW, &whole));
         assert!(reply.contains("too much at once"), "{reply}");
@@ -356,8 +356,8 @@ fn a_pipeline_is_divided_and_never_refused() {
 fn a_small_removal_does_not_wait_for_a_large_one() {
     let mut region = large_keys(Sizes::DEFAULT);
     fill(&mut region, "RPUSH l", "same", ELEMENTS);
-    region.evaluate(NOW, vec![program(0, "LREM l 0 same")], false);
-    region.evaluate(NOW, vec![program(0, "ZREMRANGEBYRANK z 0 10999")], false);
+    region.evaluate(NOW, vec![batch(0, "LREM l 0 same")], false);
+    region.evaluate(NOW, vec![batch(0, "ZREMRANGEBYRANK z 0 10999")], false);
     let small = region.rounds;
     let mut slices = std::iter::repeat_with(|| region.evaluate(NOW, Vec::new(), false));
     let last = slices.find(|slice| !slice.jobs.contains(Job::Removal(small)));
@@ -369,9 +369,9 @@ fn a_script_that_is_loaded_again_waits_at_the_leader() {
     let mut region = large_keys(Sizes::DEFAULT);
     region.restart();
     let script = "return(redis.call('lindex','l',9999))";
-    let steps = [format!("SCRIPT LOAD {script}"), format!("EVAL {script} 0")];
+    let statements = [format!("SCRIPT LOAD {script}"), format!("EVAL {script} 0")];
     assert_eq!(
-        region.attempt(NOW, &pipeline(steps.map(|it| words(&it)))),
+        region.attempt(NOW, &pipeline(statements.map(|it| words(&it)))),
         None
     );
 }
@@ -411,7 +411,7 @@ fn an_interrupted_removal_leaves_no_half_member() {
         region.run(NOW, &format!("ZINCRBY z 1 {member}"));
     }
     region.run(NOW, "ZCOUNT z 0 9");
-    region.evaluate(NOW, vec![program(0, "ZREMRANGEBYSCORE z 0 2")], false);
+    region.evaluate(NOW, vec![batch(0, "ZREMRANGEBYSCORE z 0 2")], false);
     assert!(region.evaluate(NOW, Vec::new(), false).jobs.has_removal());
     region.restart();
     assert_eq!(region.run(NOW, "ZRANGEBYSCORE z 0 2"), "c d");
@@ -458,7 +458,7 @@ fn a_key_without_a_head_is_loaded_while_another_region_writes_to_it() {
         let popped = (0..20).find_map(|_| {
             a.run(NOW, push);
             b.merge(&a);
-            b.attempt(NOW, &program(0, "LPOP q"))
+            b.attempt(NOW, &batch(0, "LPOP q"))
         });
         assert_eq!(shown("", &popped.expect("the load ends").1), first);
     }
@@ -487,11 +487,11 @@ fn loads_keep_to_the_size_of_the_cache() {
         let mut queue: Vec<&[Vec<Bytes>]> = commands.chunks(pipelined).collect();
         let (mut deferred, mut replies) = (Vec::new(), Vec::new());
         while replies.len() < commands.len() {
-            let programs = queue.iter().map(|it| pipeline(it.to_vec())).collect();
-            let evaluation = region.evaluate(NOW, programs, false);
+            let tasks = queue.iter().map(|it| pipeline(it.to_vec())).collect();
+            let evaluation = region.evaluate(NOW, tasks, false);
             for result in evaluation.results {
                 let commands = queue.remove(0);
-                if let Evaluated::Done(ProgramOutcome::Replies(done)) = result {
+                if let Evaluated::Done(TaskOutcome::Replies(done)) = result {
                     queue.extend(Some(&commands[done.len()..]).filter(|rest| !rest.is_empty()));
                     replies.extend(done);
                 } else if let Evaluated::Deferred(Awaited::Job(job)) = result {
@@ -509,8 +509,8 @@ fn loads_keep_to_the_size_of_the_cache() {
 #[test]
 fn nothing_is_loaded_for_commands_that_were_given_up() {
     let (mut region, commands) = many_large_keys();
-    let programs = commands.into_iter().map(|it| pipeline([it])).collect();
-    region.cancelled = Vec::from_iter(region.evaluate(NOW, programs, false).jobs.0);
+    let tasks = commands.into_iter().map(|it| pipeline([it])).collect();
+    region.cancelled = Vec::from_iter(region.evaluate(NOW, tasks, false).jobs.0);
     assert!(region.cancelled.len() > 3);
     region.reads.set(0);
     assert!(!region.evaluate(NOW, Vec::new(), false).jobs.has_load());
@@ -527,7 +527,7 @@ fn a_load_a_removal_and_a_sweep_take_turns() {
     region.restart();
     region.run(NOW, "ZCOUNT z 0 1");
     let commands = ["LINDEX l 9999", "ZREMRANGEBYRANK z 1 -1"];
-    region.evaluate(NOW, commands.map(|it| program(0, it)).into(), false);
+    region.evaluate(NOW, commands.map(|it| batch(0, it)).into(), false);
     let progress = |region: &Region| {
         (
             region.evaluator.expired_keys(),
@@ -553,7 +553,7 @@ fn a_small_load_does_not_wait_for_a_large_one() {
     let mut region = large_keys(Sizes::DEFAULT);
     fill(&mut region, "RPUSH short", "#", 3_000);
     region.restart();
-    let both = ["l", "short"].map(|key| program(0, &format!("LINDEX {key} 1500")));
+    let both = ["l", "short"].map(|key| batch(0, &format!("LINDEX {key} 1500")));
     region.evaluate(NOW, both.to_vec(), false);
     while region.evaluate(NOW, Vec::new(), false).jobs.0.len() == 2 {}
     let results = region.evaluate(NOW, both.into(), false).results;
@@ -564,7 +564,7 @@ fn a_small_load_does_not_wait_for_a_large_one() {
 }
 
 #[test]
-fn a_transaction_that_trims_a_list_step_by_step_is_deferred_only_once() {
+fn a_transaction_that_trims_a_list_statement_by_statement_is_deferred_only_once() {
     let mut region = Region::new("us-east", Sizes::DEFAULT);
     fill(&mut region, "RPUSH l", &"x".repeat(2_000), 10_000);
     region.restart();

@@ -4,10 +4,10 @@
 //! pass, and `→` stands before the reply that is expected, written as `redis-cli` does it.
 
 use sterna_core::Eviction;
-use sterna_core::evaluation::{Evaluated, Program, ProgramOutcome};
+use sterna_core::evaluation::{CommandBatch, Evaluated, TaskOutcome};
 use sterna_evaluator::Sizes;
 
-use crate::region::{Region, Regions, SIZED, program};
+use crate::region::{Region, Regions, SIZED, batch};
 
 const MANUAL: &str = include_str!("../../../../docs/redis.md");
 const CACHE_MANUAL: &str = include_str!("../../../../docs/cache.md");
@@ -123,18 +123,18 @@ fn a_flush_ends_beside_a_large_database_and_misses_nothing_written_meanwhile() {
     let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
     let set = |region: &mut Region, database, name: &str, count| {
         let pairs: String = (0..count).map(|n| format!(" {name}{n} v")).collect();
-        region.evaluate(now, vec![program(database, &format!("MSET{pairs}"))], false);
+        region.evaluate(now, vec![batch(database, &format!("MSET{pairs}"))], false);
     };
     set(&mut a, 0, "kept", 11_000);
     set(&mut a, 1, "old", 1_000);
-    let flush = Program {
+    let flush = CommandBatch {
         may_wait: true,
-        ..program(1, "FLUSHDB")
+        ..batch(1, "FLUSHDB")
     };
     let mut pages = 1;
     while matches!(
         a.evaluate(now, vec![flush.clone()], false).results[..],
-        [Evaluated::Done(ProgramOutcome::SendAgain)]
+        [Evaluated::Done(TaskOutcome::SendAgain)]
     ) {
         pages += 1;
         assert!(pages <= 3);
@@ -142,6 +142,6 @@ fn a_flush_ends_beside_a_large_database_and_misses_nothing_written_meanwhile() {
         set(&mut b, 1, "there", 20);
         a.merge(&b);
     }
-    assert_eq!(a.finish(now, &program(1, "DBSIZE")), ":0\r\n");
+    assert_eq!(a.finish(now, &batch(1, "DBSIZE")), ":0\r\n");
     assert_eq!((pages, a.run(now, "DBSIZE").as_str()), (3, "11000"));
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 
 use sterna_consensus::Config;
-use sterna_core::evaluation::{Evaluate as _, Program, ProgramOutcome, Reply, Task};
+use sterna_core::evaluation::{CommandBatch, Evaluate as _, Reply, Task, TaskOutcome};
 use sterna_core::node::{
     Applier, DiskId, Input, Invalidation, Keyspace, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout,
     Message, Node, NodeConfig, Output, Present, Publication, Report, RequestId, RequestLimits,
@@ -19,7 +19,7 @@ use sterna_core::{
 use sterna_evaluator::Evaluator;
 use sterna_wire::resp::encode_all;
 
-use crate::region::{RULES, SIZED, program, program_of, shown};
+use crate::region::{RULES, SIZED, batch, batch_of, shown};
 
 /// Time passes in steps of so many microseconds.
 const STEP: u64 = 5_000;
@@ -37,7 +37,7 @@ struct Machine {
 
 /// A client that waits for replies.
 struct Call {
-    program: Program,
+    batch: CommandBatch,
     replies: Vec<Reply>,
 }
 
@@ -243,7 +243,7 @@ impl Nodes {
                     (machine.evaluator).evaluate(partition, number, *round, &machine.store);
                 return vec![Input::Evaluated(number, partition, outcome.unwrap())];
             }
-            Output::Reply(id, Outcome::Evaluated(ProgramOutcome::Replies(replies))) => {
+            Output::Reply(id, Outcome::Evaluated(TaskOutcome::Replies(replies))) => {
                 self.calls.get_mut(&id).unwrap().replies.extend(replies);
                 return self.request(id).into_iter().collect();
             }
@@ -265,8 +265,8 @@ impl Nodes {
     /// The request for the steps of a call that have no reply yet.
     fn request(&self, id: RequestId) -> Option<Input> {
         let call = &self.calls[&id];
-        let rest = &call.program.steps[call.replies.len()..];
-        let task = Task::commands(program_of(rest.iter().cloned()));
+        let rest = &call.batch.statements[call.replies.len()..];
+        let task = Task::commands(batch_of(rest.iter().cloned()));
         (!rest.is_empty()).then(|| self.request_for(id, Operation::Task(0, Box::new(task))))
     }
 
@@ -325,13 +325,13 @@ impl Nodes {
         }
     }
 
-    /// Sends programs to their regions at the same time. Returns all replies, after one step of time or more.
-    pub(crate) fn call_all(&mut self, programs: Vec<(u32, Program)>) -> Vec<Vec<Reply>> {
-        for (region, program) in programs {
+    /// Sends command batches to their regions at the same time. Returns all replies, after one step of time or more.
+    pub(crate) fn call_all(&mut self, tasks: Vec<(u32, CommandBatch)>) -> Vec<Vec<Reply>> {
+        for (region, batch) in tasks {
             self.last_call += 1;
             let id = RequestId(self.last_call);
             let call = Call {
-                program,
+                batch,
                 replies: Vec::new(),
             };
             self.calls.insert(id, call);
@@ -340,7 +340,7 @@ impl Nodes {
             }
         }
         self.step();
-        while (self.calls.values()).any(|call| call.replies.len() < call.program.steps.len()) {
+        while (self.calls.values()).any(|call| call.replies.len() < call.batch.statements.len()) {
             self.step();
         }
         let calls = std::mem::take(&mut self.calls).into_values();
@@ -349,7 +349,7 @@ impl Nodes {
 
     /// The reply to a command as the manual has it.
     pub(crate) fn run(&mut self, region: u32, command: &str) -> String {
-        let replies = self.call_all(vec![(region, program(0, command))]);
+        let replies = self.call_all(vec![(region, batch(0, command))]);
         shown(command, &encode_all(&replies[0], 2))
     }
 

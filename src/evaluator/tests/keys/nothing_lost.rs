@@ -3,7 +3,7 @@
 use sterna_core::{Dot, Extra, Record, Sum, Timestamp, codec};
 use sterna_evaluator::Sizes;
 
-use crate::region::{Region, Regions, pipeline, program, words};
+use crate::region::{Region, Regions, batch, pipeline, words};
 
 const READ: &str = "XREADGROUP GROUP g c STREAMS k >";
 
@@ -118,7 +118,7 @@ fn the_deletion_of_a_stream_wakes_its_readers() {
     let Regions { mut a, now, .. } = Regions::new(Sizes::DEFAULT);
     for command in ["DEL k", "SET k v"] {
         a.run(now, "XGROUP CREATE k g $ MKSTREAM");
-        let evaluation = a.evaluate(now, vec![program(0, command)], false);
+        let evaluation = a.evaluate(now, vec![batch(0, command)], false);
         assert_eq!(evaluation.ready, [("k".into(), usize::MAX)]);
     }
 }
@@ -236,7 +236,7 @@ fn a_dense_sketch_of_two_regions_has_the_bytes_of_one() {
         }
     }
     a.merge(&b);
-    let get = program(0, "GET k");
+    let get = batch(0, "GET k");
     let expected = single.finish(now, &get);
     assert!(expected.starts_with(b"$12304\r\nHYLL\0"));
     assert_eq!(a.finish(now, &get), expected);

@@ -1,15 +1,15 @@
 //! What the evaluator remembers, reads in part or does aside never changes a result.
 //!
 //! Two regions take nearly all keys for large. Their writers lag, they merge each other's changes while they load, and clients leave. Each
-//! program is also given to a new evaluator that reads whole keys. `STERNA_SEED` repeats a run, and `STERNA_SEEDS` says how many to do.
+//! command batch is also given to a new evaluator that reads whole keys. `STERNA_SEED` repeats a run, and `STERNA_SEEDS` says how many to do.
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_core::evaluation::{Program, Task};
+use sterna_core::evaluation::{CommandBatch, Task};
 use sterna_core::state::LiveSize;
 use sterna_evaluator::Sizes;
 
-use crate::region::{Region, Regions, SIZED, pipeline, program_of, transaction, words};
+use crate::region::{Region, Regions, SIZED, batch_of, pipeline, transaction, words};
 
 /// `K` stands for a key, which mostly has the type of the command, `M` for a member, `I` for an id, and `N` for a small number.
 const COMMANDS: [(&str, &[&str]); 5] = [
@@ -147,7 +147,7 @@ fn command(rng: &mut Rng, kinds: &[usize]) -> Vec<Bytes> {
 }
 
 /// Commands alone, in a transaction, or in a script that may be refused in the end.
-fn draw(rng: &mut Rng, kinds: &[usize]) -> Program {
+fn draw(rng: &mut Rng, kinds: &[usize]) -> CommandBatch {
     let count = if rng.bool() { 1 } else { rng.usize(2..6) };
     let mut commands: Vec<Vec<Bytes>> = (0..count).map(|_| command(rng, kinds)).collect();
     match rng.u8(..8) {
@@ -213,9 +213,9 @@ fn run(seed: u64) {
         } else {
             Task::commands
         };
-        let program = draw(&mut rng, &kinds);
+        let batch = draw(&mut rng, &kinds);
         for attempt in 0.. {
-            assert!(attempt < 1_000, "{program:?} is deferred again and again");
+            assert!(attempt < 1_000, "{batch:?} is deferred again and again");
             now += 1_000;
             match rng.u8(..60) {
                 0 if attempt < 10 => region.restart(),
@@ -232,11 +232,11 @@ fn run(seed: u64) {
                 _ => {}
             }
             let mut whole = region.copy();
-            if let Some((done, replies)) = region.attempt(now, &program) {
-                let program = program_of(program.steps[..done].iter().cloned());
-                let expected = whole.finish(now, &program);
-                assert_eq!(short(&replies), short(&expected), "{program:?}");
-                assert_eq!(contents(region, now), contents(&whole, now), "{program:?}");
+            if let Some((done, replies)) = region.attempt(now, &batch) {
+                let batch = batch_of(batch.statements[..done].iter().cloned());
+                let expected = whole.finish(now, &batch);
+                assert_eq!(short(&replies), short(&expected), "{batch:?}");
+                assert_eq!(contents(region, now), contents(&whole, now), "{batch:?}");
                 break;
             }
         }

@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
-    Access, CacheWork, EvalRound, Evaluate as _, Evaluated, Evaluation, Job, KeyAnswer, KeyCount,
-    KeyRequest, Program, ProgramOutcome, RoundOutcome, Step, Task,
+    Access, CacheWork, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Job,
+    KeyAnswer, KeyCount, KeyRequest, RoundOutcome, Statement, Task, TaskOutcome,
 };
 use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
 use sterna_core::state::{KeyTime, LiveSize, Records, Sweepable, audit, feed};
@@ -59,8 +59,8 @@ pub(crate) struct Region {
     pub(crate) cost: RefCell<Cost>,
     /// The loads that the next round ends.
     pub(crate) cancelled: Vec<Job>,
-    /// How programs are sent.
-    pub(crate) form: fn(Program) -> Task,
+    /// How command batches are sent.
+    pub(crate) form: fn(CommandBatch) -> Task,
     /// The policy of the keyspace. Nothing is evicted.
     pub(crate) eviction: Eviction,
 }
@@ -248,12 +248,17 @@ impl Region {
     }
 
     /// Evaluates a round as the leader does. With `sweep`, also deletes what has expired.
-    pub(crate) fn evaluate(&mut self, now: u64, programs: Vec<Program>, sweep: bool) -> Evaluation {
+    pub(crate) fn evaluate(
+        &mut self,
+        now: u64,
+        tasks: Vec<CommandBatch>,
+        sweep: bool,
+    ) -> Evaluation {
         let lagging = self.lagging.as_ref();
         let (store, applied) = lagging.map_or((&self.store, self.rounds), |(it, to)| (it, *to));
         let round = EvalRound {
             region: self.origin.region,
-            programs: programs.iter().cloned().map(self.form).collect(),
+            tasks: tasks.iter().cloned().map(self.form).collect(),
             level: LEVEL,
             time: KeyTime {
                 now: Wall(now),
@@ -289,7 +294,7 @@ impl Region {
         self.reads.update(|reads| reads + store.reads.get());
         let RoundOutcome::Evaluated(mut evaluation) = outcome.unwrap() else {
             assert!(self.lagging.take().is_some(), "postponed without a reason");
-            return self.evaluate(now, programs, sweep);
+            return self.evaluate(now, tasks, sweep);
         };
         if !evaluation.writes.is_empty() {
             let clock = Timestamp {
@@ -305,13 +310,9 @@ impl Region {
         evaluation
     }
 
-    /// Evaluates a program once. Returns how many steps were done, and their replies when they hold, unless it is deferred.
-    pub(crate) fn attempt(&mut self, now: u64, program: &Program) -> Option<(usize, Bytes)> {
-        let outcome = match self
-            .evaluate(now, vec![program.clone()], false)
-            .results
-            .pop()
-        {
+    /// Evaluates a command batch once. Returns how many statements were done, and their replies when they hold, unless it is deferred.
+    pub(crate) fn attempt(&mut self, now: u64, batch: &CommandBatch) -> Option<(usize, Bytes)> {
+        let outcome = match self.evaluate(now, vec![batch.clone()], false).results.pop() {
             Some(Evaluated::Done(outcome)) => outcome,
             Some(Evaluated::Removing(outcome)) => {
                 while self.evaluate(now, Vec::new(), false).jobs.has_removal() {
@@ -320,42 +321,39 @@ impl Region {
                 outcome
             }
             Some(Evaluated::Deferred(_)) => return None,
-            other => panic!("{program:?}: {other:?}"),
+            other => panic!("{batch:?}: {other:?}"),
         };
         match outcome {
-            ProgramOutcome::Replies(replies) => Some((replies.len(), encode_all(&replies, 2))),
-            ProgramOutcome::Resp(replies) => Some((program.steps.len(), replies)),
-            other @ (ProgramOutcome::SendAgain | ProgramOutcome::Key(..)) => panic!("{other:?}"),
+            TaskOutcome::Replies(replies) => Some((replies.len(), encode_all(&replies, 2))),
+            TaskOutcome::Resp(replies) => Some((batch.statements.len(), replies)),
+            other @ (TaskOutcome::SendAgain | TaskOutcome::Key(..)) => panic!("{other:?}"),
         }
     }
 
-    /// Returns the replies to all steps of a program.
-    pub(crate) fn finish(&mut self, now: u64, program: &Program) -> Bytes {
+    /// Returns the replies to all statements of a command batch.
+    pub(crate) fn finish(&mut self, now: u64, batch: &CommandBatch) -> Bytes {
         let (mut done, mut all) = (0, Vec::new());
         for _ in 0..1_000 {
-            let rest = program_of(program.steps[done..].iter().cloned());
-            let Some((steps, replies)) = self.attempt(now, &rest) else {
+            let rest = batch_of(batch.statements[done..].iter().cloned());
+            let Some((statements, replies)) = self.attempt(now, &rest) else {
                 while self.evaluate(now, Vec::new(), false).jobs.has_load() {}
                 continue;
             };
-            done += steps;
+            done += statements;
             all.extend(replies);
-            if done == program.steps.len() {
+            if done == batch.statements.len() {
                 return all.into();
             }
         }
-        panic!("{program:?} is deferred again and again");
+        panic!("{batch:?} is deferred again and again");
     }
 
     /// Compares the counts of `INFO keyspace` with the keys that a listing finds.
     pub(crate) fn check_counts(&mut self, now: u64) {
         let form = std::mem::replace(&mut self.form, |_| Task::Key(KeyRequest::Count(Token(0))));
         let counted = loop {
-            let result = self
-                .evaluate(now, vec![program_of([])], false)
-                .results
-                .pop();
-            if let Some(Evaluated::Done(ProgramOutcome::Key(answer, _))) = result {
+            let result = self.evaluate(now, vec![batch_of([])], false).results.pop();
+            if let Some(Evaluated::Done(TaskOutcome::Key(answer, _))) = result {
                 break *answer;
             }
         };
@@ -375,7 +373,7 @@ impl Region {
 
     /// The reply to a command as the manual has it.
     pub(crate) fn run(&mut self, now: u64, command: &str) -> String {
-        shown(command, &self.finish(now, &program(0, command)))
+        shown(command, &self.finish(now, &batch(0, command)))
     }
 
     /// Takes over what another region has changed.
@@ -406,35 +404,35 @@ pub(crate) fn words(command: &str) -> Vec<Bytes> {
     words.map(|word| Bytes::from(word.to_owned())).collect()
 }
 
-pub(crate) fn program(database: u8, command: &str) -> Program {
-    let step = Step {
+pub(crate) fn batch(database: u8, command: &str) -> CommandBatch {
+    let statement = Statement {
         database,
         watched: None,
         commands: vec![words(command)],
     };
-    program_of([step])
+    batch_of([statement])
 }
 
-pub(crate) fn program_of(steps: impl IntoIterator<Item = Step>) -> Program {
-    Program {
+pub(crate) fn batch_of(statements: impl IntoIterator<Item = Statement>) -> CommandBatch {
+    CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
-        steps: steps.into_iter().collect(),
+        statements: statements.into_iter().collect(),
     }
 }
 
-/// Commands, of which each is a step.
-pub(crate) fn pipeline(commands: impl IntoIterator<Item = Vec<Bytes>>) -> Program {
-    program_of(commands.into_iter().map(|command| Step {
+/// Commands, of which each is a statement.
+pub(crate) fn pipeline(commands: impl IntoIterator<Item = Vec<Bytes>>) -> CommandBatch {
+    batch_of(commands.into_iter().map(|command| Statement {
         database: 0,
         watched: None,
         commands: vec![command],
     }))
 }
 
-pub(crate) fn transaction(watched: Vec<(Bytes, u64)>, commands: Vec<Vec<Bytes>>) -> Program {
-    program_of([Step {
+pub(crate) fn transaction(watched: Vec<(Bytes, u64)>, commands: Vec<Vec<Bytes>>) -> CommandBatch {
+    batch_of([Statement {
         database: 0,
         watched: Some(watched),
         commands,

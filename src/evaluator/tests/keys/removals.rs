@@ -3,7 +3,7 @@
 use sterna_evaluator::Sizes;
 
 use crate::large::{NOW, fill};
-use crate::region::{Region, Regions, SIZED, pipeline, program, shown, transaction, words};
+use crate::region::{Region, Regions, SIZED, batch, pipeline, shown, transaction, words};
 
 #[test]
 fn an_overwrite_leaves_no_garbage_in_any_region() {
@@ -60,7 +60,7 @@ fn a_large_trim_is_done_at_once_and_spares_concurrent_writes() {
         regions.exchange();
         let Regions { a, b, .. } = &mut regions;
         assert!(
-            !a.evaluate(NOW, vec![program(0, trim)], false)
+            !a.evaluate(NOW, vec![batch(0, trim)], false)
                 .jobs
                 .has_removal()
         );
@@ -88,7 +88,7 @@ fn a_trimmed_stream_keeps_its_groups_and_its_last_id() {
     let entries = (1..=12_000).map(|id| words(&format!("XADD x {id} f v")));
     region.finish(NOW, &pipeline(entries));
     region.run(NOW, "XREADGROUP GROUP workers ada COUNT 1 STREAMS x >");
-    let trim = vec![program(0, "XTRIM x MAXLEN 0")];
+    let trim = vec![batch(0, "XTRIM x MAXLEN 0")];
     assert!(!region.evaluate(NOW, trim, false).jobs.has_removal());
     let unswept = region.copy();
     region.sweep_cleared();

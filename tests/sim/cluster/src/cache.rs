@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_core::evaluation::{Access, Program, Step, Task};
+use sterna_core::evaluation::{Access, CommandBatch, Statement, Task};
 use sterna_core::{CacheOptions, Capacity, Eviction, Operation, Outcome, Slot};
 
 use crate::history::SimResult;
 use crate::layout::{CACHE, partitions_of};
-use crate::programs;
 use crate::simulation::Simulation;
+use crate::tasks;
 
 /// The limit of each partition: about ten keys.
 const SHARE_BYTES: u64 = 2_000;
@@ -38,24 +38,24 @@ pub(crate) fn draw(rng: &mut Rng, count: u16) -> Operation {
         .map(|word| word.to_owned().into())
         .collect();
     let partition = words.get(1).map_or(0, |key| Slot::of(key).partition(count));
-    let step = Step {
+    let statement = Statement {
         database: 0,
         watched: None,
         commands: vec![words],
     };
-    let program = Program {
+    let batch = CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
-        steps: [step].into(),
+        statements: [statement].into(),
     };
-    Operation::Task(partition, Box::new(Task::commands(program)))
+    Operation::Task(partition, Box::new(Task::commands(batch)))
 }
 
 /// Checks the outcome of such a command, and returns how to count it.
 pub(crate) fn check(outcome: &Outcome, must_succeed: bool) -> SimResult<&'static str> {
     if let Outcome::Evaluated(reply) = outcome
-        && programs::text(reply).starts_with(['+', ':', '$'])
+        && tasks::text(reply).starts_with(['+', ':', '$'])
     {
         Ok("cached")
     } else if must_succeed {

@@ -12,10 +12,10 @@ use sterna_core::{
 };
 
 use crate::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
-use crate::layout::{CACHE, KEYSPACE, PROGRAMS, partition_count, partitions_of};
+use crate::layout::{CACHE, KEYSPACE, TASKS, partition_count, partitions_of};
 use crate::simulation::{BEGIN, MILLISECOND, SECOND, Simulation};
 use crate::strong::{self, Strong};
-use crate::{cache, programs};
+use crate::{cache, tasks};
 
 /// A request that has not been answered yet.
 struct Pending {
@@ -117,10 +117,10 @@ impl Simulation {
             let operation = cache::draw(&mut self.rng, partition_count(&self.layout, CACHE));
             return self.send_to(id, request_id, (CACHE, operation), None);
         }
-        let count = partition_count(&self.layout, PROGRAMS);
+        let count = partition_count(&self.layout, TASKS);
         if self.rng.u8(0..4) < if count > 1 { 2 } else { 1 } {
-            let operation = self.draw_for_programs(request_id, count);
-            return self.send_to(id, request_id, (PROGRAMS, operation), None);
+            let operation = self.draw_for_tasks(request_id, count);
+            return self.send_to(id, request_id, (TASKS, operation), None);
         }
         let put = WriteOp::Put {
             value: Bytes::from(request_id.0.to_string()),
@@ -177,19 +177,19 @@ impl Simulation {
         self.send_to(id, request_id, (KEYSPACE, operation), precondition)
     }
 
-    /// A program or a read of the feed, for one of `count` partitions.
-    fn draw_for_programs(&mut self, request_id: RequestId, count: u16) -> Operation {
+    /// A command batch or a read of the feed, for one of `count` partitions.
+    fn draw_for_tasks(&mut self, request_id: RequestId, count: u16) -> Operation {
         let number = if count > 1 { self.rng.u16(..count) } else { 0 };
-        let program = programs::draw(&mut self.rng, request_id.0, &programs::keys(number, count));
+        let batch = tasks::draw(&mut self.rng, request_id.0, &tasks::keys(number, count));
         if request_id.0.is_multiple_of(8) {
             match number {
                 0 => Operation::FeedWithKeyExpiry(everything(Bytes::new())),
                 _ => Operation::SlotFeed(number, everything(Bytes::new())),
             }
         } else if count > 1 || Feature::Tasks.is_in(self.layout.level) && self.rng.u8(0..4) > 0 {
-            Operation::Task(number, Box::new(Task::commands(program)))
+            Operation::Task(number, Box::new(Task::commands(batch)))
         } else {
-            Operation::Evaluate(Box::new(program))
+            Operation::Evaluate(Box::new(batch))
         }
     }
 
@@ -283,7 +283,7 @@ impl Simulation {
             ended: self.now,
         };
         let history = &mut self.clients.history;
-        let number = programs::partition(operation);
+        let number = tasks::partition(operation);
         let name = match (operation, outcome) {
             // A cache this small has room for one write at a time. If each eviction crosses regions, it falls behind its clients.
             _ if pending.request.keyspace == CACHE => {
@@ -337,21 +337,13 @@ impl Simulation {
                 "denied"
             }
             (Operation::Evaluate(_) | Operation::Task(..), Outcome::Evaluated(reply))
-                if programs::is_refused(reply) && !pending.must_succeed =>
+                if tasks::is_refused(reply) && !pending.must_succeed =>
             {
                 "not evaluated"
             }
-            (
-                program @ (Operation::Evaluate(_) | Operation::Task(..)),
-                Outcome::Evaluated(reply),
-            ) => {
-                let value = programs::value(reply)?;
-                history.on_add(
-                    span,
-                    &programs::name(number),
-                    programs::delta(program),
-                    Some(value),
-                )?;
+            (batch @ (Operation::Evaluate(_) | Operation::Task(..)), Outcome::Evaluated(reply)) => {
+                let value = tasks::value(reply)?;
+                history.on_add(span, &tasks::name(number), tasks::delta(batch), Some(value))?;
                 if number == 0 {
                     "evaluated"
                 } else {
@@ -359,18 +351,18 @@ impl Simulation {
                 }
             }
             (
-                program @ (Operation::Evaluate(_) | Operation::Task(..)),
+                batch @ (Operation::Evaluate(_) | Operation::Task(..)),
                 Outcome::Unknown
                 | Outcome::NotYet
                 | Outcome::Unavailable(_)
                 | Outcome::Refused(Refusal::KeyspaceElsewhere),
             ) if !pending.must_succeed => {
                 let delta = if *outcome == Outcome::Unknown {
-                    programs::delta(program)
+                    tasks::delta(batch)
                 } else {
                     0
                 };
-                history.on_add(span, &programs::name(number), delta, None)?;
+                history.on_add(span, &tasks::name(number), delta, None)?;
                 "not evaluated"
             }
             // A region that is leaving refuses writes, a new one answers `NotYet` until it has its data.
@@ -433,9 +425,9 @@ impl Simulation {
                 Operation::FeedWithKeyExpiry(_) | Operation::SlotFeed(..),
                 Outcome::Read(Data::Feed(FeedAnswer::Page(page)), _),
             ) => {
-                let keys = programs::keys(number, partition_count(&self.layout, PROGRAMS));
-                let value = programs::fed_value(page, &keys)?;
-                history.on_add(span, &programs::name(number), 0, Some(value))?;
+                let keys = tasks::keys(number, partition_count(&self.layout, TASKS));
+                let value = tasks::fed_value(page, &keys)?;
+                history.on_add(span, &tasks::name(number), 0, Some(value))?;
                 "read"
             }
             // The node's clock is far behind.
@@ -476,12 +468,12 @@ impl Simulation {
             let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
             self.clients.history.check_counter(&key, value)?;
         }
-        for partition in partitions_of(&self.layout, PROGRAMS) {
+        for partition in partitions_of(&self.layout, TASKS) {
             let holder = self
                 .holder(partition)
                 .ok_or("no replica evaluates programs")?;
             let (number, count) = partition.place(self.layout.partitions);
-            for key in programs::keys(number, count).map(Bytes::from) {
+            for key in tasks::keys(number, count).map(Bytes::from) {
                 let stored = sterna_core::state::Records::open(partition, &holder.disk);
                 let stored = &stored.map_err(|error| error.to_string())?;
                 let value =
@@ -489,7 +481,7 @@ impl Simulation {
                 let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
                 self.clients
                     .history
-                    .check_counter(&programs::name(number), value)?;
+                    .check_counter(&tasks::name(number), value)?;
             }
         }
         self.strong.iter().try_for_each(Strong::check_locks)?;

@@ -12,9 +12,9 @@ use sterna_core::{
 use crate::cache;
 
 pub(crate) const KEYSPACE: KeyspaceId = KeyspaceId(1);
-/// It evaluates programs. With several partitions, it also stores records under the next ids.
-pub(crate) const PROGRAMS: KeyspaceId = KeyspaceId(2);
-/// Redis connections use it. It is placed like [`PROGRAMS`].
+/// It evaluates command batches. With several partitions, it also stores records under the next ids.
+pub(crate) const TASKS: KeyspaceId = KeyspaceId(2);
+/// Redis connections use it. It is placed like [`TASKS`].
 pub(crate) const QUEUES: KeyspaceId = KeyspaceId(20);
 /// It has a limit. Half of the layouts with own partitions have it.
 pub(crate) const CACHE: KeyspaceId = KeyspaceId(50);
@@ -36,7 +36,7 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
     }
     let partitions = if regions < 4 { rng.u16(1..=3) } else { 1 };
     let copies = if rng.bool() { 3 } else { 5 };
-    let (of_values, of_programs) = if has_own_partitions {
+    let (of_values, of_tasks) = if has_own_partitions {
         let most = if regions < 4 { 2 } else { 1 };
         (
             PartitionId::indexes(KeyspaceKind::Http, 1 << rng.u8(0..=most)),
@@ -71,8 +71,8 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
         joining: BTreeSet::new(),
         cache: CacheOptions::default(),
     };
-    let programs = Keyspace {
-        replicas: of_programs.enumerate().map(place).collect(),
+    let tasks = Keyspace {
+        replicas: of_tasks.enumerate().map(place).collect(),
         ..keyspace.clone()
     };
     let cache = (has_own_partitions && rng.bool()).then(|| {
@@ -85,7 +85,7 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
         };
         (CACHE, cache)
     });
-    let usual = [(KEYSPACE, keyspace), (PROGRAMS, programs)];
+    let usual = [(KEYSPACE, keyspace), (TASKS, tasks)];
     Layout {
         epoch: 0,
         level: 1,
@@ -109,7 +109,7 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
 
 /// The partitions that clients use.
 pub(crate) fn partitions(layout: &Layout) -> impl Iterator<Item = PartitionId> + use<> {
-    let all = [KEYSPACE, PROGRAMS, QUEUES, CACHE].map(|keyspace| partitions_of(layout, keyspace));
+    let all = [KEYSPACE, TASKS, QUEUES, CACHE].map(|keyspace| partitions_of(layout, keyspace));
     all.into_iter().flatten()
 }
 

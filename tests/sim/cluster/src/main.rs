@@ -9,10 +9,10 @@ mod history;
 mod layout;
 mod machine;
 mod mutants;
-mod programs;
 mod regions;
 mod simulation;
 mod strong;
+mod tasks;
 #[path = "../../consensus/src/without_rules.rs"]
 mod without_rules;
 

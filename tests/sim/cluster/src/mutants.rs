@@ -91,7 +91,7 @@ pub(crate) const RULES: &[Rule] = &[
         "raft.change_membership(voters.union(&joining).copied().collect(), BTreeSet::new())",
     ),
     rule(
-        "a batch of programs is answered by its own log entry",
+        "a batch of tasks is answered by its own log entry",
         "node/replica/evaluation/mod.rs",
         "running.position) != Some(position) {",
         "running.position).is_none() {",
@@ -99,7 +99,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule(
         "a batch without effects is answered when a majority has confirmed its leader",
         "node/replica/evaluation/mod.rs",
-        "ReadState::Waiting if !first.programs.is_empty() => return,",
+        "ReadState::Waiting if !first.tasks.is_empty() => return,",
         "ReadState::Waiting if false => return,",
     ),
     rule(
@@ -115,7 +115,7 @@ pub(crate) const RULES: &[Rule] = &[
         "changed.clear();",
     ),
     rule(
-        "a program whose effects are proposed may take effect after its deadline",
+        "a batch whose effects are proposed may take effect after its deadline",
         "node/replica/evaluation/mod.rs",
         "late.reply_unknown(outputs);",
         "late.fail(Unavailable::NoLeader, outputs);",
@@ -135,7 +135,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule(
         "replies: a fence is checked again when its command begins",
         "node/replica/evaluation/mod.rs",
-        "!fences.allows(program.fence, raft.term())",
+        "!fences.allows(batch.fence, raft.term())",
         "false",
     ),
     rule(

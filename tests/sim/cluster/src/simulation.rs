@@ -20,7 +20,7 @@ use crate::clients::Clients;
 use crate::connections::Connections;
 use crate::faults::{Faults, LONGEST};
 use crate::history::SimResult;
-use crate::layout::{PROGRAMS, QUEUES, draw_layout, partitions};
+use crate::layout::{QUEUES, TASKS, draw_layout, partitions};
 use crate::machine::{Disk, Machine, Process, Transfer};
 use crate::regions::RegionChanges;
 use crate::strong::Strong;
@@ -51,7 +51,7 @@ enum Event {
     LogSynced(Vec<(PartitionId, WriteId)>),
     /// A reader thread answers a query.
     Answer(u64, PartitionId, Query),
-    /// The evaluator takes a batch of programs.
+    /// The evaluator takes a batch of command batches.
     Evaluate(u64, PartitionId, Box<EvalRound>),
     ReadSnapshot(PartitionId, NodeId, u32),
     /// The Redis connection with this number goes on.
@@ -202,7 +202,7 @@ impl Simulation {
             ..draw_layout(&mut rng, seed.has_own_partitions)
         };
         if seed.has_connections {
-            let placed = layout.keyspaces.get(&PROGRAMS).cloned();
+            let placed = layout.keyspaces.get(&TASKS).cloned();
             layout
                 .keyspaces
                 .extend(placed.map(|placed| (QUEUES, placed)));

@@ -1,43 +1,43 @@
-//! Programs that wait for something to take, such as `BLPOP`. Those that have waited longest are served first.
+//! Command batches that wait for something to take, such as `BLPOP`. Those that have waited longest are served first.
 //!
-//! A program that waits here is finished: it never takes anything. When it is woken, or has waited for a while, it goes back to its
+//! A command batch that waits here is finished: it never takes anything. When it is woken, or has waited for a while, it goes back to its
 //! client's node, which sends it again if the client is still there. Until it is back, it keeps its place in the line.
 //!
-//! Each new element wakes one program. If that does not take it, the wake-up passes to the next.
+//! Each new element wakes one command batch. If that does not take it, the wake-up passes to the next.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::evaluation::{ProgramOutcome, Task, Wanted};
+use crate::evaluation::{Task, TaskOutcome, Wanted};
 use crate::node::event::Output;
 use crate::node::pending::Pending;
 use crate::request::{Operation, Outcome};
 use crate::{Duration, Time, Wall};
 
-/// A program waits at most this long. Then its client must ask again, because it may have left.
+/// A command batch waits at most this long. Then its client must ask again, because it may have left.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long a program keeps its place while it is away.
+/// How long a command batch keeps its place while it is away.
 const AWAY_MAX: Duration = Duration::from_millis(100);
-/// If a program that was woken is not back after so long, its node may have failed. More than a round trip between regions.
+/// If a command batch that was woken is not back after so long, its node may have failed. More than a round trip between regions.
 const WOKEN_MAX: Duration = Duration::from_millis(500);
 
-/// The answer to a program that was woken, has waited for long enough, or has done a part of its work.
-pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(ProgramOutcome::SendAgain);
+/// The answer to a command batch that was woken, has waited for long enough, or has done a part of its work.
+pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
 
-/// The place of a program: since when its client waits, and a number that makes it unique.
+/// The place of a command batch: since when its client waits, and a number that makes it unique.
 type Place = (Option<Wall>, u64);
 
-/// A program that has found nothing to take.
+/// A command batch that has found nothing to take.
 #[derive(Debug)]
 struct Waiting {
-    program: Pending,
+    batch: Pending,
     keys: Vec<Bytes>,
     wanted: Wanted,
     until: Time,
 }
 
-/// The programs that compete for the same elements of a key.
+/// The command batches that compete for the same elements of a key.
 #[derive(Debug, Default)]
 struct Line {
     waiting: BTreeSet<Place>,
@@ -45,7 +45,7 @@ struct Line {
     woken: usize,
 }
 
-/// A wake-up that its program has not used yet.
+/// A wake-up that its command batch has not used yet.
 #[derive(Debug)]
 struct Woken {
     key: Bytes,
@@ -53,7 +53,7 @@ struct Woken {
     until: Time,
 }
 
-/// The programs of a partition that wait.
+/// The command batches of a partition that wait.
 #[derive(Debug, Default)]
 pub(crate) struct Takers {
     waiting: BTreeMap<Place, Waiting>,
@@ -66,9 +66,9 @@ pub(crate) struct Takers {
     back: Vec<Pending>,
 }
 
-/// Since when the client of a program waits. Nodes of earlier releases do not say.
-pub(crate) fn since(program: &Pending) -> Option<Wall> {
-    let Operation::Task(_, task) = &program.request.operation else {
+/// Since when the client of a command batch waits. Nodes of earlier releases do not say.
+pub(crate) fn since(batch: &Pending) -> Option<Wall> {
+    let Operation::Task(_, task) = &batch.request.operation else {
         return None;
     };
     let Task::Commands { since, .. } = &**task else {
@@ -78,10 +78,10 @@ pub(crate) fn since(program: &Pending) -> Option<Wall> {
 }
 
 impl Takers {
-    /// A program has found nothing in these keys.
-    pub(crate) fn wait(&mut self, program: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
+    /// A command batch has found nothing in these keys.
+    pub(crate) fn wait(&mut self, batch: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
         self.last_place += 1;
-        let place = (since(&program), self.last_place);
+        let place = (since(&batch), self.last_place);
         for key in &keys {
             let lines = self.lines.entry(key.clone()).or_default();
             lines
@@ -91,12 +91,12 @@ impl Takers {
                 .insert(place);
         }
         let until = now
-            .after(WAIT_MAX.min(program.request.wait))
-            .min(program.deadline);
+            .after(WAIT_MAX.min(batch.request.wait))
+            .min(batch.deadline);
         self.waiting.insert(
             place,
             Waiting {
-                program,
+                batch,
                 keys,
                 wanted,
                 until,
@@ -104,7 +104,7 @@ impl Takers {
         );
     }
 
-    /// Wakes one program for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be left.
+    /// Wakes one command batch for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be left.
     pub(crate) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
         let Some(lines) = self.lines.get(key) else {
             return;
@@ -120,7 +120,7 @@ impl Takers {
         }
     }
 
-    /// The program of a client that waits since then was evaluated again. Its wake-up is used if `is_used` says so of the key.
+    /// The command batch of a client that waits since then was evaluated again. Its wake-up is used if `is_used` says so of the key.
     pub(crate) fn on_evaluated(
         &mut self,
         since: Wall,
@@ -203,7 +203,7 @@ impl Takers {
             self.change_line(key, &waiting.wanted, |line| _ = line.waiting.remove(&place));
         }
         self.away.extend(place.0.zip(Some(now.after(AWAY_MAX))));
-        waiting.program.reply(SEND_AGAIN, outputs);
+        waiting.batch.reply(SEND_AGAIN, outputs);
     }
 
     /// Forgets the line if it is empty afterwards.
@@ -222,18 +222,18 @@ impl Takers {
         }
     }
 
-    /// Keeps a program that was away until it is its turn. Returns any other.
-    pub(crate) fn admit(&mut self, program: Pending) -> Option<Pending> {
-        let own = since(&program);
+    /// Keeps a command batch that was away until it is its turn. Returns any other.
+    pub(crate) fn admit(&mut self, batch: Pending) -> Option<Pending> {
+        let own = since(&batch);
         if own.and_then(|own| self.away.remove(&own)).is_none() {
-            return Some(program);
+            return Some(batch);
         }
         let place = self.back.partition_point(|other| since(other) <= own);
-        self.back.insert(place, program);
+        self.back.insert(place, batch);
         None
     }
 
-    /// Takes the programs whose turn it is.
+    /// Takes the command batches whose turn it is.
     pub(crate) fn take_due(&mut self, now: Time) -> impl Iterator<Item = Pending> {
         while let Some(first) = self.away.first_entry()
             && *first.get() <= now
@@ -241,14 +241,14 @@ impl Takers {
             first.remove();
         }
         let first = self.away.keys().next().copied();
-        let is_due = |program: &Pending| first.is_none() || since(program) < first;
+        let is_due = |batch: &Pending| first.is_none() || since(batch) < first;
         self.back.drain(..self.back.partition_point(is_due))
     }
 
-    /// Takes all programs. The next leader refuses their old fences, so their nodes must send them again.
+    /// Takes all command batches. The next leader refuses their old fences, so their nodes must send them again.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
         let Self { waiting, back, .. } = std::mem::take(self);
-        let waiting = waiting.into_values().map(|waiting| waiting.program);
+        let waiting = waiting.into_values().map(|waiting| waiting.batch);
         back.into_iter().chain(waiting)
     }
 }

@@ -1,4 +1,4 @@
-//! The programs of clients on the leader of a partition, until they are answered.
+//! The command batches of clients on the leader of a partition, until they are answered.
 //!
 //! One round at a time is evaluated. Until its effects are proposed, nothing else that changes the data is. So they follow what was
 //! read directly, and need no condition. The next round need not wait until these effects are applied, because the evaluator
@@ -14,8 +14,8 @@ use bytes::Bytes;
 use sterna_consensus::{LogIndex, PendingRead, Position, Raft, ReadState, Term};
 
 use crate::evaluation::{
-    Awaited, COMMAND_MICROS_MAX, CacheWork, EvalRound, Evaluated, Evaluation, Job, Jobs,
-    ProgramOutcome, Room, RoundOutcome,
+    Awaited, COMMAND_MICROS_MAX, CacheWork, EvalRound, Evaluated, Evaluation, Job, Jobs, Room,
+    RoundOutcome, TaskOutcome,
 };
 use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
@@ -35,17 +35,17 @@ use super::eviction::Evictions;
 use blocked_clients::{SEND_AGAIN, Takers, since};
 use parked::{Parked, Reason};
 
-/// The most programs in a round.
-const ROUND_PROGRAMS_MAX: usize = 256;
-/// A round of this size, in bytes, gets no further programs.
+/// The most command batches in a round.
+const ROUND_TASKS_MAX: usize = 256;
+/// A round of this size, in bytes, gets no further command batches.
 const ROUND_BYTES_FULL: usize = 4 << 20;
 /// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
 /// The same while no key has expired or was merged. Each round costs a round of messages.
 const IDLE_ROUND_EVERY: Duration = Duration::from_secs(2);
-/// After so many merges, a round of programs comes first.
+/// After so many merges, a round of command batches comes first.
 const MERGES_MAX: usize = 8;
-/// A log entry must fit into a message. The evaluator refuses programs with larger effects, so this is never reached.
+/// A log entry must fit into a message. The evaluator refuses command batches with larger effects, so this is never reached.
 const ENTRY_BYTES_MAX: usize = 18 << 20;
 /// With so many records that were merged since the last round, a round comes first, too.
 const CHANGED_FULL: usize = 10_000;
@@ -57,7 +57,7 @@ struct Running {
     /// The time that its commands see.
     now: Wall,
     /// One that has timed out leaves `None`.
-    programs: Vec<Option<Pending>>,
+    tasks: Vec<Option<Pending>>,
     /// Confirms that this replica still led when the evaluation began.
     read: PendingRead,
     /// `None` while it is being evaluated.
@@ -72,7 +72,7 @@ struct Running {
 }
 
 impl Running {
-    /// Answers the programs that have taken something after their deadline, and returns whether there were any. Only below level
+    /// Answers the command batches that have taken something after their deadline, and returns whether there were any. Only below level
     /// 8: a node of an earlier release has sent them again, so nobody would get what they have taken.
     fn dismiss_late_takers(&mut self, evaluation: &Evaluation, turn: &mut Turn<'_>) -> bool {
         let now = turn.present.time;
@@ -84,7 +84,7 @@ impl Running {
                 && pending.request.operation.may_wait()
         };
         let mut has_dismissed = false;
-        for (result, pending) in evaluation.results.iter().zip(&mut self.programs) {
+        for (result, pending) in evaluation.results.iter().zip(&mut self.tasks) {
             if matches!(result, Evaluated::Done(_) | Evaluated::Removing(_))
                 && let Some(late) = pending.take_if(is_late)
             {
@@ -97,7 +97,7 @@ impl Running {
 
     /// What clients that cache keys must hear of it. Keys that it has swept were reported when they expired.
     fn changed(&self) -> Changed {
-        let mut hints = self.programs.iter().flatten().map(Pending::cache_hints);
+        let mut hints = self.tasks.iter().flatten().map(Pending::cache_hints);
         if hints.clone().any(|hints| hints.is_flush) {
             return Changed::All;
         }
@@ -117,7 +117,7 @@ impl Running {
     }
 }
 
-/// The programs of a partition.
+/// The command batches of a partition.
 #[derive(Debug)]
 pub(super) struct Evaluations {
     partition: PartitionId,
@@ -168,8 +168,8 @@ impl Evaluations {
         }
     }
 
-    pub(super) fn push(&mut self, program: Pending) {
-        self.queue.extend(self.takers.admit(program));
+    pub(super) fn push(&mut self, batch: Pending) {
+        self.queue.extend(self.takers.admit(batch));
     }
 
     /// Whether any may still take effect.
@@ -193,7 +193,7 @@ impl Evaluations {
         self.running.iter().any(|running| running.has_victims)
     }
 
-    /// The size of the programs that wait for room.
+    /// The size of the command batches that wait for room.
     pub(super) fn bytes_awaiting_room(&self) -> u64 {
         let waiting = self.parked.awaiting(Awaited::Room);
         waiting.map(|it| it.size() as u64).sum()
@@ -256,7 +256,7 @@ impl Evaluations {
         at_end.map_or(end, |(before, _)| before)
     }
 
-    /// Whether a round without programs would find nothing to do, and the last was not long ago.
+    /// Whether a round without command batches would find nothing to do, and the last was not long ago.
     fn may_rest(&self, term: Term, local: &Local<'_>, present: Present) -> bool {
         present.time.since(self.swept_at) < IDLE_ROUND_EVERY
             && self.term == term
@@ -264,23 +264,23 @@ impl Evaluations {
             && local.first_deadline.is_none_or(|at| at > present.wall)
     }
 
-    /// How many of the queued programs the next round takes, and whether it gains by waiting for more.
+    /// How many of the queued command batches the next round takes, and whether it gains by waiting for more.
     fn next_round(&self, pace: &Pace) -> (usize, bool) {
-        let (mut count, mut steps, mut bytes) = (0, 0, 0);
-        for pending in self.queue.iter().take(ROUND_PROGRAMS_MAX) {
+        let (mut count, mut statements, mut bytes) = (0, 0, 0);
+        for pending in self.queue.iter().take(ROUND_TASKS_MAX) {
             if pending.cache_hints().unless.is_some() {
                 // It needs a round of its own.
                 return (count.max(1), false);
             }
-            let program = pending.request.operation.program();
+            let batch = pending.request.operation.batch();
             count += 1;
-            steps += program.map_or(1, |program| program.steps.len());
+            statements += batch.map_or(1, |batch| batch.statements.len());
             bytes += pending.size();
-            if steps >= pace.round_steps_full || bytes >= ROUND_BYTES_FULL {
+            if statements >= pace.round_statements_full || bytes >= ROUND_BYTES_FULL {
                 break;
             }
         }
-        let is_small = steps < pace.round_steps_full && bytes < pace.entry_bytes_full;
+        let is_small = statements < pace.round_statements_full && bytes < pace.entry_bytes_full;
         (count, is_small && !self.jobs.has_load())
     }
 
@@ -322,19 +322,19 @@ impl Evaluations {
             return;
         }
         let (count, may_grow) = self.next_round(pace);
-        // Each entry costs messages and a sync on every follower. So programs gather while the last one is written.
+        // Each entry costs messages and a sync on every follower. So command batches gather while the last one is written.
         let is_writing = raft.durable_index() < last.index && raft.followers().next().is_some();
         if is_writing && (may_grow || layout.is_strong(self.partition.keyspace)) {
             return;
         }
         let Ok(read) = raft.read() else { return };
-        let mut programs: Vec<Pending> = self.queue.drain(..count).collect();
-        let is_fenced = |program: &mut Pending| {
-            program.is_abandoned(now) || !fences.allows(program.fence, raft.term())
+        let mut tasks: Vec<Pending> = self.queue.drain(..count).collect();
+        let is_fenced = |batch: &mut Pending| {
+            batch.is_abandoned(now) || !fences.allows(batch.fence, raft.term())
         };
         turn.services
             .to_route
-            .extend(programs.extract_if(.., is_fenced));
+            .extend(tasks.extract_if(.., is_fenced));
         self.merges = 0;
         let max_offset = turn.context.config.layout.limits.max_offset;
         let time = KeyTime::new(turn.timestamp(), applied, max_offset);
@@ -353,7 +353,7 @@ impl Evaluations {
         };
         let round = EvalRound {
             region: layout.group(self.partition),
-            programs: programs
+            tasks: tasks
                 .iter()
                 .filter_map(|it| it.request.operation.task())
                 .collect(),
@@ -373,11 +373,7 @@ impl Evaluations {
             effects_bytes_max: pace.effects_bytes_max,
             cache,
         };
-        assert_eq!(
-            round.programs.len(),
-            programs.len(),
-            "only tasks are queued"
-        );
+        assert_eq!(round.tasks.len(), tasks.len(), "only tasks are queued");
         let number = turn.services.next_number();
         if round.changed.is_none() {
             self.first_remembered = number;
@@ -385,7 +381,7 @@ impl Evaluations {
         self.running.push_back(Running {
             number,
             now: time.now,
-            programs: programs.into_iter().map(Some).collect(),
+            tasks: tasks.into_iter().map(Some).collect(),
             read,
             evaluation: None,
             position: None,
@@ -416,14 +412,14 @@ impl Evaluations {
             RoundOutcome::Evaluated(evaluation) => evaluation,
             RoundOutcome::Outdated => return self.take_back_running(),
             RoundOutcome::Postponed => {
-                let programs = std::mem::take(&mut running.programs);
+                let tasks = std::mem::take(&mut running.tasks);
                 self.running.pop_back();
                 self.last = None;
-                return self.requeue(programs.into_iter().flatten());
+                return self.requeue(tasks.into_iter().flatten());
             }
         };
         assert!(
-            evaluation.results.len() <= running.programs.len(),
+            evaluation.results.len() <= running.tasks.len(),
             "each result is that of a program"
         );
         assert!(running.evaluation.is_none(), "a batch is evaluated once");
@@ -445,12 +441,12 @@ impl Evaluations {
                 evaluation.writes = writes;
             }
             if entry.len() > ENTRY_BYTES_MAX {
-                for program in running.programs.iter_mut().filter_map(Option::take) {
-                    program.fail(Unavailable::Overloaded, &mut turn.services.outputs);
+                for batch in running.tasks.iter_mut().filter_map(Option::take) {
+                    batch.fail(Unavailable::Overloaded, &mut turn.services.outputs);
                 }
                 return self.take_back_running();
             }
-            // If this fails, nothing was appended, and the programs can be evaluated again.
+            // If this fails, nothing was appended, and the command batches can be evaluated again.
             let Ok(position) = raft.propose(entry) else {
                 return self.take_back_running();
             };
@@ -459,13 +455,13 @@ impl Evaluations {
             self.last = Some(position);
         }
         let (now, outputs) = (turn.present.time, &mut turn.services.outputs);
-        for (result, program) in evaluation.results.iter().zip(&mut running.programs) {
+        for (result, batch) in evaluation.results.iter().zip(&mut running.tasks) {
             if let Evaluated::Deferred(awaited) = *result
-                && let Some(program) = program.take()
+                && let Some(batch) = batch.take()
             {
-                self.parked.push(Reason::Deferred(awaited), program);
+                self.parked.push(Reason::Deferred(awaited), batch);
             }
-            if let Some(since) = program.as_ref().and_then(since) {
+            if let Some(since) = batch.as_ref().and_then(since) {
                 // If it has changed the key, the evaluator says whether more is left.
                 let is_changed =
                     |key: &Bytes| evaluation.writes.iter().any(|write| write.key == key);
@@ -475,10 +471,10 @@ impl Evaluations {
             }
             // It waits from now on, so that it misses no merge while its round is being confirmed.
             if let Evaluated::Waits(keys, wanted) = result
-                && let Some(program) = program.take()
+                && let Some(batch) = batch.take()
             {
-                program.announce_waiting(outputs);
-                self.takers.wait(program, keys.clone(), wanted.clone(), now);
+                batch.announce_waiting(outputs);
+                self.takers.wait(batch, keys.clone(), wanted.clone(), now);
             }
         }
         self.jobs.clone_from(&evaluation.jobs);
@@ -486,8 +482,8 @@ impl Evaluations {
             .parked
             .release(|awaited| matches!(awaited, Awaited::Job(job) if !self.jobs.contains(job)));
         // Those that were not evaluated need not wait for the effects of the others.
-        let done = evaluation.results.len().min(running.programs.len());
-        let left = running.programs.split_off(done).into_iter().flatten();
+        let done = evaluation.results.len().min(running.tasks.len());
+        let left = running.tasks.split_off(done).into_iter().flatten();
         running.evaluation = Some(evaluation);
         self.requeue(retried.into_iter().chain(left));
     }
@@ -501,16 +497,16 @@ impl Evaluations {
         }
     }
 
-    /// Has the deferred programs whose wait is over evaluated next.
+    /// Has the deferred command batches whose wait is over evaluated next.
     fn release(&mut self, is_over: impl Fn(Awaited) -> bool) {
         let released = self.parked.release(is_over);
         self.requeue(released.into_iter());
     }
 
-    /// Puts programs before those in the queue.
-    fn requeue(&mut self, programs: impl DoubleEndedIterator<Item = Pending>) {
-        for program in programs.rev() {
-            self.queue.push_front(program);
+    /// Puts command batches before those in the queue.
+    fn requeue(&mut self, tasks: impl DoubleEndedIterator<Item = Pending>) {
+        for batch in tasks.rev() {
+            self.queue.push_front(batch);
         }
     }
 
@@ -521,7 +517,7 @@ impl Evaluations {
             && first.evaluation.is_some()
         {
             match raft.read_state(&first.read) {
-                ReadState::Waiting if !first.programs.is_empty() => return,
+                ReadState::Waiting if !first.tasks.is_empty() => return,
                 ReadState::Lost => return self.take_back_running(),
                 ReadState::Waiting | ReadState::ReadAt(_) => {
                     let first = self.running.pop_front();
@@ -598,18 +594,18 @@ impl Evaluations {
             *evicted.entry(self.partition.keyspace).or_default() += evaluation.cache.evicted;
         }
         let times = running.position.map(|_| running.times);
-        for (result, program) in evaluation.results.into_iter().zip(running.programs) {
-            let Some(program) = program else { continue };
+        for (result, batch) in evaluation.results.into_iter().zip(running.tasks) {
+            let Some(batch) = batch else { continue };
             match result {
                 Evaluated::Done(mut outcome) => {
-                    if let ProgramOutcome::Key(_, latest) = &mut outcome {
+                    if let TaskOutcome::Key(_, latest) = &mut outcome {
                         latest.clone_from(&state.coverage.latest);
                     }
-                    turn.reply_after(program, Outcome::Evaluated(outcome), times);
+                    turn.reply_after(batch, Outcome::Evaluated(outcome), times);
                 }
                 Evaluated::Removing(reply) => {
                     let round = running.number;
-                    self.parked.push(Reason::Removing { round, reply }, program);
+                    self.parked.push(Reason::Removing { round, reply }, batch);
                 }
                 // These have left their round.
                 Evaluated::Deferred(_) | Evaluated::Waits(..) => {}
@@ -648,8 +644,8 @@ impl Evaluations {
         self.changed = None;
         self.takers.wake_all();
         self.jobs = Jobs::default();
-        let programs = lost.into_iter().flat_map(|running| running.programs);
-        self.requeue(programs.flatten());
+        let tasks = lost.into_iter().flat_map(|running| running.tasks);
+        self.requeue(tasks.flatten());
         self.release(|_| true);
     }
 
@@ -670,18 +666,18 @@ impl Evaluations {
     ) -> Vec<Pending> {
         self.takers.expire(now, outputs);
         self.queue.extend(self.takers.take_due(now));
-        let is_late = |program: &Pending| {
-            program.deadline <= now && (!keeps_commands || program.deadline_at_leader() <= now)
+        let is_late = |batch: &Pending| {
+            batch.deadline <= now && (!keeps_commands || batch.deadline_at_leader() <= now)
         };
         for running in self.running.iter_mut().filter(|it| it.evaluation.is_some()) {
             // A large change takes long to apply, and its leader may have passed on its leadership because of that.
             let is_committed = running.position.is_some_and(|it| it.index <= committed);
-            let is_over = |program: &mut Pending| {
-                is_late(program) && (!is_committed || program.deadline_at_leader() <= now)
+            let is_over = |batch: &mut Pending| {
+                is_late(batch) && (!is_committed || batch.deadline_at_leader() <= now)
             };
-            for program in &mut running.programs {
+            for batch in &mut running.tasks {
                 // Its effects may still be committed, here or under another leader.
-                if let Some(late) = program.take_if(is_over) {
+                if let Some(late) = batch.take_if(is_over) {
                     late.reply_unknown(outputs);
                 }
             }
@@ -701,8 +697,8 @@ impl Evaluations {
         self.changed = None;
         self.take_back_running();
         for running in std::mem::take(&mut self.running) {
-            for program in running.programs.into_iter().flatten() {
-                program.reply_unknown(outputs);
+            for batch in running.tasks.into_iter().flatten() {
+                batch.reply_unknown(outputs);
             }
         }
     }

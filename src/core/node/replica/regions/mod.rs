@@ -203,7 +203,7 @@ impl Replica {
                         replicator.on_merge_dropped();
                     }
                 }
-                // It may have to wait for a batch of programs.
+                // It may have to wait for a batch of command batches.
                 Effect::Propose(repair @ (Command::Repair { .. } | Command::Empty { .. }))
                     if self.partition.kind() == KeyspaceKind::Redis =>
                 {

@@ -3,11 +3,11 @@
 use std::fmt;
 
 use bytes::Bytes;
-use sterna_core::evaluation::Step;
+use sterna_core::evaluation::Statement;
 
 use crate::layout::{QUEUES, partition_count};
-use crate::programs;
 use crate::simulation::Simulation;
+use crate::tasks;
 
 /// Trims a list to one item, and notes that.
 const TRIM: &str =
@@ -17,7 +17,7 @@ const REMOVE: &str = "redis.call('LREM',KEYS[1],redis.call('RPUSH',KEYS[1],'x','
 
 /// A command or transaction, and how its reply is judged.
 pub(super) struct Command {
-    pub(super) step: Step,
+    pub(super) statement: Statement,
     pub(super) meaning: Meaning,
 }
 
@@ -40,7 +40,11 @@ pub(super) enum Meaning {
 
 impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines = self.step.commands.iter().map(|words| words.join(&b' '));
+        let lines = self
+            .statement
+            .commands
+            .iter()
+            .map(|words| words.join(&b' '));
         let lines: Vec<Vec<u8>> = lines.collect();
         write!(f, "`{}`", String::from_utf8_lossy(&lines.join(&b'|')))
     }
@@ -54,12 +58,12 @@ impl Command {
                 .map(|word| Bytes::from(word.to_owned()))
                 .collect()
         };
-        let step = Step {
+        let statement = Statement {
             database: 0,
             watched: text.contains('|').then(Vec::new),
             commands: text.split('|').map(words).collect(),
         };
-        Self { step, meaning }
+        Self { statement, meaning }
     }
 
     pub(super) fn other(text: &str) -> Self {
@@ -68,7 +72,7 @@ impl Command {
 
     /// The same in the database of a connection.
     pub(super) fn private(mut self, connection: usize) -> Self {
-        self.step.database = u8::try_from(connection + 1).unwrap_or(u8::MAX);
+        self.statement.database = u8::try_from(connection + 1).unwrap_or(u8::MAX);
         self
     }
 
@@ -81,7 +85,7 @@ impl Command {
 
 /// A key in one of `count` partitions.
 pub(super) fn key(partition: u16, count: u16, name: &str) -> String {
-    format!("{{{}}}{name}", programs::tag(partition, count))
+    format!("{{{}}}{name}", tasks::tag(partition, count))
 }
 
 /// The keys of a connection that it trims: a list, its length, and a sorted set.

@@ -7,7 +7,7 @@ mod store;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use sterna_core::evaluation::{Access, Program, Reply};
+use sterna_core::evaluation::{Access, CommandBatch, Reply};
 use sterna_core::node::{Changed, Input, Invalidation, RequestId};
 use sterna_core::{NodeId, Outcome, RegionId, Request, Session, WhenBehind};
 use sterna_dispatch::{
@@ -224,14 +224,14 @@ impl Simulation {
             return self.send_pipeline(number, commands);
         }
         let call = connection.call.get_or_insert_with(|| {
-            let steps = connection.pipeline.iter().map(|it| it.step.clone());
-            let program = Program {
+            let statements = connection.pipeline.iter().map(|it| it.statement.clone());
+            let batch = CommandBatch {
                 protocol: 2,
                 access: Access::default(),
                 may_wait: false,
-                steps: steps.collect(),
+                statements: statements.collect(),
             };
-            Call::new(program, Slots::new(first, Port::Ordinary, 0), None)
+            Call::new(batch, Slots::new(first, Port::Ordinary, 0), None)
         });
         // Some clients of random connections leave while they wait.
         connection.has_left |= connection.is_random

@@ -36,7 +36,7 @@ impl Simulation {
         let blocks = |task: &Task| matches!(task, Task::Commands { since: Some(_), .. });
         if partition.keyspace != QUEUES {
             0
-        } else if round.programs.iter().any(blocks) {
+        } else if round.tasks.iter().any(blocks) {
             std::mem::take(&mut self.connections.slow_script)
         } else {
             self.connections.slow_rounds

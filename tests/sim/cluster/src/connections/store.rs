@@ -2,8 +2,8 @@
 
 use sterna_consensus::Payload;
 use sterna_core::evaluation::{
-    Access, CacheWork, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, Program,
-    ProgramOutcome, Reply, Task,
+    Access, CacheWork, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, Reply,
+    Task, TaskOutcome,
 };
 use sterna_core::node::StoreOp;
 use sterna_core::state::KeyTime;
@@ -110,16 +110,16 @@ impl Simulation {
         partition: PartitionId,
         text: &str,
     ) -> SimResult<Vec<Reply>> {
-        let task = Task::commands(Program {
+        let task = Task::commands(CommandBatch {
             protocol: 2,
             access: Access::default(),
             may_wait: false,
-            steps: [Command::other(text).step].into(),
+            statements: [Command::other(text).statement].into(),
         });
         let now = self.present(node).wall;
         let round = EvalRound {
             region: self.group_of(self.region_of(node)),
-            programs: vec![task],
+            tasks: vec![task],
             level: LEVEL,
             time: KeyTime { now, closed: now },
             changed: None,
@@ -140,7 +140,7 @@ impl Simulation {
             .inspector
             .evaluate(partition, 1, round, disk);
         let evaluation = outcome.map_err(|error| error.to_string())?.evaluation();
-        if let Some(Evaluated::Done(ProgramOutcome::Replies(mut replies))) =
+        if let Some(Evaluated::Done(TaskOutcome::Replies(mut replies))) =
             evaluation.and_then(|mut it| it.results.pop())
             && let Some(Reply::Array(found)) = replies.pop()
         {

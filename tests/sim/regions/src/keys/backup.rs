@@ -99,7 +99,7 @@ impl Backup {
         let (region, mut store) = (RegionId(9), Memory::default());
         let time = KeyTime { now, closed: now };
         let round = EvalRound {
-            programs: vec![client::program(commands, Kind::Pipeline)],
+            tasks: vec![client::batch(commands, Kind::Pipeline)],
             ..client::round(region, time)
         };
         let evaluation = client::evaluate(&mut Evaluator::default(), 1, round, &store)?;

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use sterna_core::evaluation::{
-    Access, EvalRound, Evaluate as _, Evaluated, Evaluation, Program, ProgramOutcome, Step, Task,
+    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Statement, Task,
+    TaskOutcome,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{LEVEL, Memory, PartitionId, RegionId};
@@ -21,11 +22,11 @@ pub(super) const PARTITION: PartitionId = PartitionId {
     index: 0x8001,
 };
 
-/// A round without programs, for an evaluator that knows nothing yet.
+/// A round without command batches, for an evaluator that knows nothing yet.
 pub(super) fn round(region: RegionId, time: KeyTime) -> EvalRound {
     EvalRound {
         region,
-        programs: Vec::new(),
+        tasks: Vec::new(),
         level: LEVEL,
         time,
         changed: None,
@@ -43,20 +44,20 @@ pub(super) fn round(region: RegionId, time: KeyTime) -> EvalRound {
 }
 
 /// Commands, one after the other or as a transaction.
-pub(super) fn program(commands: impl IntoIterator<Item = Vec<Bytes>>, kind: Kind) -> Task {
-    let step = |watched, commands| Step {
+pub(super) fn batch(commands: impl IntoIterator<Item = Vec<Bytes>>, kind: Kind) -> Task {
+    let statement = |watched, commands| Statement {
         database: 0,
         watched,
         commands,
     };
     let commands = commands.into_iter();
-    Task::commands(Program {
+    Task::commands(CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
-        steps: match kind {
-            Kind::Pipeline => commands.map(|one| step(None, vec![one])).collect(),
-            Kind::Transaction => [step(Some(Vec::new()), commands.collect())].into(),
+        statements: match kind {
+            Kind::Pipeline => commands.map(|one| statement(None, vec![one])).collect(),
+            Kind::Transaction => [statement(Some(Vec::new()), commands.collect())].into(),
         },
     })
 }
@@ -71,13 +72,13 @@ fn bytes(command: Words) -> Vec<Bytes> {
     command.into_iter().map(Bytes::from).collect()
 }
 
-/// A program that also reads the keys of each command, before and after it.
+/// A command batch that also reads the keys of each command, before and after it.
 pub(super) fn observed(commands: &[Words], kind: Kind) -> Task {
     let all = commands.iter().flat_map(|command| {
         let reads = || keys_of(command).into_iter().flat_map(View::commands);
         reads().chain([command.clone()]).chain(reads())
     });
-    program(all.map(bytes), kind)
+    batch(all.map(bytes), kind)
 }
 
 /// Reads the reply to [`observed`].
@@ -118,10 +119,10 @@ pub(super) fn evaluate(
         .ok_or("a batch is postponed")?)
 }
 
-/// The reply to the only program of a round.
+/// The reply to the only command batch of a round.
 pub(super) fn reply(results: Vec<Evaluated>) -> SimResult<Bytes> {
     match <[Evaluated; 1]>::try_from(results) {
-        Ok([Evaluated::Done(ProgramOutcome::Replies(replies))]) => Ok(encode_all(&replies, 2)),
+        Ok([Evaluated::Done(TaskOutcome::Replies(replies))]) => Ok(encode_all(&replies, 2)),
         other => Err(format!("a program was not done: {other:?}")),
     }
 }
@@ -135,11 +136,11 @@ pub(super) fn views(
     // First, because keys that were read are in the cache.
     let on_all_keys = ["DBSIZE", "SCAN 0 COUNT 100"].map(words);
     let reads = KEYS.into_iter().flat_map(View::commands);
-    let program = program(
+    let batch = batch(
         on_all_keys.into_iter().chain(reads).map(bytes),
         Kind::Pipeline,
     );
-    round.programs = vec![program];
+    round.tasks = vec![batch];
     // The keyspace may be a cache. For reads, that only makes the count look out for incomplete keys.
     round.cache.eviction = sterna_core::Eviction::AllKeys;
     let reply = reply(evaluate(evaluator, u64::MAX, round, store)?.results)?;
@@ -168,7 +169,7 @@ pub(super) fn stored(store: &Memory, time: KeyTime) -> SimResult<Vec<View>> {
 /// The replies of a new leader to commands, as they are sent.
 pub(super) fn ask(store: &Memory, time: KeyTime, commands: &[Words]) -> SimResult<Bytes> {
     let round = EvalRound {
-        programs: vec![program(commands.iter().cloned().map(bytes), Kind::Pipeline)],
+        tasks: vec![batch(commands.iter().cloned().map(bytes), Kind::Pipeline)],
         ..round(RegionId(1), time)
     };
     reply(evaluate(&mut Evaluator::default(), 1, round, store)?.results)

@@ -231,7 +231,7 @@ impl Regions {
         let region = self.network.region(id)?;
         let state = region.machine.state();
         let round = EvalRound {
-            programs: vec![client::observed(&commands, kind)],
+            tasks: vec![client::observed(&commands, kind)],
             changed: leader.changed.replace(Vec::new()),
             applied: leader.applied,
             level: state.level,
@@ -464,7 +464,7 @@ impl Regions {
             return Ok(());
         };
         let same = EvalRound {
-            programs: vec![client::observed(&round.commands, Kind::Pipeline)],
+            tasks: vec![client::observed(&round.commands, Kind::Pipeline)],
             changed: Some(Vec::new()),
             ..client::round(id, round.time)
         };

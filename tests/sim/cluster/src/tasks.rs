@@ -1,9 +1,9 @@
-//! Programs that add to two keys, or read both, as a transaction or a script. Whoever reads them must always find equal values, also
+//! Command batches that add to two keys, or read both, as a transaction or a script. Whoever reads them must always find equal values, also
 //! in other regions. Each partition has two such keys.
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_core::evaluation::{Access, Program, ProgramOutcome, Step};
+use sterna_core::evaluation::{Access, CommandBatch, Statement, TaskOutcome};
 use sterna_core::{FeedPage, Operation, Shown, Slot};
 use sterna_wire::resp::encode_all;
 
@@ -29,7 +29,7 @@ pub(crate) fn name(number: u16) -> Bytes {
     format!("left and right of partition {number}").into()
 }
 
-/// The number of the partition that a program or a reader of the feed asks.
+/// The number of the partition that a command batch or a reader of the feed asks.
 pub(crate) fn partition(operation: &Operation) -> u16 {
     if let Operation::Task(number, _) | Operation::SlotFeed(number, _) = operation {
         *number
@@ -38,8 +38,8 @@ pub(crate) fn partition(operation: &Operation) -> u16 {
     }
 }
 
-/// Draws a program.
-pub(crate) fn draw(rng: &mut Rng, request: u64, keys: &[String; 2]) -> Program {
+/// Draws a command batch.
+pub(crate) fn draw(rng: &mut Rng, request: u64, keys: &[String; 2]) -> CommandBatch {
     let delta: i64 = if rng.bool() {
         1 << (request % DELTA_BITS as u64)
     } else {
@@ -59,11 +59,11 @@ pub(crate) fn draw(rng: &mut Rng, request: u64, keys: &[String; 2]) -> Program {
             .map(|key| command(&["INCRBY", key, &number]))
             .into()
     };
-    Program {
+    CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
-        steps: [Step {
+        statements: [Statement {
             database: 0,
             watched: (!is_script).then(Vec::new),
             commands,
@@ -72,29 +72,27 @@ pub(crate) fn draw(rng: &mut Rng, request: u64, keys: &[String; 2]) -> Program {
     }
 }
 
-/// What a program adds.
+/// What a command batch adds.
 pub(crate) fn delta(operation: &Operation) -> i64 {
-    let step = operation
-        .program()
-        .and_then(|program| program.steps.first());
-    let command = step.and_then(|step| step.commands.first());
+    let statement = operation.batch().and_then(|batch| batch.statements.first());
+    let command = statement.and_then(|statement| statement.commands.first());
     let number =
         command.and_then(|command| std::str::from_utf8(command.last()?).ok()?.parse().ok());
     number.unwrap_or(0)
 }
 
 /// The replies in RESP.
-pub(crate) fn text(outcome: &ProgramOutcome) -> String {
+pub(crate) fn text(outcome: &TaskOutcome) -> String {
     let bytes = match outcome {
-        ProgramOutcome::Resp(bytes) => bytes.clone(),
-        ProgramOutcome::Replies(replies) => encode_all(replies, 2),
-        ProgramOutcome::SendAgain | ProgramOutcome::Key(..) => Bytes::new(),
+        TaskOutcome::Resp(bytes) => bytes.clone(),
+        TaskOutcome::Replies(replies) => encode_all(replies, 2),
+        TaskOutcome::SendAgain | TaskOutcome::Key(..) => Bytes::new(),
     };
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// The value that both keys had.
-pub(crate) fn value(reply: &ProgramOutcome) -> Result<i128, String> {
+pub(crate) fn value(reply: &TaskOutcome) -> Result<i128, String> {
     let text = text(reply);
     let mut numbers = text
         .lines()
@@ -121,6 +119,6 @@ pub(crate) fn fed_value(page: &FeedPage, keys: &[String; 2]) -> Result<i128, Str
 }
 
 /// Whether the disk of the leader had too little space.
-pub(crate) fn is_refused(reply: &ProgramOutcome) -> bool {
+pub(crate) fn is_refused(reply: &TaskOutcome) -> bool {
     text(reply).contains("OOM")
 }
