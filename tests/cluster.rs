@@ -15,8 +15,8 @@ use sterna::node::{Handle, MetadataChange, NotReady, Subscriber, stored_revision
 use sterna::placement::METADATA_KEY;
 use sterna_core::node::{METADATA, Publication, Topic, TopicKind};
 use sterna_core::{
-    Consistency, FIRST_LEVEL, KeyspaceId, LEVEL, Operation, Outcome, Refusal, Unavailable, Write,
-    WriteOp,
+    CLUSTER_VERSION, Consistency, FIRST_CLUSTER_VERSION, KeyspaceId, Operation, Outcome, Refusal,
+    Unavailable, Write, WriteOp,
 };
 use tokio::time::{Instant, interval, timeout};
 
@@ -214,10 +214,13 @@ async fn a_keyspace_of_another_region_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgrade_is_finished_only_when_all_nodes_are_there() {
     let text = topology("upgrade", &[("us", 1), ("eu", 1), ("ap", 1)], "", "");
-    let mut cluster = Cluster::start_at(&text, Some(FIRST_LEVEL)).await;
+    let mut cluster = Cluster::start_at(&text, Some(FIRST_CLUSTER_VERSION)).await;
     let raise = async |cluster: &Cluster, epoch| {
-        let level = LEVEL;
-        let change = MetadataChange::Raise { epoch, level };
+        let cluster_version = CLUSTER_VERSION;
+        let change = MetadataChange::Raise {
+            epoch,
+            cluster_version,
+        };
         let node = cluster.handle("us-1");
         node.change_metadata(change, "ada".to_owned(), false).await
     };
@@ -231,7 +234,7 @@ async fn an_upgrade_is_finished_only_when_all_nodes_are_there() {
     cluster.start_node("eu-1").await;
     cluster.ready().await;
     let raised = raise(&cluster, 0).await.unwrap();
-    assert_eq!((raised.epoch, raised.level), (1, LEVEL));
+    assert_eq!((raised.epoch, raised.cluster_version), (1, CLUSTER_VERSION));
     assert_eq!(raised.history.len(), 1);
     assert_eq!(
         raise(&cluster, 1).await.unwrap(),
@@ -293,8 +296,11 @@ async fn received(subscriber: &Subscriber, count: usize) -> Vec<String> {
 async fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
     const COUNT: usize = 10_000;
     let regions = [("us", 3), ("eu", 2), ("ap", 1)];
-    let mut cluster =
-        Cluster::start_at(&topology("pubsub", &regions, "", ""), Some(FIRST_LEVEL)).await;
+    let mut cluster = Cluster::start_at(
+        &topology("pubsub", &regions, "", ""),
+        Some(FIRST_CLUSTER_VERSION),
+    )
+    .await;
     let names = ["us-1", "us-2", "us-3", "eu-1", "eu-2", "ap-1"];
     let topic = Topic {
         keyspace: KeyspaceId::of(KEYSPACE),
@@ -314,15 +320,15 @@ async fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
         subscriber.subscribe(TopicKind::Channel, topic.name.clone());
         subscriber
     };
-    // They are told when the cluster has the level.
+    // They are told when the cluster has the cluster version.
     let early = subscribe(&cluster, "us-1");
     let change = MetadataChange::Raise {
         epoch: 0,
-        level: LEVEL,
+        cluster_version: CLUSTER_VERSION,
     };
     let node = cluster.handle("us-1");
     let raised = node.change_metadata(change, "ada".to_owned(), false).await;
-    assert_eq!(raised.unwrap().level, LEVEL);
+    assert_eq!(raised.unwrap().cluster_version, CLUSTER_VERSION);
     known(&cluster, &names, 1).await;
     drop(early);
     let subscribers = names.map(|node| subscribe(&cluster, node));

@@ -11,12 +11,12 @@ mod changes;
 mod chaos;
 #[path = "crash/cluster_state.rs"]
 mod cluster_state;
+#[path = "crash/levels.rs"]
+mod cluster_versions;
 #[path = "harness/command.rs"]
 mod command;
 #[path = "sim/cluster/src/history.rs"]
 mod history;
-#[path = "crash/levels.rs"]
-mod levels;
 #[path = "harness/lifecycle.rs"]
 mod lifecycle;
 #[path = "crash/listings.rs"]

@@ -53,13 +53,16 @@ async fn fill(client: &Client) {
 }
 
 /// Checks that a read returns the right value or an error.
-async fn check(client: &Client, level: Consistency) {
-    let client = client.clone().with_consistency(Some(level));
+async fn check(client: &Client, consistency: Consistency) {
+    let client = client.clone().with_consistency(Some(consistency));
     for row in 0..ROWS {
         let key = format!("row-{row}");
         if let Ok(found) = client.get(KEYSPACE, key.as_bytes()).await {
-            let found = found.unwrap_or_else(|| panic!("{key} is lost at {level:?}"));
-            assert!(found.value == value(row), "{key} is wrong at {level:?}");
+            let found = found.unwrap_or_else(|| panic!("{key} is lost at {consistency:?}"));
+            assert!(
+                found.value == value(row),
+                "{key} is wrong at {consistency:?}"
+            );
         }
     }
 }
@@ -174,8 +177,8 @@ async fn a_damaged_folder_is_never_believed_and_the_peers_heal_it() {
             flip(&data, kind, &mut random);
             repair(&mut cluster).await;
             cluster.ready(DAMAGED, 2).await;
-            for level in [Consistency::Eventual, Consistency::Regional] {
-                check(&cluster.client(DAMAGED), level).await;
+            for consistency in [Consistency::Eventual, Consistency::Regional] {
+                check(&cluster.client(DAMAGED), consistency).await;
             }
             cluster.succeed(NODES[0], &["verify", "--wait", "60s"]);
             // With three such directories the node would not start again.

@@ -28,7 +28,7 @@ impl<N: NodeHandle> Api<N> {
         self.redis_keyspace(caller).ok_or_else(|| {
             let message = match caller.own_keyspace() {
                 Some(own) => format!("the token is for keyspace `{own}`, which is not for Redis clients"),
-                None if !Feature::Redis.is_in(self.node.revision().level) => "the cluster has no keyspace for Redis clients, and its cluster version allows none: type `sterna upgrade finish`".to_owned(),
+                None if !Feature::Redis.is_in(self.node.revision().cluster_version) => "the cluster has no keyspace for Redis clients, and its cluster version allows none: type `sterna upgrade finish`".to_owned(),
                 None => "the cluster has no keyspace for Redis clients: add one with merge = \"redis\" to its topology".to_owned(),
             };
             Error::new(ErrorKind::NoKeyspace, message)
@@ -42,7 +42,7 @@ impl<N: NodeHandle> Api<N> {
         batch: CommandBatch,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Reply>, Error> {
-        let operation = if Feature::Tasks.is_in(self.node.revision().level) {
+        let operation = if Feature::Tasks.is_in(self.node.revision().cluster_version) {
             Operation::Task(partition, Box::new(Task::commands(batch)))
         } else {
             Operation::Evaluate(Box::new(batch))

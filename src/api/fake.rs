@@ -184,7 +184,7 @@ impl Fake {
             not_ready: Mutex::default(),
             // An upgrade that is not finished.
             revision: Mutex::new(Arc::new(Revision {
-                level: 1,
+                cluster_version: 1,
                 ..Revision::first("local.toml", include_str!("../../regions/local.toml")).unwrap()
             })),
             is_full: AtomicBool::new(false),
@@ -263,7 +263,7 @@ impl NodeHandle for Arc<Fake> {
         Arc::new(View {
             live_bytes: BTreeMap::new(),
             evicted: BTreeMap::new(),
-            lowest_level: None,
+            lowest_version: None,
             partitions: 8,
             with_leader: 7,
             strong_unavailable: 0,
@@ -291,7 +291,7 @@ impl NodeHandle for Arc<Fake> {
         let peer = NetStats {
             peer: NodeId::of("eu-1"),
             is_connected: true,
-            level: Some(1),
+            cluster_version: Some(1),
             sent_bytes: 100,
             received_bytes: 200,
             ..NetStats::default()
@@ -323,7 +323,7 @@ impl NodeHandle for Arc<Fake> {
     }
 
     async fn ask(&self, _: NodeId, _: Bytes, _: Duration) -> Result<Answered<Bytes>, NoAnswer> {
-        // As the level in `stats` says.
+        // As the cluster version in `stats` says.
         Err(NoAnswer::EarlierRelease)
     }
 
@@ -378,7 +378,9 @@ impl NodeHandle for Arc<Fake> {
                 revision.change("topology", &text, entry, |_| true)?
             }
             MetadataChange::Finish { .. } => revision.finish(entry).map_err(ChangeError::from)?,
-            MetadataChange::Raise { level, .. } => revision.raise(level, entry),
+            MetadataChange::Raise {
+                cluster_version, ..
+            } => revision.raise(cluster_version, entry),
             MetadataChange::CreateToken(name, token) => {
                 revision.change_token(&name, Some(token), entry)?
             }

@@ -102,8 +102,8 @@ struct Share {
 
 impl<N: NodeHandle> Api<N> {
     /// Refuses to inspect or search keys while nodes take part that do not know these operations.
-    pub(crate) fn check_inspection_level(&self) -> Result<(), Error> {
-        if Feature::Inspection.is_in(self.node.revision().level) {
+    pub(crate) fn check_inspection_version(&self) -> Result<(), Error> {
+        if Feature::Inspection.is_in(self.node.revision().cluster_version) {
             return Ok(());
         }
         Err(Error::new(

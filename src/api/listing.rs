@@ -98,7 +98,7 @@ impl<N: NodeHandle> Api<N> {
         if is_other_cursor {
             return Err(Error::bad_cursor());
         }
-        if !is_plain && !Feature::ListKeys.is_in(self.node.revision().level) {
+        if !is_plain && !Feature::ListKeys.is_in(self.node.revision().cluster_version) {
             return Err(Error::new(
                 ErrorKind::Unavailable,
                 "this cluster still lets nodes of earlier releases take part, which cannot list by prefix, nor counters, sets and maps. If there are none, type `sterna upgrade finish`",
@@ -193,13 +193,13 @@ impl PartitionPage {
 }
 
 impl ListingQuery {
-    /// Whether nodes of every level know it.
+    /// Whether nodes of every cluster version know it.
     fn is_plain(&self) -> bool {
         self.prefix.is_empty() && matches!(self.listed, Listed::Values | Listed::Conflicts)
     }
 
     /// Asks for some keys of a partition: at most so many items, and about so many bytes. `is_plain`: with an operation that nodes of
-    /// every level know.
+    /// every cluster version know.
     fn operation(
         &self,
         cursor: Cursor,

@@ -119,7 +119,7 @@ impl<N: NodeHandle> Api<N> {
         options: RequestOptions,
     ) -> Result<RequestContext<'a>, Error> {
         caller.check(need, Some(&keyspace.name))?;
-        check_level(options.consistency, need, keyspace)?;
+        check_consistency(options.consistency, need, keyspace)?;
         let now = self.node.now();
         Ok(RequestContext::new(caller, need, keyspace, options, now))
     }
@@ -287,9 +287,13 @@ impl<N: NodeHandle> Api<N> {
 }
 
 /// Refuses a consistency level that a keyspace cannot give.
-fn check_level(level: Option<Consistency>, need: Need, keyspace: &Keyspace) -> Result<(), Error> {
+fn check_consistency(
+    consistency: Option<Consistency>,
+    need: Need,
+    keyspace: &Keyspace,
+) -> Result<(), Error> {
     let name = &keyspace.name;
-    let message = match (level, keyspace.is_strong) {
+    let message = match (consistency, keyspace.is_strong) {
         (Some(Consistency::Strong), false) => format!(
             "keyspace `{name}` is not strong: its regions write independently, and merge. Use `regional`, or a keyspace with \
              `strong = true`"

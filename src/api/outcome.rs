@@ -92,8 +92,8 @@ pub(super) fn outcome_error(
 /// Changes that the request must see have not arrived.
 fn not_yet(request: &RequestContext<'_>, here: &str) -> Error {
     let names = request.names;
-    let level = request.consistency.unwrap_or(request.keyspace.consistency);
-    let how = if level == Consistency::AllRegions {
+    let consistency = request.consistency.unwrap_or(request.keyspace.consistency);
+    let how = if consistency == Consistency::AllRegions {
         format!("with {}", names.regional)
     } else if !request.session.0.is_empty() {
         format!("without {}", names.session)

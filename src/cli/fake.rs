@@ -60,7 +60,7 @@ pub(crate) struct State {
     /// The paths and queries of all listings.
     pub(crate) listings: Vec<String>,
     /// The level of the cluster, and that which all nodes know. `None` in the first release.
-    pub(crate) levels: Option<(u16, u16)>,
+    pub(crate) cluster_versions: Option<(u16, u16)>,
     /// The headers of all requests.
     headers: Vec<HeaderMap>,
     nodes: Vec<Node>,
@@ -256,7 +256,7 @@ impl State {
             json!({"node": node.name, "region": node.region, "zone": "a", "http": node.address})
         });
         let peers = self.nodes.iter().filter(|peer| peer.name != node.name);
-        let (level, known) = self.levels.unzip();
+        let (cluster_version, known) = self.cluster_versions.unzip();
         let peers = peers.map(|peer| json!({"node": peer.name, "up": true, "level": known}));
         let keyspaces = [("default", "lww")].iter().chain(&self.keyspaces);
         let keyspaces = keyspaces.map(|(name, merge)| {
@@ -264,7 +264,7 @@ impl State {
                 "partition_count": PARTITIONS})
         });
         json!({"cluster": "fake", "region": node.region, "node": node.name, "ready": true, "not_ready": [],
-            "partitions": PARTITIONS, "available": PARTITIONS, "leading": 1, "level": level, "level_known": known,
+            "partitions": PARTITIONS, "available": PARTITIONS, "leading": 1, "level": cluster_version, "level_known": known,
             "peers": peers.collect::<Vec<_>>(), "nodes": nodes.collect::<Vec<_>>(),
             "keyspaces": keyspaces.collect::<Vec<_>>(),
             "limits": {"key_bytes_max": 8192, "value_bytes_max": 1 << 20}, "counters": {}})

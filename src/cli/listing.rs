@@ -18,7 +18,9 @@ pub(super) struct ListingArgs {
 
 fn consistency(text: &str) -> Result<Consistency, String> {
     match text.parse()? {
-        level @ (Consistency::Eventual | Consistency::Regional | Consistency::Strong) => Ok(level),
+        consistency @ (Consistency::Eventual | Consistency::Regional | Consistency::Strong) => {
+            Ok(consistency)
+        }
         Consistency::AllRegions => {
             Err("a listing reads one region: use regional or eventual".into())
         }

@@ -1,4 +1,4 @@
-//! How much a Redis keyspace may hold, and what happens then. Since level 7.
+//! How much a Redis keyspace may hold, and what happens then. Since cluster version 7.
 
 use std::fmt;
 use std::str::FromStr;

@@ -15,7 +15,7 @@ pub struct Clear {
     pub dot: Dot,
     /// The versions that are removed from all members.
     pub all: Observed,
-    /// In order, and none is within another. Since level 8.
+    /// In order, and none is within another. Since cluster version 8.
     #[serde(skip)]
     pub trims: Vec<Trim>,
 }

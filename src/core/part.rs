@@ -45,9 +45,9 @@ pub enum Part {
     Score(Bytes),
     /// An item of the list. Its position is the name.
     Item(Bytes),
-    /// A tombstone that hides all parts whose marks are lower than its timestamp. Since level 8.
+    /// A tombstone that hides all parts whose marks are lower than its timestamp. Since cluster version 8.
     Floor,
-    /// In a cache: the last creation of a collection of this type. Since level 8.
+    /// In a cache: the last creation of a collection of this type. Since cluster version 8.
     Birth(KeyType),
 }
 

@@ -29,10 +29,10 @@ pub struct Version {
     pub expires: Option<Wall>,
     /// The value. `None` for a tombstone.
     pub value: Option<Bytes>,
-    /// In the expiry of a Redis key: when that key was born. Zero if it is not known. Since level 8.
+    /// In the expiry of a Redis key: when that key was born. Zero if it is not known. Since cluster version 8.
     #[serde(skip)]
     pub birth: Timestamp,
-    /// Among [`Siblings`]: it has replaced all earlier versions of its origin. That needs no tombstone while it exists. Since level 8.
+    /// Among [`Siblings`]: it has replaced all earlier versions of its origin. That needs no tombstone while it exists. Since cluster version 8.
     #[serde(skip)]
     pub supersedes: bool,
 }
@@ -68,7 +68,7 @@ pub enum Record {
     Clear(Clear),
     /// A version that lost to a concurrent one.
     Conflict(Conflict),
-    /// The tombstone of the value or the expiry of a Redis key, after its deadline. Since level 7.
+    /// The tombstone of the value or the expiry of a Redis key, after its deadline. Since cluster version 7.
     Expired(Expired),
 }
 
@@ -178,10 +178,10 @@ pub struct Sum {
     pub total: i64,
     /// The last reset.
     pub reset: Option<Reset>,
-    /// In `redis` keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset. Since level 7.
+    /// In `redis` keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset. Since cluster version 7.
     #[serde(skip)]
     pub mark: Timestamp,
-    /// In `redis` keyspaces: fractions and a sketch. Since level 7.
+    /// In `redis` keyspaces: fractions and a sketch. Since cluster version 7.
     #[serde(skip)]
     pub extra: Extra,
 }
@@ -517,7 +517,7 @@ impl Record {
     }
 }
 
-/// The stored and sent form of a [`Record`]. It is that of the earliest level which can express the record.
+/// The stored and sent form of a [`Record`]. It is that of the earliest cluster version which can express the record.
 mod form {
     use serde::{Deserialize, Serialize, Serializer};
 

@@ -73,34 +73,34 @@ pub enum Operation {
         /// The other regions.
         regions: Vec<RegionId>,
     },
-    /// Lists keys by what they have, and how they begin. Since level 3.
+    /// Lists keys by what they have, and how they begin. Since cluster version 3.
     ListKeys {
         /// The partition.
         index: u16,
         /// Which keys.
         query: KeyQuery,
     },
-    /// Evaluates commands as [`Task::Level6`]. Since level 4.
+    /// Evaluates commands as [`Task::Legacy`]. Since cluster version 4.
     Evaluate(Box<CommandBatch>),
-    /// Reads the change feed. Since level 5.
+    /// Reads the change feed. Since cluster version 5.
     Feed {
         /// The partition.
         index: u16,
         /// From where on.
         query: Box<FeedQuery>,
     },
-    /// Reads the change feed of a `redis` keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since level 6.
+    /// Reads the change feed of a `redis` keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since cluster version 6.
     FeedWithKeyExpiry(Box<FeedQuery>),
-    /// Has something evaluated in a partition of a `redis` keyspace. Since level 7.
+    /// Has something evaluated in a partition of a `redis` keyspace. Since cluster version 7.
     Task(u16, Box<Task>),
-    /// Reads all that a key has in a partition, in any kind of keyspace. Since level 7.
+    /// Reads all that a key has in a partition, in any kind of keyspace. Since cluster version 7.
     Inspect(u16, Bytes),
     /// Changes a key. What it writes expires so long after the leader has proposed it, whatever the clocks of other regions show. Since
-    /// level 7.
+    /// cluster version 7.
     WriteWithTtl(Box<Write>, Duration),
-    /// [`Operation::FeedWithKeyExpiry`] for any partition. Since level 7.
+    /// [`Operation::FeedWithKeyExpiry`] for any partition. Since cluster version 7.
     SlotFeed(u16, Box<FeedQuery>),
-    /// The client that has waited in this partition since then will take nothing, so another one must get its wake-up. Since level 8.
+    /// The client that has waited in this partition since then will take nothing, so another one must get its wake-up. Since cluster version 8.
     StopWaiting(u16, Wall),
 }
 
@@ -131,7 +131,7 @@ impl Operation {
         if let Self::Task(_, task) = self {
             return Some(Task::clone(task));
         }
-        self.batch().cloned().map(Task::Level6)
+        self.batch().cloned().map(Task::Legacy)
     }
 
     /// Its commands, if it has any.
@@ -143,7 +143,7 @@ impl Operation {
             return None;
         };
         match &**task {
-            Task::Commands { batch, .. } | Task::Level6(batch) => Some(batch),
+            Task::Commands { batch, .. } | Task::Legacy(batch) => Some(batch),
             Task::Key(_) => None,
         }
     }
@@ -217,7 +217,7 @@ pub enum Consistency {
     /// A write returns when every region has it. A read first fetches the latest changes of every region. Not linearizable
     /// between regions.
     AllRegions,
-    /// Linearizable over all regions. Only strong keyspaces allow it. There, `Regional` means the same. Since level 7.
+    /// Linearizable over all regions. Only strong keyspaces allow it. There, `Regional` means the same. Since cluster version 7.
     Strong,
 }
 
@@ -372,7 +372,7 @@ pub enum Refusal {
     Consistency,
     /// The session has a timestamp too far in the future.
     SessionAhead,
-    /// The keyspace's merge policy does not allow this kind of operation. Since level 4.
+    /// The keyspace's merge policy does not allow this kind of operation. Since cluster version 4.
     MergePolicy,
 }
 
@@ -462,13 +462,13 @@ pub enum WriteOp {
     },
     /// Removes all members or fields.
     Clear(Collection),
-    /// Changes parts of a key. Since level 4. Up to level 6, it is the effect of command batches.
+    /// Changes parts of a key. Since cluster version 4. Up to cluster version 6, it is the effect of command batches.
     Change(Box<KeyChange>),
-    /// The effect of command batches at level 7.
+    /// The effect of command batches at cluster version 7.
     Update(Box<KeyUpdate>),
-    /// The effect of command batches. Since level 8.
+    /// The effect of command batches. Since cluster version 8.
     LifeUpdate(Box<KeyUpdate>, Life, Vec<TrimRange>),
-    /// A database of a cache was flushed, or all of them: keys that were born before end when they arrive. Since level 8.
+    /// A database of a cache was flushed, or all of them: keys that were born before end when they arrive. Since cluster version 8.
     Flush(Option<u8>),
 }
 
@@ -569,6 +569,6 @@ pub enum Denied {
     Siblings,
     /// The region's part of the counter would overflow 64 bits.
     CounterRange,
-    /// Another write had the same idempotency key. Since level 3.
+    /// Another write had the same idempotency key. Since cluster version 3.
     OtherWrite,
 }

@@ -98,7 +98,8 @@ impl Blocked {
         }
         if let Some(reply) = &now.unblocked {
             // The leader may have woken it for an element that another client must get now.
-            if std::mem::take(&mut self.may_be_woken) && Feature::Fences.is_in(now.level) {
+            if std::mem::take(&mut self.may_be_woken) && Feature::Fences.is_in(now.cluster_version)
+            {
                 return Next::StopWaiting(since);
             }
             return Next::Reply(reply.clone());

@@ -131,7 +131,7 @@ impl Call {
             batch: batch.clone(),
             added: scripts.add_statements(&mut batch),
         });
-        let operation = if Feature::Tasks.is_in(now.level) {
+        let operation = if Feature::Tasks.is_in(now.cluster_version) {
             Operation::Task(
                 partition,
                 Box::new(Task::Commands {

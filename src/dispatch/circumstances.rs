@@ -11,8 +11,8 @@ pub struct Circumstances {
     pub now: Time,
     /// The time of the region.
     pub wall: Wall,
-    /// The level of the cluster.
-    pub level: u16,
+    /// The cluster version of the cluster.
+    pub cluster_version: u16,
     /// The memory that the node has left for replies, in bytes.
     pub free_bytes: usize,
     /// The client has closed the connection.

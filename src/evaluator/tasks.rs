@@ -75,7 +75,7 @@ pub(crate) fn evaluate(
         db.begin_statement();
         let result = match task {
             Task::Commands { batch, .. } => run.first_statements(db, batch)?,
-            Task::Level6(batch) => run.all_statements(db, batch)?,
+            Task::Legacy(batch) => run.all_statements(db, batch)?,
             Task::Key(request) => run.request(db, request)?,
         };
         if let (Evaluated::Done(outcome), true) = (&result, db.has_left_removals()) {

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use sterna_core::node::METADATA;
-use sterna_core::{Eviction, KeyspaceId, LEVEL, NodeId, PartitionId, RegionId};
+use sterna_core::{CLUSTER_VERSION, Eviction, KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_wire::json::{
     Digests, Evicts, KeyspaceEntry, Leaders, Limits, NodeEntry, PartitionDigest, PeerEntry,
     RegionPartition, RegionState, Regions, Replication, ScrubState, Status,
@@ -72,7 +72,7 @@ pub(super) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
             region,
             up: peer.is_connected,
             rtt_ms: peer.rtt.as_secs_f64() * 1e3,
-            level: peer.level,
+            cluster_version: peer.cluster_version,
         }
     });
     let counters = stats.values.iter();
@@ -93,8 +93,8 @@ pub(super) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         available: view.with_leader as u64,
         leading: view.leading as u64,
         requests: view.requests,
-        level: Some(api.node.revision().level),
-        level_known: Some(LEVEL),
+        level: Some(api.node.revision().cluster_version),
+        level_known: Some(CLUSTER_VERSION),
         peers: peers.collect(),
         nodes: nodes(topology),
         keyspaces: keyspaces(topology),

@@ -21,14 +21,15 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// The most characters in the name of whoever makes a change.
 const NAME_MAX: usize = 100;
 
-/// A change of the topology or of the level. Without both, the last change is completed: what was leaving is removed.
+/// A change of the topology or of the cluster version. Without both, the last change is completed: what was leaving is removed.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Change {
     /// The epoch that the caller has seen. If there is a later one, nothing changes.
     epoch: u64,
     text: Option<String>,
-    level: Option<u16>,
+    #[serde(rename = "level")]
+    cluster_version: Option<u16>,
     /// Who makes the change, if access is not controlled.
     by: String,
     /// Lets this node's region decide alone, because the home region is lost.
@@ -80,7 +81,7 @@ fn answer<N: NodeHandle>(
             .sum(),
         settled: settled.map(ToString::to_string).collect(),
         history: &revision.history,
-        level: revision.level,
+        cluster_version: revision.cluster_version,
     })
 }
 
@@ -100,13 +101,16 @@ pub(super) async fn change<N: NodeHandle>(
         return Err(Problem::new(Code::BadBody, why));
     }
     let epoch = change.epoch;
-    let what = match (change.text, change.level) {
+    let what = match (change.text, change.cluster_version) {
         (Some(_), Some(_)) => {
             let why = "`text` and `level` cannot change together: send one after the other";
             return Err(Problem::new(Code::BadBody, why));
         }
         (Some(text), None) => MetadataChange::Topology { epoch, text },
-        (None, Some(level)) => MetadataChange::Raise { epoch, level },
+        (None, Some(cluster_version)) => MetadataChange::Raise {
+            epoch,
+            cluster_version,
+        },
         (None, None) => MetadataChange::Finish { epoch },
     };
     let changed = api.node.change_metadata(what, by, change.force);

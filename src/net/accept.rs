@@ -18,7 +18,7 @@ use super::config::NetConfig;
 use super::peer::Peer;
 use super::probe::status::{PeerStatus, answer};
 use super::session::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Session, SessionError};
-use super::tls::{CertificateError, LevelError, Tls, TrustedPeers, is_probe};
+use super::tls::{CertificateError, Tls, TrustedPeers, VersionError, is_probe};
 use super::transport::{Distance, transport};
 
 /// Concurrent handshakes. Further connections are refused, and the peers try again.
@@ -126,7 +126,7 @@ enum AcceptError {
     #[error("{0}")]
     Certificate(#[from] CertificateError),
     #[error("{0}")]
-    Level(#[from] LevelError),
+    ClusterVersion(#[from] VersionError),
     #[error("the node is just being added or removed")]
     Changing,
     #[error("the peer has too many connections whose lanes are not open yet")]
@@ -294,7 +294,7 @@ impl Acceptor {
         connection: &Connection,
     ) -> Result<(mpsc::Sender<Session>, OwnedSemaphorePermit), AcceptError> {
         let node = caller?;
-        self.trusted.check_level(node, connection)?;
+        self.trusted.check_version(node, connection)?;
         let peer = self.inbound.get(node).ok_or(AcceptError::Changing)?;
         let opening = peer.opening.try_acquire_owned();
         Ok((

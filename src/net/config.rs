@@ -3,7 +3,7 @@
 use tokio::sync::OwnedSemaphorePermit;
 
 use sterna_core::node::Message;
-use sterna_core::{Duration, LEVEL, NodeId};
+use sterna_core::{CLUSTER_VERSION, Duration, NodeId};
 
 use super::lane::Lane;
 
@@ -16,8 +16,8 @@ pub struct NetConfig {
     pub node: String,
     /// The name of its region.
     pub region: String,
-    /// The highest level that this node knows: [`LEVEL`], except in tests.
-    pub level: u16,
+    /// The highest cluster version that this node knows: [`CLUSTER_VERSION`], except in tests.
+    pub cluster_version: u16,
     /// A connection is lost after this time without any packet.
     pub idle_timeout: Duration,
     /// Time limit for the handshake and opening the lanes. Must allow a few round trips on the longest link.
@@ -44,7 +44,7 @@ impl NetConfig {
             cluster: cluster.to_owned(),
             node: node.to_owned(),
             region: region.to_owned(),
-            level: LEVEL,
+            cluster_version: CLUSTER_VERSION,
             idle_timeout: Duration::from_secs(3),
             handshake_timeout: Duration::from_secs(5),
             warn_after: Duration::from_secs(10),
@@ -111,8 +111,8 @@ pub struct NetStats {
     pub peer: NodeId,
     /// Whether there is a connection now.
     pub is_connected: bool,
-    /// The highest level that both nodes know. `None` without a connection.
-    pub level: Option<u16>,
+    /// The highest cluster version that both nodes know. `None` without a connection.
+    pub cluster_version: Option<u16>,
     /// Bytes of frames sent, after compression, without QUIC's overhead.
     pub sent_bytes: u64,
     /// Bytes of frames received, before decompression.

@@ -19,7 +19,7 @@ use super::dial::{DialError, Dialer};
 use super::session::{
     CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Inbox, Session, SessionEnd, SessionError,
 };
-use super::tls::{LevelError, TrustedPeers};
+use super::tls::{TrustedPeers, VersionError};
 
 /// The node with the larger id dials if there has been no session for this time. On most links, the other one needs less.
 const DIAL_AFTER: Duration = Duration::from_millis(500);
@@ -47,7 +47,7 @@ enum AttemptError {
     #[error("{0}")]
     Session(#[from] SessionError),
     #[error("{0}")]
-    Level(#[from] LevelError),
+    ClusterVersion(#[from] VersionError),
     #[error("the attempt failed: {0}")]
     Task(#[from] JoinError),
 }
@@ -134,7 +134,7 @@ impl Connector {
     async fn open(&self, connection: Connection, began_at: Instant) -> Result<(), AttemptError> {
         let peer = &self.dialer.peer;
         let timeout = self.dialer.config.handshake_timeout;
-        if let Err(error) = self.trusted.check_level(peer.node, &connection) {
+        if let Err(error) = self.trusted.check_version(peer.node, &connection) {
             // The peer gets the reason only after the handshake. Then it opens its lanes.
             _ = tokio::time::timeout(timeout, connection.accept_uni()).await;
             connection.close(CLOSE_PROTOCOL_ERROR, error.to_string().as_bytes());

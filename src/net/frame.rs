@@ -15,7 +15,7 @@ use sterna_core::node::Message;
 pub(super) const MESSAGE_VERSION: u8 = 1;
 /// Longest payload, before and after compression. Enough for a record with a concurrent version of 12 MiB from each of ten regions.
 const FRAME_BYTES_MAX: usize = 128 << 20;
-/// The same below level 7. Such a peer would close the connection after a longer frame.
+/// The same below cluster version 7. Such a peer would close the connection after a longer frame.
 const EARLIER_FRAME_BYTES_MAX: usize = 20 << 20;
 /// A frame of this length gets no further messages, so that the receiver can start to process it.
 const FRAME_BYTES_FULL: usize = 32 << 10;
@@ -62,15 +62,15 @@ pub(super) struct FrameBuffer {
     open: Option<usize>,
     /// The length of what was taken last. The next frames are probably as long.
     last_taken: usize,
-    /// The highest level that both nodes know.
-    level: u16,
+    /// The highest cluster version that both nodes know.
+    cluster_version: u16,
 }
 
 impl FrameBuffer {
-    /// An empty buffer for a connection of this level.
-    pub(super) fn at_level(level: u16) -> Self {
+    /// An empty buffer for a connection of this cluster version.
+    pub(super) fn at_version(cluster_version: u16) -> Self {
         Self {
-            level,
+            cluster_version,
             ..Self::default()
         }
     }
@@ -121,7 +121,7 @@ impl FrameBuffer {
 
     /// A message must fit into a frame that is almost full.
     fn message_bytes_max(&self) -> usize {
-        let frame_bytes = if Feature::LargeValues.is_in(self.level) {
+        let frame_bytes = if Feature::LargeValues.is_in(self.cluster_version) {
             FRAME_BYTES_MAX
         } else {
             EARLIER_FRAME_BYTES_MAX
@@ -351,9 +351,9 @@ mod tests {
             Err(DropReason::QueueFull)
         );
         assert_eq!(buffer.len(), before);
-        let mut buffer = FrameBuffer::at_level(6);
+        let mut buffer = FrameBuffer::at_version(6);
         let giant = large(1, vec![1; EARLIER_FRAME_BYTES_MAX]);
-        assert_eq!(FrameBuffer::at_level(7).push(&giant, 1000), Ok(()));
+        assert_eq!(FrameBuffer::at_version(7).push(&giant, 1000), Ok(()));
         assert_eq!(buffer.push(&giant, usize::MAX), Err(DropReason::TooLong));
         assert_eq!(buffer.len(), 0);
         let large = large(1, vec![1; 16 << 20]);

@@ -24,7 +24,7 @@ pub enum Lane {
     Changes,
     /// Snapshots, and the answers of anti-entropy.
     Bulk,
-    /// Published messages, and who subscribes to them. Since level 4. Also inquiries: the event loop handles none of these.
+    /// Published messages, and who subscribes to them. Since cluster version 4. Also inquiries: the event loop handles none of these.
     Published,
 }
 
@@ -39,9 +39,9 @@ impl Lane {
         Self::Bulk,
     ];
 
-    /// Whether a connection has this lane. `level` is the highest that both nodes know.
-    pub(super) fn is_open_at(self, level: u16) -> bool {
-        Feature::PubSub.is_in(level) || self != Self::Published
+    /// Whether a connection has this lane. `cluster_version` is the highest that both nodes know.
+    pub(super) fn is_open_at(self, cluster_version: u16) -> bool {
+        Feature::PubSub.is_in(cluster_version) || self != Self::Published
     }
 
     /// The priority of its stream. Many published messages do not hold up changes, which have the same.
@@ -62,7 +62,7 @@ impl Lane {
             | Message::Removed(_)
             | Message::Leading(_)
             | Message::Report(_)
-            | Message::Level(_) => Self::Control,
+            | Message::ClusterVersion(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
             Message::Request { .. }
             | Message::Response { .. }
@@ -147,11 +147,11 @@ impl LaneQueue {
         }
     }
 
-    /// Starts with an empty queue, for a connection of this level.
-    pub(super) fn open(&self, level: u16) {
+    /// Starts with an empty queue, for a connection of this cluster version.
+    pub(super) fn open(&self, cluster_version: u16) {
         *self.lock() = QueueState {
             is_open: true,
-            frames: FrameBuffer::at_level(level),
+            frames: FrameBuffer::at_version(cluster_version),
             messages: 0,
         };
     }
@@ -180,7 +180,7 @@ mod tests {
     async fn queue_is_bounded_and_closes() {
         let queue = LaneQueue::new(1 << 20, 2);
         assert_eq!(queue.push(&message()), Err(DropReason::NotConnected));
-        queue.open(sterna_core::LEVEL);
+        queue.open(sterna_core::CLUSTER_VERSION);
         assert_eq!(queue.push(&message()), Ok(()));
         assert_eq!(queue.push(&message()), Ok(()));
         assert_eq!(queue.push(&message()), Err(DropReason::QueueFull));

@@ -88,7 +88,7 @@ impl Network {
         let trusted = Arc::new(TrustedPeers::new(&config.cluster));
         let endpoint_config = endpoint(&identity);
         check_name(&config, &identity)?;
-        let tls = Tls::new(identity, Arc::clone(&trusted), config.level)?;
+        let tls = Tls::new(identity, Arc::clone(&trusted), config.cluster_version)?;
         let endpoint = Endpoint::new_with_abstract_socket(
             endpoint_config,
             Some(ServerConfig::with_crypto(tls.server())),
@@ -191,11 +191,15 @@ impl Network {
         self.trusted.set_removed(names);
     }
 
-    /// Sets the level of the cluster. Nodes that do not know it are refused.
-    pub fn set_level(&self, level: u16) {
-        self.trusted.set_level(level);
+    /// Sets the cluster version of the cluster. Nodes that do not know it are refused.
+    pub fn set_version(&self, cluster_version: u16) {
+        self.trusted.set_version(cluster_version);
         for peer in self.peers.load().present.values() {
-            if peer.stats().level.is_some_and(|known| known < level) {
+            if peer
+                .stats()
+                .cluster_version
+                .is_some_and(|known| known < cluster_version)
+            {
                 peer.disconnect("the cluster version was raised");
             }
         }

@@ -18,7 +18,7 @@ use super::config::{NetConfig, NetStats, PeerInfo};
 use super::frame::DropReason;
 use super::lane::LaneQueue;
 use super::session::CLOSE_REPLACED;
-use super::tls::common_level;
+use super::tls::common_version;
 
 /// The shared state of one peer.
 #[derive(Debug)]
@@ -161,9 +161,11 @@ impl Peer {
         self.last_address.send_replace(Some(address));
         let before = self.lock().connection.replace(connection.clone());
         debug_assert!(before.is_none(), "connections with a peer do not overlap");
-        let level = common_level(connection);
-        let lanes = Lane::ALL.into_iter().filter(|lane| lane.is_open_at(level));
-        lanes.for_each(|lane| self.lane(lane).open(level));
+        let cluster_version = common_version(connection);
+        let lanes = Lane::ALL
+            .into_iter()
+            .filter(|lane| lane.is_open_at(cluster_version));
+        lanes.for_each(|lane| self.lane(lane).open(cluster_version));
     }
 
     /// Ends the current connection. Queued messages are dropped.
@@ -192,7 +194,7 @@ impl Peer {
         NetStats {
             peer: self.node,
             is_connected: present.is_some(),
-            level: state.connection.as_ref().map(common_level),
+            cluster_version: state.connection.as_ref().map(common_version),
             sent_bytes: count(&self.counters.sent_bytes),
             received_bytes: count(&self.counters.received_bytes),
             sent_messages: count(&self.counters.sent_messages),

@@ -19,7 +19,7 @@ use crate::net::lane::Lane;
 use super::config::{NetEvent, ReceivePermit};
 use super::frame::{FrameCompressor, FrameError, FrameReader};
 use super::peer::{Peer, add};
-use super::tls::common_level;
+use super::tls::common_version;
 
 /// Close codes. The other side logs the reason that is sent with them.
 pub(super) const CLOSE_STOPPING: VarInt = VarInt::from_u32(0);
@@ -173,19 +173,22 @@ impl Session {
     /// The node that was dialed opens its last lane when it has all lanes of the other one. So it has the session first, which
     /// `Origin::replaces` relies on.
     async fn open_lanes(connection: &Connection, began_at: Instant) -> Result<Self, SessionError> {
-        let level = common_level(connection);
+        let cluster_version = common_version(connection);
         let [first @ .., last] = Lane::ALL;
         let mut senders = Vec::with_capacity(Lane::ALL.len());
-        for lane in first.into_iter().filter(|lane| lane.is_open_at(level)) {
+        for lane in first
+            .into_iter()
+            .filter(|lane| lane.is_open_at(cluster_version))
+        {
             senders.push(open_lane(connection, lane).await?);
         }
         let receivers;
         if connection.side().is_server() {
-            receivers = accept_lanes(connection, level).await?;
+            receivers = accept_lanes(connection, cluster_version).await?;
             senders.push(open_lane(connection, last).await?);
         } else {
             senders.push(open_lane(connection, last).await?);
-            receivers = accept_lanes(connection, level).await?;
+            receivers = accept_lanes(connection, cluster_version).await?;
         }
         Ok(Self {
             connection: connection.clone(),
@@ -285,10 +288,10 @@ async fn open_lane(
 
 async fn accept_lanes(
     connection: &Connection,
-    level: u16,
+    cluster_version: u16,
 ) -> Result<Vec<(Lane, RecvStream)>, SessionError> {
     let mut lanes: Vec<Lane> = Lane::ALL.to_vec();
-    lanes.retain(|lane| lane.is_open_at(level));
+    lanes.retain(|lane| lane.is_open_at(cluster_version));
     let mut receivers = Vec::with_capacity(lanes.len());
     while !lanes.is_empty() {
         let mut stream = connection.accept_uni().await?;

@@ -21,29 +21,30 @@ use rustls::{
     DigitallySignedStruct, DistinguishedName, OtherError, RootCertStore, SignatureScheme,
 };
 
-use sterna_core::{FIRST_LEVEL, NodeId};
+use sterna_core::{FIRST_CLUSTER_VERSION, NodeId};
 
 use super::config::PeerInfo;
 use super::identity::{Identity, PeerName};
 
-/// The protocols of TLS are named after the levels that a node knows. Of those that both sides have, it takes the highest.
+/// The protocols of TLS are named after the cluster versions that a node knows. Of those that both sides have, it takes the highest.
 const PROTOCOL: &str = "sterna/";
 /// The protocol of the probes of `sterna doctor`.
 const PROBE_PROTOCOL: &str = "sterna-doctor/1";
 /// Doctors recognise a refusal by these words.
 pub(super) const NOT_IN_TOPOLOGY: &str = "not in this node's topology";
 
-fn protocols(level: u16) -> Vec<Vec<u8>> {
-    let levels = (FIRST_LEVEL..=level).rev();
-    levels
-        .map(|level| format!("{PROTOCOL}{level}").into_bytes())
+fn protocols(cluster_version: u16) -> Vec<Vec<u8>> {
+    let cluster_versions = (FIRST_CLUSTER_VERSION..=cluster_version).rev();
+    cluster_versions
+        .map(|cluster_version| format!("{PROTOCOL}{cluster_version}").into_bytes())
         .collect()
 }
 
-/// The highest level that both sides of a connection know.
-pub(super) fn common_level(connection: &Connection) -> u16 {
-    let level = protocol(connection).and_then(|name| name.strip_prefix(PROTOCOL)?.parse().ok());
-    level.unwrap_or(FIRST_LEVEL)
+/// The highest cluster version that both sides of a connection know.
+pub(super) fn common_version(connection: &Connection) -> u16 {
+    let cluster_version =
+        protocol(connection).and_then(|name| name.strip_prefix(PROTOCOL)?.parse().ok());
+    cluster_version.unwrap_or(FIRST_CLUSTER_VERSION)
 }
 
 /// Whether a doctor has opened this connection, and not a node.
@@ -56,15 +57,15 @@ fn protocol(connection: &Connection) -> Option<String> {
     String::from_utf8(data.downcast::<HandshakeData>().ok()?.protocol?).ok()
 }
 
-/// A peer does not know the level of the cluster. Both sides log this.
+/// A peer does not know the cluster version of the cluster. Both sides log this.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "the upgrade to cluster version {level} is finished, but node `{node}` supports only versions up to {known}: start a later release there"
+    "the upgrade to cluster version {cluster_version} is finished, but node `{node}` supports only versions up to {known}: start a later release there"
 )]
-pub(super) struct LevelError {
+pub(super) struct VersionError {
     node: String,
     known: u16,
-    level: u16,
+    cluster_version: u16,
 }
 
 /// Why a peer's certificate was rejected, and what to do.
@@ -103,8 +104,8 @@ pub(super) struct TrustedPeers {
     peers: ArcSwap<BTreeMap<NodeId, PeerInfo>>,
     /// The names of nodes that were removed from the cluster.
     removed: ArcSwap<BTreeSet<String>>,
-    /// The level of the cluster, which all peers must know.
-    level: AtomicU16,
+    /// The cluster version of the cluster, which all peers must know.
+    cluster_version: AtomicU16,
 }
 
 impl TrustedPeers {
@@ -113,29 +114,34 @@ impl TrustedPeers {
             cluster: cluster.to_owned(),
             peers: ArcSwap::default(),
             removed: ArcSwap::default(),
-            level: AtomicU16::new(FIRST_LEVEL),
+            cluster_version: AtomicU16::new(FIRST_CLUSTER_VERSION),
         }
     }
 
-    pub(super) fn set_level(&self, level: u16) {
-        self.level.store(level, Ordering::Relaxed);
+    pub(super) fn set_version(&self, cluster_version: u16) {
+        self.cluster_version
+            .store(cluster_version, Ordering::Relaxed);
     }
 
-    /// Whether a peer knows the level of the cluster.
-    pub(super) fn check_level(
+    /// Whether a peer knows the cluster version of the cluster.
+    pub(super) fn check_version(
         &self,
         node: NodeId,
         connection: &Connection,
-    ) -> Result<(), LevelError> {
-        let level = self.level.load(Ordering::Relaxed);
-        let known = common_level(connection);
-        if known >= level {
+    ) -> Result<(), VersionError> {
+        let cluster_version = self.cluster_version.load(Ordering::Relaxed);
+        let known = common_version(connection);
+        if known >= cluster_version {
             return Ok(());
         }
         let peers = self.peers.load();
         let peer = peers.get(&node);
         let node = peer.map_or_else(String::new, |peer| peer.name.clone());
-        Err(LevelError { node, known, level })
+        Err(VersionError {
+            node,
+            known,
+            cluster_version,
+        })
     }
 
     pub(super) fn set_removed(&self, names: BTreeSet<String>) {
@@ -199,8 +205,8 @@ impl TrustedPeers {
 
 /// Creates TLS configurations from the identity of this node.
 pub(super) struct Tls {
-    /// The highest level that this node knows.
-    level: u16,
+    /// The highest cluster version that this node knows.
+    cluster_version: u16,
     trusted: Arc<TrustedPeers>,
     provider: Arc<CryptoProvider>,
     current: ArcSwap<Credentials>,
@@ -223,12 +229,12 @@ impl Tls {
     pub(super) fn new(
         identity: Identity,
         trusted: Arc<TrustedPeers>,
-        level: u16,
+        cluster_version: u16,
     ) -> Result<Self, rustls::Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let credentials = Credentials::new(identity, &provider, &trusted, level)?;
+        let credentials = Credentials::new(identity, &provider, &trusted, cluster_version)?;
         Ok(Self {
-            level,
+            cluster_version,
             trusted,
             provider,
             current: ArcSwap::from_pointee(credentials),
@@ -237,7 +243,12 @@ impl Tls {
 
     /// Uses another certificate or CA for all new connections.
     pub(super) fn replace(&self, identity: Identity) -> Result<(), rustls::Error> {
-        let credentials = Credentials::new(identity, &self.provider, &self.trusted, self.level)?;
+        let credentials = Credentials::new(
+            identity,
+            &self.provider,
+            &self.trusted,
+            self.cluster_version,
+        )?;
         self.current.store(Arc::new(credentials));
         Ok(())
     }
@@ -254,7 +265,7 @@ impl Tls {
 
     /// The configuration for a connection to one node.
     pub(super) fn client(&self, node: NodeId) -> Result<Arc<QuicClientConfig>, rustls::Error> {
-        self.client_of(node, protocols(self.level))
+        self.client_of(node, protocols(self.cluster_version))
     }
 
     /// The configuration for a doctor's probe of one node.
@@ -299,7 +310,7 @@ impl Credentials {
         identity: Identity,
         provider: &Arc<CryptoProvider>,
         trusted: &Arc<TrustedPeers>,
-        level: u16,
+        cluster_version: u16,
     ) -> Result<Self, rustls::Error> {
         let roots = identity.roots()?;
         let chain =
@@ -315,7 +326,7 @@ impl Credentials {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_single_cert(identity.chain.clone(), identity.key.clone_key())?;
-        config.alpn_protocols = protocols(level);
+        config.alpn_protocols = protocols(cluster_version);
         config.alpn_protocols.push(PROBE_PROTOCOL.into());
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;

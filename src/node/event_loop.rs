@@ -201,7 +201,7 @@ impl EventLoop {
                 ..
             }) => {
                 for message in messages {
-                    if let Message::Level(report) = message {
+                    if let Message::ClusterVersion(report) = message {
                         let shared = &self.shared;
                         shared.founding.on_report(from, report, &shared.network);
                     } else {

@@ -1,14 +1,14 @@
-//! How a node with an empty data directory learns the level of its cluster.
+//! How a node with an empty data directory learns the cluster version of its cluster.
 //!
-//! Such a node cannot tell whether it founds a cluster or joins one: the topology file is the same. So it begins without a level,
+//! Such a node cannot tell whether it founds a cluster or joins one: the topology file is the same. So it begins without a cluster version,
 //! accepts peers of any release, holds back the writes of clients, and asks the other nodes:
 //!
-//! - If one of them has a level, the node joins, and takes that level.
-//! - If one runs a release that cannot be asked, the node takes the level of the stored topology, or else that of its file.
-//! - If **all** nodes of the topology have no level, the cluster is new, and begins with the newest level that they all know.
+//! - If one of them has a cluster version, the node joins, and takes that cluster version.
+//! - If one runs a release that cannot be asked, the node takes the cluster version of the stored topology, or else that of its file.
+//! - If **all** nodes of the topology have no cluster version, the cluster is new, and begins with the newest cluster version that they all know.
 //!
-//! Nodes that are away may run an earlier release, or have data. While they are, the node becomes ready without a level. The first
-//! write then fixes the level of the file, which locks nobody out.
+//! Nodes that are away may run an earlier release, or have data. While they are, the node becomes ready without a cluster version. The first
+//! write then fixes the cluster version of the file, which locks nobody out.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,8 +16,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use sterna_core::node::{LevelReport, Message};
-use sterna_core::{Duration, Feature, LEVEL, NodeId, Time};
+use sterna_core::node::{Message, VersionReport};
+use sterna_core::{CLUSTER_VERSION, Duration, Feature, NodeId, Time};
 
 use crate::net::{Lane, Network};
 use crate::placement::Revision;
@@ -25,30 +25,30 @@ use crate::storage::file;
 
 use super::metadata::{has_stored_revision, store_revision};
 
-/// How long a node whose partitions are available waits for absent nodes before it is ready without a level.
+/// How long a node whose partitions are available waits for absent nodes before it is ready without a cluster version.
 const ABSENT_WAIT: Duration = Duration::from_secs(5);
-/// An empty file in the data directory of a node that has no level yet. It tells the node's store from one of the first release,
+/// An empty file in the data directory of a node that has no cluster version yet. It tells the node's store from one of the first release,
 /// which has no stored topology either.
 const MARKER_FILE: &str = "founding";
 
-/// Whether the node with this data directory has yet to learn the level of its cluster; blocks.
-pub fn has_no_level(data: &Path) -> bool {
+/// Whether the node with this data directory has yet to learn the cluster version of its cluster; blocks.
+pub fn has_no_version(data: &Path) -> bool {
     let has = |name: &str| data.join(name).exists();
     let has_store = has("store") || has("tail");
     !has_stored_revision(data) && (has(MARKER_FILE) || !has_store)
 }
 
-/// Call this before the store is created. Returns [`has_no_level`], which then holds until [`store_level`]; blocks.
+/// Call this before the store is created. Returns [`has_no_version`], which then holds until [`store_version`]; blocks.
 pub(super) fn mark_if_new(data: &Path) -> io::Result<bool> {
-    let is_new = has_no_level(data);
+    let is_new = has_no_version(data);
     if is_new {
         file::replace(data, MARKER_FILE, &[])?;
     }
     Ok(is_new)
 }
 
-/// Stores a topology, and with it the level; blocks.
-pub(super) fn store_level(data: &Path, revision: &Revision) -> io::Result<()> {
+/// Stores a topology, and with it the cluster version; blocks.
+pub(super) fn store_version(data: &Path, revision: &Revision) -> io::Result<()> {
     store_revision(data, revision)?;
     match std::fs::remove_file(data.join(MARKER_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -56,29 +56,33 @@ pub(super) fn store_level(data: &Path, revision: &Revision) -> io::Result<()> {
     }
 }
 
-/// What a node without a level does next.
+/// What a node without a cluster version does next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Decision {
-    /// The cluster is new, and begins with this level.
+    /// The cluster is new, and begins with this cluster version.
     Found(u16),
-    /// Another node has a level.
-    Join(LevelReport),
-    /// A node takes part that cannot be asked. It knows the levels up to this one.
+    /// Another node has a cluster version.
+    Join(VersionReport),
+    /// A node takes part that cannot be asked. It knows the cluster versions up to this one.
     JoinEarlierRelease(u16),
     /// These nodes have not answered.
     Wait(Vec<NodeId>),
 }
 
-/// The latest answers of the connected nodes. `None`: that node has no level.
-type Reports = BTreeMap<NodeId, Option<LevelReport>>;
+/// The latest answers of the connected nodes. `None`: that node has no cluster version.
+type Reports = BTreeMap<NodeId, Option<VersionReport>>;
 
-/// `peers` has all other nodes of the topology, and for the connected ones the highest level that both sides know.
+/// `peers` has all other nodes of the topology, and for the connected ones the highest cluster version that both sides know.
 fn decide(peers: &BTreeMap<NodeId, Option<u16>>, reports: &Reports) -> Decision {
-    let with_level = reports.values().flatten();
-    if let Some(report) = with_level.max_by_key(|report| (report.epoch, report.level)) {
+    let with_version = reports.values().flatten();
+    if let Some(report) = with_version.max_by_key(|report| (report.epoch, report.cluster_version)) {
         return Decision::Join(*report);
     }
-    let known = peers.values().flatten().copied().fold(LEVEL, u16::min);
+    let known = peers
+        .values()
+        .flatten()
+        .copied()
+        .fold(CLUSTER_VERSION, u16::min);
     if !Feature::Founding.is_in(known) {
         return Decision::JoinEarlierRelease(known);
     }
@@ -91,21 +95,21 @@ fn decide(peers: &BTreeMap<NodeId, Option<u16>>, reports: &Reports) -> Decision 
     }
 }
 
-/// What a node knows about its own level and those of the others.
+/// What a node knows about its own cluster version and those of the others.
 #[derive(Debug)]
 pub(super) struct Founding {
     /// Whether [`State::own`] is there. Requests check this without the lock.
-    has_level: AtomicBool,
+    has_version: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    own: Option<LevelReport>,
+    own: Option<VersionReport>,
     reports: Reports,
     /// Since when all partitions of this node are available.
     available_since: Option<Time>,
-    /// The latest deadline of the writes that wait for a level.
+    /// The latest deadline of the writes that wait for a cluster version.
     writes_wait_until: Time,
 }
 
@@ -117,10 +121,10 @@ impl State {
 }
 
 impl Founding {
-    /// `own` is `None` for a node without a level.
-    pub(super) fn new(own: Option<LevelReport>) -> Self {
+    /// `own` is `None` for a node without a cluster version.
+    pub(super) fn new(own: Option<VersionReport>) -> Self {
         Self {
-            has_level: AtomicBool::new(own.is_some()),
+            has_version: AtomicBool::new(own.is_some()),
             state: Mutex::new(State {
                 own,
                 ..State::default()
@@ -128,50 +132,54 @@ impl Founding {
         }
     }
 
-    pub(super) fn has_level(&self) -> bool {
-        self.has_level.load(Ordering::Acquire)
+    pub(super) fn has_version(&self) -> bool {
+        self.has_version.load(Ordering::Acquire)
     }
 
-    /// Whether the node has no level, and still expects answers.
+    /// Whether the node has no cluster version, and still expects answers.
     pub(super) fn is_asking(&self, now: Time) -> bool {
-        !self.has_level() && !self.lock().has_waited(now)
+        !self.has_version() && !self.lock().has_waited(now)
     }
 
-    /// Whether the node has waited long enough for the absent nodes, and a write needs a level now.
+    /// Whether the node has waited long enough for the absent nodes, and a write needs a cluster version now.
     pub(super) fn must_give_up(&self, now: Time) -> bool {
         let state = self.lock();
         state.has_waited(now) && now < state.writes_wait_until
     }
 
-    /// What to do next, for a node without a level.
+    /// What to do next, for a node without a cluster version.
     pub(super) fn decide(&self, network: &Network) -> Decision {
         let peers = network.stats().into_iter();
-        let peers = peers.map(|peer| (peer.peer, peer.level)).collect();
+        let peers = peers
+            .map(|peer| (peer.peer, peer.cluster_version))
+            .collect();
         decide(&peers, &self.lock().reports)
     }
 
-    /// The level with which the cluster was founded, if this node has missed that: it gave up while it was cut off.
-    pub(super) fn missed_level(&self) -> Option<u16> {
+    /// The cluster version with which the cluster was founded, if this node has missed that: it gave up while it was cut off.
+    pub(super) fn missed_version(&self) -> Option<u16> {
         let state = self.lock();
         let own = state.own.filter(|own| own.epoch == 0)?;
         let reports = state.reports.values().flatten();
-        // After the first change, the level comes with the stored topology.
+        // After the first change, the cluster version comes with the stored topology.
         let founded = reports
             .filter(|report| report.epoch == 0)
-            .map(|it| it.level);
+            .map(|it| it.cluster_version);
         founded
-            .filter(|level| Feature::Founding.is_in(*level) && *level > own.level)
+            .filter(|cluster_version| {
+                Feature::Founding.is_in(*cluster_version) && *cluster_version > own.cluster_version
+            })
             .max()
     }
 
-    /// Sets the level of this node, and tells the others.
-    pub(super) fn set_level(&self, own: LevelReport, network: &Network) {
+    /// Sets the cluster version of this node, and tells the others.
+    pub(super) fn set_version(&self, own: VersionReport, network: &Network) {
         self.lock().own = Some(own);
-        self.has_level.store(true, Ordering::Release);
+        self.has_version.store(true, Ordering::Release);
         self.tell_all(network);
     }
 
-    /// Tells all nodes the level of this one. If it has none, they answer with theirs.
+    /// Tells all nodes the cluster version of this one. If it has none, they answer with theirs.
     pub(super) fn tell_all(&self, network: &Network) {
         self.tell(network, |_| true);
     }
@@ -181,7 +189,7 @@ impl Founding {
     }
 
     pub(super) fn on_write(&self, deadline: Time) {
-        if !self.has_level() {
+        if !self.has_version() {
             let mut state = self.lock();
             state.writes_wait_until = state.writes_wait_until.max(deadline);
         }
@@ -195,19 +203,21 @@ impl Founding {
         self.lock().reports.remove(&peer);
     }
 
-    pub(super) fn on_report(&self, from: NodeId, report: Option<LevelReport>, network: &Network) {
+    pub(super) fn on_report(&self, from: NodeId, report: Option<VersionReport>, network: &Network) {
         self.lock().reports.insert(from, report);
-        if report.is_none() && self.has_level() {
+        if report.is_none() && self.has_version() {
             self.tell(network, |node| node == from);
         }
     }
 
     fn tell(&self, network: &Network, is_receiver: impl Fn(NodeId) -> bool) {
-        // The lock is held while sending, so that "no level" never follows a level.
+        // The lock is held while sending, so that "no cluster version" never follows a cluster version.
         let state = self.lock();
-        let message = Message::Level(state.own);
+        let message = Message::ClusterVersion(state.own);
         for peer in network.stats() {
-            if is_receiver(peer.peer) && peer.level >= Some(Feature::Founding.level()) {
+            if is_receiver(peer.peer)
+                && peer.cluster_version >= Some(Feature::Founding.cluster_version())
+            {
                 network.send(peer.peer, Lane::of(&message), &message);
             }
         }
@@ -219,11 +229,11 @@ impl Founding {
 }
 
 /// What a node that uses this revision tells the others.
-pub(super) fn report_of(revision: &Revision) -> LevelReport {
-    LevelReport {
+pub(super) fn report_of(revision: &Revision) -> VersionReport {
+    VersionReport {
         epoch: revision.epoch,
-        level: revision.level,
-        topology_level: revision.topology_level(),
+        cluster_version: revision.cluster_version,
+        topology_version: revision.topology_version(),
     }
 }
 
@@ -236,19 +246,19 @@ mod tests {
     const A: NodeId = NodeId(1);
     const B: NodeId = NodeId(2);
 
-    fn report(epoch: u64, level: u16) -> LevelReport {
-        LevelReport {
+    fn report(epoch: u64, cluster_version: u16) -> VersionReport {
+        VersionReport {
             epoch,
-            level,
-            topology_level: 1,
+            cluster_version,
+            topology_version: 1,
         }
     }
 
     #[test]
-    fn a_cluster_is_new_only_if_all_nodes_say_that_they_have_no_level() {
-        let new = Some(LEVEL);
+    fn a_cluster_is_new_only_if_all_nodes_say_that_they_have_no_version() {
+        let new = Some(CLUSTER_VERSION);
         for (b_knows, b_says, wanted) in [
-            (new, Some(None), Decision::Found(LEVEL)),
+            (new, Some(None), Decision::Found(CLUSTER_VERSION)),
             (new, None, Decision::Wait(vec![B])),
             (None, None, Decision::Wait(vec![B])),
             (Some(6), None, Decision::JoinEarlierRelease(6)),
@@ -260,7 +270,7 @@ mod tests {
             assert_eq!(decide(&peers, &reports), wanted);
         }
         let alone = decide(&BTreeMap::new(), &BTreeMap::new());
-        assert_eq!(alone, Decision::Found(LEVEL));
+        assert_eq!(alone, Decision::Found(CLUSTER_VERSION));
     }
 
     #[test]
@@ -277,16 +287,20 @@ mod tests {
     }
 
     #[test]
-    fn only_the_level_of_a_founding_spreads_to_nodes_that_have_one() {
+    fn only_the_version_of_a_founding_spreads_to_nodes_that_have_one() {
         for (own, other, wanted) in [
-            (report(0, 1), report(0, LEVEL), Some(LEVEL)),
+            (
+                report(0, 1),
+                report(0, CLUSTER_VERSION),
+                Some(CLUSTER_VERSION),
+            ),
             (report(0, 1), report(0, 4), None),
-            (report(0, 4), report(1, LEVEL), None),
-            (report(1, 4), report(0, LEVEL), None),
+            (report(0, 4), report(1, CLUSTER_VERSION), None),
+            (report(1, 4), report(0, CLUSTER_VERSION), None),
         ] {
             let founding = Founding::new(Some(own));
             founding.lock().reports.insert(A, Some(other));
-            assert_eq!(founding.missed_level(), wanted, "{own:?}, {other:?}");
+            assert_eq!(founding.missed_version(), wanted, "{own:?}, {other:?}");
         }
     }
 
@@ -300,13 +314,13 @@ mod tests {
         assert!(mark_if_new(new.path()).unwrap());
         assert!(!mark_if_new(old.path()).unwrap());
         let revision = Revision::first("f", include_str!("../../regions/single.toml"));
-        store_level(new.path(), &revision.unwrap()).unwrap();
+        store_version(new.path(), &revision.unwrap()).unwrap();
         assert!(!mark_if_new(new.path()).unwrap());
     }
 
     #[test]
     fn the_bytes_of_a_report_never_change() {
-        let encode = |report| codec::encode(1, &Message::Level(report)).unwrap();
+        let encode = |report| codec::encode(1, &Message::ClusterVersion(report)).unwrap();
         assert_eq!(encode(None), [1, 12, 0]);
         assert_eq!(encode(Some(report(3, 7))), [1, 12, 1, 3, 7, 1]);
     }

@@ -8,7 +8,8 @@ use arc_swap::ArcSwap;
 use sterna_core::Unavailable;
 use sterna_core::node::{Layout, View};
 use sterna_core::{
-    Duration, Feature, KeyspaceId, LEVEL, NodeId, Outcome, PartitionId, Request, Time, Wall,
+    CLUSTER_VERSION, Duration, Feature, KeyspaceId, NodeId, Outcome, PartitionId, Request, Time,
+    Wall,
 };
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -242,7 +243,7 @@ impl Handle {
             (
                 "upgrade_unfinished",
                 "1 while the cluster version is lower than this node supports: see `sterna upgrade --help`.",
-                u64::from(self.revision().level < LEVEL),
+                u64::from(self.revision().cluster_version < CLUSTER_VERSION),
             ),
             (
                 "certificate_expires_seconds",
@@ -449,17 +450,17 @@ impl Handle {
         reasons.into_iter().flatten().collect()
     }
 
-    /// Whether the node is asking for the level of the cluster, or a partition lacks the level with which that was founded.
+    /// Whether the node is asking for the cluster version of the cluster, or a partition lacks the cluster version with which that was founded.
     fn is_founding(&self, view: &View) -> bool {
         if self.shared.founding.is_asking(self.shared.clock.time()) {
             return true;
         }
         let revision = self.revision();
         revision.epoch == 0
-            && Feature::Founding.is_in(revision.level)
+            && Feature::Founding.is_in(revision.cluster_version)
             && view
-                .lowest_level
-                .is_some_and(|level| level < revision.level)
+                .lowest_version
+                .is_some_and(|cluster_version| cluster_version < revision.cluster_version)
     }
 
     /// The digests of all partitions on this node, including everything that was applied before the call. Takes up to 0.2 s.

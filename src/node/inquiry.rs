@@ -307,6 +307,6 @@ impl NodeState {
 }
 
 fn knows_inquiries(peer: &NetStats) -> bool {
-    peer.level
-        .is_some_and(|level| Feature::Inquiries.is_in(level))
+    peer.cluster_version
+        .is_some_and(|cluster_version| Feature::Inquiries.is_in(cluster_version))
 }

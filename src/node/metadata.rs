@@ -10,8 +10,8 @@ use std::path::Path;
 use bytes::Bytes;
 use sterna_core::node::METADATA;
 use sterna_core::{
-    Condition, Consistency, Data, Denied, Duration, Etag, LEVEL, NodeId, Operation, Outcome,
-    ReadWhat, RegionId, Request, Session, WhenBehind, Write, WriteOp,
+    CLUSTER_VERSION, Condition, Consistency, Data, Denied, Duration, Etag, NodeId, Operation,
+    Outcome, ReadWhat, RegionId, Request, Session, WhenBehind, Write, WriteOp,
 };
 
 use tokio::time::Instant;
@@ -53,12 +53,12 @@ pub enum MetadataChange {
         /// The epoch of that change.
         epoch: u64,
     },
-    /// Raises the level of the cluster. From then on, nodes that do not know it are refused.
+    /// Raises the cluster version of the cluster. From then on, nodes that do not know it are refused.
     Raise {
         /// The epoch that it was planned for.
         epoch: u64,
-        /// The level.
-        level: u16,
+        /// The cluster version.
+        cluster_version: u16,
     },
     /// Others find this node where the file says with which it was started.
     Move,
@@ -93,7 +93,7 @@ pub enum TopologyChangeError {
         /// The home region.
         home: String,
     },
-    /// This node does not know the level of the cluster yet.
+    /// This node does not know the cluster version of the cluster yet.
     #[error("{}, and try again", NotReady::Founding)]
     Founding,
     /// The write may have succeeded.
@@ -136,12 +136,16 @@ fn conflict(newest: &Revision) -> TopologyChangeError {
     TopologyChangeError::Conflict { by }
 }
 
-/// The nodes that do not know a level, given those that are connected, and why.
-fn nodes_below(topology: &Topology, level: u16, known: &BTreeMap<NodeId, u16>) -> Vec<String> {
+/// The nodes that do not know a cluster version, given those that are connected, and why.
+fn nodes_below(
+    topology: &Topology,
+    cluster_version: u16,
+    known: &BTreeMap<NodeId, u16>,
+) -> Vec<String> {
     let nodes = topology.nodes();
     let lacking = nodes.filter_map(|node| match known.get(&node.id) {
         None => Some(format!("`{}` is not connected", node.name)),
-        Some(known) if *known < level => {
+        Some(known) if *known < cluster_version => {
             Some(format!("`{}` supports only version {known}", node.name))
         }
         Some(_) => None,
@@ -187,9 +191,11 @@ impl Handle {
         };
         let mut revision = Revision::parse(&entry.value)
             .map_err(|error| TopologyChangeError::Damaged(error.to_string()))?;
-        // A forced change may come from a region that did not know the level. Levels never fall.
-        if self.shared.founding.has_level() {
-            revision.level = revision.level.max(self.revision().level);
+        // A forced change may come from a region that did not know the cluster version. Cluster versions never fall.
+        if self.shared.founding.has_version() {
+            revision.cluster_version = revision
+                .cluster_version
+                .max(self.revision().cluster_version);
         }
         Ok(Some((revision, value.etag)))
     }
@@ -220,17 +226,19 @@ impl Handle {
         is_forced: bool,
     ) -> Result<Revision, TopologyChangeError> {
         let until = Instant::now() + TIMEOUT;
-        // The change stores the level.
+        // The change stores the cluster version.
         let founding = &self.shared.founding;
-        if let MetadataChange::Raise { level, .. } = change
-            && !founding.has_level()
+        if let MetadataChange::Raise {
+            cluster_version, ..
+        } = change
+            && !founding.has_version()
         {
-            // It is refused while nodes are absent. That must not fix a lower level.
-            self.check_level(&self.revision(), level)?;
+            // It is refused while nodes are absent. That must not fix a lower cluster version.
+            self.check_version(&self.revision(), cluster_version)?;
         } else {
             founding.on_write(self.shared.clock.time().after(TIMEOUT));
         }
-        while !founding.has_level() {
+        while !founding.has_version() {
             if Instant::now() >= until {
                 return Err(TopologyChangeError::Founding);
             }
@@ -320,10 +328,14 @@ impl Handle {
                 let moved = current.move_node(self.node(), &self.shared.file, entry);
                 moved.map_err(ChangeError::from)?
             }
-            MetadataChange::Raise { level, .. } if level <= current.level => return Ok(current),
-            MetadataChange::Raise { level, .. } => {
-                self.check_level(&current, level)?;
-                current.raise(level, entry)
+            MetadataChange::Raise {
+                cluster_version, ..
+            } if cluster_version <= current.cluster_version => return Ok(current),
+            MetadataChange::Raise {
+                cluster_version, ..
+            } => {
+                self.check_version(&current, cluster_version)?;
+                current.raise(cluster_version, entry)
             }
             MetadataChange::CreateToken(name, token) => {
                 current.change_token(&name, Some(token), entry)?
@@ -379,17 +391,19 @@ impl Handle {
         }
     }
 
-    /// Checks whether all nodes know a level.
-    fn check_level(&self, revision: &Revision, level: u16) -> Result<(), ChangeError> {
+    /// Checks whether all nodes know a cluster version.
+    fn check_version(&self, revision: &Revision, cluster_version: u16) -> Result<(), ChangeError> {
         let peers = self.shared.network.stats().into_iter();
-        let levels = peers.filter_map(|peer| Some((peer.peer, peer.level?)));
-        let known = levels.chain([(self.node(), LEVEL)]).collect();
-        let lacking = nodes_below(&revision.topology()?, level, &known);
+        let cluster_versions = peers.filter_map(|peer| Some((peer.peer, peer.cluster_version?)));
+        let known = cluster_versions
+            .chain([(self.node(), CLUSTER_VERSION)])
+            .collect();
+        let lacking = nodes_below(&revision.topology()?, cluster_version, &known);
         if lacking.is_empty() {
             return Ok(());
         }
         Err(ChangeError::Impossible(format!(
-            "all nodes must be connected and support cluster version {level}: {}. Upgrade and start them, or remove what is gone for good \
+            "all nodes must be connected and support cluster version {cluster_version}: {}. Upgrade and start them, or remove what is gone for good \
              from the topology",
             lacking.join(", ")
         )))
@@ -409,7 +423,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_that_are_away_or_old_hold_up_the_level() {
+    fn nodes_that_are_away_or_old_hold_up_the_version() {
         let mut text = "cluster = \"c\"\npartitions = 1\n[[region]]\nname = \"us\"\n".to_owned();
         for n in 1..=3 {
             text += &format!(

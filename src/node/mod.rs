@@ -19,7 +19,7 @@ mod trackers;
 mod watch;
 
 pub use clock::Clock;
-pub use founding::has_no_level;
+pub use founding::has_no_version;
 pub use handle::{Handle, NodeStats, PartitionDigest};
 pub use inbox::{Inbox, Stale};
 pub use inquiry::{Answered, IncomingQuestion, NoAnswer};

@@ -12,7 +12,7 @@ use sterna_core::node::{
     LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Node, NodeConfig, ProcessId, UNAPPLIED_BYTES_MAX,
 };
 use sterna_core::replicate::Settings;
-use sterna_core::{Disk, Duration, Limits, NO_LEVEL, NodeId};
+use sterna_core::{Disk, Duration, Limits, NO_CLUSTER_VERSION, NodeId};
 use tokio::sync::{self, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -58,7 +58,7 @@ pub enum StartMode {
 pub struct StartOptions {
     /// The cluster, as it is described by `revision`, with moved ports.
     pub topology: Arc<Topology>,
-    /// The version of the topology. With an empty data directory, the node learns its level from the other nodes.
+    /// The version of the topology. With an empty data directory, the node learns its cluster version from the other nodes.
     pub revision: Revision,
     /// The topology file with which the process was started. It decides where this node listens. The other nodes may also be found
     /// there, if they are not where the cluster knows them.
@@ -136,10 +136,10 @@ impl RunningNode {
         let region = topology.region_of(options.node).ok_or(StartError::NoNode)?;
         let layout = layout(
             &topology,
-            (options.revision.epoch, options.revision.level),
+            (options.revision.epoch, options.revision.cluster_version),
             options.node,
         );
-        let has_level = has_level(&options).await?;
+        let has_version = has_version(&options).await?;
         let store_options = StoreOptions {
             node: options.node,
             partitions: topology.partitions,
@@ -159,8 +159,8 @@ impl RunningNode {
         let clock = Clock::new();
         let now = clock.now();
         let (directory, mut node_layout) = (options.data.clone(), layout.clone());
-        if !has_level {
-            node_layout.level = NO_LEVEL;
+        if !has_version {
+            node_layout.cluster_version = NO_CLUSTER_VERSION;
         }
         let data = options.data.path().to_owned();
         let (events, store_events) = mpsc::channel(STORE_EVENTS_MAX);
@@ -210,7 +210,7 @@ impl RunningNode {
         tracing::debug!(
             node = me.name,
             epoch = options.revision.epoch,
-            level = options.revision.level,
+            level = options.revision.cluster_version,
             "the node starts with this version of the topology"
         );
         let net_config = NetConfig::new(&topology.cluster, &region.name, &me.name);
@@ -219,12 +219,12 @@ impl RunningNode {
             Network::start(net_config, options.socket, options.identity, peers)?;
         let free = disk::free_bytes(data.clone()).await;
         network.set_removed(options.revision.removed.clone());
-        if has_level {
-            network.set_level(options.revision.level);
+        if has_version {
+            network.set_version(options.revision.cluster_version);
         }
         let shared = Arc::new(NodeState {
             node: options.node,
-            founding: Founding::new(has_level.then(|| report_of(&options.revision))),
+            founding: Founding::new(has_version.then(|| report_of(&options.revision))),
             is_removed: sync::watch::Sender::new(false),
             is_outdated: AtomicBool::new(false),
             revision: sync::watch::Sender::new(Arc::new(options.revision)),
@@ -326,8 +326,8 @@ impl RunningNode {
     }
 }
 
-/// Whether the level in the options is that of the cluster. Otherwise the node is new, and must ask the others.
-async fn has_level(options: &StartOptions) -> Result<bool, StartError> {
+/// Whether the cluster version in the options is that of the cluster. Otherwise the node is new, and must ask the others.
+async fn has_version(options: &StartOptions) -> Result<bool, StartError> {
     if options.revision.epoch > 0 || options.mode == StartMode::ExportOnly {
         return Ok(true);
     }

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use sterna_core::node::{Layout, METADATA, SettledReport};
 use sterna_core::{
-    Data, Duration, FIRST_LEVEL, FieldValue, NodeId, Operation, Outcome, Part, PartitionId,
-    ReadWhat, Token, Write, WriteOp, codec,
+    Data, Duration, FIRST_CLUSTER_VERSION, FieldValue, NodeId, Operation, Outcome, Part,
+    PartitionId, ReadWhat, Token, Write, WriteOp, codec,
 };
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::placement::{METADATA_KEY, Revision, Topology, layout};
 
-use super::founding::{Decision, report_of, store_level};
+use super::founding::{Decision, report_of, store_version};
 use super::handle::Handle;
 use super::metadata::{MetadataChange, TIMEOUT, TopologyChangeError, request};
 use super::start::peers;
@@ -26,7 +26,7 @@ use super::tasks::Tasks;
 
 /// How often a node looks for a new topology.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
-/// How often a node without a level asks the others for theirs.
+/// How often a node without a cluster version asks the others for theirs.
 const FOUND_EVERY: Duration = Duration::from_millis(100);
 /// An empty file that a removed node leaves in its data directory.
 const REMOVED_FILE: &str = "removed";
@@ -98,7 +98,7 @@ pub(super) async fn watch(
     let mut asked_at = Instant::now();
     let founding = &handle.shared.founding;
     loop {
-        let every = if founding.has_level() {
+        let every = if founding.has_version() {
             WATCH_EVERY
         } else {
             FOUND_EVERY
@@ -112,18 +112,20 @@ pub(super) async fn watch(
             asked_at = Instant::now();
             is_removed = handle.shared.network.was_removed();
         }
-        let is_member = if founding.has_level() {
+        let is_member = if founding.has_version() {
             !is_removed && watch.follow().await
         } else {
-            !is_removed && watch.learn_level().await
+            !is_removed && watch.learn_version().await
         };
         if !is_member {
             return handle.on_removed(watch.data).await;
         }
-        if let Some(level) = founding.missed_level() {
-            watch.use_level(handle.revision().with_level(level)).await;
+        if let Some(cluster_version) = founding.missed_version() {
+            watch
+                .use_version(handle.revision().with_version(cluster_version))
+                .await;
         }
-        if founding.has_level() {
+        if founding.has_version() {
             watch.announce().await;
             watch.complete_change().await;
         }
@@ -131,8 +133,8 @@ pub(super) async fn watch(
 }
 
 impl Watch {
-    /// Takes a step towards a level; see `founding.rs`. Returns whether this node is still in the topology.
-    async fn learn_level(&mut self) -> bool {
+    /// Takes a step towards a cluster version; see `founding.rs`. Returns whether this node is still in the topology.
+    async fn learn_version(&mut self) -> bool {
         let handle = self.handle.clone();
         let (shared, file) = (&handle.shared, Revision::clone(&handle.revision()));
         let (now, view) = (shared.clock.time(), handle.view());
@@ -140,11 +142,11 @@ impl Watch {
             shared.founding.on_available(now);
         }
         shared.founding.tell_all(&shared.network);
-        let (level, in_use) = match shared.founding.decide(&shared.network) {
-            Decision::Found(level) => (level, level),
-            Decision::Join(report) => (report.level, report.topology_level),
+        let (cluster_version, in_use) = match shared.founding.decide(&shared.network) {
+            Decision::Found(cluster_version) => (cluster_version, cluster_version),
+            Decision::Join(report) => (report.cluster_version, report.topology_version),
             Decision::JoinEarlierRelease(known) => match handle.read_revision(None).await {
-                Ok(None) => (file.level.min(known), FIRST_LEVEL),
+                Ok(None) => (file.cluster_version.min(known), FIRST_CLUSTER_VERSION),
                 Ok(Some(_)) | Err(TopologyChangeError::Damaged(_)) => return self.follow().await,
                 Err(_) => return true,
             },
@@ -153,39 +155,47 @@ impl Watch {
                 let absent = absent.iter().filter_map(|node| topology.node(*node));
                 let absent: Vec<&str> = absent.map(|node| node.name.as_str()).collect();
                 tracing::warn!(
-                    level = file.level,
+                    level = file.cluster_version,
                     absent = absent.join(", "),
                     "the first write came while nodes are absent that may run an earlier release, so the cluster begins with a lower \
                      cluster version: when all nodes run, type `sterna upgrade finish`"
                 );
-                (file.level, file.level)
+                (file.cluster_version, file.cluster_version)
             }
             Decision::Wait(_) => return true,
         };
-        // A file that is of no use at that level is replaced by the stored topology, if there is one.
-        let revision = file.clone().at_level(level, in_use);
-        self.use_level(revision.unwrap_or(Revision { level, ..file }))
-            .await;
+        // A file that is of no use at that cluster version is replaced by the stored topology, if there is one.
+        let revision = file.clone().at_version(cluster_version, in_use);
+        self.use_version(revision.unwrap_or(Revision {
+            cluster_version,
+            ..file
+        }))
+        .await;
         true
     }
 
-    /// Uses the first version of the topology with another level.
-    async fn use_level(&mut self, revision: Revision) {
-        let level = revision.level;
+    /// Uses the first version of the topology with another cluster version.
+    async fn use_version(&mut self, revision: Revision) {
+        let cluster_version = revision.cluster_version;
         match self.handle.parse(&revision) {
             Ok(topology) => {
                 if self.switch_to(revision, topology).await {
-                    tracing::info!(level, "the node has learned the cluster version");
+                    tracing::info!(
+                        level = cluster_version,
+                        "the node has learned the cluster version"
+                    );
                 }
             }
-            Err(error) => tracing::error!(level, %error, "cannot use the cluster version"),
+            Err(error) => {
+                tracing::error!(level = cluster_version, %error, "cannot use the cluster version")
+            }
         }
     }
 
     /// Stores a version of the topology, and then uses it. Returns whether it was stored.
     async fn switch_to(&mut self, revision: Revision, topology: Topology) -> bool {
         let (directory, copy) = (self.data.clone(), revision.clone());
-        let stored = Tasks::blocking(move || store_level(&directory, &copy)).await;
+        let stored = Tasks::blocking(move || store_version(&directory, &copy)).await;
         if let Some(Err(error)) = stored {
             tracing::error!(%error, "cannot store the new topology, trying again");
             return false;
@@ -303,22 +313,23 @@ impl Handle {
     /// Starts to use a version of the topology. Returns the new layout.
     fn adopt(&self, revision: Revision, topology: Topology) -> Layout {
         debug_assert!(
-            revision.level >= self.revision().level || !self.shared.founding.has_level(),
+            revision.cluster_version >= self.revision().cluster_version
+                || !self.shared.founding.has_version(),
             "levels never fall"
         );
         let report = report_of(&revision);
         let me = self.node();
-        let layout = layout(&topology, (revision.epoch, revision.level), me);
+        let layout = layout(&topology, (revision.epoch, revision.cluster_version), me);
         let shared = &self.shared;
         let peers = peers(&topology, &shared.file, shared.port_offset, me);
-        shared.network.set_level(revision.level);
+        shared.network.set_version(revision.cluster_version);
         shared.network.set_peers(peers);
         shared.network.set_removed(revision.removed.clone());
         shared.store.set_partitions(layout.own_partitions());
         shared.topology.store(Arc::new(topology));
         shared.layout.store(Arc::new(layout.clone()));
         shared.revision.send_replace(Arc::new(revision));
-        shared.founding.set_level(report, &shared.network);
+        shared.founding.set_version(report, &shared.network);
         layout
     }
 

@@ -13,15 +13,15 @@ use super::{MergePolicy, Placement, Topology};
 /// The only key of [`METADATA`].
 pub const METADATA_KEY: &[u8] = b"topology";
 
-/// The layout for the node `me`, with the epoch and the level of the topology's revision.
-pub fn layout(topology: &Topology, (epoch, level): (u64, u16), me: NodeId) -> Layout {
+/// The layout for the node `me`, with the epoch and the cluster version of the topology's revision.
+pub fn layout(topology: &Topology, (epoch, cluster_version): (u64, u16), me: NodeId) -> Layout {
     let placement = Placement::new(topology);
     let region = placement.region_of(me).unwrap_or(RegionId(0));
     let keyspaces = topology.keyspaces.iter();
     let limits = &topology.limits;
     Layout {
         epoch,
-        level,
+        cluster_version,
         me,
         region,
         nodes: placement.nodes().clone(),
@@ -30,7 +30,7 @@ pub fn layout(topology: &Topology, (epoch, level): (u64, u16), me: NodeId) -> La
             .map(|keyspace| {
                 (
                     keyspace.id,
-                    self::keyspace(topology, level, &placement, keyspace),
+                    self::keyspace(topology, cluster_version, &placement, keyspace),
                 )
             })
             .chain([(METADATA, metadata(topology))])
@@ -49,7 +49,7 @@ pub fn layout(topology: &Topology, (epoch, level): (u64, u16), me: NodeId) -> La
 
 fn keyspace(
     topology: &Topology,
-    level: u16,
+    cluster_version: u16,
     placement: &Placement,
     keyspace: &topology::Keyspace,
 ) -> Keyspace {
@@ -57,7 +57,8 @@ fn keyspace(
     let rules = Rules {
         has_siblings: keyspace.merge == MergePolicy::Siblings,
         siblings_max: u32::try_from(topology.limits.siblings_max).unwrap_or(u32::MAX),
-        siblings_bytes_max: u32::try_from(topology.siblings_bytes_max(level)).unwrap_or(u32::MAX),
+        siblings_bytes_max: u32::try_from(topology.siblings_bytes_max(cluster_version))
+            .unwrap_or(u32::MAX),
         conflicts_kept_s: u32::try_from(kept.as_secs()).unwrap_or(u32::MAX),
     };
     let replicas = keyspace.partitions(topology.partitions).map(|index| {

@@ -4,9 +4,9 @@ mod access;
 mod addresses;
 mod change;
 mod check;
+mod cluster_version;
 mod even;
 mod layout;
-mod levels;
 mod location;
 mod old_names;
 #[cfg(test)]

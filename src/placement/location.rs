@@ -152,9 +152,9 @@ mod tests {
     #[test]
     fn a_location_waits_until_no_node_has_an_earlier_release() {
         let first = Revision::first("f", &file("r", "location = [1, 2]")).unwrap();
-        let during = first.at_level(6, 6).unwrap();
+        let during = first.at_version(6, 6).unwrap();
         assert!(!during.text.contains("location"));
-        assert!(during.with_level(7).text.contains("location"));
+        assert!(during.with_version(7).text.contains("location"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Names that topology files of an earlier release have. They still work, but only nodes from level 2 on can read them.
+//! Names that topology files of an earlier release have. They still work, but only nodes from cluster version 2 on can read them.
 
 use std::borrow::Cow;
 
@@ -28,7 +28,7 @@ fn is_old_limit(line: &str) -> bool {
 }
 
 /// Turns lines with old limits into comments of the same length, so that errors still have the right line.
-pub(super) fn without_old_limits(text: &str) -> Cow<'_, str> {
+pub(crate) fn without_old_limits(text: &str) -> Cow<'_, str> {
     if !text.lines().any(is_old_limit) {
         return Cow::Borrowed(text);
     }
@@ -51,8 +51,8 @@ pub fn old_names(file: &str, text: &str) -> Vec<TopologyError> {
             format!("`{name}` no longer has an effect: remove it")
         } else {
             let old = value.trim_matches(['"', '\'']);
-            let level: Consistency = old.parse().ok().filter(|_| name == "consistency")?;
-            let new = Some(level.to_string()).filter(|new| new != old)?;
+            let consistency: Consistency = old.parse().ok().filter(|_| name == "consistency")?;
+            let new = Some(consistency.to_string()).filter(|new| new != old)?;
             format!("the consistency level `{old}` is now called `{new}`")
         };
         Some(TopologyError {

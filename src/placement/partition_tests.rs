@@ -33,7 +33,7 @@ fn with_cluster_port(text: &str) -> String {
 
 fn first(text: &str) -> Revision {
     let revision = Revision::first("file", text).unwrap();
-    revision.with_level(Feature::Partitions.level())
+    revision.with_version(Feature::Partitions.cluster_version())
 }
 
 fn change(from: &Revision, text: &str) -> Result<Revision, ChangeError> {
@@ -88,17 +88,20 @@ fn mistakes_are_refused_at_their_line() {
 }
 
 #[test]
-fn partitions_and_cluster_ports_wait_for_their_level() {
-    let (old, level) = (text(1, "merge = 'redis'"), Feature::Partitions.level());
+fn partitions_and_cluster_ports_wait_for_their_version() {
+    let (old, cluster_version) = (
+        text(1, "merge = 'redis'"),
+        Feature::Partitions.cluster_version(),
+    );
     let earlier = Revision::first("file", &old).unwrap();
-    assert_eq!(earlier.level, Feature::Redis.level());
+    assert_eq!(earlier.cluster_version, Feature::Redis.cluster_version());
     let http = text(1, "merge = 'lww'\npartitions = 2");
     for new in [text(1, REDIS), http, with_cluster_port(&old)] {
         let file = Revision::first("file", &new).unwrap();
-        assert_eq!(file.level, level);
-        let deferred = file.clone().at_level(level - 1, 1).unwrap();
-        assert!(deferred.topology_level() < level);
-        assert_eq!(deferred.with_level(level), file);
+        assert_eq!(file.cluster_version, cluster_version);
+        let deferred = file.clone().at_version(cluster_version - 1, 1).unwrap();
+        assert!(deferred.topology_version() < cluster_version);
+        assert_eq!(deferred.with_version(cluster_version), file);
         let refusal = change(&earlier, &new).unwrap_err().to_string();
         assert!(refusal.contains("`sterna upgrade finish`"), "{refusal}");
     }
@@ -158,7 +161,7 @@ fn the_nodes_that_stay_share_replicas_and_leaders_in_every_kind_of_keyspace() {
         let revision = change(&first(&text(5, options)), &text(4, options)).unwrap();
         let topology = revision.topology().unwrap();
         let cache = &topology.keyspaces[1];
-        let layout = layout(&topology, (1, revision.level), NodeId::of("n10"));
+        let layout = layout(&topology, (1, revision.cluster_version), NodeId::of("n10"));
         let groups = (0..16).map(|number| layout.members(cache.partition(number)));
         for (node, wanted) in [(0, (12, 4)), (3, (12, 4)), (4, (0, 0))] {
             let node = NodeId::of(&format!("n1{node}"));

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{FIRST_LEVEL, Feature, LEVEL, Limits, NodeId, RegionId};
+use sterna_core::{CLUSTER_VERSION, FIRST_CLUSTER_VERSION, Feature, Limits, NodeId, RegionId};
 
 use super::addresses::{keep_addresses, move_nodes};
-use super::levels::{level_of, without_options_above};
 use super::{AccessToken, NodeDescriptor, Topology, TopologyError, old_names};
+use crate::cluster_version::{version_of, without_options_above};
 
 /// A dropped keyspace can be created again for this long. After an hour its data is deleted.
 const UNDO_MAX_MS: u64 = 50 * 60_000;
@@ -34,29 +34,33 @@ pub struct Revision {
     pub tokens: BTreeMap<String, AccessToken>,
     /// The latest changes, the last one at the end.
     pub history: Vec<ChangeEntry>,
-    /// The formats and messages that the cluster may use; see [`LEVEL`]. Level 1 is not written, because its nodes do not know this
+    /// The formats and messages that the cluster may use; see [`CLUSTER_VERSION`]. Cluster version 1 is not written, because its nodes do not know this
     /// field.
-    #[serde(default = "first_level", skip_serializing_if = "is_first_level")]
-    pub level: u16,
-    /// The text of the node's file, if that has options of a higher level. `text` lacks them until the level is raised.
+    #[serde(
+        rename = "level",
+        default = "first_version",
+        skip_serializing_if = "is_first_version"
+    )]
+    pub cluster_version: u16,
+    /// The text of the node's file, if that has options of a higher cluster version. `text` lacks them until the cluster version is raised.
     #[serde(skip)]
     pub deferred_text: Option<String>,
 }
 
-fn first_level() -> u16 {
-    FIRST_LEVEL
+fn first_version() -> u16 {
+    FIRST_CLUSTER_VERSION
 }
 
-fn is_first_level(level: &u16) -> bool {
-    *level == first_level()
+fn is_first_version(cluster_version: &u16) -> bool {
+    *cluster_version == first_version()
 }
 
 /// Why a stored version cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum StoredError {
-    /// A later release has raised the level.
+    /// A later release has raised the cluster version.
     #[error(
-        "the cluster version is {0}, but this release supports only versions up to {LEVEL}: start a later release"
+        "the cluster version is {0}, but this release supports only versions up to {CLUSTER_VERSION}: start a later release"
     )]
     Newer(u16),
     /// It has something that only a later release knows.
@@ -120,7 +124,7 @@ impl Revision {
             dropped: BTreeMap::new(),
             tokens: BTreeMap::new(),
             history: Vec::new(),
-            level: topology.level(),
+            cluster_version: topology.cluster_version(),
             deferred_text: None,
         })
     }
@@ -128,17 +132,17 @@ impl Revision {
     /// Reads a stored version.
     ///
     /// # Errors
-    /// It is damaged, or this release does not know its level.
+    /// It is damaged, or this release does not know its cluster version.
     pub fn parse(json: &[u8]) -> Result<Self, StoredError> {
         /// The only field that every release can read.
         #[derive(Deserialize)]
-        struct OnlyLevel {
-            #[serde(default = "first_level")]
-            level: u16,
+        struct OnlyVersion {
+            #[serde(rename = "level", default = "first_version")]
+            cluster_version: u16,
         }
-        let OnlyLevel { level } = serde_json::from_slice(json)?;
-        if level > LEVEL {
-            return Err(StoredError::Newer(level));
+        let OnlyVersion { cluster_version } = serde_json::from_slice(json)?;
+        if cluster_version > CLUSTER_VERSION {
+            return Err(StoredError::Newer(cluster_version));
         }
         let revision: Self = serde_json::from_slice(json)?;
         match revision.topology() {
@@ -148,51 +152,54 @@ impl Revision {
     }
 
     /// What a node with data starts with: the stored version, if the cluster was ever changed, or else the file. The file never
-    /// raises the level. Only the first release stores no version.
+    /// raises the cluster version. Only the first release stores no version.
     ///
     /// # Errors
-    /// See [`Self::at_level`].
+    /// See [`Self::at_version`].
     pub fn or_stored(self, stored: Option<Self>) -> Result<Self, TopologyError> {
         match stored {
             Some(stored) if stored.epoch > 0 => Ok(stored),
-            Some(stored) => self.at_level(stored.level, stored.topology_level()),
-            None => self.at_level(FIRST_LEVEL, FIRST_LEVEL),
+            Some(stored) => self.at_version(stored.cluster_version, stored.topology_version()),
+            None => self.at_version(FIRST_CLUSTER_VERSION, FIRST_CLUSTER_VERSION),
         }
     }
 
-    /// This first version, for a cluster that has `level`. Options that need a higher one are deferred, unless the cluster uses
-    /// them already: `in_use` is its [`Self::topology_level`].
+    /// This first version, for a cluster that has `cluster_version`. Options that need a higher one are deferred, unless the cluster uses
+    /// them already: `in_use` is its [`Self::topology_version`].
     ///
     /// # Errors
     /// The file is invalid without these options.
-    pub fn at_level(self, level: u16, in_use: u16) -> Result<Self, TopologyError> {
-        let allowed = level.max(in_use);
-        if self.topology_level() <= allowed {
-            return Ok(Self { level, ..self });
+    pub fn at_version(self, cluster_version: u16, in_use: u16) -> Result<Self, TopologyError> {
+        let allowed = cluster_version.max(in_use);
+        if self.topology_version() <= allowed {
+            return Ok(Self {
+                cluster_version,
+                ..self
+            });
         }
         Ok(Self {
-            level,
+            cluster_version,
             text: without_options_above(allowed, &self.text)?,
             deferred_text: self.deferred_text.or(Some(self.text)),
             ..self
         })
     }
 
-    /// This version with a higher level, and with the options that have waited for it.
+    /// This version with a higher cluster version, and with the options that have waited for it.
     #[must_use]
-    pub fn with_level(&self, level: u16) -> Self {
+    pub fn with_version(&self, cluster_version: u16) -> Self {
         let mut revision = self.clone();
-        revision.level = level;
-        let is_allowed = |text: &mut String| level_of(text) <= level;
+        revision.cluster_version = cluster_version;
+        let is_allowed = |text: &mut String| version_of(text) <= cluster_version;
         if let Some(text) = revision.deferred_text.take_if(is_allowed) {
             revision.text = text;
         }
         revision
     }
 
-    /// The level that the options in the topology need.
-    pub fn topology_level(&self) -> u16 {
-        level_of(&self.text)
+    /// The cluster version that the options in the topology need.
+    pub fn topology_version(&self) -> u16 {
+        version_of(&self.text)
     }
 
     /// Whether a topology file describes the same, except for the addresses of nodes.
@@ -205,7 +212,7 @@ impl Revision {
         RegionId::of(&self.home)
     }
 
-    /// The topology, with everything that is still leaving, and with the defaults of the cluster's level.
+    /// The topology, with everything that is still leaving, and with the defaults of the cluster's cluster version.
     ///
     /// # Errors
     /// A text is damaged, or of another release.
@@ -214,7 +221,7 @@ impl Revision {
         for text in self.unfinished.iter().rev() {
             topology.add_leaving(&Topology::parse("topology", text)?);
         }
-        if Feature::LargeValues.is_in(self.level) && !topology.has_value_limit {
+        if Feature::LargeValues.is_in(self.cluster_version) && !topology.has_value_limit {
             topology.limits.value_bytes_max = Limits::VALUE_BYTES_MAX;
         }
         Ok(topology)
@@ -234,18 +241,18 @@ impl Revision {
         let before = Topology::parse("topology", &self.text)?;
         let (text, kept) = keep_addresses(file, text, &before, is_working)?;
         let next = Topology::parse(file, &text)?;
-        if next.level() > self.level {
+        if next.cluster_version() > self.cluster_version {
             return Err(ChangeError::Impossible(format!(
                 "{file} needs cluster version {} (Redis clients need 4; strong keyspaces, `partitions` of a keyspace, `redis_cluster`, \
                  values above 4 MiB and locations need 7), but the cluster version is {}, so that \
                  nodes of earlier releases can take part: type `sterna upgrade finish` first",
-                next.level(),
-                self.level
+                next.cluster_version(),
+                self.cluster_version
             )));
         }
-        // Nodes that know only level 1 could not read the file.
+        // Nodes that know only cluster version 1 could not read the file.
         if let Some(old) = old_names(file, &text).into_iter().next()
-            && !Feature::OldNames.is_in(self.level)
+            && !Feature::OldNames.is_in(self.cluster_version)
         {
             return Err(old.into());
         }
@@ -275,7 +282,7 @@ impl Revision {
             dropped,
             tokens: self.tokens.clone(),
             history: self.history.clone(),
-            level: self.level,
+            cluster_version: self.cluster_version,
             deferred_text: None,
         };
         Ok(revision.with_entry(ChangeEntry { changes, ..entry }))
@@ -400,17 +407,17 @@ impl Revision {
         Ok(revision.with_entry(entry))
     }
 
-    /// The next version, with a higher level. From then on, nodes that do not know it are refused.
+    /// The next version, with a higher cluster version. From then on, nodes that do not know it are refused.
     #[must_use]
-    pub fn raise(&self, level: u16, entry: ChangeEntry) -> Self {
+    pub fn raise(&self, cluster_version: u16, entry: ChangeEntry) -> Self {
         let revision = Self {
             epoch: self.epoch + 1,
-            ..self.with_level(level)
+            ..self.with_version(cluster_version)
         };
         revision.with_entry(ChangeEntry {
             changes: vec![format!(
-                "finish the upgrade from cluster version {} to {level}",
-                self.level
+                "finish the upgrade from cluster version {} to {cluster_version}",
+                self.cluster_version
             )],
             ..entry
         })
@@ -498,43 +505,54 @@ mod tests {
     }
 
     #[test]
-    fn level_1_is_written_as_its_nodes_know_it() {
+    fn version_1_is_written_as_its_nodes_know_it() {
         let keyspace = "[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n";
         let first = Revision::first("test", &text(keyspace)).unwrap();
         let json = serde_json::to_string(&first).unwrap();
         assert!(!json.contains("\"level\""), "{json}");
         assert_eq!(Revision::parse(json.as_bytes()).unwrap(), first);
-        let raised = first.raise(LEVEL, at(1));
+        let raised = first.raise(CLUSTER_VERSION, at(1));
         let json = serde_json::to_string(&raised).unwrap();
         assert_eq!(Revision::parse(json.as_bytes()).unwrap(), raised);
         let next = text(&format!("{keyspace}consistency = \"eventual\""));
         assert_eq!(
-            raised.change("test", &next, at(2), |_| true).unwrap().level,
-            LEVEL
+            raised
+                .change("test", &next, at(2), |_| true)
+                .unwrap()
+                .cluster_version,
+            CLUSTER_VERSION
         );
     }
 
     #[test]
-    fn a_file_does_not_raise_the_level_of_data() {
+    fn a_file_does_not_raise_the_version_of_data() {
         let text = include_str!("../../regions/local.toml");
         let text = format!("{text}\n[limits]\nchanges_kept_ms = 60000\n");
         let file = Revision::first("f", &text).unwrap();
         let started = file.clone().or_stored(None).unwrap();
-        assert_eq!((started.level, started.topology_level()), (1, 1));
+        assert_eq!(
+            (started.cluster_version, started.topology_version()),
+            (1, 1)
+        );
         let stored = serde_json::to_string(&started).unwrap();
         assert!(!stored.contains("redis"), "{stored}");
         let stored = Revision::parse(stored.as_bytes()).unwrap();
         assert_eq!(file.clone().or_stored(Some(stored)).unwrap(), started);
-        assert_eq!(started.raise(LEVEL, at(1)).text, text);
-        let at_4 = file.at_level(4, 1).unwrap();
-        assert_eq!((at_4.level, at_4.topology_level()), (4, 4));
+        assert_eq!(started.raise(CLUSTER_VERSION, at(1)).text, text);
+        let at_4 = file.at_version(4, 1).unwrap();
+        assert_eq!((at_4.cluster_version, at_4.topology_version()), (4, 4));
     }
 
     #[test]
-    fn values_above_4_mib_wait_for_level_7() {
+    fn values_above_4_mib_wait_for_version_7() {
         let keyspace = "[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n";
         let with = |bytes: usize| text(&format!("{keyspace}[limits]\nvalue_bytes_max = {bytes}\n"));
-        let at_6 = |text: &str| Revision::first("f", text).unwrap().at_level(6, 1).unwrap();
+        let at_6 = |text: &str| {
+            Revision::first("f", text)
+                .unwrap()
+                .at_version(6, 1)
+                .unwrap()
+        };
         let limit = |revision: &Revision| revision.topology().unwrap().limits.value_bytes_max;
         for (text, before, after) in [
             (text(keyspace), 1 << 20, 8 << 20),
@@ -542,7 +560,7 @@ mod tests {
             (with(6 << 20), 4 << 20, 6 << 20),
         ] {
             let revision = at_6(&text);
-            assert!(revision.topology_level() <= 6, "{text}");
+            assert!(revision.topology_version() <= 6, "{text}");
             let raised = revision.raise(7, at(1));
             assert_eq!((limit(&revision), limit(&raised)), (before, after));
         }
@@ -555,20 +573,20 @@ mod tests {
         assert_eq!(limit(&named.unwrap()), 1 << 20);
     }
 
-    /// An earlier release used a Redis keyspace at any level. Without the keyspace, its data would be deleted.
+    /// An earlier release used a Redis keyspace at any cluster version. Without the keyspace, its data would be deleted.
     #[test]
     fn options_that_are_in_use_are_not_deferred() {
         let file = Revision::first("f", include_str!("../../regions/local.toml")).unwrap();
         let stored = Revision {
-            level: 1,
+            cluster_version: 1,
             ..file.clone()
         };
         assert_eq!(file.or_stored(Some(stored.clone())).unwrap(), stored);
     }
 
     #[test]
-    fn a_later_level_is_named() {
-        let later = LEVEL + 1;
+    fn a_later_version_is_named() {
+        let later = CLUSTER_VERSION + 1;
         let json = format!("{{\"level\":{later},\"surprise\":[]}}");
         let error = Revision::parse(json.as_bytes()).unwrap_err().to_string();
         assert!(

@@ -139,7 +139,11 @@ mod tests {
     /// The regions of the members of the first partition, as digits.
     fn members(topology: &Topology) -> String {
         let keyspace = topology.keyspace_named("locks").unwrap().id;
-        let layout = layout(topology, (0, Feature::Strong.level()), NodeId::of("n00"));
+        let layout = layout(
+            topology,
+            (0, Feature::Strong.cluster_version()),
+            NodeId::of("n00"),
+        );
         let members = layout.members(PartitionId { keyspace, index: 0 }).iter();
         let name = |node: &NodeId| topology.region_of(*node).unwrap().name.replace('r', "");
         members.map(name).collect()
@@ -236,10 +240,10 @@ mod tests {
     }
 
     #[test]
-    fn strong_keyspaces_wait_for_their_level() {
+    fn strong_keyspaces_wait_for_their_version() {
         let file = Revision::first("file", &text(&[1; 3], THREE)).unwrap();
         let has_locks = |it: &Revision| it.topology().unwrap().keyspace_named("locks").is_some();
-        let earlier = file.at_level(6, 1).unwrap();
-        assert!(!has_locks(&earlier) && has_locks(&earlier.with_level(7)));
+        let earlier = file.at_version(6, 1).unwrap();
+        assert!(!has_locks(&earlier) && has_locks(&earlier.with_version(7)));
     }
 }

@@ -4,8 +4,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use sterna_core::{
-    Capacity, Consistency, Duration, FIRST_LEVEL, Feature, KeyspaceId, KeyspaceKind, Limits,
-    NodeId, PartitionId, RegionId, Slot, Token,
+    Capacity, Consistency, Duration, FIRST_CLUSTER_VERSION, Feature, KeyspaceId, KeyspaceKind,
+    Limits, NodeId, PartitionId, RegionId, Slot, Token,
 };
 
 use super::check;
@@ -29,7 +29,7 @@ pub struct Topology {
     pub links: Vec<Link>,
     /// Limits, with defaults for those that are not in the file.
     pub limits: Limits,
-    /// Whether the file has `value_bytes_max`. The default depends on the level of the cluster.
+    /// Whether the file has `value_bytes_max`. The default depends on the cluster version of the cluster.
     pub has_value_limit: bool,
 }
 
@@ -275,8 +275,8 @@ impl Topology {
         check::parse(file, text)
     }
 
-    /// The lowest level at which a cluster can have this topology. Nodes of earlier releases cannot read it.
-    pub fn level(&self) -> u16 {
+    /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
+    pub fn cluster_version(&self) -> u16 {
         let has_redis = self.nodes().any(|node| node.redis_listen().is_some())
             || self
                 .keyspaces
@@ -284,27 +284,27 @@ impl Topology {
                 .any(|keyspace| keyspace.merge == MergePolicy::Redis);
         let has_partitions = self.keyspaces.iter().any(|it| it.own_partitions.is_some());
         if has_partitions || self.nodes().any(|it| it.redis_cluster_listen().is_some()) {
-            Feature::Partitions.level()
+            Feature::Partitions.cluster_version()
         } else if self.keyspaces.iter().any(|keyspace| keyspace.is_strong) {
-            Feature::Strong.level()
+            Feature::Strong.cluster_version()
         } else if self.limits.value_bytes_max > Limits::EARLIER_VALUE_BYTES_MAX {
-            Feature::LargeValues.level()
+            Feature::LargeValues.cluster_version()
         } else if self.regions.iter().any(|region| region.location.is_some()) {
-            Feature::Locations.level()
+            Feature::Locations.cluster_version()
         } else if self.limits.changes_kept.is_some() {
-            Feature::Feed.level()
+            Feature::Feed.cluster_version()
         } else if has_redis {
-            Feature::Redis.level()
+            Feature::Redis.cluster_version()
         } else {
-            FIRST_LEVEL
+            FIRST_CLUSTER_VERSION
         }
     }
 
     /// The bytes that the siblings of a key may have together after a write. Three regions may each have written the largest value,
     /// and a restore writes them all.
-    pub fn siblings_bytes_max(&self, level: u16) -> usize {
+    pub fn siblings_bytes_max(&self, cluster_version: u16) -> usize {
         const LEAST: usize = 2 << 20;
-        if Feature::LargeValues.is_in(level) {
+        if Feature::LargeValues.is_in(cluster_version) {
             LEAST.max(3 * self.limits.value_bytes_max)
         } else {
             LEAST

@@ -12,7 +12,7 @@ use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Statement, Task, TaskOutcome,
 };
 use sterna_core::state::KeyTime;
-use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time, glob};
+use sterna_core::{CLUSTER_VERSION, KeyspaceId, Memory, PartitionId, RegionId, Time, glob};
 use sterna_evaluator::Evaluator;
 use sterna_wire::resp::encode_all;
 use tokio::time::Instant;
@@ -189,7 +189,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
     let round = EvalRound {
         region: RegionId(1),
         tasks: vec![Task::commands(batch)],
-        level: LEVEL,
+        cluster_version: CLUSTER_VERSION,
         time: KeyTime::default(),
         changed: None,
         applied: 0,

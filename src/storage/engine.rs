@@ -244,7 +244,7 @@ fn open(path: &Path, cache: CacheSize) -> Result<(Database, Keyspaces), Error> {
         let limit = memtable_bytes(space) * ENGINE_LIMIT_FACTOR;
         database
             .keyspace(name, || {
-                // Otherwise a read that misses the cache loads the whole index and filter of a table. Those of level 0 stay in memory.
+                // Otherwise a read that misses the cache loads the whole index and filter of a table. Those of cluster version 0 stay in memory.
                 let in_parts = PartitioningPolicy::new([false, true]);
                 KeyspaceCreateOptions::default()
                     .max_memtable_size(limit)

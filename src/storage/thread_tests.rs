@@ -14,8 +14,8 @@ use sterna_core::evaluation::{
 use sterna_core::node::{Applied, Applier, Input, StoreOp, encode};
 use sterna_core::state::KeyTime;
 use sterna_core::{
-    ColumnFamily, Command, KeyspaceId, KeyspaceKind, LEVEL, Memory, Origin, PartitionId, Read,
-    RegionId, Rules, Slot, Span, Timestamp, Write, WriteOp,
+    CLUSTER_VERSION, ColumnFamily, Command, KeyspaceId, KeyspaceKind, Memory, Origin, PartitionId,
+    Read, RegionId, Rules, Slot, Span, Timestamp, Write, WriteOp,
 };
 use tokio::sync::mpsc::Receiver;
 use tokio::time::Instant;
@@ -97,7 +97,11 @@ fn an_idle_writer_converts_what_was_stored_before_head_rows() {
     let commands = [Command::StartIncarnation { origin }]
         .into_iter()
         .chain(writes);
-    let entries = commands.chain([Command::Raise { level: LEVEL }]).map(entry);
+    let entries = commands
+        .chain([Command::Raise {
+            cluster_version: CLUSTER_VERSION,
+        }])
+        .map(entry);
     let (ops, mut model) = (
         vec![StoreOp::Apply(partition, 1, entries.collect())],
         Memory::default(),
@@ -176,7 +180,7 @@ fn increment_batch(key: String) -> Box<EvalRound> {
             may_wait: false,
             statements: [statement].into(),
         })],
-        level: LEVEL,
+        cluster_version: CLUSTER_VERSION,
         time: KeyTime::default(),
         changed: Some(Vec::new()),
         applied: 0,

@@ -129,9 +129,9 @@ pub struct Status {
     pub leading: u64,
     #[serde(default)]
     pub requests: usize,
-    /// The level of the cluster. `None` if the node is of the first release.
+    /// The cluster version of the cluster. `None` if the node is of the first release.
     pub level: Option<u16>,
-    /// The highest level that the node knows.
+    /// The highest cluster version that the node knows.
     pub level_known: Option<u16>,
     pub peers: Vec<PeerEntry>,
     pub nodes: Vec<NodeEntry>,
@@ -168,8 +168,9 @@ pub struct PeerEntry {
     pub up: bool,
     #[serde(default)]
     pub rtt_ms: f64,
-    /// The highest level that both nodes know.
-    pub level: Option<u16>,
+    /// The highest cluster version that both nodes know.
+    #[serde(rename = "level")]
+    pub cluster_version: Option<u16>,
 }
 
 /// A node of the cluster.
@@ -331,8 +332,8 @@ pub struct TopologyState<History> {
     #[serde(default)]
     pub settled: Vec<String>,
     pub history: History,
-    #[serde(default)]
-    pub level: u16,
+    #[serde(rename = "level", default)]
+    pub cluster_version: u16,
 }
 
 /// `GET /v1/dev/links`.

@@ -1,6 +1,6 @@
 //! Replies in RESP, the protocol of Redis.
 //!
-//! The Redis endpoint writes them, and the lab reads them. Up to level 6, they also go from the leader to the endpoint in this form.
+//! The Redis endpoint writes them, and the lab reads them. Up to cluster version 6, they also go from the leader to the endpoint in this form.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use sterna_core::evaluation::Reply;

@@ -87,7 +87,7 @@ pub fn parse_timestamp(text: &str) -> Option<Timestamp> {
 }
 
 /// Converts days since 1970 to year, month and day. Years start in March, so that the leap day is the last day, and
-/// repeat every 400 years (Hinnant, "chrono-Compatible Low-Level Date Algorithms").
+/// repeat every 400 years (Hinnant, "chrono-Compatible Low-Cluster version Date Algorithms").
 fn date(days: u64) -> (u64, u64, u64) {
     const ERA_DAYS: u64 = 146_097;
     let days = days + 719_468;

@@ -15,7 +15,7 @@ async fn two_regions(name: &str) -> ProcessCluster {
     let mut cluster = ProcessCluster::new(&topology(name, &[("eu", 1), ("us", 1)], "", local));
     cluster.start_all(&["eu-1", "us-1"]).await;
     cluster.expect(0, "us-1", "upgrade finish");
-    // Both regions then have the level.
+    // Both regions then have the cluster version.
     until("a backup is made", async || {
         cluster.run("us-1", &["backup", "first"]).status.success()
     })

@@ -1,11 +1,11 @@
-//! With which level a cluster begins, and that only `upgrade finish` raises it later.
+//! With which cluster version a cluster begins, and that only `upgrade finish` raises it later.
 
 use std::fs;
 use std::process::Command;
 
 use sterna::node::store_revision;
 use sterna::placement::Revision;
-use sterna_core::LEVEL;
+use sterna_core::CLUSTER_VERSION;
 
 use crate::process::{ProcessCluster, sterna, words};
 use crate::programs::lacks;
@@ -14,8 +14,8 @@ use crate::upgrade::with_redis;
 use crate::wait::until;
 
 impl ProcessCluster {
-    /// The level of the cluster, as a node knows it.
-    pub(crate) async fn level(&self, node: &str) -> u16 {
+    /// The cluster version of the cluster, as a node knows it.
+    pub(crate) async fn cluster_version(&self, node: &str) -> u16 {
         self.client(node).status().await.unwrap().level.unwrap_or(1)
     }
 
@@ -36,7 +36,7 @@ impl ProcessCluster {
         String::from_utf8(output.unwrap().stdout).unwrap()
     }
 
-    /// Writes as early as possible, even before the node is ready. Level 1 would take the second write for the first.
+    /// Writes as early as possible, even before the node is ready. Cluster version 1 would take the second write for the first.
     async fn check_first_write(&self, node: &str) {
         until("a write succeeds", async || self.add_once(node, 1) == "200").await;
         assert_eq!(self.add_once(node, 2), "422");
@@ -44,7 +44,7 @@ impl ProcessCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_has_the_newest_level_from_its_first_write() {
+async fn a_new_cluster_has_the_newest_version_from_its_first_write() {
     if lacks("curl") {
         return;
     }
@@ -56,17 +56,21 @@ async fn a_new_cluster_has_the_newest_level_from_its_first_write() {
     cluster.check_first_write("eu-2").await;
     cluster.ready_all(&nodes).await;
     cluster.succeed("us-1", &["backup", "backups"]);
-    // No change of the topology has stored the level, so a node with a new disk must ask for it.
+    // No change of the topology has stored the cluster version, so a node with a new disk must ask for it.
     cluster.wipe("us-1").await;
     cluster.start("us-1");
     cluster.ready_all(&nodes).await;
     for node in nodes {
-        assert_eq!(cluster.level(node).await, LEVEL, "{node}");
+        assert_eq!(
+            cluster.cluster_version(node).await,
+            CLUSTER_VERSION,
+            "{node}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_dev_cluster_has_the_newest_level_from_its_first_write() {
+async fn a_new_dev_cluster_has_the_newest_version_from_its_first_write() {
     if lacks("curl") {
         return;
     }
@@ -81,7 +85,7 @@ async fn a_new_dev_cluster_has_the_newest_level_from_its_first_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn regions_that_start_one_after_the_other_get_the_newest_level() {
+async fn regions_that_start_one_after_the_other_get_the_newest_version() {
     if lacks("curl") {
         return;
     }
@@ -93,14 +97,15 @@ async fn regions_that_start_one_after_the_other_get_the_newest_level() {
     assert!(cluster.terminate("eu-1").await.success());
     cluster.start_all(&["eu-1", "us-1"]).await;
     until("both have the newest level", async || {
-        cluster.level("eu-1").await == LEVEL && cluster.level("us-1").await == LEVEL
+        cluster.cluster_version("eu-1").await == CLUSTER_VERSION
+            && cluster.cluster_version("us-1").await == CLUSTER_VERSION
     })
     .await;
     cluster.check_first_write("eu-1").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_while_a_region_is_absent_fixes_the_level_of_the_file() {
+async fn a_write_while_a_region_is_absent_fixes_the_version_of_the_file() {
     let mut cluster = ProcessCluster::new(&topology("early", &[("eu", 1), ("us", 1)], "", ""));
     cluster.start_all(&["eu-1"]).await;
     cluster.succeed("eu-1", &["put", "k", "v"]);
@@ -108,20 +113,20 @@ async fn a_write_while_a_region_is_absent_fixes_the_level_of_the_file() {
     cluster.start("us-1");
     cluster.ready_all(&["eu-1", "us-1"]).await;
     for node in ["eu-1", "us-1"] {
-        assert_eq!(cluster.level(node).await, 1, "{node}");
+        assert_eq!(cluster.cluster_version(node).await, 1, "{node}");
     }
     cluster.succeed("us-1", &["upgrade", "finish"]);
     cluster.succeed("us-1", &["backup", "backups"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_with_empty_disks_takes_the_level_of_the_cluster() {
+async fn a_region_with_empty_disks_takes_the_version_of_the_cluster() {
     let old = topology("join", &[("eu", 1), ("us", 1)], "", "");
     let mut cluster = ProcessCluster::new(&with_redis(&old));
     let data = cluster.path("data-us-1");
     fs::create_dir(&data).unwrap();
     store_revision(&data, &Revision::first("old", &old).unwrap()).unwrap();
-    // The empty region is the home region, its file needs level 4, and it begins alone.
+    // The empty region is the home region, its file needs cluster version 4, and it begins alone.
     cluster.start_all(&["eu-1"]).await;
     cluster.start("us-1");
     cluster.ready_all(&["eu-1", "us-1"]).await;

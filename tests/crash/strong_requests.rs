@@ -28,9 +28,9 @@ fn set(bytes: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn levels_that_a_keyspace_cannot_give_are_refused() {
+async fn versions_that_a_keyspace_cannot_give_are_refused() {
     let cluster = File::new(&["us"], 1).start().await;
-    let with = |level| cluster.client("us-1").with_consistency(Some(level));
+    let with = |consistency| cluster.client("us-1").with_consistency(Some(consistency));
     let (strong, all) = (with(Consistency::Strong), with(Consistency::AllRegions));
     for error in [
         strong

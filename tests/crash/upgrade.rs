@@ -1,13 +1,13 @@
 //! Data of earlier releases opens, and a cluster is upgraded while clients read and write.
 //!
-//! `tests/fixtures/level-1-data.tar.gz` is the data directory of a `dev` cluster of commit 8fd2e43.
+//! `tests/fixtures/cluster_version-1-data.tar.gz` is the data directory of a `dev` cluster of commit 8fd2e43.
 
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
 use fastrand::Rng;
-use sterna_core::{Feature, LEVEL};
+use sterna_core::{CLUSTER_VERSION, Feature};
 use tokio::task::JoinSet;
 
 use crate::chaos::{ChaosClient, MANY_NODES, Workload, finish};
@@ -17,11 +17,11 @@ use crate::redis_load::{RedisLoad, call};
 use crate::topology::{free_port, topology};
 use crate::wait::until;
 
-/// A program of an earlier release: 8fd2e43, which knows only level 1, or 7a27bd0, which knows level 6.
+/// A program of an earlier release: 8fd2e43, which knows only cluster version 1, or 7a27bd0, which knows cluster version 6.
 const OLD_PROGRAM: &str = "STERNA_OLD_BIN";
 
 /// The topology of the recorded data.
-fn level_1_topology() -> String {
+fn version_1_topology() -> String {
     let (http, peer) = (free_port(), free_port());
     format!(
         "cluster = \"fixture\"\npartitions = 2\n\n[[region]]\nname = \"eu\"\n\n[[region.node]]\nid = \"eu-1\"\nzone = \"a\"\n\
@@ -32,7 +32,7 @@ fn level_1_topology() -> String {
 }
 
 /// A cluster with the recorded data.
-fn with_level_1_data(text: &str) -> ProcessCluster {
+fn with_version_1_data(text: &str) -> ProcessCluster {
     let cluster = ProcessCluster::new(text);
     let unpacked = Command::new("tar")
         .args(["-xzf", "tests/fixtures/level-1-data.tar.gz", "-C"])
@@ -46,7 +46,7 @@ fn with_level_1_data(text: &str) -> ProcessCluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_a_redis_keyspace_does_not_finish_an_upgrade() {
     for program in ["serve", "dev"] {
-        let mut cluster = with_level_1_data(&with_redis(&level_1_topology()));
+        let mut cluster = with_version_1_data(&with_redis(&version_1_topology()));
         let mut data = cluster.path("data-eu-1");
         if program == "dev" {
             fs::rename(&data, cluster.path("data/eu-1")).unwrap();
@@ -61,7 +61,7 @@ async fn a_file_with_a_redis_keyspace_does_not_finish_an_upgrade() {
                 cluster.start("eu-1");
             }
             cluster.ready("eu-1", 0).await;
-            assert_eq!(cluster.level("eu-1").await, 1, "{program}");
+            assert_eq!(cluster.cluster_version("eu-1").await, 1, "{program}");
             // The first release could read neither.
             let stored = fs::read_to_string(data.join("topology.json")).unwrap_or_default();
             assert!(
@@ -84,8 +84,8 @@ async fn a_file_with_a_redis_keyspace_does_not_finish_an_upgrade() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_level_1_opens() {
-    let mut cluster = with_level_1_data(&level_1_topology());
+async fn data_of_version_1_opens() {
+    let mut cluster = with_version_1_data(&version_1_topology());
     // The first start may convert something.
     for _ in 0..2 {
         cluster.start("eu-1");
@@ -175,13 +175,13 @@ async fn a_cluster_is_upgraded_node_by_node() {
     cluster.ready("us-3", nodes.len() - 1).await;
     cluster.succeed("eu-1", &["upgrade", "finish"]);
     workload.wait_for_requests().await;
-    let level = format!("\"level\":{LEVEL}");
+    let cluster_version = format!("\"level\":{CLUSTER_VERSION}");
     until("every node has stored the new level", async || {
-        let has_level = |node: &&str| {
+        let has_version = |node: &&str| {
             let stored = fs::read_to_string(cluster.path(&format!("data-{node}/topology.json")));
-            stored.is_ok_and(|text| text.contains(&level))
+            stored.is_ok_and(|text| text.contains(&cluster_version))
         };
-        nodes.iter().all(has_level)
+        nodes.iter().all(has_version)
     })
     .await;
     // The old program refuses the data, and leaves it whole.
@@ -215,20 +215,20 @@ async fn a_cluster_with_redis_data_is_upgraded_under_load() {
     finish.args(["upgrade", "finish", "--endpoint"]);
     let finished = finish.arg(format!("http://{}", cluster.endpoint("eu-1")));
     assert!(finished.output().unwrap().status.success());
-    let old_level = cluster.level("eu-1").await;
+    let old_version = cluster.cluster_version("eu-1").await;
     let load = RedisLoad::start(&cluster, &nodes);
     for node in nodes {
         load.wait_for_writes().await;
         assert!(cluster.terminate(node).await.success());
         cluster.start(node);
         cluster.ready(node, nodes.len() - 1).await;
-        assert_eq!(cluster.level(node).await, old_level);
+        assert_eq!(cluster.cluster_version(node).await, old_version);
     }
     load.wait_for_writes().await;
     cluster.succeed("eu-1", &["upgrade", "finish"]);
     for node in nodes {
         until("the level rises", async || {
-            cluster.level(node).await == LEVEL
+            cluster.cluster_version(node).await == CLUSTER_VERSION
         })
         .await;
     }
@@ -291,7 +291,7 @@ async fn a_node_that_is_killed_while_it_converts_its_store_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_nodes_take_the_level_of_nodes_of_an_earlier_release() {
+async fn new_nodes_take_the_version_of_nodes_of_an_earlier_release() {
     let Some(program) = old_program_with_redis() else {
         return;
     };
@@ -307,7 +307,11 @@ async fn new_nodes_take_the_level_of_nodes_of_an_earlier_release() {
         cluster.ready_all(&nodes).await;
         for node in nodes {
             cluster.succeed(node, &["put", node, "v", "--consistency", "all_regions"]);
-            assert_eq!(cluster.level(node).await, Feature::Redis.level(), "{node}");
+            assert_eq!(
+                cluster.cluster_version(node).await,
+                Feature::Redis.cluster_version(),
+                "{node}"
+            );
         }
         cluster.wipe("eu-1").await;
         cluster.start("eu-1");

@@ -69,8 +69,8 @@ impl Cluster {
         Self::start_at(text, None).await
     }
 
-    /// Like [`Self::start`], as if an earlier release had founded the cluster with this level.
-    pub(crate) async fn start_at(text: &str, level: Option<u16>) -> Self {
+    /// Like [`Self::start`], as if an earlier release had founded the cluster with this cluster version.
+    pub(crate) async fn start_at(text: &str, cluster_version: Option<u16>) -> Self {
         let topology = Arc::new(Topology::parse("test.toml", text).unwrap());
         let wan = Wan::new(7);
         let ids: Vec<NodeId> = topology.nodes().map(|node| node.id).collect();
@@ -94,10 +94,10 @@ impl Cluster {
             nodes: BTreeMap::new(),
         };
         for name in cluster.names() {
-            if let Some(level) = level {
+            if let Some(cluster_version) = cluster_version {
                 let data = cluster.data_of(&name);
                 std::fs::create_dir(&data).unwrap();
-                store_revision(&data, &cluster.revision.with_level(level)).unwrap();
+                store_revision(&data, &cluster.revision.with_version(cluster_version)).unwrap();
             }
             cluster.start_node(&name).await;
         }

@@ -146,7 +146,7 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Result<ChangesPage, Error> {
         request.caller.check_key(&query.prefix)?;
-        self.check_feed_level()?;
+        self.check_feed_version()?;
         let start = Instant::now();
         let mut position = query.position.clone();
         let ahead: Vec<usize> = position.ahead.keys().copied().collect();
@@ -197,8 +197,8 @@ impl<N: NodeHandle> Api<N> {
         }
     }
 
-    fn check_feed_level(&self) -> Result<(), Error> {
-        if Feature::Feed.is_in(self.node.revision().level) {
+    fn check_feed_version(&self) -> Result<(), Error> {
+        if Feature::Feed.is_in(self.node.revision().cluster_version) {
             return Ok(());
         }
         Err(Error::new(
@@ -324,10 +324,10 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Result<(FeedPage, Session), Error> {
         let (index, query) = (u16::try_from(index).unwrap_or(u16::MAX), Box::new(query));
-        // Below that level, the reader gets more lines than it needs.
+        // Below that cluster version, the reader gets more lines than it needs.
         let operation = if reader.expiry == FeedExpiry::Key
             && request.keyspace.merge == MergePolicy::Redis
-            && Feature::FeedKeyExpiry.is_in(self.node.revision().level)
+            && Feature::FeedKeyExpiry.is_in(self.node.revision().cluster_version)
         {
             match index {
                 0 => Operation::FeedWithKeyExpiry(query),
@@ -342,10 +342,10 @@ impl<N: NodeHandle> Api<N> {
         } else {
             request.timeout
         };
-        let mut level = request.consistency.unwrap_or(Consistency::Eventual);
+        let mut consistency = request.consistency.unwrap_or(Consistency::Eventual);
         loop {
             let request = RequestContext {
-                consistency: Some(level),
+                consistency: Some(consistency),
                 timeout: request.timeout.saturating_sub(start.elapsed()),
                 ..request.clone()
             };
@@ -366,8 +366,8 @@ impl<N: NodeHandle> Api<N> {
                 return Err(self.error(&Outcome::NotYet, &request));
             }
             // The leader has more than its followers.
-            if level == Consistency::Eventual {
-                level = Consistency::Regional;
+            if consistency == Consistency::Eventual {
+                consistency = Consistency::Regional;
             } else {
                 tokio::time::sleep(RETRY_EVERY).await;
             }

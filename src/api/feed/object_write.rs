@@ -50,9 +50,9 @@ impl<N: NodeHandle> Api<N> {
         let mut outcomes = Outcomes::new();
         let (mut statements, mut owners, mut bytes) = (Vec::new(), Vec::new(), 0);
         let now = self.node.now();
-        let level = self.node.revision().level;
+        let cluster_version = self.node.revision().cluster_version;
         for (index, mut line) in lines {
-            fit_to_level(&mut line.change, level);
+            fit_to_version(&mut line.change, cluster_version);
             let commands = match commands_of(&line, now) {
                 Ok(commands) => commands,
                 Err(error) => {
@@ -125,17 +125,19 @@ impl<N: NodeHandle> Api<N> {
 }
 
 /// Leaves out what the nodes of an earlier release do not understand.
-fn fit_to_level(change: &mut Change, level: u16) {
+fn fit_to_version(change: &mut Change, cluster_version: u16) {
     let id = match change {
         Change::Put {
             content: Content::Entry(id, _, number),
             ..
         } => {
-            *number = number.filter(|_| Feature::ConsumerGroups.is_in(level));
+            *number = number.filter(|_| Feature::ConsumerGroups.is_in(cluster_version));
             id
         }
         Change::Delete(Deletion::Entry(id)) => id,
         Change::Put { .. } | Change::Expire(_) | Change::Delete(_) => return,
     };
-    id.origin = id.origin.filter(|_| Feature::StreamOrigins.is_in(level));
+    id.origin = id
+        .origin
+        .filter(|_| Feature::StreamOrigins.is_in(cluster_version));
 }

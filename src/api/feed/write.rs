@@ -46,7 +46,7 @@ impl<N: NodeHandle> Api<N> {
         lines: Vec<Result<Line, LineError>>,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
-        self.check_feed_level()?;
+        self.check_feed_version()?;
         let (mut outcomes, mut valid) = (Outcomes::new(), Vec::new());
         for (index, line) in lines.into_iter().enumerate() {
             let line = line.map_err(Error::from);

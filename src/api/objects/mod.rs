@@ -1,6 +1,6 @@
 //! Keyspaces for Redis clients. Reads and writes go to the evaluator there, so that all clients follow the same rules.
 
-mod level6;
+mod legacy;
 
 use std::collections::BTreeMap;
 
@@ -147,7 +147,7 @@ impl<N: NodeHandle> Api<N> {
         (partition, asked): (u16, KeyRequest),
         request: &RequestContext<'_>,
     ) -> Result<(KeyAnswer, Session), Error> {
-        let (answer, latest) = if Feature::Tasks.is_in(self.node.revision().level) {
+        let (answer, latest) = if Feature::Tasks.is_in(self.node.revision().cluster_version) {
             let task = Operation::Task(partition, Box::new(Task::Key(asked)));
             let outcome = self.call(op, task, request).await;
             let Outcome::Evaluated(TaskOutcome::Key(answer, latest)) = outcome else {
@@ -168,8 +168,8 @@ impl<N: NodeHandle> Api<N> {
     }
 
     fn check_write(&self, write: &ClientWrite, request: &RequestContext<'_>) -> Result<(), Error> {
-        let level = request.consistency.unwrap_or(request.keyspace.consistency);
-        if level == Consistency::AllRegions {
+        let consistency = request.consistency.unwrap_or(request.keyspace.consistency);
+        if consistency == Consistency::AllRegions {
             let message = format!(
                 "a write to a keyspace for Redis clients does not wait for other regions: write with {}, and wait for them after that",
                 request.names.regional

@@ -21,7 +21,7 @@ use crate::cli::{CommandError, Exit};
 /// and you finish the upgrade, the cluster uses only what the previous release knows. So each node can go back to it.
 ///
 /// The cluster version is a number that says which formats and features the nodes may use. Each release supports all cluster
-/// versions up to its own. JSON calls it `level`.
+/// versions up to its own. JSON calls it `cluster_version`.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:
   sterna upgrade status
@@ -49,22 +49,23 @@ pub(crate) enum UpgradeAction {
     Finish,
 }
 
-/// The levels of a cluster, as one node sees them.
-struct Levels {
+/// The cluster versions of a cluster, as one node sees them.
+struct Versions {
     cluster: u16,
     known: u16,
-    nodes: Vec<NodeLevel>,
+    nodes: Vec<NodeVersion>,
 }
 
 #[derive(Serialize)]
-struct NodeLevel {
+struct NodeVersion {
     node: String,
     region: String,
     /// `None` if it is not connected.
-    level: Option<u16>,
+    #[serde(rename = "level")]
+    cluster_version: Option<u16>,
 }
 
-impl Levels {
+impl Versions {
     async fn read(client: &Client) -> Result<Self, CommandError> {
         let status = client.status().await?;
         let (Some(cluster), Some(known)) = (status.level, status.level_known) else {
@@ -73,17 +74,17 @@ impl Levels {
                 status.node
             )));
         };
-        let level = |node: &str| {
+        let cluster_version = |node: &str| {
             let mut peers = status.peers.iter();
             match peers.find(|peer| peer.node == node) {
-                Some(peer) => peer.level,
+                Some(peer) => peer.cluster_version,
                 None => Some(known).filter(|_| node == status.node),
             }
         };
-        let nodes = status.nodes.iter().map(|node| NodeLevel {
+        let nodes = status.nodes.iter().map(|node| NodeVersion {
             node: node.node.clone(),
             region: node.region.clone(),
-            level: level(&node.node),
+            cluster_version: cluster_version(&node.node),
         });
         Ok(Self {
             cluster,
@@ -95,10 +96,10 @@ impl Levels {
 
 /// Reminds of an upgrade that can be finished.
 pub(crate) fn reminder(status: &Status) -> Option<String> {
-    let (level, known) = (status.level?, status.level_known?);
-    (level < known).then(|| {
+    let (cluster_version, known) = (status.level?, status.level_known?);
+    (cluster_version < known).then(|| {
         format!(
-            "the cluster version is {level} of {known}, so that nodes can go back to the previous release: see `sterna upgrade \
+            "the cluster version is {cluster_version} of {known}, so that nodes can go back to the previous release: see `sterna upgrade \
              status`"
         )
     })
@@ -107,34 +108,34 @@ pub(crate) fn reminder(status: &Status) -> Option<String> {
 impl UpgradeArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let client = self.node.client()?;
-        let levels = Levels::read(&client).await?;
+        let cluster_versions = Versions::read(&client).await?;
         match self.action {
-            UpgradeAction::Status { json } => levels.print(json, out),
-            UpgradeAction::Finish => levels.finish(&client, out).await,
+            UpgradeAction::Status { json } => cluster_versions.print(json, out),
+            UpgradeAction::Finish => cluster_versions.finish(&client, out).await,
         }
     }
 }
 
-impl Levels {
+impl Versions {
     fn print(self, is_json: bool, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let is_finished = self.cluster >= self.known;
         if is_json {
-            let levels =
+            let cluster_versions =
                 json!({"level": self.cluster, "finished": is_finished, "nodes": self.nodes});
-            writeln!(out, "{levels}")?;
+            writeln!(out, "{cluster_versions}")?;
             return Ok(Exit::success_if(is_finished));
         }
-        let can_finish = (self.nodes.iter()).all(|node| node.level >= Some(self.known));
+        let can_finish = (self.nodes.iter()).all(|node| node.cluster_version >= Some(self.known));
         let rows = self.nodes.into_iter().map(|node| {
-            let state = match node.level {
+            let state = match node.cluster_version {
                 None => "not connected",
-                Some(level) if level < self.known => "to be upgraded",
+                Some(cluster_version) if cluster_version < self.known => "to be upgraded",
                 Some(_) => "",
             };
             vec![
                 node.node,
                 node.region,
-                or_dash(node.level),
+                or_dash(node.cluster_version),
                 state.to_owned(),
             ]
         });
@@ -150,17 +151,17 @@ impl Levels {
     }
 
     async fn finish(self, client: &Client, out: &mut dyn Write) -> Result<Exit, CommandError> {
-        let level = self.known;
-        if self.cluster >= level {
-            writeln!(out, "the cluster version is already {level}")?;
+        let cluster_version = self.known;
+        if self.cluster >= cluster_version {
+            writeln!(out, "the cluster version is already {cluster_version}")?;
             return Ok(Exit::Success);
         }
         let epoch = current(client).await?.epoch;
-        let body = json!({"epoch": epoch, "level": level, "by": user()});
+        let body = json!({"epoch": epoch, "level": cluster_version, "by": user()});
         let _: Reply<Value> = client.post_json("/v1/topology", &body).await?;
         writeln!(
             out,
-            "the cluster version is {level}: from now on, no node can go back to an earlier release"
+            "the cluster version is {cluster_version}: from now on, no node can go back to an earlier release"
         )?;
         Ok(Exit::Success)
     }
@@ -176,7 +177,7 @@ mod tests {
         let fake = Fake::start(&[("eu", 2)]).await;
         let first = run(&fake, "upgrade status").await.unwrap_err().to_string();
         assert!(first.contains("first release"), "{first}");
-        fake.state().levels = Some((1, 2));
+        fake.state().cluster_versions = Some((1, 2));
         let (exit, text) = run_to_exit(&fake, "upgrade status").await.unwrap();
         assert_eq!(exit, Exit::Negative);
         assert!(
@@ -185,7 +186,7 @@ mod tests {
         );
         let status = run(&fake, "status").await.unwrap();
         assert!(status.contains("cluster version is 1 of 2"), "{status}");
-        fake.state().levels = Some((2, 2));
+        fake.state().cluster_versions = Some((2, 2));
         let (exit, text) = run_to_exit(&fake, "upgrade status").await.unwrap();
         assert_eq!(exit, Exit::Success);
         assert!(!text.contains("upgrade finish"), "{text}");

@@ -278,8 +278,8 @@ impl CreateArgs {
         }
         let manifest = Manifest {
             name: String::new(),
-            // Below that level, the operator may still go back to a release that reads only format 1.
-            format: if status.level >= Some(Feature::FeedKeyExpiry.level()) {
+            // Below that cluster version, the operator may still go back to a release that reads only format 1.
+            format: if status.level >= Some(Feature::FeedKeyExpiry.cluster_version()) {
                 FORMAT
             } else {
                 1

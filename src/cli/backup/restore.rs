@@ -25,7 +25,7 @@ use super::selection::{Selection, SelectionArgs};
 use super::survey::Survey;
 use super::target::Target;
 use crate::cli::options::{NodeArgs, duration};
-use crate::cli::transfer::feed::{START, check_feed_level};
+use crate::cli::transfer::feed::{START, check_feed_version};
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
 use crate::cli::transfer::wholeness::Wholeness;
 use crate::cli::{CommandError, Exit};
@@ -107,7 +107,7 @@ impl RestoreArgs {
         let (client, keys) = (self.node.client()?, self.keys.selection()?);
         let status = client.status().await?;
         // Before the backups are read, which may take long.
-        check_feed_level(&status)?;
+        check_feed_version(&status)?;
         let (mut backups, start) = (load(&self.dir, notes)?, Instant::now());
         let backup = &self.choose(&mut backups)?;
         let (mut sources, mut errors) = (Vec::new(), Vec::new());

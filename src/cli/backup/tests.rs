@@ -192,15 +192,15 @@ async fn a_backup_waits_for_other_regions_once() {
     setup.fake.change("default", LINES);
     setup.fake.state().page_items_max = Some(1);
     setup.run("backup @backups").await;
-    let levels = setup.fake.headers("sterna-consistency");
-    assert_eq!(levels, ["all_regions", "regional"]);
+    let cluster_versions = setup.fake.headers("sterna-consistency");
+    assert_eq!(cluster_versions, ["all_regions", "regional"]);
 }
 
 #[tokio::test]
-async fn commands_that_need_the_feed_refuse_a_lower_level_at_once() {
+async fn commands_that_need_the_feed_refuse_a_lower_version_at_once() {
     let setup = backed_up().await;
     fs::write(setup.dir.path().join("all.ndjson"), LINES).unwrap();
-    setup.fake.state().levels = Some((4, 7));
+    setup.fake.state().cluster_versions = Some((4, 7));
     for line in [
         "backup @backups",
         "restore @backups",

@@ -54,7 +54,7 @@ pub(super) fn json(plan: &Plan, report: &Report, out: &mut dyn Write) -> Result<
                 "until": seconds,
                 "seed": plan.seed,
                 "keyspace": plan.keyspace,
-                "consistency": plan.consistency.map(|level| level.to_string()),
+                "consistency": plan.consistency.map(|consistency| consistency.to_string()),
             }),
         );
     }

@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use clap::Args;
-use sterna_core::{Eviction, LEVEL};
+use sterna_core::{CLUSTER_VERSION, Eviction};
 
 use crate::api::Connections;
 use crate::cli::Exit;
@@ -83,7 +83,7 @@ impl DevArgs {
         let revision = match newest(&data)? {
             // All nodes are in this process, so they need not ask each other whether the cluster is new.
             None if !has_nodes(&data).map_err(CommandError::file("read", &data))? => {
-                first.with_level(LEVEL)
+                first.with_version(CLUSTER_VERSION)
             }
             stored => first.or_stored(stored)?,
         };

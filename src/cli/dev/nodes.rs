@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use sterna_core::{FIRST_LEVEL, NodeId};
+use sterna_core::{FIRST_CLUSTER_VERSION, NodeId};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
@@ -137,8 +137,8 @@ impl DevCluster {
                     node: node.name.clone(),
                 };
                 let data = lock(&self.data.path().join(&node.name))?;
-                if revision.epoch == 0 && revision.level > FIRST_LEVEL {
-                    // Nobody else stores the level before the first change.
+                if revision.epoch == 0 && revision.cluster_version > FIRST_CLUSTER_VERSION {
+                    // Nobody else stores the cluster version before the first change.
                     store_revision(data.path(), revision)
                         .map_err(CommandError::file("write to", data.path()))?;
                 }

@@ -30,7 +30,7 @@ use sterna_client::internal::keyspace_path;
 use super::transfer::backoff::interrupted;
 use super::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use super::transfer::feed::{
-    Feed, START, check_feed_level, find_keyspace, nearest, request_timeout,
+    Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
 };
 use super::transfer::sender::{RecordError, Row, Sender};
 use super::transfer::wholeness::Wholeness;
@@ -182,7 +182,7 @@ impl ImportArgs {
             // Large values may take longer than the node's default. To write them again would make the cluster slower still.
             client: client.or_timeout(request_timeout(self.patience)),
             path: if self.layout.has_lines() {
-                check_feed_level(&status)?;
+                check_feed_version(&status)?;
                 keyspace_path("changes", name)
             } else {
                 keyspace_path("batch", name) + "/put"

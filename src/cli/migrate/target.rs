@@ -95,14 +95,14 @@ impl Target {
         (endpoint, patience): (&EndpointArgs, Duration),
     ) -> Result<Self, CommandError> {
         let status = client.status().await?;
-        if let Some(level) = status
+        if let Some(cluster_version) = status
             .level
             .filter(|it| !Feature::ConsumerGroups.is_in(*it))
         {
             return Err(CommandError::usage(format!(
-                "data of Redis needs cluster version {}, but the cluster version is {level}. If all nodes run this release, type \
+                "data of Redis needs cluster version {}, but the cluster version is {cluster_version}. If all nodes run this release, type \
                  `sterna upgrade finish`",
-                Feature::ConsumerGroups.level()
+                Feature::ConsumerGroups.cluster_version()
             )));
         }
         let rights: Rights = client.get_json("/v1/access").await?.body;

@@ -19,7 +19,7 @@ use crate::api::{AuditLog, Connections};
 use crate::cli::Exit;
 use crate::http::{AllowedHosts, HttpLimits, Options, Security};
 use crate::net::{HttpTls, Identity, small_buffers};
-use crate::node::{RunningNode, StartMode, has_no_level, store_revision, was_removed};
+use crate::node::{RunningNode, StartMode, has_no_version, store_revision, was_removed};
 use crate::placement::{self, Revision, Topology};
 use crate::storage::CacheSize;
 
@@ -261,8 +261,8 @@ fn open_revision(
     let revision = match read_revision(data)? {
         // The others know this node, and perhaps more, by the addresses of the first file.
         Some(stored) if stored.has_same_topology(&topology) => stored,
-        // The node stores the topology when it has learned the level.
-        None if has_no_level(data) => return Ok((topology, first)),
+        // The node stores the topology when it has learned the cluster version.
+        None if has_no_version(data) => return Ok((topology, first)),
         stored => first.or_stored(stored)?,
     };
     explain_deferred(out, &file.display().to_string(), &revision)?;

@@ -72,7 +72,7 @@ pub(crate) fn explain_deferred(
         out,
         "the cluster version is {}, so that nodes can go back to an earlier release. Options in {file} that need a higher one, such \
          as Redis keyspaces, take effect with `sterna upgrade finish`",
-        revision.level
+        revision.cluster_version
     )
 }
 

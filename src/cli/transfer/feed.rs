@@ -80,7 +80,7 @@ impl Feed {
         position: &str,
         patience: Duration,
     ) -> Result<Self, CommandError> {
-        check_feed_level(status)?;
+        check_feed_version(status)?;
         let client = client.clone().or_timeout(request_timeout(patience));
         Ok(Self {
             node: nearest((&client, status), keyspace)?,
@@ -104,7 +104,7 @@ impl Feed {
 
     /// Asks for one line, not for all of a large Redis key, when its time to live changes.
     pub(crate) fn with_expiry_of_keys(mut self, status: &Status) -> Self {
-        if status.level >= Some(Feature::FeedKeyExpiry.level()) {
+        if status.level >= Some(Feature::FeedKeyExpiry.cluster_version()) {
             self.path += "expiry=key&";
         }
         self
@@ -112,7 +112,7 @@ impl Feed {
 
     /// Asks for the numbers of entries. Without them, the copy of a trimmed stream shows its groups a wrong lag.
     pub(crate) fn with_numbers(mut self, status: &Status) -> Self {
-        if status.level >= Some(Feature::ConsumerGroups.level()) {
+        if status.level >= Some(Feature::ConsumerGroups.cluster_version()) {
             self.path += "entries=numbered&";
         }
         self
@@ -207,16 +207,18 @@ pub(crate) fn request_timeout(patience: Duration) -> Duration {
     patience.clamp(TIMEOUTS.0, TIMEOUTS.1)
 }
 
-/// Refuses to read or write the change feed of a cluster whose level has none. The node would answer `unavailable`, and the
+/// Refuses to read or write the change feed of a cluster whose cluster version has none. The node would answer `unavailable`, and the
 /// request would be repeated in vain.
-pub(crate) fn check_feed_level(status: &Status) -> Result<(), CommandError> {
-    // A node that is not ready may be about to learn a higher level.
+pub(crate) fn check_feed_version(status: &Status) -> Result<(), CommandError> {
+    // A node that is not ready may be about to learn a higher cluster version.
     match status.level.filter(|_| status.ready) {
-        Some(level) if !Feature::Feed.is_in(level) => Err(CommandError::usage(format!(
-            "this command needs the change feed of cluster version {}, but the cluster version is {level}, so that nodes of earlier releases can \
+        Some(cluster_version) if !Feature::Feed.is_in(cluster_version) => {
+            Err(CommandError::usage(format!(
+                "this command needs the change feed of cluster version {}, but the cluster version is {cluster_version}, so that nodes of earlier releases can \
              take part. If all nodes run this release, type `sterna upgrade finish`",
-            Feature::Feed.level()
-        ))),
+                Feature::Feed.cluster_version()
+            )))
+        }
         Some(_) | None => Ok(()),
     }
 }

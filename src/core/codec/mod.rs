@@ -33,10 +33,10 @@ pub enum CodingError {
     /// The value needs a later release.
     #[error(
         "level {found}, but this release knows only levels up to {}",
-        crate::LEVEL
+        crate::CLUSTER_VERSION
     )]
-    Level {
-        /// Its level.
+    ClusterVersion {
+        /// Its cluster version.
         found: u16,
     },
     /// The bytes are not a valid value.

@@ -1,4 +1,4 @@
-//! Requests about the keys in a `redis` keyspace that are no commands, such as those of HTTP clients. Since level 7.
+//! Requests about the keys in a `redis` keyspace that are no commands, such as those of HTTP clients. Since cluster version 7.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Command batches: commands whose effect depends on what is stored. Since level 4.
+//! Command batches: commands whose effect depends on what is stored. Since cluster version 4.
 //!
 //! The leader of a partition has them evaluated one after another, and proposes what they change as one log entry. So the log does not
 //! depend on the commands, and this crate does not know them.
@@ -61,8 +61,8 @@ pub enum Task {
         /// What they mean for clients that cache keys.
         hints: CacheHints,
     },
-    /// All statements of a command batch together, as nodes ask up to level 6. They get [`TaskOutcome::Resp`].
-    Level6(CommandBatch),
+    /// All statements of a command batch together, as nodes ask up to cluster version 6. They get [`TaskOutcome::Resp`].
+    Legacy(CommandBatch),
     /// It gets [`TaskOutcome::Key`].
     Key(KeyRequest),
 }
@@ -173,8 +173,8 @@ pub struct EvalRound {
     pub region: RegionId,
     /// The command batches, in order.
     pub tasks: Vec<Task>,
-    /// The level of the partition.
-    pub level: u16,
+    /// The cluster version of the partition.
+    pub cluster_version: u16,
     /// The time for all of them.
     pub time: KeyTime,
     /// What other regions have changed since the last round of this partition. `None`: anything may have changed.
@@ -272,9 +272,9 @@ pub enum TaskOutcome {
     SendAgain,
     /// The replies to all its statements, in the client's protocol.
     Resp(Bytes),
-    /// The replies to its first statements. The others were not done. Since level 7.
+    /// The replies to its first statements. The others were not done. Since cluster version 7.
     Replies(#[serde(with = "reply")] Vec<Reply>),
-    /// The answer, and for each region the timestamp of the latest change that it may depend on or have made. Since level 7.
+    /// The answer, and for each region the timestamp of the latest change that it may depend on or have made. Since cluster version 7.
     Key(Box<KeyAnswer>, BTreeMap<RegionId, Timestamp>),
 }
 

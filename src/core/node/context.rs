@@ -104,7 +104,7 @@ pub(super) struct Neighbour {
     /// Since when it has been up and fit to lead.
     pub(super) stable_since: Time,
     pub(super) heard_at: Time,
-    /// Its last report. `None` until its first one, and below level 8.
+    /// Its last report. `None` until its first one, and below cluster version 8.
     pub(super) report: Option<Box<NodeReport>>,
 }
 

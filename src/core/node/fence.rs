@@ -1,5 +1,5 @@
 //! Fencing: an attempt that its node has given up is never begun after anything that this node has sent to the partition since. Since
-//! level 8.
+//! cluster version 8.
 //!
 //! A request may reach the leader late and by several ways, so its node stamps it with a [`Fence`]:
 //!

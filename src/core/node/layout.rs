@@ -13,8 +13,8 @@ use crate::{CacheOptions, Duration, Feature, KeyspaceId, NodeId, PartitionId, Re
 pub struct Layout {
     /// Rises with each change of the layout.
     pub epoch: u64,
-    /// The cluster's level; see [`LEVEL`](crate::LEVEL) and [`NO_LEVEL`](crate::NO_LEVEL).
-    pub level: u16,
+    /// The cluster's cluster version; see [`CLUSTER_VERSION`](crate::CLUSTER_VERSION) and [`NO_CLUSTER_VERSION`](crate::NO_CLUSTER_VERSION).
+    pub cluster_version: u16,
     /// This node.
     pub me: NodeId,
     /// Its region.
@@ -182,7 +182,8 @@ impl Layout {
     /// Whether this node exchanges [`Message::Hello`](super::Message::Hello) with another one.
     pub(super) fn greets(&self, node: NodeId) -> bool {
         let has_strong = || {
-            Feature::Strong.is_in(self.level) && self.keyspaces.values().any(Keyspace::is_strong)
+            Feature::Strong.is_in(self.cluster_version)
+                && self.keyspaces.values().any(Keyspace::is_strong)
         };
         node != self.me && (self.is_near(node) || self.nodes.contains_key(&node) && has_strong())
     }

@@ -40,7 +40,7 @@ impl Node {
             replica.on_layout(&self.context);
         }
         self.dirty.extend(self.replicas.keys());
-        if before.level != self.context.config.layout.level {
+        if before.cluster_version != self.context.config.layout.cluster_version {
             self.send_hello(present.time, true);
         }
     }

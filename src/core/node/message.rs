@@ -102,28 +102,28 @@ pub enum Message {
         /// With the last part: where the log continues.
         end: Option<LogStart>,
     },
-    /// A client has published a message. Since level 4.
+    /// A client has published a message. Since cluster version 4.
     Published(Publication),
-    /// The numbers of the sender's subscribers that have changed, or that the receiver does not know yet. Since level 4.
+    /// The numbers of the sender's subscribers that have changed, or that the receiver does not know yet. Since cluster version 4.
     Subscribers(Vec<(Topic, u32)>),
-    /// The level of the sender. `None` if it is new, and asks for that of the receiver. Only between nodes that know level 7.
-    Level(Option<LevelReport>),
-    /// A question to a node, or its answer. Only between nodes that know level 7.
+    /// The cluster version of the sender. `None` if it is new, and asks for that of the receiver. Only between nodes that know cluster version 7.
+    ClusterVersion(Option<VersionReport>),
+    /// A question to a node, or its answer. Only between nodes that know cluster version 7.
     Inquiry(Box<Inquiry>),
-    /// About the keys that clients cache. Since level 7.
+    /// About the keys that clients cache. Since cluster version 7.
     Tracking(Box<TrackingMessage>),
-    /// The Redis partitions that the sender leads, with its terms. Since level 7.
+    /// The Redis partitions that the sender leads, with its terms. Since cluster version 7.
     Leading(Vec<(PartitionId, Term)>),
-    /// Replaces [`Message::Request`]. Since level 8.
+    /// Replaces [`Message::Request`]. Since cluster version 8.
     Forward(Box<Forward>),
-    /// Replaces [`Message::Goodbye`], and holds only for requests to this process. Since level 8.
+    /// Replaces [`Message::Goodbye`], and holds only for requests to this process. Since cluster version 8.
     ProcessEnds {
         /// The process that stops.
         process: ProcessId,
         /// The last request that it has received.
         last: u64,
     },
-    /// Follows each [`Message::Hello`]. Since level 8.
+    /// Follows each [`Message::Hello`]. Since cluster version 8.
     Report(Box<NodeReport>),
 }
 
@@ -183,15 +183,15 @@ pub enum InquiryBody {
     RedisQuestion(Bytes),
 }
 
-/// The level with which a node runs.
+/// The cluster version with which a node runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct LevelReport {
+pub struct VersionReport {
     /// The epoch of the node's topology.
     pub epoch: u64,
-    /// The level of the cluster.
-    pub level: u16,
-    /// The level that the options in the node's topology need.
-    pub topology_level: u16,
+    /// The cluster version of the cluster.
+    pub cluster_version: u16,
+    /// The cluster version that the options in the node's topology need.
+    pub topology_version: u16,
 }
 
 /// Messages of consensus, for several partitions.
@@ -212,10 +212,10 @@ pub enum Answer {
     /// The node that got the request does not lead. Contains the leader, if it is known. The request had no effect, so
     /// it can be retried.
     NotLeader(Option<NodeId>),
-    /// The outcome of a write, and how long its stages took. Since level 7.
+    /// The outcome of a write, and how long its stages took. Since cluster version 7.
     Timed(Outcome, WriteTimes),
-    /// The leader has refused the request's fence. The request had no effect, so it can be retried. Since level 8.
+    /// The leader has refused the request's fence. The request had no effect, so it can be retried. Since cluster version 8.
     Fenced(Fenced),
-    /// The request has found nothing to take, and will have no effect. Another answer follows when it is woken. Since level 8.
+    /// The request has found nothing to take, and will have no effect. Another answer follows when it is woken. Since cluster version 8.
     Waiting,
 }

@@ -51,7 +51,7 @@ pub use event::{DiskSpace, Input, Output, Present, Report, RequestId};
 pub use fence::{Fence, Fenced, ProcessId};
 pub use layout::{DiskId, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
 pub use message::{
-    Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, LevelReport, Message, NodeReport,
+    Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, Message, NodeReport, VersionReport,
 };
 pub use pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
 pub use query::{Query, QueryAnswer, answer};
@@ -533,7 +533,7 @@ impl Node {
             // These are for [`Subscriptions`].
             Message::Published(_)
             | Message::Subscribers(_)
-            | Message::Level(_)
+            | Message::ClusterVersion(_)
             | Message::Inquiry(_) => {}
         }
     }

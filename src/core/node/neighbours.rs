@@ -51,10 +51,10 @@ impl Node {
         }
     }
 
-    /// What follows a greeting, if the cluster has the level.
+    /// What follows a greeting, if the cluster has the cluster version.
     fn report(&self, now: Time, to: NodeId) -> Option<Output> {
         let config = &self.context.config;
-        if !Feature::NodeReports.is_in(config.layout.level) {
+        if !Feature::NodeReports.is_in(config.layout.cluster_version) {
             return None;
         }
         let replicas = self.replicas.iter();
@@ -118,7 +118,7 @@ impl Node {
         });
         let led: Vec<_> = led.collect();
         self.claims.forget_ended(now, &led);
-        if Feature::Partitions.is_in(layout.level) && !led.is_empty() {
+        if Feature::Partitions.is_in(layout.cluster_version) && !led.is_empty() {
             let send = |node| Output::Send(node, Message::Leading(led.clone()));
             self.services.outputs.extend(layout.neighbours().map(send));
         }

@@ -48,12 +48,14 @@ impl Node {
             _ if *node == me => self.incomplete_strong().next().is_some(),
             _ if view.silent.contains(node) => true,
             Some(report) => !report.incomplete.is_empty(),
-            None => Feature::NodeReports.is_in(layout.level),
+            None => Feature::NodeReports.is_in(layout.cluster_version),
         };
         let members: BTreeSet<NodeId> = members.copied().collect();
         view.strong_incomplete = members.into_iter().filter(is_incomplete).collect();
         let regional = own.filter(|replica| !layout.is_strong(replica.partition().keyspace));
-        view.lowest_level = regional.map(|replica| replica.applied().state.level).min();
+        view.lowest_version = regional
+            .map(|replica| replica.applied().state.cluster_version)
+            .min();
         let region = layout.region;
         let known = self
             .leaders

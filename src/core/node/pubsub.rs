@@ -167,8 +167,9 @@ impl Subscriptions {
     /// The nodes that have to be told something.
     pub fn uninformed(&self, layout: &Layout) -> Vec<NodeId> {
         let peers = self.untold.iter();
-        let peers =
-            peers.filter(|(_, topics)| !topics.is_empty() && Feature::PubSub.is_in(layout.level));
+        let peers = peers.filter(|(_, topics)| {
+            !topics.is_empty() && Feature::PubSub.is_in(layout.cluster_version)
+        });
         peers.map(|(peer, _)| *peer).collect()
     }
 
@@ -205,7 +206,7 @@ impl Subscriptions {
             !publication.is_sharded && glob::matches(&pattern.name, &publication.channel)
         });
         let mut audience = Audience::default();
-        if Feature::PubSub.is_in(layout.level) {
+        if Feature::PubSub.is_in(layout.cluster_version) {
             audience.nodes.extend(layout.peers(publication.keyspace));
         }
         for (topic, nodes) in exact.into_iter().chain(matching) {

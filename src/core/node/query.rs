@@ -246,7 +246,7 @@ fn compare(
                 if bytes >= ANSWER_BYTES {
                     break;
                 }
-                let of = (partition, state.level);
+                let of = (partition, state.cluster_version);
                 bytes += state::read_to_send(of, key.clone(), &mut sent, &mut records, store)?;
             }
             DigestData::Records(records)

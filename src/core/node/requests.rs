@@ -63,9 +63,9 @@ impl Requests {
         let (id, request) = (self.last_id, pending.request.clone());
         let timeout_micros =
             u64::try_from(pending.deadline.since(now).as_micros()).unwrap_or(u64::MAX);
-        // The node of the client may know of a new level before this one does.
+        // The node of the client may know of a new cluster version before this one does.
         let has_fences =
-            pending.fence.is_some() || Feature::Fences.is_in(context.config.layout.level);
+            pending.fence.is_some() || Feature::Fences.is_in(context.config.layout.cluster_version);
         let process = context
             .report_of(to)
             .map(|report| report.process)
@@ -87,7 +87,7 @@ impl Requests {
                 request: Box::new(request),
             }
         };
-        // Below level 8 nobody says so. Without this guess, each client that waits would get an error when its leader restarts.
+        // Below cluster version 8 nobody says so. Without this guess, each client that waits would get an error when its leader restarts.
         let is_waiting =
             !has_fences && pending.request.operation.may_wait() && !pending.cache_hints().is_flush;
         self.forwarded.insert(
@@ -187,7 +187,7 @@ impl Requests {
     /// Tells the other nodes which of their requests were the last that this one has received.
     pub(super) fn say_goodbye(&mut self, config: &NodeConfig) -> Vec<Output> {
         let goodbye = |last| {
-            if Feature::Fences.is_in(config.layout.level) {
+            if Feature::Fences.is_in(config.layout.cluster_version) {
                 Message::ProcessEnds {
                     process: config.process,
                     last,

@@ -50,7 +50,7 @@ impl Node {
         self.on_request(present, pending);
     }
 
-    /// A process stops, and has received no request of this node after number `last`. Below level 8, it does not say which it is.
+    /// A process stops, and has received no request of this node after number `last`. Below cluster version 8, it does not say which it is.
     pub(super) fn on_goodbye(
         &mut self,
         present: Present,
@@ -59,7 +59,7 @@ impl Node {
         last: u64,
     ) {
         let is_exact =
-            process.is_some() || !Feature::Fences.is_in(self.context.config.layout.level);
+            process.is_some() || !Feature::Fences.is_in(self.context.config.layout.cluster_version);
         let unhandled =
             self.requests
                 .take_after(from, process, if is_exact { last } else { u64::MAX });
@@ -233,7 +233,7 @@ impl Node {
     fn stamp(&mut self, partition: PartitionId, pending: &mut Pending) {
         let layout = &self.context.config.layout;
         if matches!(pending.reply_to, ReplyTo::Client(_))
-            && Feature::Fences.is_in(layout.level)
+            && Feature::Fences.is_in(layout.cluster_version)
             && pending.region == layout.region
             && (pending.is_write() || pending.request.operation.is_task())
         {

@@ -171,7 +171,7 @@ impl<'a> Turn<'a> {
 
     /// Answers a write. The node of its client counts its stages, if that can be told.
     pub(super) fn reply_timed(&mut self, pending: Pending, outcome: Outcome, times: WriteTimes) {
-        let may_tell = Feature::StageTimes.is_in(self.context.config.layout.level);
+        let may_tell = Feature::StageTimes.is_in(self.context.config.layout.cluster_version);
         if may_tell && matches!(pending.reply_to, ReplyTo::Node(..)) {
             return pending.send(Answer::Timed(outcome, times), &mut self.services.outputs);
         }

@@ -1,4 +1,4 @@
-//! Tells the nodes whose clients cache keys which keys have changed. Since level 7.
+//! Tells the nodes whose clients cache keys which keys have changed. Since cluster version 7.
 //!
 //! Such a node subscribes to a keyspace at all nodes that could lead it, again and again. The leader of each partition sends it numbered
 //! messages: the keys that commands or other regions have changed, those that have expired, and empty ones as heartbeats. Nothing is sent
@@ -145,7 +145,7 @@ impl Tracking {
     fn renew(&mut self, node: &mut Surroundings<'_>) {
         self.renewed_at = node.now;
         let layout = node.layout;
-        if !Feature::Tracking.is_in(layout.level) {
+        if !Feature::Tracking.is_in(layout.cluster_version) {
             return;
         }
         for keyspace in self.own.clone() {

@@ -24,8 +24,8 @@ pub struct View {
     /// The strong partitions that are known to have begun while they had no replica here. They belong in [`NodeConfig::lost`](super::NodeConfig::lost)
     /// at the next start.
     pub strong_elsewhere: BTreeSet<PartitionId>,
-    /// The lowest level that a partition here has applied, except strong ones. `None` without partitions.
-    pub lowest_level: Option<u16>,
+    /// The lowest cluster version that a partition here has applied, except strong ones. `None` without partitions.
+    pub lowest_version: Option<u16>,
     /// Partitions that this node leads.
     pub leading: usize,
     /// Partitions led here whose replicas are not yet where the layout wants them.

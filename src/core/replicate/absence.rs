@@ -1,4 +1,4 @@
-//! Bounds what a cache keeps for regions that are away. Since level 8.
+//! Bounds what a cache keeps for regions that are away. Since cluster version 8.
 //!
 //! When tombstones take too much room, the others *give up* such a region: they end its incarnation, and collect once without it. When
 //! it learns of that, it empties its copy, and is filled like a new region.
@@ -17,7 +17,7 @@ impl Replicator {
     /// The limit of tombstones, if the partition may forget.
     fn garbage_bytes_max(&self, state: &State) -> Option<u64> {
         let most = self.settings.garbage_bytes_max;
-        most.filter(|_| Feature::Floors.is_in(state.level))
+        most.filter(|_| Feature::Floors.is_in(state.cluster_version))
     }
 
     fn may_be_emptied(&self, state: &State) -> bool {

@@ -144,7 +144,8 @@ impl Replicator {
         let is_overdue = moment.wall.0.saturating_sub(garbage_at.0) > micros(GARBAGE_OVERDUE);
         if is_due {
             self.expired = ExpiredValues::default();
-        } else if is_overdue && Feature::ExpiryWithoutAllRegions.is_in(local.state.level) {
+        } else if is_overdue && Feature::ExpiryWithoutAllRegions.is_in(local.state.cluster_version)
+        {
             // A region that is away holds up the collection.
             let reachable = self
                 .peers

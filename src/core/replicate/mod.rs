@@ -152,14 +152,14 @@ pub enum RegionMessage {
     DigestRequest(DigestRequest),
     /// Its answer.
     DigestResponse(DigestResponse),
-    /// The sender is about to evict some of the keys with these tokens. When did clients last use them there? Since level 7.
+    /// The sender is about to evict some of the keys with these tokens. When did clients last use them there? Since cluster version 7.
     IdleRequest {
         /// The sender's number for the request.
         id: u64,
         /// The tokens, in the order in which the sender has read them.
         tokens: Vec<Token>,
     },
-    /// Its answer. Since level 7.
+    /// Its answer. Since cluster version 7.
     IdleResponse {
         /// The receiver's number for the request.
         id: u64,

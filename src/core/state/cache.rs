@@ -1,4 +1,4 @@
-//! What a partition of a cache remembers beside its records, and how it is emptied after other regions have given it up. Since level 8.
+//! What a partition of a cache remembers beside its records, and how it is emptied after other regions have given it up. Since cluster version 8.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -63,7 +63,7 @@ impl CacheState {
 
 impl StateMachine {
     pub(super) fn has_cache_state(&self) -> bool {
-        LiveSize::is_kept(self.partition) && Feature::Floors.is_in(self.state.level)
+        LiveSize::is_kept(self.partition) && Feature::Floors.is_in(self.state.cluster_version)
     }
 
     pub(super) fn save_cache_state(&self, store: &mut impl Store) {
@@ -109,7 +109,7 @@ impl StateMachine {
             after: Vec::new(),
         };
         self.state = State {
-            level: old.level,
+            cluster_version: old.cluster_version,
             last_applied: old.last_applied,
             origin: Some(origin),
             coverage: Coverage {

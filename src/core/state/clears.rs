@@ -17,7 +17,7 @@ impl StateMachine {
     /// The changes before this one that the region has applied.
     fn applied_before(&self, change: &Change<'_>) -> VersionVector {
         let mut applied = self.state.coverage.applied.clone();
-        if Feature::Redis.is_in(self.state.level) {
+        if Feature::Redis.is_in(self.state.cluster_version) {
             // Earlier writes of the same log entry.
             applied.add(Dot {
                 number: change.dot.number.saturating_sub(1),

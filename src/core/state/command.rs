@@ -61,12 +61,12 @@ pub enum Command {
     },
     /// New incarnations of regions.
     Incarnations(BTreeMap<RegionId, u32>),
-    /// From now on, the rules of this level apply. Since level 2.
+    /// From now on, the rules of this cluster version apply. Since cluster version 2.
     Raise {
-        /// See [`LEVEL`](crate::LEVEL).
-        level: u16,
+        /// See [`CLUSTER_VERSION`](crate::CLUSTER_VERSION).
+        cluster_version: u16,
     },
-    /// Another region has given up this copy of a cache. It begins anew, and sweeps delete all that it has. Since level 8.
+    /// Another region has given up this copy of a cache. It begins anew, and sweeps delete all that it has. Since cluster version 8.
     Empty {
         /// The region and its new incarnation.
         origin: Origin,

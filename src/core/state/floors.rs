@@ -1,4 +1,4 @@
-//! The floors of Redis keys: how merges raise them, and how the sweep removes what they hide. Since level 8.
+//! The floors of Redis keys: how merges raise them, and how the sweep removes what they hide. Since cluster version 8.
 
 use std::ops::ControlFlow;
 
@@ -41,7 +41,7 @@ impl StateMachine {
         theirs: &Record,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
-        if !Feature::Floors.is_in(self.state.level) {
+        if !Feature::Floors.is_in(self.state.cluster_version) {
             return Ok(false);
         }
         // An earlier record of this command may have replaced the first deadline.
@@ -143,7 +143,8 @@ impl StateMachine {
         key: &Bytes,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
-        if self.partition.kind() != KeyspaceKind::Redis || !Feature::Floors.is_in(self.state.level)
+        if self.partition.kind() != KeyspaceKind::Redis
+            || !Feature::Floors.is_in(self.state.cluster_version)
         {
             return Ok(true);
         }

@@ -1,4 +1,4 @@
-//! Changes parts of a key. Up to level 6, this is also how Redis keys are deleted; since then, see [`super::key_update`].
+//! Changes parts of a key. Up to cluster version 6, this is also how Redis keys are deleted; since then, see [`super::key_update`].
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -19,14 +19,14 @@ pub(super) const FEW: usize = 8;
 /// writes it again must know.
 const EXPIRY_KEPT: u64 = 20 * 60 * 1_000_000;
 
-/// What command batches change about a key: first its deletion, then the removals, then the rest. Since level 4.
+/// What command batches change about a key: first its deletion, then the removals, then the rest. Since cluster version 4.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyChange {
     /// Whether to delete everything that the key has.
     pub delete: Option<Deletion>,
     /// Values, members, fields, scores and items to remove, and counters to reset.
     pub remove: Vec<Part>,
-    /// Values, members, fields, scores and items to set. Since level 7, also counters with an [`Addition`].
+    /// Values, members, fields, scores and items to set. Since cluster version 7, also counters with an [`Addition`].
     pub put: Vec<(Part, Bytes)>,
     /// Additions to counters.
     pub add: Vec<(Part, i64)>,

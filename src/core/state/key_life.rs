@@ -1,4 +1,4 @@
-//! How a Redis key is born and ends, and which mark a write gets. Since level 8; `docs/replication.md` has the rules.
+//! How a Redis key is born and ends, and which mark a write gets. Since cluster version 8; `docs/replication.md` has the rules.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ impl StateMachine {
             (Some(birth), Some(key_type), ..) if life.is_cache => {
                 birth.max(view.birth_of(key_type, store)?)
             }
-            // An expiry of level 7 has no birth.
+            // An expiry of cluster version 7 has no birth.
             (Some(_), _, Some((set_at, Timestamp::ZERO)), Ttl::Same) => {
                 set_at.max(view.lowest_mark())
             }

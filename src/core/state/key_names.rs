@@ -178,7 +178,7 @@ impl Sweepable {
 /// The deadline in a stored [`Part::Expiry`].
 pub(super) fn stored_expiry(name: &[u8], stored: Option<&Bytes>) -> Option<Wall> {
     match decode_value(ColumnFamily::Records, name, stored?) {
-        // Up to level 6, the expiry of a swept key stays for a while. The key is swept once.
+        // Up to cluster version 6, the expiry of a swept key stays for a while. The key is swept once.
         Ok(Record::Latest(version)) if version.expires.is_none() => expiry(&version.value?),
         Ok(_) | Err(_) => None,
     }

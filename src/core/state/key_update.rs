@@ -20,7 +20,7 @@ use super::merge::read_record;
 use super::write::Change;
 use super::{StateMachine, entries};
 
-/// What command batches change about a key: first what they do not keep, then its time to live, then its parts. Since level 7.
+/// What command batches change about a key: first what they do not keep, then its time to live, then its parts. Since cluster version 7.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyUpdate {
     /// When they saw the key. What was visible then is not hidden, however late this is applied.
@@ -31,7 +31,7 @@ pub struct KeyUpdate {
     pub ttl: Ttl,
     /// The changed parts, without a deletion.
     pub parts: KeyChange,
-    /// The ends of a list or stream that are removed before all else. Since level 8, whose write carries them beside the update.
+    /// The ends of a list or stream that are removed before all else. Since cluster version 8, whose write carries them beside the update.
     #[serde(skip)]
     pub trimmed: Vec<TrimRange>,
 }
@@ -64,12 +64,12 @@ pub enum Ttl {
 }
 
 impl KeyUpdate {
-    /// The write for a partition of this level. Up to level 6, it cannot remove only what is hidden, and has no marks.
-    pub fn into_write(mut self, key: Bytes, life: Life, level: u16) -> Write {
-        if Feature::KeyLife.is_in(level) {
+    /// The write for a partition of this cluster version. Up to cluster version 6, it cannot remove only what is hidden, and has no marks.
+    pub fn into_write(mut self, key: Bytes, life: Life, cluster_version: u16) -> Write {
+        if Feature::KeyLife.is_in(cluster_version) {
             let trimmed = std::mem::take(&mut self.trimmed);
             let (after, update) = (Timestamp::at(self.time.now), Box::new(self));
-            let op = if Feature::Floors.is_in(level) {
+            let op = if Feature::Floors.is_in(cluster_version) {
                 WriteOp::LifeUpdate(update, life, trimmed)
             } else {
                 WriteOp::Update(update)
@@ -96,7 +96,7 @@ pub(super) fn encoded(deadline: u64) -> Bytes {
 }
 
 impl StateMachine {
-    /// The rules of level 7; see [`StateMachine::update_life`] for later ones.
+    /// The rules of cluster version 7; see [`StateMachine::update_life`] for later ones.
     pub(super) fn update_key(
         &mut self,
         update: &KeyUpdate,
@@ -120,7 +120,7 @@ impl StateMachine {
             Ttl::Same => {
                 let expiry = latest(keyspace, key, Part::Expiry, store)?;
                 let mark = expiry.map_or(change.timestamp, |expiry| expiry.timestamp);
-                // Another region may have the next level already.
+                // Another region may have the next cluster version already.
                 change.mark = mark.max(floor(keyspace, key, store)?);
             }
             Ttl::Until(deadline) => {

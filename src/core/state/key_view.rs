@@ -48,7 +48,7 @@ pub enum KeyType {
 /// bytes.
 pub const STREAM_POSITION_BYTES: usize = 20;
 
-/// The name of a record of a stream's groups of consumers, if this is its position. It follows a position of zeros. Since level 7.
+/// The name of a record of a stream's groups of consumers, if this is its position. It follows a position of zeros. Since cluster version 7.
 pub fn group_record(position: &[u8]) -> Option<&[u8]> {
     let name = position.strip_prefix(&[0; STREAM_POSITION_BYTES]);
     name.filter(|name| !name.is_empty())

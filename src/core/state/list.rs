@@ -29,7 +29,7 @@ pub enum Listed {
     Counters,
     /// Keys with a set or map that is not empty.
     Collections(Collection),
-    /// Keys of any type, also in a `redis` keyspace. Since level 7.
+    /// Keys of any type, also in a `redis` keyspace. Since cluster version 7.
     Keys,
 }
 
@@ -44,11 +44,11 @@ pub enum ListItem {
     Counter(i128),
     /// It has a set or map.
     Collection,
-    /// The first part that it has, which tells its type. Since level 7.
+    /// The first part that it has, which tells its type. Since cluster version 7.
     Key(Part),
 }
 
-/// Asks for a page of a listing. Since level 3.
+/// Asks for a page of a listing. Since cluster version 3.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyQuery {
     /// What to list.

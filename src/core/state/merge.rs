@@ -215,7 +215,7 @@ impl StateMachine {
         let merged = self.merge_record(key, theirs.clone(), merging, store)?;
         // Keys that do not exist are deleted, too, and lose their expiries and births. That is no event.
         let is_visible = match (&key.part, theirs) {
-            _ if !Feature::Floors.is_in(self.state.level) => true,
+            _ if !Feature::Floors.is_in(self.state.cluster_version) => true,
             (Part::Value, _) => merged.is_live,
             (Part::Expiry | Part::Birth(_), Some(Record::Expired(_))) => false,
             (Part::Floor, _) if is_last => {
@@ -233,7 +233,7 @@ impl StateMachine {
     fn log_for_readers(&mut self, keys: Vec<RecordKey>, store: &mut impl Store) {
         if let Some(origin) = self.state.origin
             && !keys.is_empty()
-            && Feature::Feed.is_in(self.state.level)
+            && Feature::Feed.is_in(self.state.cluster_version)
         {
             let after = self.state.coverage.applied.get(origin);
             self.append_change(origin, &ChangeLogEntry { after, keys }, after + 1, store);
@@ -250,7 +250,7 @@ impl StateMachine {
         let mut passed = Vec::new();
         for (RecordKey { key, part }, theirs) in records {
             if let (Part::Expiry, Some(Record::Latest(theirs))) = (part, theirs)
-                && Feature::KeyLife.is_in(self.state.level)
+                && Feature::KeyLife.is_in(self.state.cluster_version)
                 && let Some(ours) = latest(self.partition.records(), key, Part::Expiry, store)?
                 && ours.rank() < theirs.rank()
                 && let Some(deadline) = ours.value.as_deref().and_then(expiry)
@@ -325,7 +325,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
         if let (Part::Expiry, Some(Record::Latest(expiry))) = (&key.part, &mut theirs) {
-            // Up to level 6: the sender has deleted the expired key. This region may have parts of it that the sender has never seen, and deletes it
+            // Up to cluster version 6: the sender has deleted the expired key. This region may have parts of it that the sender has never seen, and deletes it
             // by itself.
             expiry.expires = None;
         }
@@ -485,7 +485,7 @@ impl State {
             for key in entry_keys {
                 if keys.insert(key.clone()) {
                     bytes += read_to_send(
-                        (partition, self.level),
+                        (partition, self.cluster_version),
                         key,
                         &mut sent,
                         &mut page.records,
@@ -509,19 +509,19 @@ impl State {
     }
 }
 
-/// Adds a record to those for another region, in a partition of this level. Returns how many bytes that adds.
+/// Adds a record to those for another region, in a partition of this cluster version. Returns how many bytes that adds.
 ///
 /// Before a part of a Redis key comes what it makes no sense without, unless that was `sent`: the floor, the birth of a collection, and
 /// the value that a sum adds to. They may be from changes that have not arrived.
 pub fn read_to_send(
-    (partition, level): (PartitionId, u16),
+    (partition, cluster_version): (PartitionId, u16),
     key: RecordKey,
     sent: &mut BTreeSet<RecordKey>,
     records: &mut Vec<(RecordKey, Option<Record>)>,
     store: &(impl Read + ?Sized),
 ) -> Result<usize, StoreError> {
     let first = records.len();
-    if partition.kind() == KeyspaceKind::Redis && Feature::Floors.is_in(level) {
+    if partition.kind() == KeyspaceKind::Redis && Feature::Floors.is_in(cluster_version) {
         let creation = KeyType::of(&key.part).map(KeyType::creation);
         for part in [Part::Floor].into_iter().chain(creation) {
             let other = RecordKey::new(key.key.clone(), part);

@@ -46,8 +46,8 @@ use crate::store::{
     load, save,
 };
 use crate::{
-    Coverage, Dot, FIRST_LEVEL, Feature, KeyspaceKind, LEVEL, Origin, Part, PartitionId, Read,
-    Record, RecordKey, RegionId, Timestamp, Token, VersionVector, Wall,
+    CLUSTER_VERSION, Coverage, Dot, FIRST_CLUSTER_VERSION, Feature, KeyspaceKind, Origin, Part,
+    PartitionId, Read, Record, RecordKey, RegionId, Timestamp, Token, VersionVector, Wall,
 };
 
 use garbage::GarbageIndexes;
@@ -84,8 +84,8 @@ pub use sweep::SweepProgress;
 /// The state of a partition, except its records.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct State {
-    /// The level whose rules apply. [`Command::Raise`] raises it, so that all replicas switch at the same log entry.
-    pub level: u16,
+    /// The cluster version whose rules apply. [`Command::Raise`] raises it, so that all replicas switch at the same log entry.
+    pub cluster_version: u16,
     /// The term and index of the last applied log entry.
     pub last_applied: Position,
     /// The origin of this region's changes. `None` until the first leader has proposed it.
@@ -113,7 +113,7 @@ impl State {
     pub fn load(partition: PartitionId, store: &(impl Read + ?Sized)) -> Result<Self, StoreError> {
         let state = load(store, ColumnFamily::Meta, &names::state(partition))?;
         let state = state.unwrap_or_else(Self::empty);
-        check_level(state.level)?;
+        check_version(state.cluster_version)?;
         let live = LiveSize::load(partition, store)?;
         let cache = CacheState::load(partition, store)?;
         Ok(Self {
@@ -126,16 +126,16 @@ impl State {
     /// The state of a partition without data.
     pub(crate) fn empty() -> Self {
         Self {
-            level: FIRST_LEVEL,
+            cluster_version: FIRST_CLUSTER_VERSION,
             ..Self::default()
         }
     }
 
     /// Responses to writes with idempotency keys that had expired by then may be forgotten. Only this region needs them, but
-    /// level 1 keeps them until all regions have reached that time.
+    /// cluster version 1 keeps them until all regions have reached that time.
     fn responses_until(&self) -> Wall {
         let collected_at = self.coverage.collected_at;
-        let until = if !Feature::ExpiryWithoutAllRegions.is_in(self.level) {
+        let until = if !Feature::ExpiryWithoutAllRegions.is_in(self.cluster_version) {
             collected_at
         } else {
             collected_at.max(self.closed_timestamp)
@@ -145,13 +145,15 @@ impl State {
 }
 
 /// Refuses the rules of a later release.
-fn check_level(level: u16) -> Result<(), StoreError> {
-    if level <= LEVEL {
+fn check_version(cluster_version: u16) -> Result<(), StoreError> {
+    if cluster_version <= CLUSTER_VERSION {
         return Ok(());
     }
     Err(StoreError::Newer {
         what: "a partition".to_owned(),
-        cause: CodingError::Level { found: level },
+        cause: CodingError::ClusterVersion {
+            found: cluster_version,
+        },
     })
 }
 
@@ -210,7 +212,7 @@ impl StateMachine {
     /// Whether [`StateMachine::convert`] has something to do.
     pub fn is_converting(&self) -> bool {
         self.partition.kind() == KeyspaceKind::Redis
-            && Feature::HeadRows.is_in(self.state.level)
+            && Feature::HeadRows.is_in(self.state.cluster_version)
             && self.converted != Converted::All
     }
 
@@ -330,9 +332,9 @@ impl StateMachine {
                 self.merge_incarnations(incarnations);
                 Reply::Done
             }
-            Command::Raise { level } => {
-                check_level(*level)?;
-                self.state.level = self.state.level.max(*level);
+            Command::Raise { cluster_version } => {
+                check_version(*cluster_version)?;
+                self.state.cluster_version = self.state.cluster_version.max(*cluster_version);
                 Reply::Done
             }
         };

@@ -107,7 +107,7 @@ pub(super) fn record_of_garbage(name: &[u8]) -> Option<&[u8]> {
 }
 
 /// An index entry: the members or fields of a cleared collection must be deleted. `record` is the name of the clear. Since
-/// level 7, its value may be the name of the last record that was swept.
+/// cluster version 7, its value may be the name of the last record that was swept.
 pub(super) fn cleared(partition: PartitionId, record: &[u8]) -> Vec<u8> {
     let mut out = tagged(CLEARED, partition);
     out.extend(record);

@@ -38,7 +38,7 @@ pub struct SweepProgress {
     pub(crate) written: usize,
 }
 
-/// Up to level 6: how far the members of a cleared collection were searched. Nothing before this point is covered by the clear, because
+/// Up to cluster version 6: how far the members of a cleared collection were searched. Nothing before this point is covered by the clear, because
 /// what it covers is never written again. So this saves time, but changes no result.
 #[derive(Clone, Debug)]
 pub(super) struct SweptMembers {
@@ -86,7 +86,7 @@ impl StateMachine {
 
     /// Otherwise a sweep takes one cleared collection, and counts only what it deletes, whatever its size.
     fn has_bounded_sweeps(&self) -> bool {
-        Feature::BoundedSweep.is_in(self.state.level)
+        Feature::BoundedSweep.is_in(self.state.cluster_version)
     }
 
     /// Deletes tombstones and expired versions.
@@ -151,7 +151,7 @@ impl StateMachine {
         let coverage = &self.state.coverage;
         let at = Wall(coverage.collected_at.micros);
         let mut expired = siblings.versions.iter().filter(|one| !one.is_live(at));
-        Feature::ExpiryByClock.is_in(self.state.level)
+        Feature::ExpiryByClock.is_in(self.state.cluster_version)
             && expired.any(|version| !coverage.collected.covers(version.dot))
     }
 

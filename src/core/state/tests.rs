@@ -11,8 +11,8 @@ use super::{
     StateMachine, estimate_size, key_names, read_record,
 };
 use crate::{
-    Collection, ColumnFamily, KeyspaceId, LEVEL, Origin, Part, PartitionId, Read, RecordKey,
-    RegionId, Span, Store, StoreError, Timestamp, Token, Wall, Write, WriteOp,
+    CLUSTER_VERSION, Collection, ColumnFamily, KeyspaceId, Origin, Part, PartitionId, Read,
+    RecordKey, RegionId, Span, Store, StoreError, Timestamp, Token, Wall, Write, WriteOp,
 };
 
 const PARTITION: PartitionId = PartitionId {
@@ -52,9 +52,9 @@ impl Region {
         region
     }
 
-    fn at_level(level: u16) -> Self {
+    fn at_version(cluster_version: u16) -> Self {
         let mut region = Self::new();
-        region.apply(&Command::Raise { level });
+        region.apply(&Command::Raise { cluster_version });
         region
     }
 
@@ -246,8 +246,8 @@ fn put(part: Part, value: Bytes) -> WriteOp {
 #[test]
 fn a_large_delete_costs_in_proportion_to_its_size() {
     const COUNT: usize = 20_000;
-    for level in [1, LEVEL] {
-        let mut region = Region::at_level(level);
+    for cluster_version in [1, CLUSTER_VERSION] {
+        let mut region = Region::at_version(cluster_version);
         region.write("set".into(), members(0..COUNT), false);
         for number in 0..COUNT {
             region.write(format!("key-{number}"), DELETE, false);
@@ -266,7 +266,7 @@ fn a_large_delete_costs_in_proportion_to_its_size() {
 
 #[test]
 fn a_sweep_takes_many_cleared_collections_and_never_passes_those_that_have_gone() {
-    let mut region = Region::at_level(LEVEL);
+    let mut region = Region::at_version(CLUSTER_VERSION);
     for round in 0..50 {
         for number in 0..30 {
             let key = format!("{round}-{number}");
@@ -280,7 +280,7 @@ fn a_sweep_takes_many_cleared_collections_and_never_passes_those_that_have_gone(
 
 #[test]
 fn sweeps_are_short_and_the_same_whatever_a_replica_remembers() {
-    let mut region = Region::at_level(LEVEL);
+    let mut region = Region::at_version(CLUSTER_VERSION);
     for (key, count) in [("a", 700), ("b", 9), ("c", 3_000), ("d", 400)] {
         region.write(key.into(), members(0..count), false);
         region.write(key.into(), CLEAR, false);
@@ -303,7 +303,7 @@ fn sweeps_are_short_and_the_same_whatever_a_replica_remembers() {
 
 #[test]
 fn a_second_clear_is_swept_from_the_first_member_on() {
-    let mut region = Region::at_level(LEVEL);
+    let mut region = Region::at_version(CLUSTER_VERSION);
     for _ in 0..2 {
         region.write("set".into(), members(0..2_000), false);
         region.write("set".into(), CLEAR, false);
@@ -322,7 +322,7 @@ fn a_second_clear_is_swept_from_the_first_member_on() {
 
 #[test]
 fn deadlines_that_have_gone_are_not_read_again() {
-    let mut region = Region::at_level(LEVEL);
+    let mut region = Region::at_version(CLUSTER_VERSION);
     let expire = |millis: u64| put(Part::Expiry, millis.to_be_bytes().to_vec().into());
     for number in 1..=1_000 {
         region.write(number.to_string(), expire(number), false);
@@ -338,7 +338,7 @@ fn deadlines_that_have_gone_are_not_read_again() {
 
 #[test]
 fn a_listing_does_not_pass_what_the_engine_keeps_of_swept_keys() {
-    let mut region = Region::at_level(LEVEL);
+    let mut region = Region::at_version(CLUSTER_VERSION);
     for number in 0..20_000 {
         region.write(number.to_string(), put(Part::Value, Bytes::new()), false);
         if number >= 3 {
@@ -364,7 +364,7 @@ fn a_listing_does_not_pass_what_the_engine_keeps_of_swept_keys() {
 
 #[test]
 fn a_size_is_exact_while_it_is_small_and_then_estimated_from_few_records() {
-    let mut region = Region::at_level(LEVEL);
+    let mut region = Region::at_version(CLUSTER_VERSION);
     let size =
         |region: &Region| estimate_size((PARTITION, 1), 1_000, Wall(1), &region.store).unwrap();
     let value = || WriteOp::Put {
@@ -395,7 +395,7 @@ fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
     use crate::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
     use crate::state::audit;
 
-    let mut region = Region::at_level(LEVEL);
+    let mut region = Region::at_version(CLUSTER_VERSION);
     region.write("set".into(), members(0..25_000), false);
     region.machine.skip(Position { term: 1, index: 9 });
     let store = &mut region.store;

@@ -85,7 +85,7 @@ impl<'a> Change<'a> {
 /// The stored response to a write with an idempotency key.
 struct Response {
     written: Written,
-    /// From level 3 on: the hash of the write.
+    /// From cluster version 3 on: the hash of the write.
     hash: Option<u64>,
 }
 
@@ -229,7 +229,7 @@ impl StateMachine {
         }
         let timestamp = self.state.closed_timestamp.max(write.after).next();
         // After a clock error, timestamps stay ahead until the clock has caught up. Times to live run by the clock, as for reads.
-        let now = if Feature::ExpiryByClock.is_in(self.state.level) {
+        let now = if Feature::ExpiryByClock.is_in(self.state.cluster_version) {
             clock
         } else {
             timestamp
@@ -262,7 +262,7 @@ impl StateMachine {
             let response = Response {
                 written,
                 hash: Feature::WriteHash
-                    .is_in(self.state.level)
+                    .is_in(self.state.cluster_version)
                     .then(|| hash_of(&write.op)),
             };
             response.save(name, store);
@@ -500,7 +500,7 @@ impl StateMachine {
         let supersedes = is_there
             && value.is_some()
             && siblings.versions.iter().all(is_own)
-            && Feature::Superseding.is_in(self.state.level);
+            && Feature::Superseding.is_in(self.state.cluster_version);
         if supersedes {
             siblings.versions.clear();
         } else {

@@ -1,14 +1,19 @@
 //! Times to live after all clocks were an hour ahead. Timestamps, and the time of the last collection, stay ahead for that hour.
 
 use super::*;
-use crate::{Condition, Denied, IdempotencyKey, LEVEL};
+use crate::{CLUSTER_VERSION, Condition, Denied, IdempotencyKey};
 
 const SECOND: u64 = 1_000_000;
 
 /// A single region that has written and collected garbage with the wrong time. Its clock is right again.
 fn after_clock_error(rules: Rules) -> Cluster {
     let mut cluster = Cluster::new(&[US], rules);
-    cluster.apply(US, &Command::Raise { level: LEVEL });
+    cluster.apply(
+        US,
+        &Command::Raise {
+            cluster_version: CLUSTER_VERSION,
+        },
+    );
     cluster.region(US).skew = 3_600_000_000;
     cluster.write(US, "other", put("v"));
     cluster.write(US, "other", DELETE);

@@ -1,7 +1,7 @@
 //! Deleted data stays deleted, and its tombstones are collected in the end.
 
 use super::*;
-use crate::{Collection, IdempotencyKey, LEVEL, PageQuery, VersionVector};
+use crate::{CLUSTER_VERSION, Collection, IdempotencyKey, PageQuery, VersionVector};
 
 /// Whether a region still has tombstones.
 fn has_garbage(cluster: &mut Cluster, id: RegionId) -> bool {
@@ -138,7 +138,12 @@ fn expired_values_take_no_space_while_a_region_is_away() {
     for rules in [LWW, SIBLINGS] {
         let mut cluster = Cluster::new(&[US, EU, AP], rules);
         for id in [US, EU, AP] {
-            cluster.apply(id, &Command::Raise { level: LEVEL });
+            cluster.apply(
+                id,
+                &Command::Raise {
+                    cluster_version: CLUSTER_VERSION,
+                },
+            );
         }
         cluster.run(1);
         for (a, b) in [(US, AP), (AP, US), (EU, AP), (AP, EU)] {
@@ -170,13 +175,13 @@ fn expired_values_take_no_space_while_a_region_is_away() {
     }
 }
 
-/// Level 1 keeps the responses to writes with idempotency keys as long as a region is away.
+/// Cluster version 1 keeps the responses to writes with idempotency keys as long as a region is away.
 #[test]
 fn responses_are_forgotten_while_a_region_is_away() {
-    for level in [1, LEVEL] {
+    for cluster_version in [1, CLUSTER_VERSION] {
         let mut cluster = Cluster::new(&[US, EU], LWW);
         cluster.run(1);
-        cluster.apply(US, &Command::Raise { level });
+        cluster.apply(US, &Command::Raise { cluster_version });
         cluster.cut(US, EU);
         cluster.cut(EU, US);
         let responses = |cluster: &mut Cluster| {
@@ -204,7 +209,10 @@ fn responses_are_forgotten_while_a_region_is_away() {
         cluster.run(20);
         cluster.write(US, "another", put("v"));
         cluster.run(1);
-        assert_eq!(responses(&mut cluster), if level == 1 { 100 } else { 0 });
+        assert_eq!(
+            responses(&mut cluster),
+            if cluster_version == 1 { 100 } else { 0 }
+        );
         assert_eq!(cluster.counter(US, "counter"), 100);
     }
 }
@@ -213,7 +221,12 @@ fn responses_are_forgotten_while_a_region_is_away() {
 #[test]
 fn a_region_alone_frees_expired_values_only_later() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
-    cluster.apply(US, &Command::Raise { level: LEVEL });
+    cluster.apply(
+        US,
+        &Command::Raise {
+            cluster_version: CLUSTER_VERSION,
+        },
+    );
     cluster.run(1);
     cluster.cut(US, EU);
     cluster.cut(EU, US);

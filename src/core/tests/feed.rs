@@ -111,7 +111,7 @@ fn changes_are_kept_for_readers() {
 fn repairs_are_changes() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     for id in [US, EU] {
-        cluster.apply(id, &Command::Raise { level: 5 });
+        cluster.apply(id, &Command::Raise { cluster_version: 5 });
     }
     cluster.write(US, "a", put("1"));
     cluster.run(3);

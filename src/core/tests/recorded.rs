@@ -1,7 +1,7 @@
-//! Log entries and messages that were recorded at each level are still understood, and still written in the same way.
+//! Log entries and messages that were recorded at each cluster version are still understood, and still written in the same way.
 //!
 //! Logs come from `sterna-region-simulator --record`, messages from `sterna-cluster-simulator --record`. Recorded files never
-//! change; a new level gets new ones.
+//! change; a new cluster version gets new ones.
 
 use std::fmt::Write as _;
 

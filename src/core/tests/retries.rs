@@ -1,7 +1,7 @@
 //! Writes with idempotency keys.
 
 use super::*;
-use crate::{Denied, IdempotencyKey, LEVEL};
+use crate::{CLUSTER_VERSION, Denied, IdempotencyKey};
 
 fn map(put: &[(&'static str, &'static str)], add: &[(&'static str, i64)]) -> WriteOp {
     let put = put.iter();
@@ -49,7 +49,12 @@ fn field(cluster: &mut Cluster, name: &'static str) -> (Option<Bytes>, Option<i1
 #[test]
 fn another_write_with_the_same_key_is_denied() {
     let mut cluster = Cluster::new(&[US], LWW);
-    cluster.apply(US, &Command::Raise { level: LEVEL });
+    cluster.apply(
+        US,
+        &Command::Raise {
+            cluster_version: CLUSTER_VERSION,
+        },
+    );
     let first = attempt(&mut cluster, 1, WriteOp::Add(5));
     assert_eq!(first.unwrap().counter, Some(5));
     cluster.write(US, "k", WriteOp::Add(1));
@@ -81,7 +86,12 @@ fn another_write_with_the_same_key_is_denied() {
 #[test]
 fn a_retry_changes_nothing() {
     let mut cluster = Cluster::new(&[US], LWW);
-    cluster.apply(US, &Command::Raise { level: LEVEL });
+    cluster.apply(
+        US,
+        &Command::Raise {
+            cluster_version: CLUSTER_VERSION,
+        },
+    );
     let change = || WriteOp::ChangeMap {
         put: vec![(Bytes::from("r"), Bytes::from("one"))],
         add: vec![(Bytes::from("n"), 1)],
@@ -98,13 +108,18 @@ fn a_retry_changes_nothing() {
     }
 }
 
-/// A response that was stored before the level was raised does not know what was written.
+/// A response that was stored before the cluster version was raised does not know what was written.
 #[test]
 fn retries_may_span_an_upgrade() {
     let mut cluster = Cluster::new(&[US], LWW);
     let first = attempt(&mut cluster, 1, WriteOp::Add(5));
     assert_eq!(attempt(&mut cluster, 1, WriteOp::Add(6)), first);
-    cluster.apply(US, &Command::Raise { level: LEVEL });
+    cluster.apply(
+        US,
+        &Command::Raise {
+            cluster_version: CLUSTER_VERSION,
+        },
+    );
     assert_eq!(attempt(&mut cluster, 1, WriteOp::Add(5)), first);
     assert_eq!(cluster.counter(US, "k"), 5);
 }

@@ -319,7 +319,7 @@ impl Cache {
     pub(crate) fn end_round(
         &mut self,
         mut written: Vec<Bytes>,
-        (level, life, sizes): (u16, Life, Sizes),
+        (cluster_version, life, sizes): (u16, Life, Sizes),
         mut visit: impl FnMut(&Bytes, Option<&Object>, Option<(KeyUpdate, Life)>),
     ) {
         if let Some((key, remove)) = self.jobs.removal_slice(sizes.slice) {
@@ -346,7 +346,7 @@ impl Cache {
                 continue;
             };
             (entry.is_in_round, entry.effects_bytes) = (false, 0);
-            let mut update = entry.object.take_update(self.time, (level, life));
+            let mut update = entry.object.take_update(self.time, (cluster_version, life));
             self.memory.count(&key, entry);
             if entry.object.value().is_some() {
                 self.flushes.on_written(&key);
@@ -434,7 +434,7 @@ mod tests {
     use sterna_core::evaluation::{
         Access, CommandBatch, EvalRound, Evaluate as _, Statement, Task,
     };
-    use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId};
+    use sterna_core::{CLUSTER_VERSION, KeyspaceId, Memory, PartitionId, RegionId};
 
     use super::*;
     use crate::Evaluator;
@@ -460,7 +460,7 @@ mod tests {
                 may_wait: false,
                 statements: [statement].into(),
             })],
-            level: LEVEL,
+            cluster_version: CLUSTER_VERSION,
             time: KeyTime::default(),
             changed: None,
             applied: 0,

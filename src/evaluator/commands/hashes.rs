@@ -156,7 +156,7 @@ fn hincrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> 
     };
     let sum = value.add(delta).ok_or(Error::INFINITE)?;
     let sum = Bytes::from(sum.to_string());
-    let has_fractions = Feature::Fractions.is_in(db.level());
+    let has_fractions = Feature::Fractions.is_in(db.cluster_version());
     let hash = db.write_named::<Hash>(key, [name])?;
     if has_fractions {
         hash.add_up_to(name, sum.clone());

@@ -156,7 +156,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
         db.check_name(member)?;
     }
 
-    let fractions = if Feature::Fractions.is_in(db.level()) {
+    let fractions = if Feature::Fractions.is_in(db.cluster_version()) {
         Fractions::Count
     } else {
         Fractions::Overwrite

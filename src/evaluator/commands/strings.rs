@@ -280,7 +280,7 @@ fn incrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let delta = LongDouble::parse(arguments.next()?).ok_or(Error::NOT_FLOAT)?;
     let sum = value.add(delta).ok_or(Error::INFINITE)?;
     let sum = Bytes::from(sum.to_string());
-    if Feature::Fractions.is_in(db.level()) {
+    if Feature::Fractions.is_in(db.cluster_version()) {
         db.check_length(sum.len())?;
         db.write::<Text>(key)?.add_up_to(sum.clone());
     } else {

@@ -123,7 +123,7 @@ fn round(access: &Access, statements: Vec<Statement>) -> EvalRound {
             batch(&Access::default(), pipeline(SETUP)),
             batch(access, statements),
         ],
-        level: sterna_core::LEVEL,
+        cluster_version: sterna_core::CLUSTER_VERSION,
         time: KeyTime {
             now: Wall(1_000_000),
             closed: Wall(0),
@@ -304,12 +304,12 @@ fn only_a_token_that_may_write_all_keys_changes_the_notifications() {
 }
 
 #[test]
-fn notifications_need_level_7() {
+fn notifications_need_version_7() {
     let mut round = round(
         &Access::default(),
         pipeline("sterna.notify |sterna.notify KEA"),
     );
-    round.level = 6;
+    round.cluster_version = 6;
     let (replies, _) = evaluate(round);
     assert!(replies.starts_with("+OK|-ERR") && replies.contains("sterna upgrade finish"));
 }

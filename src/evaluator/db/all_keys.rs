@@ -99,8 +99,9 @@ impl Db<'_> {
         let found = found.chain(unknown).chain(flush.written);
         let all: BTreeSet<Bytes> = found.chain(self.cache.unapplied().cloned()).collect();
         // Outside caches, a flush spares what it has not seen.
-        let ends_unseen =
-            self.life.is_cache && !self.life.is_alone && Feature::Floors.is_in(self.level);
+        let ends_unseen = self.life.is_cache
+            && !self.life.is_alone
+            && Feature::Floors.is_in(self.cluster_version);
         if ends_unseen && next.is_none() {
             self.flushed.push(database);
             self.changes += 1;

@@ -58,7 +58,10 @@ impl Capacity {
 impl Db<'_> {
     /// Deletes these stored keys. Must be called before any command batch has changed something.
     pub(crate) fn evict(&mut self, victims: &[Victim]) -> Result<()> {
-        let (eviction, has_floors) = (self.capacity.eviction, Feature::Floors.is_in(self.level));
+        let (eviction, has_floors) = (
+            self.capacity.eviction,
+            Feature::Floors.is_in(self.cluster_version),
+        );
         for Victim { key, birth } in victims {
             let births = KeyView::plain(self.source.keyspace, key);
             if self.cache.is_unapplied(key) || births.last_birth(self.source.store)? > *birth {

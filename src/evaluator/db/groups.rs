@@ -63,7 +63,7 @@ impl<'a> Db<'a> {
 
     /// Refuses what nodes of an earlier release could not store.
     pub(crate) fn require(&self, feature: Feature, what: &str) -> Result<()> {
-        if feature.is_in(self.level) {
+        if feature.is_in(self.cluster_version) {
             return Ok(());
         }
         Err(Error::refused(format!(

@@ -87,9 +87,9 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// Checks the length of the value of a field. Up to level 6, it has no limit of its own.
+    /// Checks the length of the value of a field. Up to cluster version 6, it has no limit of its own.
     pub(crate) fn check_field(&self, bytes: usize) -> Result<()> {
-        if Feature::LargeValues.is_in(self.level) {
+        if Feature::LargeValues.is_in(self.cluster_version) {
             self.check_length(bytes)?;
         }
         Ok(())
@@ -100,7 +100,7 @@ impl Db<'_> {
         let most = self.key_bytes_max.max(self.value_bytes_max);
         let text = if name.len() > most {
             format!("ERR a member or field is too long: at most {most} bytes (value_bytes_max)")
-        } else if is_long(name) && !Feature::LongNames.is_in(self.level) {
+        } else if is_long(name) && !Feature::LongNames.is_in(self.cluster_version) {
             "ERR a member or field is too long: at most 8192 bytes until `sterna upgrade finish`"
                 .to_owned()
         } else {

@@ -58,7 +58,7 @@ pub(crate) struct Db<'a> {
     pub(crate) now: u64,
     /// See [`EvalRound::first_deadline`].
     first_deadline: Wall,
-    level: u16,
+    cluster_version: u16,
     /// What holds for the lives of all keys.
     life: Life,
     pub(crate) region: RegionId,
@@ -112,7 +112,7 @@ impl<'a> Db<'a> {
             scripts,
             now: round.time.now.0 / 1000,
             first_deadline: round.first_deadline,
-            level: round.level,
+            cluster_version: round.cluster_version,
             life: Life {
                 is_cache: round.cache.eviction != Eviction::Never,
                 is_alone: round.is_alone,
@@ -183,9 +183,9 @@ impl<'a> Db<'a> {
         self.database
     }
 
-    /// The level of the partition.
-    pub(crate) fn level(&self) -> u16 {
-        self.level
+    /// The cluster version of the partition.
+    pub(crate) fn cluster_version(&self) -> u16 {
+        self.cluster_version
     }
 
     /// The size of what this round changes, in bytes.
@@ -420,8 +420,9 @@ impl<'a> Db<'a> {
             return Ok(());
         }
         let is_alone = self.waiting != Waiting::Never;
-        // Up to level 6, its client would not wait for the slices.
-        let is_bulk = Feature::Tasks.is_in(self.level) && parts.len() > self.source.sizes.bulk;
+        // Up to cluster version 6, its client would not wait for the slices.
+        let is_bulk =
+            Feature::Tasks.is_in(self.cluster_version) && parts.len() > self.source.sizes.bulk;
         let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
         let object = self.object_mut(key, Need::TYPE)?;
         object.shorten_removed(&mut parts);
@@ -445,7 +446,7 @@ impl<'a> Db<'a> {
         parts: Vec<Part>,
         ranges: impl IntoIterator<Item = TrimRange>,
     ) -> Result<()> {
-        if parts.len() > self.source.sizes.trim && Feature::Trims.is_in(self.level) {
+        if parts.len() > self.source.sizes.trim && Feature::Trims.is_in(self.cluster_version) {
             let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
             let is_refused = self.waiting == Waiting::Never
                 && parts.iter().map(removal_bytes).sum::<usize>() > room;
@@ -593,7 +594,7 @@ impl<'a> Db<'a> {
         });
         writes.extend(flushes);
         let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
-        let rules = (self.level, self.life, self.source.sizes);
+        let rules = (self.cluster_version, self.life, self.source.sizes);
         self.cache.end_round(swept, rules, |key, object, update| {
             let takeable = object
                 .zip(update.as_ref())
@@ -610,7 +611,9 @@ impl<'a> Db<'a> {
                 });
             }
             writes.extend(
-                update.map(|(update, life)| update.into_write(key.clone(), life, self.level)),
+                update.map(|(update, life)| {
+                    update.into_write(key.clone(), life, self.cluster_version)
+                }),
             );
         });
         self.end_notifications(written);

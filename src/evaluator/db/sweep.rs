@@ -60,8 +60,9 @@ impl Db<'_> {
             Err(Error::Deferred(_)) => return Ok(()),
             found => found?,
         };
-        if view.has_passed() && key_type.is_some() && !Feature::KeyLife.is_in(self.level) {
-            // A region with a higher level has written it again, and will sweep it. This one could only delete all of it.
+        if view.has_passed() && key_type.is_some() && !Feature::KeyLife.is_in(self.cluster_version)
+        {
+            // A region with a higher cluster version has written it again, and will sweep it. This one could only delete all of it.
             return Ok(());
         }
         let update = KeyUpdate {
@@ -77,7 +78,7 @@ impl Db<'_> {
             ..self.life
         };
         self.swept
-            .push(update.into_write(key.clone(), life, self.level));
+            .push(update.into_write(key.clone(), life, self.cluster_version));
         Ok(())
     }
 

@@ -279,12 +279,12 @@ impl Object {
         Some(if was_whole { Need::ALL } else { Need::TYPE })
     }
 
-    /// What has changed since the last call, for a partition of this level. `None` if nothing has: then what is hidden stays, too.
+    /// What has changed since the last call, for a partition of this cluster version. `None` if nothing has: then what is hidden stays, too.
     /// `life` says what holds for all keys.
     pub(crate) fn take_update(
         &mut self,
         time: KeyTime,
-        (level, life): (u16, Life),
+        (cluster_version, life): (u16, Life),
     ) -> Option<(KeyUpdate, Life)> {
         let (parts, trimmed) = (self.take_change(), std::mem::take(&mut self.trimmed));
         self.deleted_type = None;
@@ -300,7 +300,10 @@ impl Object {
             }
         }
         let is_changed = std::mem::take(&mut self.is_changed);
-        let (mut end, has_floors) = (std::mem::take(&mut self.end), Feature::Floors.is_in(level));
+        let (mut end, has_floors) = (
+            std::mem::take(&mut self.end),
+            Feature::Floors.is_in(cluster_version),
+        );
         // A key that is missing here may exist elsewhere.
         let ends_unseen = end == End::Deleted && has_floors && !life.is_alone;
         if !is_changed && parts.is_empty() && trimmed.is_empty() && !ends_unseen {
@@ -337,8 +340,8 @@ impl Object {
         };
         self.has_stored_expiry |= deadline.is_some();
         let keep = self.keep;
-        // At earlier levels, only a deletion removes what is hidden.
-        if keep == Keep::Nothing || Feature::KeyLife.is_in(level) {
+        // At earlier cluster versions, only a deletion removes what is hidden.
+        if keep == Keep::Nothing || Feature::KeyLife.is_in(cluster_version) {
             self.keep = Keep::All;
         }
         Some((

@@ -8,7 +8,7 @@ use sterna_core::evaluation::{
     TaskOutcome,
 };
 use sterna_core::state::KeyTime;
-use sterna_core::{KeyspaceId, LEVEL, Memory, PartitionId, RegionId, Time};
+use sterna_core::{CLUSTER_VERSION, KeyspaceId, Memory, PartitionId, RegionId, Time};
 
 use crate::Evaluator;
 
@@ -37,8 +37,8 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
     });
     let round = EvalRound {
         region: RegionId(1),
-        tasks: tasks.map(Task::Level6).collect(),
-        level: LEVEL,
+        tasks: tasks.map(Task::Legacy).collect(),
+        cluster_version: CLUSTER_VERSION,
         time: KeyTime::default(),
         changed: None,
         applied: 0,
@@ -455,7 +455,7 @@ fn old_scripts_are_forgotten() {
 
 /// Each error that passes through Rust leaves a traceback in the memory of Lua.
 #[test]
-fn a_script_is_stopped_without_an_error_for_each_level_of_the_stack() {
+fn a_script_is_stopped_without_an_error_for_each_version_of_the_stack() {
     let mut evaluator = Evaluator::default();
     let sandbox = evaluator.scripts.sandbox().unwrap();
     sandbox.lua.gc_stop();

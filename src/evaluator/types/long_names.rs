@@ -1,4 +1,4 @@
-//! Members and fields that are too long for the name of a record. Since level 7.
+//! Members and fields that are too long for the name of a record. Since cluster version 7.
 //!
 //! The record is named by an *alias*, which has the SHA-256 of the name, and its value begins with the name. A counter has no such value,
 //! so these members and fields have none: an addition writes the sum.

@@ -98,7 +98,7 @@ impl Score {
 /// What an addition does if it or the score is no integer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fractions {
-    /// It counts beside those of other regions. Since level 7.
+    /// It counts beside those of other regions. Since cluster version 7.
     Count,
     /// It writes the sum.
     Overwrite,

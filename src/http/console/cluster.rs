@@ -1,7 +1,7 @@
 //! What follows from a survey and the topology: the states of regions, and that of an upgrade.
 
 use serde::Serialize;
-use sterna_core::{LEVEL, NodeId};
+use sterna_core::{CLUSTER_VERSION, NodeId};
 
 use crate::placement::{Placement, Region, Revision, Topology};
 
@@ -30,11 +30,13 @@ pub(super) enum RegionState {
 
 #[derive(Serialize)]
 pub(super) struct Upgrade {
-    pub(super) level: u16,
-    /// The highest level that a node knows.
-    level_known: u16,
+    #[serde(rename = "level")]
+    pub(super) cluster_version: u16,
+    /// The highest cluster version that a node knows.
+    #[serde(rename = "level_known")]
+    known_version: u16,
     pub(super) nodes: usize,
-    /// Those that have reported that level.
+    /// Those that have reported that cluster version.
     pub(super) nodes_upgraded: usize,
 }
 
@@ -77,22 +79,28 @@ impl Cluster<'_> {
         })
     }
 
-    /// The upgrade that has begun, if a node knows a higher level than the cluster has.
+    /// The upgrade that has begun, if a node knows a higher cluster version than the cluster has.
     pub(super) fn upgrade(&self) -> Option<Upgrade> {
         let nodes = self
             .topology
             .nodes()
             .filter(|node| !self.survey.has_earlier_release(node.id));
         let reports = nodes.filter_map(|node| self.survey.node(node.id)?.last.as_ref());
-        let levels: Vec<u16> = reports
-            .map(|(report, _)| report.state.level_known)
+        let cluster_versions: Vec<u16> = reports
+            .map(|(report, _)| report.state.known_version)
             .collect();
-        let level_known = levels.iter().copied().fold(LEVEL, u16::max);
-        (self.revision.level < level_known).then(|| Upgrade {
-            level: self.revision.level,
-            level_known,
+        let known_version = cluster_versions
+            .iter()
+            .copied()
+            .fold(CLUSTER_VERSION, u16::max);
+        (self.revision.cluster_version < known_version).then(|| Upgrade {
+            cluster_version: self.revision.cluster_version,
+            known_version,
             nodes: self.topology.nodes().count(),
-            nodes_upgraded: levels.iter().filter(|level| **level == level_known).count(),
+            nodes_upgraded: cluster_versions
+                .iter()
+                .filter(|cluster_version| **cluster_version == known_version)
+                .count(),
         })
     }
 }

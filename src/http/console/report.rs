@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{KeyspaceId, LEVEL, NodeId, RegionId};
+use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, RegionId};
 use sterna_wire::StageTotals;
 
 use crate::api::NodeHandle;
@@ -37,7 +37,8 @@ pub(super) struct Report {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct NodeState {
     pub(super) version: String,
-    pub(super) level_known: u16,
+    #[serde(rename = "level_known")]
+    pub(super) known_version: u16,
     epoch: u64,
     uptime_ms: u64,
     pub(super) not_ready: Vec<String>,
@@ -70,7 +71,7 @@ impl Report {
         let (view, stats) = (api.node.view(), api.node.stats());
         let state = NodeState {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            level_known: LEVEL,
+            known_version: CLUSTER_VERSION,
             epoch: api.node.revision().epoch,
             uptime_ms: millis(api.uptime()),
             not_ready: api.not_ready(),

@@ -81,7 +81,7 @@ pub(in crate::http) async fn compare<N: NodeHandle>(
     let key = Bytes::from(decode(key)?.into_owned());
     caller.check_key(&key)?;
     check_sizes(&api.topology.limits, &key, 0)?;
-    api.check_inspection_level()?;
+    api.check_inspection_version()?;
     let mut database = 0;
     for (name, value) in query_bytes(uri)? {
         if name != "database" {

@@ -38,7 +38,7 @@ pub(in crate::http) async fn search<N: NodeHandle>(
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
     let (api, keyspace) = (&http.api, request.keyspace);
-    api.check_inspection_level()?;
+    api.check_inspection_version()?;
     let partitions = keyspace.partition_count(api.topology.partitions);
     let ListParameters {
         mut query,

@@ -12,7 +12,7 @@ use crate::placement::{AccessToken, Permission};
 use super::super::routes::{ROUTES, Route, Verb};
 use super::super::{Options, Security};
 use super::client::Server;
-use super::listing::raise_level;
+use super::listing::raise_version;
 
 /// What each route must need. A new route has to be added here.
 fn need(route: &Route) -> Need {
@@ -178,7 +178,7 @@ async fn each_key_of_a_batch_is_checked() {
 #[tokio::test]
 async fn a_token_with_a_prefix_lists_its_own_keys() {
     let server = server().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let both = [Permission::Read, Permission::Write];
     let prefixed = AccessToken {
         prefix: Some("cart:".to_owned()),

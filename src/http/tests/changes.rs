@@ -8,7 +8,7 @@ use sterna_wire::Utc;
 use sterna_wire::line::Changes;
 
 use super::client::Server;
-use super::listing::raise_level;
+use super::listing::raise_version;
 use crate::api::NodeHandle as _;
 
 const PATH: &str = "/v1/changes/default";
@@ -39,7 +39,7 @@ async fn read(server: &Server, query: &str) -> (Vec<String>, String) {
 #[tokio::test]
 async fn lines_that_are_written_are_read() {
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let lines = [
         json!({"counter": 7, "key": "c"}),
         json!({"counter": 2, "field": "n", "key": "m"}),
@@ -93,7 +93,7 @@ async fn lines_that_are_written_are_read() {
 async fn lines_of_redis_clients_are_written_and_read() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let place = |number: u8| format!("80000000000000{number:02x}00000001");
     let lines = [
         json!({"key": "s", "value": "v", "expires": "2099-12-24T10:00:00.000Z"}),
@@ -181,7 +181,7 @@ async fn what_cannot_be_read_or_written_is_refused() {
     let server = Server::start().await;
     let old = server.get(PATH).await;
     assert_eq!((old.status, old.code()), (503, "unavailable".to_owned()));
-    raise_level(&server).await;
+    raise_version(&server).await;
     for query in [
         "after=x",
         "after=AQ",
@@ -229,7 +229,7 @@ async fn what_cannot_be_read_or_written_is_refused() {
 async fn a_deleted_stream_does_not_come_back_empty() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let history = json!(["last", "2-1", "added", "1", "deleted", "2-1"]);
     let body = json!({"items": [
         {"key": "gone", "id": "1-1", "entry": ["name", "Ada"]},
@@ -256,7 +256,7 @@ async fn write(server: &Server, path: &str, lines: impl IntoIterator<Item = Valu
 async fn a_reader_is_not_current_when_its_scan_ends_before_its_changes() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let lines = |value| (0..3).map(move |key| json!({"key": key.to_string(), "value": value}));
     write(&server, REDIS, lines(String::new())).await;
     let mut page = server.get(&format!("{REDIS}?limit=2")).await.json();
@@ -288,7 +288,7 @@ async fn a_reader_is_not_current_when_its_scan_ends_before_its_changes() {
 async fn lines_with_origins_continue_older_ones_without() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let old = |id| json!({"key": "x", "id": id, "entry": ["name", "Ada"]});
     let new = json!({"key": "x", "id": "6-1", "origin": 7, "entry": ["name", "Ada"]});
     let deletion = json!({"key": "x", "id": "5-1", "origin": 7, "deleted": "entry"});
@@ -305,7 +305,7 @@ async fn lines_with_origins_continue_older_ones_without() {
 async fn a_line_changes_only_the_entry_of_its_origin() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let entry =
         |origin, name| json!({"key": "x", "id": "1-1", "origin": origin, "entry": ["name", name]});
     let deletion = json!({"key": "x", "id": "1-1", "origin": 1, "deleted": "entry"});
@@ -325,7 +325,7 @@ async fn a_line_changes_only_the_entry_of_its_origin() {
 #[tokio::test]
 async fn a_counter_is_set_by_a_write_that_may_be_repeated() {
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let line = json!({"counter": 7, "key": "c"});
     write(&server, PATH, [line.clone()]).await;
     let (request, deadline) = server.fake.take_call();
@@ -337,7 +337,7 @@ async fn a_counter_is_set_by_a_write_that_may_be_repeated() {
 async fn a_large_key_need_not_come_again_with_its_expiry() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let members = (0..100).map(|member| json!({"key": "large", "member": member.to_string()}));
     write(
         &server,
@@ -362,7 +362,7 @@ async fn a_large_key_need_not_come_again_with_its_expiry() {
 async fn a_key_that_comes_again_leaves_room_for_changes() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let members = (0..100).map(|member| json!({"key": "large", "member": member.to_string()}));
     write(&server, REDIS, members).await;
     let next = server.get(REDIS).await.json()["next"].clone();
@@ -385,7 +385,7 @@ async fn a_key_that_comes_again_leaves_room_for_changes() {
 async fn a_key_that_has_expired_gives_no_bare_line() {
     const REDIS: &str = "/v1/changes/redis";
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let now = server.get(&format!("{REDIS}?after=now")).await.json()["next"].clone();
     let expires = Utc(Wall(server.fake.now().0 + 500_000)).to_string();
     write(

@@ -9,7 +9,7 @@ use crate::api::ErrorKind;
 use super::super::problem::Code;
 use super::super::routes::{OPENAPI, ROUTES, Verb};
 use super::client::Server;
-use super::listing::raise_level;
+use super::listing::raise_version;
 
 /// All codes with names of their own.
 const CODES: [Code; 34] = [
@@ -187,7 +187,7 @@ fn documentation_names_every_route_and_code() {
 #[tokio::test]
 async fn every_route_is_reached() {
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let put = server.request("PUT", "/v1/kv/default/k", b"v").await;
     let session = put.header("sterna-session").unwrap().to_owned();
     for route in &ROUTES {

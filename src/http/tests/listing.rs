@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde_json::json;
 use sterna_core::{
-    Data, LEVEL, ListPage, Operation, Outcome, Part, RecordKey, Token, Unavailable, Value,
+    CLUSTER_VERSION, Data, ListPage, Operation, Outcome, Part, RecordKey, Token, Unavailable, Value,
 };
 
 use crate::api::NodeHandle as _;
@@ -147,10 +147,10 @@ async fn invalid_listing_queries_are_refused() {
 }
 
 /// Finishes the upgrade of the cluster.
-pub(super) async fn raise_level(server: &Server) {
+pub(super) async fn raise_version(server: &Server) {
     let raise = MetadataChange::Raise {
         epoch: 0,
-        level: LEVEL,
+        cluster_version: CLUSTER_VERSION,
     };
     let raised = server.fake.change_metadata(raise, "ada".to_owned(), false);
     raised.await.unwrap();
@@ -159,7 +159,7 @@ pub(super) async fn raise_level(server: &Server) {
 #[tokio::test]
 async fn counters_sets_and_maps_are_listed() {
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     let expected = [
         (
             "counter",
@@ -196,7 +196,7 @@ async fn counters_sets_and_maps_are_listed() {
 #[tokio::test]
 async fn a_cursor_belongs_to_listings_of_its_form() {
     let server = Server::start().await;
-    raise_level(&server).await;
+    raise_version(&server).await;
     for n in 0..100 {
         let path = format!("/v1/kv/default/k{n}");
         server.request("PUT", &path, b"v").await;

@@ -13,24 +13,24 @@ use super::client::{Response, Server};
 use crate::api::NodeHandle as _;
 use crate::node::MetadataChange;
 
-/// Runs tests with commands, as up to level 6, and with typed requests.
-macro_rules! at_both_levels {
+/// Runs tests with commands, as up to cluster version 6, and with typed requests.
+macro_rules! at_both_versions {
     ($($test:ident),*) => {$(
         mod $test {
             #[tokio::test]
-            async fn level_6() {
+            async fn version_6() {
                 super::$test(super::start(6).await).await;
             }
 
             #[tokio::test]
-            async fn newest_level() {
-                super::$test(super::start(sterna_core::LEVEL).await).await;
+            async fn newest_version() {
+                super::$test(super::start(sterna_core::CLUSTER_VERSION).await).await;
             }
         }
     )*};
 }
 
-at_both_levels!(
+at_both_versions!(
     values_are_strings,
     conditions_compare_values,
     counters_are_integers,
@@ -42,9 +42,12 @@ at_both_levels!(
     listings_show_what_exists
 );
 
-async fn start(level: u16) -> Server {
+async fn start(cluster_version: u16) -> Server {
     let server = Server::start().await;
-    let raise = MetadataChange::Raise { epoch: 0, level };
+    let raise = MetadataChange::Raise {
+        epoch: 0,
+        cluster_version,
+    };
     let raised = server.fake.change_metadata(raise, "ada".to_owned(), false);
     raised.await.unwrap();
     server

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::json;
 
-use sterna_core::{LEVEL, Limits, Outcome, Unavailable};
+use sterna_core::{CLUSTER_VERSION, Limits, Outcome, Unavailable};
 use sterna_wire::json::{LinkChange, LinkState};
 
 use crate::node::{DiskShortage, NotReady};
@@ -65,7 +65,7 @@ async fn status_lists_regions_nodes_and_counters() {
     let status = server.get("/v1/status").await.json();
     let expected = json!({
         "cluster": "test", "region": "us", "node": "us-1", "ready": true, "not_ready": [], "warnings": [],
-        "partitions": 8, "available": 7, "leading": 6, "requests": 1, "level": 1, "level_known": LEVEL,
+        "partitions": 8, "available": 7, "leading": 6, "requests": 1, "level": 1, "level_known": CLUSTER_VERSION,
         "peers": [{"node": "eu-1", "region": "eu", "up": true, "rtt_ms": 0.0, "level": 1}],
         "nodes": [
             {"node": "us-1", "region": "us", "zone": "a", "http": "127.0.0.1:1", "peer": "127.0.0.1:2"},

@@ -119,7 +119,7 @@ impl Prober {
         let endpoint = Endpoint::new(endpoint(&identity), None, socket, Arc::new(TokioRuntime))?;
         Ok(Self {
             endpoint,
-            // No level, so that nodes do not take this for a node.
+            // No cluster version, so that nodes do not take this for a node.
             tls: Tls::new(identity, Arc::clone(&trusted), 0)?,
             trusted,
             inbound: watch::Sender::default(),

@@ -1,10 +1,10 @@
 //! Tests of the network with real sockets and certificates on the loopback interface.
 
 mod bursts;
+mod cluster_versions;
 mod connecting;
 pub(crate) mod harness;
 mod hostile;
 mod killed_node;
-mod levels;
 mod refusals;
 mod traffic;

@@ -354,8 +354,8 @@ fn consistency(
         });
     };
     let error = |message: &str| source.error(at.span().start, message);
-    let level = (at.get_ref().parse()).map_err(|message: String| error(&message))?;
-    match (level, is_strong) {
+    let cluster_version = (at.get_ref().parse()).map_err(|message: String| error(&message))?;
+    match (cluster_version, is_strong) {
         (Consistency::Strong, false) => Err(error(
             "the consistency `strong` needs a strong keyspace: add `strong = true`, if the keyspace is new",
         )),
@@ -363,7 +363,7 @@ fn consistency(
             "a strong keyspace waits for a majority of its regions, not for all: use `strong` or `eventual`",
         )),
         (Consistency::Regional, true) => Ok(Consistency::Strong),
-        _ => Ok(level),
+        _ => Ok(cluster_version),
     }
 }
 

@@ -128,7 +128,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Reply, Reply> {
-        if !Feature::Tasks.is_in(api.node.revision().level) {
+        if !Feature::Tasks.is_in(api.node.revision().cluster_version) {
             return Err(error(
                 "ERR STERNA.SESSION is available after `sterna upgrade finish`",
             ));

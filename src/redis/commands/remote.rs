@@ -36,7 +36,7 @@ impl Remote {
                 matches!(&*subcommand, b"kill" | b"list" | b"tracking" | b"unblock")
                     .then_some(Self::Client)
             }
-            b"config" => (Feature::Notifications.is_in(api.node.revision().level)
+            b"config" => (Feature::Notifications.is_in(api.node.revision().cluster_version)
                 && config::concerns(NOTIFICATIONS, command.get(1..)?))
             .then_some(Self::Config),
             _ => None,

@@ -77,7 +77,7 @@ impl Session {
         if !is_on {
             return Err(error("ERR syntax error"));
         }
-        if !Feature::Tracking.is_in(api.node.revision().level) {
+        if !Feature::Tracking.is_in(api.node.revision().cluster_version) {
             return Err(error(
                 "ERR CLIENT TRACKING is available after `sterna upgrade finish`",
             ));

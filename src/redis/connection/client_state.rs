@@ -188,7 +188,7 @@ impl Session {
         let is_usage = |what: &Bytes| what.eq_ignore_ascii_case(b"usage");
         let needs_data = name == b"memory" && command.get(1).is_some_and(is_usage);
         let is_new = matches!(name, b"move" | b"select") && self.transaction.is_some();
-        if is_new && !Feature::SelectInTransaction.is_in(api.node.revision().level) {
+        if is_new && !Feature::SelectInTransaction.is_in(api.node.revision().cluster_version) {
             let text =
                 "ERR MOVE and SELECT are available in a transaction after `sterna upgrade finish`";
             return self.refuse(text.into(), pipeline);

@@ -81,7 +81,7 @@ impl OnAllKeys {
 }
 
 fn can_count<N: NodeHandle>(session: &Session, api: &Api<N>) -> bool {
-    Feature::Tasks.is_in(api.node.revision().level)
+    Feature::Tasks.is_in(api.node.revision().cluster_version)
         && is_allowed(&session.caller.command_access(), &["dbsize".into()])
 }
 

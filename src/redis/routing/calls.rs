@@ -125,7 +125,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Circumstances {
             now: Time(0).after(self.server.started.elapsed()),
             wall: api.node.now(),
-            level: api.node.revision().level,
+            cluster_version: api.node.revision().cluster_version,
             free_bytes: api.budget.free(),
             has_left: self.input.has_left,
             has_more: !self.input.buffer.is_empty()

@@ -1,6 +1,6 @@
 //! Commands on all keys.
 
-use sterna_core::LEVEL;
+use sterna_core::CLUSTER_VERSION;
 
 use super::client::Server;
 use crate::api::NodeHandle as _;
@@ -11,7 +11,7 @@ async fn keys_are_listed_and_counted_in_steps() {
     let server = Server::start().await;
     let raise = MetadataChange::Raise {
         epoch: 0,
-        level: LEVEL,
+        cluster_version: CLUSTER_VERSION,
     };
     server
         .fake

@@ -1,9 +1,9 @@
 //! One partition on one node: its Raft replica, and the client requests that wait for it.
 
+mod cluster_version;
 mod evaluation;
 mod eviction;
 mod group;
-mod level;
 mod log;
 mod queries;
 mod reads;
@@ -105,8 +105,8 @@ pub(super) struct Replica {
     queries: Queries,
     /// The last timestamp that [`Replica::raise_closed_timestamp`] has proposed in this term.
     raised_to: Timestamp,
-    /// The last level that this replica has proposed, and in which term.
-    proposed_level: Option<(u16, Term)>,
+    /// The last cluster version that this replica has proposed, and in which term.
+    proposed_version: Option<(u16, Term)>,
     leaderless_since: Time,
     leaving: Leaving,
 }
@@ -141,7 +141,7 @@ impl Replica {
             region_waits: RegionWaits::new(partition),
             queries: Queries::new(partition),
             raised_to: Timestamp::ZERO,
-            proposed_level: None,
+            proposed_version: None,
             leaderless_since: Time(0),
             leaving: Leaving::No,
         };
@@ -430,7 +430,7 @@ impl Replica {
             }
             Admission::Wait => return Some(pending),
         }
-        if pending.request.operation.may_write() && self.awaits_level(turn.context) {
+        if pending.request.operation.may_write() && self.awaits_version(turn.context) {
             return Some(pending);
         }
         let may_be_reachable = |region| replicator.may_be_reachable(turn.present.time, region);
@@ -841,7 +841,7 @@ impl Replica {
         {
             turn.services.settled.partitions.insert(self.partition);
         }
-        self.raise_level(turn.context);
+        self.raise_version(turn.context);
         if let Some(raft) = &self.raft {
             self.log_marks.follow(turn.present.time, raft.last().index);
         }

@@ -20,7 +20,7 @@ const FAILED: Outcome = Outcome::Unavailable(Unavailable::NoLeader);
 /// Starts nodes with a keyspace for command batches. The first of each region leads.
 pub(super) fn start(us: &[NodeId], eu: &[NodeId]) -> Cluster {
     let mut cluster = Cluster::down(us);
-    cluster.layout.level = crate::LEVEL;
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.layout.nodes.extend(eu.iter().map(|id| (*id, EU)));
     let mut regions = BTreeMap::from([(US, us.to_vec()), (EU, eu.to_vec())]);
     regions.retain(|_, nodes| !nodes.is_empty());
@@ -422,11 +422,17 @@ fn a_queued_batch_that_times_out_is_never_evaluated() {
     assert!(cluster.machine(A).rounds.is_empty());
 }
 
-/// Below level 8, its node gives it up, and its client asks again.
+/// Below cluster version 8, its node gives it up, and its client asks again.
 #[test]
 fn a_batch_that_waits_takes_nothing_after_its_deadline() {
     let mut cluster = start(&[A, B, C], &[]);
-    cluster.machine(B).node.context.config.layout.level = 7;
+    cluster
+        .machine(B)
+        .node
+        .context
+        .config
+        .layout
+        .cluster_version = 7;
     cluster.timeout = 100 * MILLISECOND;
     let request = cluster.send_taker(B);
     cluster.advance(SECOND);

@@ -34,7 +34,7 @@ impl Cluster {
 
 fn of_values() -> Cluster {
     let mut cluster = Cluster::down(&[A, B, C]);
-    cluster.layout.level = crate::LEVEL;
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     [A, B, C].into_iter().for_each(|id| cluster.start(id));
     cluster.advance(4 * SECOND);
     cluster
@@ -125,7 +125,7 @@ fn a_blocking_command_on_a_busy_leader_gets_what_it_has_taken() {
 #[test]
 fn a_late_goodbye_repeats_nothing_that_the_next_process_has_got() {
     let mut cluster = Cluster::down(&[A]);
-    cluster.layout.level = crate::LEVEL;
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.layout.nodes.insert(D, US);
     [A, D].into_iter().for_each(|id| cluster.start(id));
     cluster.advance(3 * SECOND);
@@ -226,7 +226,7 @@ fn the_survivor_with_the_newest_log_recovers_a_group() {
 fn recover_with_one_behind(disk_of_b: DiskId) {
     let all = [A, B, C, D, E];
     let mut cluster = Cluster::down(&all);
-    cluster.layout.level = crate::LEVEL;
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     all.into_iter().for_each(|id| cluster.start(id));
     cluster.advance(4 * SECOND);
     let behind = cluster.stop(A);

@@ -141,7 +141,7 @@ impl Cluster {
         };
         let layout = Layout {
             epoch: 0,
-            level: 1,
+            cluster_version: 1,
             me: A,
             region: US,
             nodes: nodes.iter().map(|node| (*node, US)).collect(),

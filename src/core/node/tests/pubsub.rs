@@ -3,13 +3,13 @@
 use super::*;
 use crate::node::pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
 
-fn layout(me: NodeId, level: u16) -> Layout {
+fn layout(me: NodeId, cluster_version: u16) -> Layout {
     let mut layout = Cluster::down(&[A, B, C]).layout;
     layout.nodes.extend([(D, EU), (E, EU)]);
     layout.region = layout.nodes[&me];
     Layout {
         me,
-        level,
+        cluster_version,
         ..layout
     }
 }
@@ -104,7 +104,7 @@ fn what_could_not_be_sent_is_sent_later() {
 
 /// Nodes of the previous release could not read the messages.
 #[test]
-fn nothing_is_sent_below_the_level() {
+fn nothing_is_sent_below_the_version() {
     let old = layout(A, 3);
     let mut a = Subscriptions::new(A);
     a.on_connected(D);

@@ -38,7 +38,7 @@ impl Cluster {
 #[test]
 fn the_stages_of_a_forwarded_write_add_up_at_the_node_of_its_client() {
     let mut cluster = Cluster::down(&[A, B, C]);
-    cluster.layout.level = crate::LEVEL;
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     [A, B, C].into_iter().for_each(|id| cluster.start(id));
     cluster.advance(5 * SECOND);
     cluster.machine(A).is_hung = true;

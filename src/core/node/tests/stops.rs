@@ -38,12 +38,12 @@ fn a_node_that_stops_hands_over() {
 }
 
 #[test]
-fn a_node_that_stops_right_after_the_level_has_risen_leaves_no_write_in_doubt() {
+fn a_node_that_stops_right_after_the_version_has_risen_leaves_no_write_in_doubt() {
     let mut cluster = Cluster::new(&[A, B, C]);
     for id in [A, B, C] {
         let mut layout = cluster.machine(id).node.context.config.layout.clone();
-        assert!(!crate::Feature::Fences.is_in(layout.level));
-        layout.level = crate::LEVEL;
+        assert!(!crate::Feature::Fences.is_in(layout.cluster_version));
+        layout.cluster_version = crate::CLUSTER_VERSION;
         cluster.input(id, Input::Layout(Box::new(layout)));
     }
     cluster.deliver_messages();

@@ -13,7 +13,7 @@ fn down(nodes: &[(NodeId, RegionId)], members: &[NodeId]) -> Cluster {
     let mut cluster = Cluster::down(&[]);
     cluster.delay = 50 * MILLISECOND;
     let layout = &mut cluster.layout;
-    layout.level = Feature::Strong.level();
+    layout.cluster_version = Feature::Strong.cluster_version();
     layout.nodes = nodes.iter().copied().collect();
     layout.limits.value_bytes_max = Limits::VALUE_BYTES_MAX;
     let first = nodes

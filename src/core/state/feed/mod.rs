@@ -58,7 +58,7 @@ impl FeedPosition {
     };
 }
 
-/// Asks for a page of the feed. Since level 5.
+/// Asks for a page of the feed. Since cluster version 5.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FeedQuery {
     /// What the reader has.
@@ -124,7 +124,7 @@ pub enum Shown {
         /// When the key expires.
         expires: Option<Wall>,
     },
-    /// The same if not only integers were added. Since level 7.
+    /// The same if not only integers were added. Since cluster version 7.
     Extended {
         /// The last written value.
         written: Option<Bytes>,

@@ -56,7 +56,7 @@ impl Presence {
         let (keyspace, key) = (partition.records(), &head.client_key());
         let expiry = latest(keyspace, key, Part::Expiry, records)?;
         if expiry.as_ref().is_some_and(|it| it.expires.is_some()) {
-            // A sweep of level 6 has left it, and has taken it out of the index.
+            // A sweep of cluster version 6 has left it, and has taken it out of the index.
             return Ok(Self::Unknown);
         }
         let view =

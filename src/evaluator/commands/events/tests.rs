@@ -8,8 +8,8 @@ use sterna_core::evaluation::{
 };
 use sterna_core::state::{KeyTime, Records, Sweepable};
 use sterna_core::{
-    Command, KeyspaceId, LEVEL, Memory, Origin, PageQuery, PartitionId, RecordKey, RegionId, Reply,
-    Rules, StateMachine, Timestamp, Wall, Write, WriteOp,
+    CLUSTER_VERSION, Command, KeyspaceId, Memory, Origin, PageQuery, PartitionId, RecordKey,
+    RegionId, Reply, Rules, StateMachine, Timestamp, Wall, Write, WriteOp,
 };
 
 use crate::Evaluator;
@@ -61,7 +61,9 @@ impl Region {
         region.apply(&Command::StartIncarnation { origin });
         let all = [1, 2].map(|number| (RegionId(number), 1));
         region.apply(&Command::Incarnations(all.into()));
-        region.apply(&Command::Raise { level: LEVEL });
+        region.apply(&Command::Raise {
+            cluster_version: CLUSTER_VERSION,
+        });
         region.run(&format!("sterna.notify {classes}"));
         region
     }
@@ -80,7 +82,7 @@ impl Region {
         let round = EvalRound {
             region: self.origin.region,
             tasks: vec![task],
-            level: LEVEL,
+            cluster_version: CLUSTER_VERSION,
             time: KeyTime {
                 now,
                 closed: Wall(0),

@@ -114,7 +114,7 @@ impl Db<'_> {
         if classes == self.classes() {
             return Ok(());
         }
-        if !Feature::Notifications.is_in(self.level) {
+        if !Feature::Notifications.is_in(self.cluster_version) {
             return Err(Error::refused(
                 "ERR keyspace notifications need cluster version 7: type `sterna upgrade finish`",
             ));

@@ -13,8 +13,8 @@ use sterna_core::node::{
 use sterna_core::replicate::Settings;
 use sterna_core::state::{Records, audit};
 use sterna_core::{
-    CacheOptions, ColumnFamily, Consistency, Duration, LEVEL, Memory, NodeId, Operation, Outcome,
-    Read as _, RegionId, Request, Session, Span, Time, Timestamp, Wall, WhenBehind,
+    CLUSTER_VERSION, CacheOptions, ColumnFamily, Consistency, Duration, Memory, NodeId, Operation,
+    Outcome, Read as _, RegionId, Request, Session, Span, Time, Timestamp, Wall, WhenBehind,
 };
 use sterna_evaluator::Evaluator;
 use sterna_wire::resp::encode_all;
@@ -91,7 +91,7 @@ impl Nodes {
         };
         let layout = Layout {
             epoch: 0,
-            level: LEVEL,
+            cluster_version: CLUSTER_VERSION,
             me: NodeId(0),
             region: RegionId(0),
             nodes: (0..regions).map(|id| (NodeId(id), RegionId(id))).collect(),

@@ -209,7 +209,7 @@ fn run(seed: u64) {
             (&mut b, &a)
         };
         region.form = if rng.u8(..4) == 0 {
-            Task::Level6
+            Task::Legacy
         } else {
             Task::commands
         };

@@ -13,9 +13,9 @@ use sterna_core::evaluation::{
 use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
 use sterna_core::state::{KeyTime, LiveSize, Records, Sweepable, audit, feed};
 use sterna_core::{
-    Command, Eviction, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId, LEVEL, Memory,
-    Origin, PageQuery, PartitionId, RecordKey, RegionId, Reply, Rules, StateMachine, Timestamp,
-    Token, Wall,
+    CLUSTER_VERSION, Command, Eviction, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery,
+    KeyspaceId, Memory, Origin, PageQuery, PartitionId, RecordKey, RegionId, Reply, Rules,
+    StateMachine, Timestamp, Token, Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes, commands_of, line_of};
 use sterna_wire::resp::encode_all;
@@ -79,7 +79,9 @@ impl Region {
         region.apply(&Command::StartIncarnation { origin });
         let all = REGIONS.map(|name| (RegionId::of(name), 1));
         region.apply(&Command::Incarnations(all.into()));
-        region.apply(&Command::Raise { level: LEVEL });
+        region.apply(&Command::Raise {
+            cluster_version: CLUSTER_VERSION,
+        });
         region
     }
 
@@ -259,7 +261,7 @@ impl Region {
         let round = EvalRound {
             region: self.origin.region,
             tasks: tasks.iter().cloned().map(self.form).collect(),
-            level: LEVEL,
+            cluster_version: CLUSTER_VERSION,
             time: KeyTime {
                 now: Wall(now),
                 closed: Wall(0),

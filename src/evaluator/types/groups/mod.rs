@@ -1,4 +1,4 @@
-//! The groups of consumers of a stream. Since level 7.
+//! The groups of consumers of a stream. Since cluster version 7.
 //!
 //! Entries of another region may arrive after entries with greater ids were delivered. But those of each region arrive in order. So a
 //! group remembers the last delivered id *of each region*, and skips nothing. Each region notes what it delivers in a record of its own,

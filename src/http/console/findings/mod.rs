@@ -361,7 +361,7 @@ fn of_versions(cluster: &Cluster<'_>) -> Option<Finding> {
     let upgrade = cluster.upgrade()?;
     let summary = format!(
         "The upgrade is not finished: {} of {} nodes run the new release, and the cluster version is {}.",
-        upgrade.nodes_upgraded, upgrade.nodes, upgrade.level
+        upgrade.nodes_upgraded, upgrade.nodes, upgrade.cluster_version
     );
     let advice = "When all nodes run it and you will not go back, type `sterna upgrade finish`. New features wait for that.";
     Some(Finding::new(

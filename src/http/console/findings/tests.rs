@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::{KeyspaceId, LEVEL, NodeId, PartitionId, RegionId};
+use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
 
 use crate::node::{Answered, NoAnswer};
 use crate::placement::{Placement, Revision};
@@ -27,8 +27,8 @@ const NODES: [&str; 9] = [
 ];
 
 /// The findings, each as `severity kind: summary`, after a change to the answers of a healthy cluster.
-fn found(level: u16, change: impl FnOnce(&mut Answers)) -> Vec<String> {
-    with_cluster(level, change, |cluster| {
+fn found(cluster_version: u16, change: impl FnOnce(&mut Answers)) -> Vec<String> {
+    with_cluster(cluster_version, change, |cluster| {
         let all = findings(cluster, &links(cluster.topology, cluster.survey)).into_iter();
         all.map(|one| format!("{:?} {}: {}", one.severity, one.kind, one.summary))
             .collect()
@@ -36,18 +36,18 @@ fn found(level: u16, change: impl FnOnce(&mut Answers)) -> Vec<String> {
 }
 
 fn with_cluster<T>(
-    level: u16,
+    cluster_version: u16,
     change: impl FnOnce(&mut Answers),
     look: impl FnOnce(&Cluster<'_>) -> T,
 ) -> T {
     let text = include_str!("../../../../regions/local.toml");
     let revision = Revision::first("local.toml", text)
         .unwrap()
-        .with_level(level);
+        .with_version(cluster_version);
     let topology = revision.topology().unwrap();
     let healthy = || {
         let mut report = Report::default();
-        (report.state.version, report.state.level_known) = ("1.0".to_owned(), LEVEL);
+        (report.state.version, report.state.known_version) = ("1.0".to_owned(), CLUSTER_VERSION);
         report.peers = NODES.map(|name| (NodeId::of(name), 1000)).into();
         let regions = topology.regions.iter().map(|region| RegionReport {
             region: region.id,
@@ -103,7 +103,7 @@ fn set_lag(answers: &mut Answers, is_heard: bool) {
 
 #[test]
 fn an_outage_is_named_once() {
-    assert_eq!(found(LEVEL, |_| {}), [""; 0]);
+    assert_eq!(found(CLUSTER_VERSION, |_| {}), [""; 0]);
     for (down, expected) in [
         (
             &NODES[3..4],
@@ -122,7 +122,10 @@ fn an_outage_is_named_once() {
             "Critical cut_off: Node us-east-1 reaches no other node.",
         ),
     ] {
-        assert_eq!(found(LEVEL, |answers| kill(answers, down)), [expected]);
+        assert_eq!(
+            found(CLUSTER_VERSION, |answers| kill(answers, down)),
+            [expected]
+        );
     }
 }
 
@@ -133,22 +136,25 @@ fn lead_strong(answers: &mut Answers, node: &str) {
 
 #[test]
 fn a_strong_keyspace_is_named_without_a_majority_or_with_a_leader_elsewhere() {
-    assert_eq!(found(LEVEL, |it| lead_strong(it, "us-east-2")), [""; 0]);
     assert_eq!(
-        found(LEVEL, |it| lead_strong(it, "eu-west-2")),
+        found(CLUSTER_VERSION, |it| lead_strong(it, "us-east-2")),
+        [""; 0]
+    );
+    assert_eq!(
+        found(CLUSTER_VERSION, |it| lead_strong(it, "eu-west-2")),
         [
             "Info strong_leader_elsewhere: The strong keyspace `strong` is led from eu-west, not from us-east."
         ]
     );
     assert_eq!(
-        found(LEVEL, |it| kill(it, &NODES[3..])),
+        found(CLUSTER_VERSION, |it| kill(it, &NODES[3..])),
         [
             "Critical cut_off: Region us-east reaches no other region.",
             "Critical strong_no_majority: The strong keyspace `strong` has no majority here: no answer from eu-west-1, eu-west-2, eu-west-3 and 3 more."
         ]
     );
     let has_none = |down| {
-        found(LEVEL, |it| kill(it, down))
+        found(CLUSTER_VERSION, |it| kill(it, down))
             .concat()
             .contains("strong_no_majority")
     };
@@ -175,7 +181,7 @@ fn a_strong_write_costs_the_way_to_the_leader_and_to_a_majority() {
             lead_strong(answers, "us-east-1");
             kill(answers, down);
         };
-        with_cluster(LEVEL, change, |cluster| {
+        with_cluster(CLUSTER_VERSION, change, |cluster| {
             let regions =
                 cluster.strong_regions(cluster.topology.keyspace_named("strong").unwrap());
             regions.iter().map(|it| it.write_ms).collect::<Vec<_>>()
@@ -192,7 +198,7 @@ fn a_strong_write_costs_the_way_to_the_leader_and_to_a_majority() {
 
 #[test]
 fn a_slow_region_is_not_called_down() {
-    let slow = found(LEVEL, |answers| {
+    let slow = found(CLUSTER_VERSION, |answers| {
         answers.extend(
             NODES[3..6]
                 .iter()
@@ -210,11 +216,11 @@ fn a_slow_region_is_not_called_down() {
 #[test]
 fn lag_is_named_with_its_direction() {
     assert_eq!(
-        found(LEVEL, |answers| set_lag(answers, true)),
+        found(CLUSTER_VERSION, |answers| set_lag(answers, true)),
         ["Warning region_behind: Region eu-west is 12 s behind us-east."]
     );
     assert_eq!(
-        found(LEVEL, |answers| set_lag(answers, false)),
+        found(CLUSTER_VERSION, |answers| set_lag(answers, false)),
         [
             "Critical link_one_way: Region us-east hears eu-west, but eu-west has not heard us-east for 12 s."
         ]
@@ -223,7 +229,7 @@ fn lag_is_named_with_its_direction() {
 
 #[test]
 fn disks_certificates_and_clocks_are_named_with_the_worst_first() {
-    let all = found(LEVEL, |answers| {
+    let all = found(CLUSTER_VERSION, |answers| {
         reports(answers, "us-east-1")
             .for_each(|report| report.state.disk_free_bytes = Some(1500 << 20));
         reports(answers, "eu-west-1").for_each(|report| {
@@ -254,7 +260,7 @@ fn disks_certificates_and_clocks_are_named_with_the_worst_first() {
 
 #[test]
 fn nodes_of_an_earlier_release_are_not_called_down() {
-    let mixed = found(LEVEL - 1, |answers| {
+    let mixed = found(CLUSTER_VERSION - 1, |answers| {
         answers.extend(
             NODES[1..]
                 .iter()
@@ -268,7 +274,7 @@ fn nodes_of_an_earlier_release_are_not_called_down() {
         ]
     );
     assert!(
-        found(LEVEL - 1, |_| {})[0]
+        found(CLUSTER_VERSION - 1, |_| {})[0]
             .starts_with("Info upgrade_unfinished: The upgrade is not finished: 9 of 9")
     );
 }

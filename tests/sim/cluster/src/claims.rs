@@ -72,7 +72,7 @@ impl Simulation {
     }
 
     fn claimed_partitions(&self) -> Vec<PartitionId> {
-        let has_claims = Feature::Partitions.is_in(self.layout.level);
+        let has_claims = Feature::Partitions.is_in(self.layout.cluster_version);
         let is_claimed = |one: &PartitionId| has_claims && one.kind() == KeyspaceKind::Redis;
         partitions(&self.layout).filter(is_claimed).collect()
     }

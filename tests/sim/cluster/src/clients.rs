@@ -186,7 +186,9 @@ impl Simulation {
                 0 => Operation::FeedWithKeyExpiry(everything(Bytes::new())),
                 _ => Operation::SlotFeed(number, everything(Bytes::new())),
             }
-        } else if count > 1 || Feature::Tasks.is_in(self.layout.level) && self.rng.u8(0..4) > 0 {
+        } else if count > 1
+            || Feature::Tasks.is_in(self.layout.cluster_version) && self.rng.u8(0..4) > 0
+        {
             Operation::Task(number, Box::new(Task::commands(batch)))
         } else {
             Operation::Evaluate(Box::new(batch))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 use sterna_core::node::DiskSpace;
-use sterna_core::{LEVEL, NodeId, RegionId};
+use sterna_core::{CLUSTER_VERSION, NodeId, RegionId};
 
 use crate::history::SimResult;
 use crate::layout::partitions;
@@ -27,7 +27,7 @@ enum Fault {
     Wipe,
     /// All stores of a region are set aside, and come back one by one.
     SetAside,
-    /// A node changes to another release. When all have the new one, the cluster's level rises.
+    /// A node changes to another release. When all have the new one, the cluster's cluster version rises.
     ChangeRelease,
     /// A process freezes for a while.
     Freeze,
@@ -285,14 +285,20 @@ impl Simulation {
                 }
                 "regions without stores"
             }
-            Fault::ChangeRelease if is_up && self.layout.level < LEVEL => {
+            Fault::ChangeRelease if is_up && self.layout.cluster_version < CLUSTER_VERSION => {
                 self.crash(id)?;
                 let goes_back = self.rng.u8(0..4) == 0;
-                self.machine(id)?.level = if goes_back { self.layout.level } else { LEVEL };
+                self.machine(id)?.cluster_version = if goes_back {
+                    self.layout.cluster_version
+                } else {
+                    CLUSTER_VERSION
+                };
                 self.start_after(id, SECOND);
                 let mut present = self.machines.values();
-                if present.all(|one| one.level == LEVEL || self.regions.is_absent(one.region)) {
-                    self.layout.level = LEVEL;
+                if present.all(|one| {
+                    one.cluster_version == CLUSTER_VERSION || self.regions.is_absent(one.region)
+                }) {
+                    self.layout.cluster_version = CLUSTER_VERSION;
                     self.announce_layout();
                     self.count("raised levels");
                 }

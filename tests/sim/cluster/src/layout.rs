@@ -88,7 +88,7 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
     let usual = [(KEYSPACE, keyspace), (TASKS, tasks)];
     Layout {
         epoch: 0,
-        level: 1,
+        cluster_version: 1,
         // Each node overwrites these two.
         me: NodeId(1),
         region: RegionId(1),

@@ -154,8 +154,8 @@ pub(crate) struct Machine {
     pub(crate) lost: BTreeSet<PartitionId>,
     /// The old store, and when the operator brings it back.
     pub(crate) set_aside: Option<(Disk, u64)>,
-    /// The level that the release on this machine knows.
-    pub(crate) level: u16,
+    /// The cluster version that the release on this machine knows.
+    pub(crate) cluster_version: u16,
     pub(crate) process: Option<Process>,
     /// The constant error of its clock, in microseconds.
     pub(crate) skew: i64,

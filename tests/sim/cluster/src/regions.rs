@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_core::node::{Keyspace, Layout, SettledReport};
-use sterna_core::{LEVEL, NodeId, PartitionId, RegionId};
+use sterna_core::{CLUSTER_VERSION, NodeId, PartitionId, RegionId};
 
 use crate::history::SimResult;
 use crate::machine::{Disk, Machine};
@@ -127,7 +127,7 @@ impl Simulation {
             let machine = self.machine(node)?;
             (machine.layout, machine.disk) = (layout, disk);
             // New nodes run the new release.
-            machine.level = LEVEL;
+            machine.cluster_version = CLUSTER_VERSION;
             machine.set_aside = None;
             machine.lost.clear();
             self.start_after(node, SECOND);

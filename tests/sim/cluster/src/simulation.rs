@@ -13,7 +13,7 @@ use sterna_core::node::{
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
-use sterna_core::{LEVEL, NodeId, PartitionId, RegionId, Time, Wall};
+use sterna_core::{CLUSTER_VERSION, NodeId, PartitionId, RegionId, Time, Wall};
 use sterna_evaluator::{Evaluator, Sizes};
 
 use crate::clients::Clients;
@@ -103,7 +103,7 @@ impl Seed {
     pub(crate) fn new(number: u64, is_strong: bool) -> Self {
         Self {
             number,
-            is_strong: is_strong || first_level(number) == LEVEL,
+            is_strong: is_strong || first_version(number) == CLUSTER_VERSION,
             // Every fourth seed. A third of them is strong.
             has_own_partitions: matches!(number % 12, 3 | 4 | 10),
             has_connections: number % 24 >= 12,
@@ -154,13 +154,13 @@ pub(crate) fn run_seed(
     Ok(simulation.counts)
 }
 
-/// The level with which the cluster of a seed begins. Earlier releases have left clusters at 1, 4, 6 and 7.
-fn first_level(seed: u64) -> u16 {
+/// The cluster version with which the cluster of a seed begins. Earlier releases have left clusters at 1, 4, 6 and 7.
+fn first_version(seed: u64) -> u16 {
     match seed % 6 {
         0 => 4,
         2 | 4 => 6,
         5 => 7,
-        3 => LEVEL,
+        3 => CLUSTER_VERSION,
         _ => 1,
     }
 }
@@ -175,7 +175,7 @@ fn stream(message: &Message) -> u8 {
         | Message::IsMember { .. }
         | Message::Removed(_)
         | Message::Report(_)
-        | Message::Level(_) => 0,
+        | Message::ClusterVersion(_) => 0,
         Message::Consensus(_) => 1,
         Message::Request { .. }
         | Message::Response { .. }
@@ -194,10 +194,10 @@ impl Simulation {
     fn new(seed: Seed, is_traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed.number);
         let mut layout = Layout {
-            level: if seed.has_own_partitions || seed.has_connections {
-                LEVEL
+            cluster_version: if seed.has_own_partitions || seed.has_connections {
+                CLUSTER_VERSION
             } else {
-                first_level(seed.number)
+                first_version(seed.number)
             },
             ..draw_layout(&mut rng, seed.has_own_partitions)
         };
@@ -219,10 +219,10 @@ impl Simulation {
                 disk: Disk::new(&mut rng),
                 lost: BTreeSet::new(),
                 set_aside: None,
-                level: if rng.u8(0..8) == 0 {
-                    layout.level
+                cluster_version: if rng.u8(0..8) == 0 {
+                    layout.cluster_version
                 } else {
-                    LEVEL
+                    CLUSTER_VERSION
                 },
                 process: None,
                 skew: rng.i64(-100_000..=100_000),
@@ -646,8 +646,11 @@ impl Simulation {
             disk.sync_values();
         }
         let applied = applied.map_err(|error| error.to_string())?;
-        let known = self.machine(id)?.level;
-        if applied.iter().any(|done| done.state.level > known) {
+        let known = self.machine(id)?.cluster_version;
+        if applied
+            .iter()
+            .any(|done| done.state.cluster_version > known)
+        {
             return Err(format!(
                 "{} gets rules that its release does not know",
                 id.0
@@ -805,7 +808,10 @@ impl Simulation {
         });
         self.trace(|| format!("{} starts", id.0));
         // A new connection ends the old one. But its node may handle the last requests and the `Goodbye` of the old process late.
-        let may_be_late = self.machines.values().all(|it| it.layout.level == LEVEL);
+        let may_be_late = self
+            .machines
+            .values()
+            .all(|it| it.layout.cluster_version == CLUSTER_VERSION);
         self.queue.retain(|_, (_, event)| {
             !matches!(&**event, Event::Input(Input::Message(from, message))
                 if *from == id && !(may_be_late && stream(message) == REQUESTS))

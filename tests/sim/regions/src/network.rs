@@ -457,7 +457,7 @@ impl Region {
             }
             DigestRequest::Records(keys) => {
                 let (mut records, mut sent) = (Vec::new(), BTreeSet::new());
-                let of = (self.partition, self.machine.state().level);
+                let of = (self.partition, self.machine.state().cluster_version);
                 for key in keys.iter().cloned() {
                     read_to_send(of, key, &mut sent, &mut records, store).map_err(text)?;
                 }

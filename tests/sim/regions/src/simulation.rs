@@ -6,8 +6,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::state::{counter, part, value};
 use sterna_core::{
-    Command, Deletion, Dot, IdempotencyKey, KeyChange, LEVEL, Memory, Part, PartitionId, Record,
-    RecordKey, RegionId, Reply, Wall, Write, WriteOp, Written,
+    CLUSTER_VERSION, Command, Deletion, Dot, IdempotencyKey, KeyChange, Memory, Part, PartitionId,
+    Record, RecordKey, RegionId, Reply, Wall, Write, WriteOp, Written,
 };
 
 use crate::history::{History, Kind, Operation};
@@ -70,7 +70,9 @@ impl Simulation {
         for region in &mut network.regions {
             region.skew = network.rng.i64(-200_000..=200_000);
             if seed % 2 == 1 {
-                region.log.push_back(Command::Raise { level: LEVEL });
+                region.log.push_back(Command::Raise {
+                    cluster_version: CLUSTER_VERSION,
+                });
             }
         }
         Ok(Self {

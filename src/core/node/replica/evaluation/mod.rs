@@ -72,7 +72,7 @@ struct Running {
 }
 
 impl Running {
-    /// Answers the command batches that have taken something after their deadline, and returns whether there were any. Only below level
+    /// Answers the command batches that have taken something after their deadline, and returns whether there were any. Only below cluster version
     /// 8: a node of an earlier release has sent them again, so nobody would get what they have taken.
     fn dismiss_late_takers(&mut self, evaluation: &Evaluation, turn: &mut Turn<'_>) -> bool {
         let now = turn.present.time;
@@ -357,7 +357,7 @@ impl Evaluations {
                 .iter()
                 .filter_map(|it| it.request.operation.task())
                 .collect(),
-            level: applied.level,
+            cluster_version: applied.cluster_version,
             time,
             changed,
             applied: self.applied,

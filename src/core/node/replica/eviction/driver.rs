@@ -15,7 +15,7 @@ impl Replica {
     pub(crate) fn keep_capacity(&mut self, turn: &mut Turn<'_>) {
         let (layout, state) = (&turn.context.config.layout, &self.applied.state);
         // A region that is about to lose the keyspace must write nothing more, and a new one has no clients yet.
-        let may_write = Feature::Partitions.is_in(state.level)
+        let may_write = Feature::Partitions.is_in(state.cluster_version)
             && !layout.is_closing(self.partition)
             && !self.readiness.is_new();
         let capacity = layout.cache(self.partition).capacity.filter(|_| may_write);

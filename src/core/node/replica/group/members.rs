@@ -164,11 +164,11 @@ impl Replica {
     }
 
     /// The only one of the remaining replicas that may recover the group: the first of those with the newest log. `None` until all have
-    /// said where theirs ends. Below level 8 they do not, and it is the first.
+    /// said where theirs ends. Below cluster version 8 they do not, and it is the first.
     fn best_survivor(&self, now: Time, context: &Context) -> Option<ReplicaId> {
         let layout = &context.config.layout;
         let survivors = self.remaining_voters(now, context);
-        if !Feature::NodeReports.is_in(layout.level) || survivors.is_empty() {
+        if !Feature::NodeReports.is_in(layout.cluster_version) || survivors.is_empty() {
             return survivors.first().copied();
         }
         // This replica's members may be outdated, and a node that it takes for lost may have a newer log on another disk.

@@ -197,7 +197,10 @@ impl Simulation {
     /// Does what the dispatcher of a connection decides, until it has to wait.
     pub(crate) fn drive_connection(&mut self, number: usize) -> SimResult {
         let node = NodeId(self.connections.get(number)?.node);
-        let (present, level) = (self.present(node), self.machine(node)?.layout.level);
+        let (present, cluster_version) = (
+            self.present(node),
+            self.machine(node)?.layout.cluster_version,
+        );
         let first = partitions_of(&self.layout, QUEUES).first().copied();
         let Connections {
             all,
@@ -247,7 +250,7 @@ impl Simulation {
         let now = Circumstances {
             now: present.time,
             wall: present.wall,
-            level,
+            cluster_version,
             free_bytes: usize::MAX,
             has_left: connection.has_left,
             unblocked: connection.has_left.then_some(Reply::NullArray),

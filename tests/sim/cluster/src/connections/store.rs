@@ -7,7 +7,7 @@ use sterna_core::evaluation::{
 };
 use sterna_core::node::StoreOp;
 use sterna_core::state::KeyTime;
-use sterna_core::{LEVEL, NodeId, PartitionId, Slot};
+use sterna_core::{CLUSTER_VERSION, NodeId, PartitionId, Slot};
 
 use super::commands::{Command, trimmed_keys};
 use super::judge::number;
@@ -120,7 +120,7 @@ impl Simulation {
         let round = EvalRound {
             region: self.group_of(self.region_of(node)),
             tasks: vec![task],
-            level: LEVEL,
+            cluster_version: CLUSTER_VERSION,
             time: KeyTime { now, closed: now },
             changed: None,
             applied: 0,

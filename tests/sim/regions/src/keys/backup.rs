@@ -5,8 +5,8 @@ use sterna_consensus::Position;
 use sterna_core::evaluation::EvalRound;
 use sterna_core::state::{KeyTime, feed};
 use sterna_core::{
-    Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, LEVEL, Memory, Origin, RegionId,
-    StateMachine, Timestamp, Wall,
+    CLUSTER_VERSION, Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, Memory, Origin,
+    RegionId, StateMachine, Timestamp, Wall,
 };
 use sterna_evaluator::{Evaluator, commands_of, line_of};
 use sterna_wire::line::{Line, Renewals};
@@ -109,7 +109,9 @@ impl Backup {
         };
         let log = [
             Command::StartIncarnation { origin },
-            Command::Raise { level: LEVEL },
+            Command::Raise {
+                cluster_version: CLUSTER_VERSION,
+            },
             Command::Write {
                 clock: Timestamp::ZERO,
                 rules: rules(false),

@@ -6,7 +6,7 @@ use sterna_core::evaluation::{
     TaskOutcome,
 };
 use sterna_core::state::KeyTime;
-use sterna_core::{LEVEL, Memory, PartitionId, RegionId};
+use sterna_core::{CLUSTER_VERSION, Memory, PartitionId, RegionId};
 use sterna_evaluator::Evaluator;
 use sterna_wire::resp::encode_all;
 
@@ -27,7 +27,7 @@ pub(super) fn round(region: RegionId, time: KeyTime) -> EvalRound {
     EvalRound {
         region,
         tasks: Vec::new(),
-        level: LEVEL,
+        cluster_version: CLUSTER_VERSION,
         time,
         changed: None,
         applied: 0,

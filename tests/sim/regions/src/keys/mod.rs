@@ -14,7 +14,7 @@ mod view;
 
 use fastrand::Rng;
 use sterna_core::replicate::Settings;
-use sterna_core::{Eviction, Feature, LEVEL};
+use sterna_core::{CLUSTER_VERSION, Eviction, Feature};
 
 use crate::network::{Network, Output, SimResult, settings};
 
@@ -88,9 +88,16 @@ fn run_life(seed: u64, output: Output) -> SimResult {
     } else {
         Feature::Floors
     }
-    .level()
+    .cluster_version()
         - 1;
-    let mut regions = Regions::new(network, if plan == Plan::Upgrade { old } else { LEVEL })?;
+    let mut regions = Regions::new(
+        network,
+        if plan == Plan::Upgrade {
+            old
+        } else {
+            CLUSTER_VERSION
+        },
+    )?;
     regions.has_guarantees = matches!(plan, Plan::Concurrent | Plan::Races | Plan::Serial);
     if let Some(eviction) = eviction {
         regions.evict_by(eviction);
@@ -109,7 +116,7 @@ fn run_life(seed: u64, output: Output) -> SimResult {
     for number in 0..steps {
         if plan == Plan::Upgrade && number == steps / 2 {
             for id in regions.network.ids() {
-                regions.raise(id, LEVEL)?;
+                regions.raise(id, CLUSTER_VERSION)?;
             }
         }
         if plan == Plan::Races {

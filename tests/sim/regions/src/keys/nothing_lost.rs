@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 use sterna_core::replicate::Settings;
 use sterna_core::state::KeyTime;
-use sterna_core::{LEVEL, Memory, RegionId};
+use sterna_core::{CLUSTER_VERSION, Memory, RegionId};
 
 use crate::network::{Network, Output, SimResult, settings};
 
@@ -47,7 +47,7 @@ pub(super) fn run(seed: u64, output: Output) -> SimResult {
     };
     let (count, steps) = (rng.u32(2..=3), rng.u32(200..900));
     let network = Network::new(rng, PARTITION, count, settings, output)?;
-    let mut regions = Regions::new(network, LEVEL)?;
+    let mut regions = Regions::new(network, CLUSTER_VERSION)?;
     regions.single = None;
     regions.network.is_lossy = false;
     (0..3).try_for_each(|_| regions.exchange(false))?;

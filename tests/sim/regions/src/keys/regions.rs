@@ -8,8 +8,8 @@ use sterna_core::evaluation::{CacheWork, EvalRound, Evaluate as _, Victim};
 use sterna_core::replicate::Settings;
 use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, audit, candidates, expiry};
 use sterna_core::{
-    Capacity, Command, Eviction, FeedExpiry, LEVEL, Memory, Part, Record, RecordKey, RegionId,
-    Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp, Written,
+    CLUSTER_VERSION, Capacity, Command, Eviction, FeedExpiry, Memory, Part, Record, RecordKey,
+    RegionId, Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp, Written,
 };
 use sterna_evaluator::{Evaluator, Sizes};
 
@@ -92,9 +92,9 @@ pub(super) struct Regions {
     histories: BTreeMap<&'static str, History>,
     /// One server that gets all commands and stores nothing, as Redis. `None` once commands were concurrent, or clocks differed.
     pub(super) single: Option<Evaluator>,
-    /// Whether all commands were evaluated by the rules of this level, with clocks that are about right.
+    /// Whether all commands were evaluated by the rules of this cluster version, with clocks that are about right.
     pub(super) has_guarantees: bool,
-    /// Whether the regions began with an earlier level.
+    /// Whether the regions began with an earlier cluster version.
     is_upgrade: bool,
     eviction: Eviction,
     /// Whether regions that are away are given up, with their writes.
@@ -104,7 +104,7 @@ pub(super) struct Regions {
 }
 
 impl Regions {
-    pub(super) fn new(network: Network, level: u16) -> SimResult<Self> {
+    pub(super) fn new(network: Network, cluster_version: u16) -> SimResult<Self> {
         let ids = network.ids();
         let mut regions = Self {
             network,
@@ -113,14 +113,14 @@ impl Regions {
             histories: KEYS.map(|key| (key, History::default())).into(),
             single: Some(Evaluator::default()),
             has_guarantees: true,
-            is_upgrade: level < LEVEL,
+            is_upgrade: cluster_version < CLUSTER_VERSION,
             eviction: Eviction::Never,
             may_forget: false,
             backups: [FeedExpiry::Key, FeedExpiry::Part].map(Backup::new),
             answered: Vec::new(),
         };
         for id in ids {
-            regions.raise(id, level)?;
+            regions.raise(id, cluster_version)?;
         }
         Ok(regions)
     }
@@ -166,9 +166,9 @@ impl Regions {
         Ok(self.leaders.get_mut(&id).ok_or("no such region")?)
     }
 
-    pub(super) fn raise(&mut self, id: RegionId, level: u16) -> SimResult {
+    pub(super) fn raise(&mut self, id: RegionId, cluster_version: u16) -> SimResult {
         let log = &mut self.network.region(id)?.log;
-        log.push_back(Command::Raise { level });
+        log.push_back(Command::Raise { cluster_version });
         self.commit_all(id)
     }
 
@@ -234,7 +234,7 @@ impl Regions {
             tasks: vec![client::observed(&commands, kind)],
             changed: leader.changed.replace(Vec::new()),
             applied: leader.applied,
-            level: state.level,
+            cluster_version: state.cluster_version,
             sweep: region.replicator.sweepable(time.now, &region.local()),
             is_alone,
             cache: CacheWork {
@@ -344,7 +344,7 @@ impl Regions {
         if let Some((before, time)) = before.transpose()?.zip(time) {
             let after = client::stored(&self.network.region(id)?.store, time)?;
             if self.is_upgrade && before != after {
-                // Level 6 keeps the expiry of a swept key for 20 minutes. What arrives later shows again.
+                // Cluster version 6 keeps the expiry of a swept key for 20 minutes. What arrives later shows again.
                 self.forget(id)?;
             } else {
                 client::compare(&before, &after, "K1: after a sweep")?;
@@ -720,7 +720,7 @@ impl Regions {
         let first = RegionId(1);
         self.single = None;
         for id in self.network.ids() {
-            self.raise(id, LEVEL)?;
+            self.raise(id, CLUSTER_VERSION)?;
         }
         self.wait(4 * HOUR)?;
         for _ in 0..4 {

@@ -18,11 +18,11 @@ fn id(name: &str) -> RegionId {
 /// `us: A, B` is a transaction in a region; after `slow us`, it is applied 20 seconds later.
 /// `sync` lets a second pass and delivers everything, `wait` only lets milliseconds pass.
 /// `allkeys` and `volatile` make the keyspace a cache; after `choose`, the next `sweep` of that region evicts.
-fn run(level: u16, events: &str) -> SimResult<String> {
+fn run(cluster_version: u16, events: &str) -> SimResult<String> {
     let settings = Settings::default();
     let mut network = Network::new(Rng::with_seed(1), PARTITION, 3, settings, Output::Events)?;
     network.is_lossy = false;
-    let mut regions = Regions::new(network, level)?;
+    let mut regions = Regions::new(network, cluster_version)?;
     regions.exchange(false)?;
     for event in events.split("; ") {
         if let Some((name, commands)) = event.split_once(": ") {
@@ -50,7 +50,7 @@ fn run(level: u16, events: &str) -> SimResult<String> {
             ["allkeys"] => regions.evict_by(Eviction::AllKeys),
             ["volatile"] => regions.evict_by(Eviction::Volatile),
             ["choose", name] => regions.choose_victims(id(name))?,
-            ["raise", name] => regions.raise(id(name), LEVEL)?,
+            ["raise", name] => regions.raise(id(name), CLUSTER_VERSION)?,
             // Its last change has few records.
             ["small", name] => {
                 let region = regions.network.region(id(name))?;
@@ -91,21 +91,21 @@ fn run(level: u16, events: &str) -> SimResult<String> {
 
 #[track_caller]
 fn check(events: &str, expected: &str) {
-    assert_eq!(run(LEVEL, events).as_deref(), Ok(expected));
+    assert_eq!(run(CLUSTER_VERSION, events).as_deref(), Ok(expected));
 }
 
 /// Also before `sterna upgrade finish`.
 #[track_caller]
-fn check_at_all_levels(events: &str, expected: &str) {
-    let old = Feature::KeyLife.level() - 1;
+fn check_at_all_versions(events: &str, expected: &str) {
+    let old = Feature::KeyLife.cluster_version() - 1;
     assert_eq!(run(old, events).as_deref(), Ok(expected));
     check(events, expected);
 }
 
-/// The simulator must object to what the rules of level 7 leave.
+/// The simulator must object to what the rules of cluster version 7 leave.
 #[track_caller]
 fn check_since_floors(events: &str, expected: &str) {
-    let old = run(Feature::Floors.level() - 1, events);
+    let old = run(Feature::Floors.cluster_version() - 1, events);
     assert!(old.as_ref().is_err_and(|why| why.contains('K')), "{old:?}");
     check(events, expected);
 }
@@ -227,7 +227,7 @@ fn a_write_after_an_expiry_is_stored() {
         ("RPUSH k c, LPOP k", "RPUSH k b", "list b"),
     ] {
         let events = format!("us: RPUSH k a, PEXPIRE k 100; wait 200; us: {idle}; us: {write}");
-        check_at_all_levels(&events, left);
+        check_at_all_versions(&events, left);
     }
 }
 
@@ -241,7 +241,7 @@ fn a_write_beside_the_sweep_stays() {
 
 #[test]
 fn an_expired_value_does_not_return() {
-    check_at_all_levels(
+    check_at_all_versions(
         "us: SET k 4 PX 8000, SET m 1; us: DEL m; sync 5; cut us ap; sync 5; us: INCR k; sync 5",
         "string 1",
     );
@@ -273,7 +273,7 @@ fn a_time_to_live_is_not_lost() {
 
 #[test]
 fn a_hidden_type_does_not_hide_a_later_write() {
-    check_at_all_levels(
+    check_at_all_versions(
         "us: HSET k f x; eu: SADD k y; sync; us: HDEL k f; us: RPUSH k v",
         "list v",
     );
@@ -281,7 +281,7 @@ fn a_hidden_type_does_not_hide_a_later_write() {
 
 #[test]
 fn a_position_is_used_once() {
-    check_at_all_levels(
+    check_at_all_versions(
         "us: RPUSH k old; sync; us: LPOP k; us: RPUSH k new; eu: LSET k 0 x",
         "list x new",
     );
@@ -289,13 +289,13 @@ fn a_position_is_used_once() {
 
 #[test]
 fn a_backup_has_the_expiry_of_a_string_that_hides_a_hash() {
-    check_at_all_levels("eu: HSET k f x; us: SET k v EX 900", "string v, expires");
+    check_at_all_versions("eu: HSET k f x; us: SET k v EX 900", "string v, expires");
 }
 
 #[test]
 fn a_backup_drops_a_set_that_a_large_hash_hides() {
     let fields: String = ('a'..='t').map(|name| format!(" f{name} x")).collect();
-    check_at_all_levels(
+    check_at_all_versions(
         &format!("us: SADD k y; backup us; eu: HSET k{fields}"),
         &format!("hash{fields}"),
     );
@@ -305,7 +305,7 @@ fn a_backup_drops_a_set_that_a_large_hash_hides() {
 fn a_backup_has_a_key_that_expires_after_the_year_9999() {
     let settings = Settings::default();
     let network = Network::new(Rng::with_seed(1), PARTITION, 1, settings, Output::Nothing);
-    let mut regions = Regions::new(network.unwrap(), LEVEL).unwrap();
+    let mut regions = Regions::new(network.unwrap(), CLUSTER_VERSION).unwrap();
     let commands = vec![words("SET k v"), words("EXPIRE k 9999999999999")];
     regions
         .evaluate(id("us"), commands, Kind::Pipeline, 0)
@@ -330,7 +330,7 @@ fn a_backup_gets_the_parts_that_a_late_renewal_brings_back() {
 fn a_time_to_live_runs_after_a_clock_error() {
     let (us, settings) = (id("us"), Settings::default());
     let network = Network::new(Rng::with_seed(1), PARTITION, 1, settings, Output::Nothing);
-    let mut regions = Regions::new(network.unwrap(), LEVEL).unwrap();
+    let mut regions = Regions::new(network.unwrap(), CLUSTER_VERSION).unwrap();
     regions.single = None;
     let mut holder = |(skew, micros), command| {
         regions.network.region(us).unwrap().skew = skew;
@@ -353,11 +353,11 @@ fn a_time_to_live_runs_after_a_clock_error() {
 }
 
 #[test]
-fn a_region_of_an_earlier_level_sweeps_no_new_key() {
+fn a_region_of_an_earlier_version_sweeps_no_new_key() {
     let events =
         "raise us; us: SADD k a, PEXPIRE k 100; wait 200; us: SADD k b; sync 50; sweep eu; sync";
     assert_eq!(
-        run(Feature::KeyLife.level() - 1, events).as_deref(),
+        run(Feature::KeyLife.cluster_version() - 1, events).as_deref(),
         Ok("set b")
     );
 }

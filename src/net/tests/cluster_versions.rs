@@ -4,13 +4,13 @@ use crate::net::{NetConfig, Network, direct};
 
 use super::harness::{Cluster, Logs, TestNode};
 
-/// Starts two nodes that know different levels. The first connects to the second.
-async fn start(levels: [u16; 2]) -> [TestNode; 2] {
+/// Starts two nodes that know different cluster versions. The first connects to the second.
+async fn start(cluster_versions: [u16; 2]) -> [TestNode; 2] {
     let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
     let mut nodes = [0, 1].map(|index| {
         let member = cluster.members[index].clone();
         let config = NetConfig {
-            level: levels[index],
+            cluster_version: cluster_versions[index],
             ..cluster.config(&member)
         };
         let socket = direct(cluster.take_socket(&member)).unwrap();
@@ -29,21 +29,25 @@ async fn start(levels: [u16; 2]) -> [TestNode; 2] {
 }
 
 #[tokio::test]
-async fn connections_have_the_highest_level_that_both_nodes_know() {
-    for (levels, common) in [([1, 2], 1), ([3, 2], 2), ([2, 2], 2)] {
-        for node in start(levels).await {
-            assert_eq!(node.network.stats()[0].level, Some(common), "{levels:?}");
+async fn connections_have_the_highest_version_that_both_nodes_know() {
+    for (cluster_versions, common) in [([1, 2], 1), ([3, 2], 2), ([2, 2], 2)] {
+        for node in start(cluster_versions).await {
+            assert_eq!(
+                node.network.stats()[0].cluster_version,
+                Some(common),
+                "{cluster_versions:?}"
+            );
         }
     }
 }
 
 /// Whichever of the two connects.
 #[tokio::test]
-async fn nodes_that_do_not_know_the_level_of_the_cluster_are_refused() {
-    for (levels, new) in [([1, 2], 1), ([2, 1], 0)] {
+async fn nodes_that_do_not_know_the_version_of_the_cluster_are_refused() {
+    for (cluster_versions, new) in [([1, 2], 1), ([2, 1], 0)] {
         let (logs, _guard) = Logs::capture();
-        let mut nodes = start(levels).await;
-        nodes[new].network.set_level(2);
+        let mut nodes = start(cluster_versions).await;
+        nodes[new].network.set_version(2);
         for node in &mut nodes {
             node.disconnected().await;
         }
@@ -53,7 +57,7 @@ async fn nodes_that_do_not_know_the_level_of_the_cluster_are_refused() {
         assert!(
             nodes
                 .iter()
-                .all(|node| node.network.stats()[0].level.is_none())
+                .all(|node| node.network.stats()[0].cluster_version.is_none())
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Up to level 6, a leader may be of an earlier release, which knows only commands. So requests become commands and scripts here.
+//! Up to cluster version 6, a leader may be of an earlier release, which knows only commands. So requests become commands and scripts here.
 //!
 //! This is frozen, and serves only until `sterna upgrade finish`.
 

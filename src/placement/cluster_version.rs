@@ -1,40 +1,44 @@
-//! Options of a topology file that the level of a cluster does not allow yet. See [`Topology::level`].
+//! Options of a topology file that the cluster version of a cluster does not allow yet. See [`Topology::cluster_version`].
 
-use sterna_core::{FIRST_LEVEL, Feature, Limits};
+use sterna_core::{FIRST_CLUSTER_VERSION, Feature, Limits};
 use toml::{Table, Value};
 
 use super::{Topology, TopologyError};
 
-/// The level that a valid topology file needs.
-pub(super) fn level_of(text: &str) -> u16 {
-    Topology::parse("topology", text).map_or(FIRST_LEVEL, |topology| topology.level())
+/// The cluster version that a valid topology file needs.
+pub(super) fn version_of(text: &str) -> u16 {
+    Topology::parse("topology", text)
+        .map_or(FIRST_CLUSTER_VERSION, |topology| topology.cluster_version())
 }
 
-/// A valid topology file as the nodes of a level can read it. Its comments are lost.
-pub(super) fn without_options_above(level: u16, text: &str) -> Result<String, TopologyError> {
+/// A valid topology file as the nodes of a cluster version can read it. Its comments are lost.
+pub(super) fn without_options_above(
+    cluster_version: u16,
+    text: &str,
+) -> Result<String, TopologyError> {
     let error = |why: &str| TopologyError {
         file: "topology".to_owned(),
         line: 1,
         message: format!(
-            "the cluster version is {level}, so the node cannot use this file without its newer options ({why}): start it with its earlier \
+            "the cluster version is {cluster_version}, so the node cannot use this file without its newer options ({why}): start it with its earlier \
              file, and type `sterna upgrade finish`"
         ),
     };
     let parsed = text.trim_start_matches('\u{feff}').parse::<Table>();
     let mut file = parsed.map_err(|cause| error(cause.message()))?;
     let most = i64::try_from(Limits::EARLIER_VALUE_BYTES_MAX).unwrap_or(i64::MAX);
-    if !Feature::LargeValues.is_in(level)
+    if !Feature::LargeValues.is_in(cluster_version)
         && let Some(Value::Table(limits)) = file.get_mut("limits")
         && let Some(Value::Integer(bytes)) = limits.get_mut("value_bytes_max")
     {
         *bytes = most.min(*bytes);
     }
-    if !Feature::Strong.is_in(level)
+    if !Feature::Strong.is_in(cluster_version)
         && let Some(Value::Array(keyspaces)) = file.get_mut("keyspace")
     {
         keyspaces.retain(|one| one.get("strong").and_then(Value::as_bool) != Some(true));
     }
-    if !Feature::Partitions.is_in(level) {
+    if !Feature::Partitions.is_in(cluster_version) {
         for node in tables(&mut file, "region").flat_map(|region| tables(region, "node")) {
             node.remove("redis_cluster");
             node.remove("redis_cluster_listen");
@@ -43,17 +47,17 @@ pub(super) fn without_options_above(level: u16, text: &str) -> Result<String, To
             keyspaces.retain(|one| one.get("partitions").is_none());
         }
     }
-    if !Feature::Locations.is_in(level) {
+    if !Feature::Locations.is_in(cluster_version) {
         for region in tables(&mut file, "region") {
             region.remove("location");
         }
     }
-    if !Feature::Feed.is_in(level)
+    if !Feature::Feed.is_in(cluster_version)
         && let Some(Value::Table(limits)) = file.get_mut("limits")
     {
         limits.remove("changes_kept_ms");
     }
-    if !Feature::Redis.is_in(level) {
+    if !Feature::Redis.is_in(cluster_version) {
         for node in tables(&mut file, "region").flat_map(|region| tables(region, "node")) {
             node.remove("redis");
             node.remove("redis_listen");

@@ -1,23 +1,23 @@
-//! The level of a cluster: one number that says which formats and messages all its nodes know.
+//! The cluster version of a cluster: one number that says which formats and messages all its nodes know.
 
-/// The highest level that this release knows. It also knows all lower ones.
+/// The highest cluster version that this release knows. It also knows all lower ones.
 ///
-/// A cluster keeps its level until `sterna upgrade finish` raises it. Below that, nodes of the previous release take part, and each
-/// node may go back to it. So a new stored or sent form, a new lane, and a new option of the topology file need a new level:
+/// A cluster keeps its cluster version until `sterna upgrade finish` raises it. Below that, nodes of the previous release take part, and each
+/// node may go back to it. So a new stored or sent form, a new lane, and a new option of the topology file need a new cluster version:
 /// - Add a [`Feature`] and a row to the table in `docs/format.md`, and raise this number once for each release.
-/// - Read the form always, but write it only if the cluster has the level (`Revision::level` in the stored topology).
+/// - Read the form always, but write it only if the cluster has the cluster version (`Revision::cluster_version` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
-pub const LEVEL: u16 = 8;
+pub const CLUSTER_VERSION: u16 = 8;
 
-/// The level of the first release. It has no [`Feature`].
-pub const FIRST_LEVEL: u16 = 1;
+/// The cluster version of the first release. It has no [`Feature`].
+pub const FIRST_CLUSTER_VERSION: u16 = 1;
 
-/// In place of a level, while a new node does not know that of its cluster. It applies no writes of clients meanwhile.
-pub const NO_LEVEL: u16 = 0;
+/// In place of a cluster version, while a new node does not know that of its cluster. It applies no writes of clients meanwhile.
+pub const NO_CLUSTER_VERSION: u16 = 0;
 
-/// What nodes may use only from a certain level on.
+/// What nodes may use only from a certain cluster version on.
 ///
-/// Rules by which commands are applied depend on the level of the partition (`State::level`). All else depends on that of the cluster.
+/// Rules by which commands are applied depend on the cluster version of the partition (`State::cluster_version`). All else depends on that of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feature {
     /// While a region is away, expired versions lose their values, and expired responses to writes are deleted.
@@ -42,7 +42,7 @@ pub enum Feature {
     SelectInTransaction,
     /// The rules by which a Redis key is created, deleted, expires and changes its type in several regions.
     KeyLife,
-    /// Nodes tell each other their level, so that a new cluster begins with the newest. This depends on the level of a connection.
+    /// Nodes tell each other their cluster version, so that a new cluster begins with the newest. This depends on the cluster version of a connection.
     Founding,
     /// Times to live run by the leader's clock, even if timestamps are ahead of it after a clock error.
     ExpiryByClock,
@@ -51,13 +51,13 @@ pub enum Feature {
     /// A sweep deletes the members of several cleared collections, and reads a limited amount.
     BoundedSweep,
     /// Values of more than 4 MiB, and a higher default of their limit. Also frames for records with one such value of each region,
-    /// which depend on the level of a connection.
+    /// which depend on the cluster version of a connection.
     LargeValues,
     /// Replicas list keys of all types, and show all that a key has.
     Inspection,
     /// Leaders take typed requests and send typed replies, and may answer a pipeline in parts.
     Tasks,
-    /// Nodes ask each other for what the console shows. This depends on the level of a connection.
+    /// Nodes ask each other for what the console shows. This depends on the cluster version of a connection.
     Inquiries,
     /// `location` of a region in the topology file.
     Locations,
@@ -93,8 +93,8 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// The lowest level that has this feature.
-    pub const fn level(self) -> u16 {
+    /// The lowest cluster version that has this feature.
+    pub const fn cluster_version(self) -> u16 {
         match self {
             Self::ExpiryWithoutAllRegions | Self::OldNames => 2,
             Self::ListKeys | Self::WriteHash => 3,
@@ -128,8 +128,8 @@ impl Feature {
         }
     }
 
-    /// Whether a cluster, a partition or a connection of this level has this feature.
-    pub const fn is_in(self, level: u16) -> bool {
-        level >= self.level()
+    /// Whether a cluster, a partition or a connection of this cluster version has this feature.
+    pub const fn is_in(self, cluster_version: u16) -> bool {
+        cluster_version >= self.cluster_version()
     }
 }
