@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sterna_core::state::{InspectedPart, InspectedVersion, Inspection, KeyType};
+use sterna_core::state::{InspectedElement, InspectedVersion, Inspection, KeyType};
 use sterna_core::{
-    Consistency, Data, Duration, Feature, KeyspaceId, Operation, Outcome, Part, RecordKey, Request,
-    Session, Shown, Unavailable, Wall, WhenBehind,
+    Consistency, Data, Duration, Element, Feature, KeyspaceId, Operation, Outcome, RecordKey,
+    Request, Session, Shown, Unavailable, Wall, WhenBehind,
 };
 use sterna_wire::line::Content;
 use sterna_wire::{Blob, Utc};
@@ -44,14 +44,14 @@ pub(crate) struct Preview {
     is_whole: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
-    parts: Vec<PartPreview>,
-    conflicts: Vec<PartPreview>,
+    parts: Vec<ElementPreview>,
+    conflicts: Vec<ElementPreview>,
 }
 
 /// The beginning of an element. Its JSON fields are named as in the change feed.
 #[derive(PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct PartPreview {
+struct ElementPreview {
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<Blob>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -167,15 +167,15 @@ impl KeyCopy {
     }
 
     fn new(found: &Inspection, keyspace: &Keyspace, topology: &Topology) -> Self {
-        let first = found.parts.first();
-        let key_type = first.map(|first| type_name(keyspace, &first.part).to_owned());
-        let parts = found.parts.iter();
+        let first = found.elements.first();
+        let key_type = first.map(|first| type_name(keyspace, &first.element).to_owned());
+        let parts = found.elements.iter();
         let mut parts: Vec<_> = parts
-            .map(|part| PartPreview::new(part, keyspace, topology))
+            .map(|part| ElementPreview::new(part, keyspace, topology))
             .collect();
         parts.retain(|part| part.id.as_deref() != Some(NO_ENTRY));
         let conflicts = found.conflicts.iter().map(|version| {
-            let mut lost = PartPreview::default();
+            let mut lost = ElementPreview::default();
             match &version.value {
                 Some(value) => lost.set_content(Content::Value(value.clone())),
                 None => lost.deleted = Some("value".to_owned()),
@@ -184,7 +184,7 @@ impl KeyCopy {
         });
         let preview = Preview {
             key_type,
-            size: found.size - (found.parts.len() - parts.len()) as u64,
+            size: found.size - (found.elements.len() - parts.len()) as u64,
             is_whole: found.hash.is_some(),
             expires: found.expires.map(time),
             conflicts: conflicts.collect(),
@@ -198,8 +198,8 @@ impl KeyCopy {
     }
 }
 
-impl PartPreview {
-    fn new(found: &InspectedPart, keyspace: &Keyspace, topology: &Topology) -> Self {
+impl ElementPreview {
+    fn new(found: &InspectedElement, keyspace: &Keyspace, topology: &Topology) -> Self {
         let shares = found.shares.iter().map(|(region, sum)| Share {
             region: region_name(topology, *region).to_owned(),
             sum: *sum,
@@ -269,11 +269,11 @@ impl PartPreview {
 }
 
 /// The type of a key whose first part is this one.
-pub(crate) fn type_name(keyspace: &Keyspace, part: &Part) -> &'static str {
+pub(crate) fn type_name(keyspace: &Keyspace, part: &Element) -> &'static str {
     let is_redis = keyspace.merge == MergePolicy::Redis;
     match KeyType::of(part) {
         Some(KeyType::String) | None if is_redis => "string",
-        Some(KeyType::String) if *part == Part::Counter => "counter",
+        Some(KeyType::String) if *part == Element::Counter => "counter",
         Some(KeyType::String) | None => "value",
         Some(KeyType::Hash) if is_redis => "hash",
         Some(KeyType::Hash) => "map",
@@ -285,30 +285,30 @@ pub(crate) fn type_name(keyspace: &Keyspace, part: &Part) -> &'static str {
 }
 
 /// What clients read of a part.
-fn content(found: &InspectedPart, keyspace: &Keyspace) -> Option<Content> {
+fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
     let written = found.version.as_ref().and_then(|it| it.value.clone());
     let added = found.added.as_ref().map(|added| added.whole);
     if keyspace.merge == MergePolicy::Redis {
         let shown = Shown::object(written, found.added.clone(), None);
-        let record = RecordKey::new(Bytes::new(), found.part.clone());
+        let record = RecordKey::new(Bytes::new(), found.element.clone());
         return sterna_evaluator::line_of(&record, shown)?
             .content()
             .cloned();
     }
-    Some(match found.part.clone() {
-        Part::Value => Content::Value(written?),
-        Part::Counter => Content::Counter(added?),
-        Part::Field(name) => Content::Field(name, written?),
-        Part::FieldCounter(name) => Content::FieldCounter(name, added?),
-        Part::Member(name) => Content::Member(name),
-        Part::Clear(_)
-        | Part::Conflict(_)
-        | Part::Expiry
-        | Part::Floor
-        | Part::Birth(_)
-        | Part::AddedScore(_)
-        | Part::Score(_)
-        | Part::Item(_) => return None,
+    Some(match found.element.clone() {
+        Element::Value => Content::Value(written?),
+        Element::Counter => Content::Counter(added?),
+        Element::Field(name) => Content::Field(name, written?),
+        Element::FieldCounter(name) => Content::FieldCounter(name, added?),
+        Element::Member(name) => Content::Member(name),
+        Element::Clear(_)
+        | Element::Conflict(_)
+        | Element::Expiry
+        | Element::Floor
+        | Element::Birth(_)
+        | Element::AddedScore(_)
+        | Element::Score(_)
+        | Element::Item(_) => return None,
     })
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn check_sizes(limits: &Limits, key: &[u8], value_bytes: usize) -> Re
 
 /// Checks the number of members or fields of a write, and the lengths of their names.
 pub(super) fn check_parts(limits: &Limits, op: &WriteOp) -> Result<(), Error> {
-    if op.parts() > limits.parts_max {
+    if op.elements() > limits.parts_max {
         return Err(too_many_parts(limits));
     }
     let check = |name: &Bytes| check_name(limits, name);

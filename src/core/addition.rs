@@ -1,4 +1,4 @@
-//! What regions add to a part of a Redis key beside integers: fractions, and the elements of a `HyperLogLog`. Since cluster version 7.
+//! What regions add to an element of a Redis key beside integers: fractions, and the elements of a `HyperLogLog`. Since cluster version 7.
 //!
 //! Both are in the [`Sum`](crate::Sum) of their origin, so they merge, expire and are reset like counters. Only the evaluator knows the
 //! unit of a fraction, and the bytes of a sketch.
@@ -29,7 +29,7 @@ pub struct Extra {
     pub sketch: Option<Bytes>,
 }
 
-/// What all origins have added to a part since its last reset.
+/// What all origins have added to an element since its last reset.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Added {
     /// The sum of the integers.

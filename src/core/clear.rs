@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{KeyType, is_stream_entry};
-use crate::{Dot, Part, VersionVector};
+use crate::{Dot, Element, VersionVector};
 
 /// The removals from a set or map. They hide its members at once, and sweeps delete them later.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -51,8 +51,8 @@ pub enum TrimRange {
 
 impl Clear {
     /// Whether it removes the version that a change has given to a member.
-    pub fn covers(&self, part: &Part, dot: Dot) -> bool {
-        let trims = |trim: &Trim| trim.range.contains(part) && trim.observed.covers(dot);
+    pub fn covers(&self, element: &Element, dot: Dot) -> bool {
+        let trims = |trim: &Trim| trim.range.contains(element) && trim.observed.covers(dot);
         self.all.covers(dot) || self.trims.iter().any(trims)
     }
 
@@ -111,11 +111,11 @@ impl Trim {
 }
 
 impl TrimRange {
-    pub(crate) fn contains(&self, part: &Part) -> bool {
-        let Part::Item(position) = part else {
+    pub(crate) fn contains(&self, element: &Element) -> bool {
+        let Element::Item(position) = element else {
             return false;
         };
-        let is_item = KeyType::of(part) == Some(KeyType::List);
+        let is_item = KeyType::of(element) == Some(KeyType::List);
         match self {
             Self::ItemsUpTo(last) => is_item && position <= last,
             Self::ItemsFrom(first) => is_item && position >= first,
@@ -174,7 +174,7 @@ mod tests {
             let late_and_twice = all.iter().rev().chain(&all).cloned();
             prop_assert_eq!(&late_and_twice.reduce(|a, b| b.merge(a)).unwrap(), &merged);
             for position in 0..4 {
-                let item = Part::Item(vec![position].into());
+                let item = Element::Item(vec![position].into());
                 for dot in (1..7).map(dot) {
                     prop_assert_eq!(merged.covers(&item, dot), all.iter().any(|it| it.covers(&item, dot)));
                 }

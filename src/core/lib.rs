@@ -12,6 +12,7 @@ pub mod codec;
 pub mod compare;
 pub mod databases;
 mod digest;
+mod element;
 pub mod evaluation;
 pub mod expired;
 pub mod glob;
@@ -19,7 +20,6 @@ mod hlc;
 mod ids;
 mod limits;
 pub mod node;
-mod part;
 mod record;
 pub mod replicate;
 mod request;
@@ -36,9 +36,9 @@ pub use causality::{Coverage, Dot, Origin, VersionVector};
 pub use clear::{Clear, Observed, Trim, TrimRange};
 pub use cluster_version::{CLUSTER_VERSION, FIRST_CLUSTER_VERSION, Feature, NO_CLUSTER_VERSION};
 pub use digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode, Tree};
+pub use element::{Collection, Element, RecordKey};
 pub use ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 pub use limits::Limits;
-pub use part::{Collection, Part, RecordKey};
 pub use record::{Conflict, Expired, Record, Reset, Siblings, Sum, Version, counter_value, merge};
 pub use request::{
     Condition, Consistency, Data, Denied, Etag, IdempotencyKey, Operation, Outcome, ReadWhat,

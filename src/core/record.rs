@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Clear, Coverage, Dot, Extra, Part, Timestamp, VersionVector, Wall};
+use crate::{Clear, Coverage, Dot, Element, Extra, Timestamp, VersionVector, Wall};
 
 pub(crate) use form::{has_value, has_versions};
 
@@ -198,7 +198,7 @@ pub struct Reset {
 }
 
 impl Sum {
-    /// Its part of the counter's value.
+    /// Its element of the counter's value.
     pub fn value(&self) -> i128 {
         i128::from(self.total) - self.reset.map_or(0, |reset| i128::from(reset.total))
     }
@@ -426,7 +426,7 @@ impl Record {
         }
     }
 
-    /// The earliest time at which part of the record can be garbage, given the time of its last write.
+    /// The earliest time at which element of the record can be garbage, given the time of its last write.
     pub(crate) fn garbage_at(&self, written: Wall) -> Option<Wall> {
         let of_version = |version: &Version| {
             if version.value.is_some() {
@@ -446,11 +446,11 @@ impl Record {
     }
 
     /// Removes the versions of a member or field that a clear covers.
-    pub(crate) fn without_cleared(self, part: &Part, clear: &Clear) -> Option<Self> {
+    pub(crate) fn without_cleared(self, element: &Element, clear: &Clear) -> Option<Self> {
         let Self::Siblings(mut siblings) = self else {
             return Some(self);
         };
-        let is_covered = |version: &mut Version| clear.covers(part, version.dot);
+        let is_covered = |version: &mut Version| clear.covers(element, version.dot);
         for version in siblings.versions.extract_if(.., is_covered) {
             if version.supersedes {
                 // If it came early, the clear does not cover what it has superseded.

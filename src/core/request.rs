@@ -13,7 +13,7 @@ use crate::state::{
     ListPage, ListQuery, LiveValue, MembersPage, Value,
 };
 use crate::{
-    Collection, Conflict, Dot, Duration, KeyspaceId, Part, RegionId, Timestamp, TrimRange,
+    Collection, Conflict, Dot, Duration, Element, KeyspaceId, RegionId, Timestamp, TrimRange,
     VersionVector, Wall,
 };
 
@@ -47,7 +47,7 @@ pub enum Operation {
     Read {
         /// The key.
         key: Bytes,
-        /// The part of it to read.
+        /// The element of it to read.
         what: ReadWhat,
     },
     /// Lists keys with their values, one partition at a time.
@@ -176,7 +176,7 @@ impl Operation {
     }
 }
 
-/// The part of a key to read.
+/// The element of a key to read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ReadWhat {
     /// Its value.
@@ -186,14 +186,14 @@ pub enum ReadWhat {
     /// A page of the members of its set.
     Members {
         /// Begin after this member.
-        after: Option<Part>,
+        after: Option<Element>,
         /// The most members to return, at least 1.
         most: usize,
     },
     /// A page of the fields of its map.
     Fields {
         /// Begin after this field.
-        after: Option<Part>,
+        after: Option<Element>,
         /// The most fields to return, at least 1.
         most: usize,
         /// End the page after this many bytes of values.
@@ -290,7 +290,7 @@ impl Session {
             let seen = self.0.entry(region).or_insert(Seen { timestamp, at });
             seen.timestamp = timestamp.max(seen.timestamp);
             if seen.at != at {
-                // Two regions have shown parts of it. Only the origin certainly has all.
+                // Two regions have shown elements of it. Only the origin certainly has all.
                 seen.at = region;
             }
         }
@@ -462,7 +462,7 @@ pub enum WriteOp {
     },
     /// Removes all members or fields.
     Clear(Collection),
-    /// Changes parts of a key. Since cluster version 4. Up to cluster version 6, it is the effect of command batches.
+    /// Changes elements of a key. Since cluster version 4. Up to cluster version 6, it is the effect of command batches.
     Change(Box<KeyChange>),
     /// The effect of command batches at cluster version 7.
     Update(Box<KeyUpdate>),
@@ -485,7 +485,7 @@ impl WriteOp {
                 pairs.chain(counters).sum::<usize>() + all(remove)
             }
             Self::Change(change) => change.size(),
-            Self::Update(update) | Self::LifeUpdate(update, ..) => update.parts.size(),
+            Self::Update(update) | Self::LifeUpdate(update, ..) => update.elements.size(),
             Self::Delete { .. }
             | Self::Add(_)
             | Self::ResetCounter
@@ -495,12 +495,12 @@ impl WriteOp {
     }
 
     /// The number of members or fields that it changes.
-    pub fn parts(&self) -> usize {
+    pub fn elements(&self) -> usize {
         match self {
             Self::ChangeSet { add, remove } => add.len() + remove.len(),
             Self::ChangeMap { put, add, remove } => put.len() + add.len() + remove.len(),
-            Self::Change(change) => change.parts(),
-            Self::Update(update) | Self::LifeUpdate(update, ..) => update.parts.parts(),
+            Self::Change(change) => change.elements(),
+            Self::Update(update) | Self::LifeUpdate(update, ..) => update.elements.elements(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Add(_)
@@ -518,7 +518,7 @@ impl WriteOp {
             Self::ChangeMap { put, add, .. } => put.is_empty() && add.is_empty(),
             Self::Change(change) => change.put.is_empty() && change.add.is_empty(),
             Self::Update(update) | Self::LifeUpdate(update, ..) => {
-                update.parts.put.is_empty() && update.parts.add.is_empty()
+                update.elements.put.is_empty() && update.elements.add.is_empty()
             }
             Self::Put { .. } | Self::Add(_) => false,
         }
@@ -567,7 +567,7 @@ pub enum Denied {
     Condition(Option<Etag>),
     /// The key would have too many siblings, or too large ones. Read it, then write with the causal context.
     Siblings,
-    /// The region's part of the counter would overflow 64 bits.
+    /// The region's element of the counter would overflow 64 bits.
     CounterRange,
     /// Another write had the same idempotency key. Since cluster version 3.
     OtherWrite,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sterna_core::StoreError;
 use sterna_core::evaluation::{Awaited, Wanted};
 
-/// The result of a command, or of a part of one.
+/// The result of a command, or of an element of one.
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// Why a command has no result.
@@ -17,7 +17,7 @@ pub(crate) enum Error {
     Refused(Bytes),
     /// There is nothing to take from these keys.
     Wait(Vec<Bytes>, Wanted),
-    /// The command has done a part of its work, and goes on when its client sends it again.
+    /// The command has done an element of its work, and goes on when its client sends it again.
     Again,
     /// The command must be evaluated again after this.
     Deferred(Awaited),

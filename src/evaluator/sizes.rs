@@ -71,7 +71,7 @@ impl Default for Sizes {
     }
 }
 
-/// A partition's part of the limits on what is remembered beside keys. All partitions of a keyspace together get at most four times
+/// A partition's element of the limits on what is remembered beside keys. All partitions of a keyspace together get at most four times
 /// as much as one alone. The default is all of it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Share {

@@ -63,7 +63,7 @@ pub(super) async fn read<N: NodeHandle>(
         position: KeyspacePosition::new(partitions, &FeedPosition::START),
         limit: LIMIT,
         prefix: Bytes::new(),
-        expiry: FeedExpiry::Part,
+        expiry: FeedExpiry::Element,
         wait: Duration::ZERO,
         may_rewind: false,
     };
@@ -81,7 +81,7 @@ pub(super) async fn read<N: NodeHandle>(
             }
             ("limit", text) => query.limit = parse_limit(text)?,
             ("prefix", _) => query.prefix = value.into(),
-            ("expiry", b"part") => query.expiry = FeedExpiry::Part,
+            ("expiry", b"part") => query.expiry = FeedExpiry::Element,
             ("expiry", b"key") => query.expiry = FeedExpiry::Key,
             ("expiry", _) => return Err(bad_query("expiry must be `part` or `key`")),
             ("entries", b"plain") => has_numbers = false,

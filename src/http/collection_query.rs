@@ -4,7 +4,7 @@ use axum::http::Uri;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use sterna_core::{Collection, KeyspaceId, Part, codec};
+use sterna_core::{Collection, Element, KeyspaceId, codec};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::api::ErrorKind;
@@ -12,7 +12,7 @@ use crate::api::ErrorKind;
 use super::path::{PAGE_LIMIT, bad_query, parse_limit, query_bytes, value_as_written};
 use super::problem::Problem;
 
-/// The version of the cursor format: base64url of a 4-byte checksum and the [`Part`] in postcard.
+/// The version of the cursor format: base64url of a 4-byte checksum and the [`Element`] in postcard.
 const VERSION: u8 = 2;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -39,7 +39,7 @@ pub(super) struct Name {
 pub(super) struct PageQuery {
     pub(super) limit: usize,
     /// The last member or field of the previous page.
-    pub(super) after: Option<Part>,
+    pub(super) after: Option<Element>,
 }
 
 impl CollectionQuery {
@@ -88,7 +88,7 @@ impl CollectionQuery {
 }
 
 /// The cursor of the page after this member or field.
-pub(super) fn encode_cursor(after: &Part, keyspace: KeyspaceId, key: &[u8]) -> String {
+pub(super) fn encode_cursor(after: &Element, keyspace: KeyspaceId, key: &[u8]) -> String {
     // Encoding cannot fail. An empty cursor would be refused.
     let form = codec::encode(VERSION, after).unwrap_or_default();
     let raw = [checksum(&form, keyspace, key).as_slice(), &form].concat();
@@ -100,24 +100,24 @@ fn decode_cursor(
     keyspace: KeyspaceId,
     key: &[u8],
     collection: Collection,
-) -> Result<Part, Problem> {
+) -> Result<Element, Problem> {
     let parse = || {
         let raw = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (found, form) = raw.split_first_chunk::<CHECKSUM_BYTES>()?;
-        let part: Part = codec::decode(VERSION, form).ok()?;
+        let part: Element = codec::decode(VERSION, form).ok()?;
         let is_in_collection = match &part {
-            Part::Member(_) => collection == Collection::Set,
-            Part::Field(_) | Part::FieldCounter(_) => collection == Collection::Map,
-            Part::Value
-            | Part::Clear(_)
-            | Part::Counter
-            | Part::Conflict(_)
-            | Part::Expiry
-            | Part::Floor
-            | Part::Birth(_)
-            | Part::AddedScore(_)
-            | Part::Score(_)
-            | Part::Item(_) => false,
+            Element::Member(_) => collection == Collection::Set,
+            Element::Field(_) | Element::FieldCounter(_) => collection == Collection::Map,
+            Element::Value
+            | Element::Clear(_)
+            | Element::Counter
+            | Element::Conflict(_)
+            | Element::Expiry
+            | Element::Floor
+            | Element::Birth(_)
+            | Element::AddedScore(_)
+            | Element::Score(_)
+            | Element::Item(_) => false,
         };
         (is_in_collection && *found == checksum(form, keyspace, key)).then_some(part)
     };
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_cursor_belongs_to_one_collection() {
-        let part = Part::Member(Bytes::from_static(b"\0milk"));
+        let part = Element::Member(Bytes::from_static(b"\0milk"));
         let text = encode_cursor(&part, KEYSPACE, b"cart");
         let read =
             |key: &[u8], collection| decode_cursor(text.as_bytes(), KEYSPACE, key, collection).ok();

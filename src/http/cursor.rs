@@ -48,7 +48,7 @@ pub(super) fn decode(text: &[u8], keyspace: KeyspaceId, partitions: u16) -> Resu
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use sterna_core::Part;
+    use sterna_core::Element;
 
     use crate::api::ErrorKind;
 
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_cursor_belongs_to_one_keyspace() {
-        let after = RecordKey::new(Bytes::from_static(b"\xff/"), Part::Value);
+        let after = RecordKey::new(Bytes::from_static(b"\xff/"), Element::Value);
         let cursor = Cursor {
             index: Token::of(&after.key).partition_index(8),
             after: Some(After::Record(after)),

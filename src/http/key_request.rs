@@ -65,7 +65,7 @@ impl<'a, N: NodeHandle> KeyRequest<'a, N> {
         write: ClientWrite,
         request: &RequestContext<'_>,
     ) -> Result<Response, Problem> {
-        if write.op.parts() == 0 {
+        if write.op.elements() == 0 {
             return Err(Problem::new(
                 Code::BadBody,
                 "the request changes nothing: set add, put or remove",

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use sterna_core::node::{Layout, METADATA, SettledReport};
 use sterna_core::{
-    Data, Duration, FIRST_CLUSTER_VERSION, FieldValue, NodeId, Operation, Outcome, Part,
+    Data, Duration, Element, FIRST_CLUSTER_VERSION, FieldValue, NodeId, Operation, Outcome,
     PartitionId, ReadWhat, Token, Write, WriteOp, codec,
 };
 use tokio::sync::mpsc;
@@ -387,7 +387,7 @@ impl Handle {
         let read = Operation::Read {
             key: Bytes::from_static(METADATA_KEY),
             what: ReadWhat::Fields {
-                after: None::<Part>,
+                after: None::<Element>,
                 most: REPORTS_MAX,
                 bytes_max: REPORTS_BYTES_MAX,
             },

@@ -1,17 +1,17 @@
 //! Items of the feed as lines.
 
-use sterna_core::{Collection, LiveValue, Part, RecordKey, Shown, Wall};
+use sterna_core::{Collection, Element, LiveValue, RecordKey, Shown, Wall};
 use sterna_wire::line::{Change, Content, Deletion, Line, Version};
 
 use crate::api::region_name;
 use crate::placement::Topology;
 
-/// The line for what a part of a key has, in a keyspace that is not for Redis clients. `None` if clients do not see it.
+/// The line for what an element of a key has, in a keyspace that is not for Redis clients. `None` if clients do not see it.
 pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<Line> {
     let change = match shown {
-        Shown::Nothing => Change::Delete(deletion(&key.part)?),
+        Shown::Nothing => Change::Delete(deletion(&key.element)?),
         Shown::Counter(sum) => Change::Put {
-            content: if let Part::FieldCounter(name) = &key.part {
+            content: if let Element::FieldCounter(name) = &key.element {
                 Content::FieldCounter(name.clone(), sum)
             } else {
                 Content::Counter(sum)
@@ -19,7 +19,7 @@ pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<L
             expires: None,
             version: None,
         },
-        Shown::Values(values) => put(topology, &key.part, &values)?,
+        Shown::Values(values) => put(topology, &key.element, &values)?,
         Shown::Object { .. } | Shown::Extended { .. } => return None,
     };
     Some(Line {
@@ -29,11 +29,11 @@ pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<L
     })
 }
 
-fn put(topology: &Topology, part: &Part, values: &[LiveValue]) -> Option<Change> {
+fn put(topology: &Topology, element: &Element, values: &[LiveValue]) -> Option<Change> {
     let latest = values.first()?;
-    let content = if let Part::Field(name) = part {
+    let content = if let Element::Field(name) = element {
         Content::Field(name.clone(), latest.value.clone())
-    } else if let Part::Member(member) = part {
+    } else if let Element::Member(member) = element {
         Content::Member(member.clone())
     } else if values.len() > 1 {
         Content::Siblings(values.iter().map(|value| value.value.clone()).collect())
@@ -52,22 +52,22 @@ fn put(topology: &Topology, part: &Part, values: &[LiveValue]) -> Option<Change>
     })
 }
 
-fn deletion(part: &Part) -> Option<Deletion> {
-    Some(match part {
-        Part::Clear(Collection::Set) => Deletion::Set,
-        Part::Clear(Collection::Map) => Deletion::Map,
-        Part::Value => Deletion::Value,
-        Part::Field(name) => Deletion::Field(name.clone()),
-        Part::Counter => Deletion::Counter,
-        Part::FieldCounter(name) => Deletion::FieldCounter(name.clone()),
-        Part::Member(member) => Deletion::Member(member.clone()),
-        Part::Conflict(_)
-        | Part::Expiry
-        | Part::Floor
-        | Part::Birth(_)
-        | Part::AddedScore(_)
-        | Part::Score(_)
-        | Part::Item(_) => {
+fn deletion(element: &Element) -> Option<Deletion> {
+    Some(match element {
+        Element::Clear(Collection::Set) => Deletion::Set,
+        Element::Clear(Collection::Map) => Deletion::Map,
+        Element::Value => Deletion::Value,
+        Element::Field(name) => Deletion::Field(name.clone()),
+        Element::Counter => Deletion::Counter,
+        Element::FieldCounter(name) => Deletion::FieldCounter(name.clone()),
+        Element::Member(member) => Deletion::Member(member.clone()),
+        Element::Conflict(_)
+        | Element::Expiry
+        | Element::Floor
+        | Element::Birth(_)
+        | Element::AddedScore(_)
+        | Element::Score(_)
+        | Element::Item(_) => {
             return None;
         }
     })

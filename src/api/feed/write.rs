@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::{
-    Collection, Consistency, Data, KeyChange, Operation, Outcome, Part, ReadWhat, VersionVector,
+    Collection, Consistency, Data, Element, KeyChange, Operation, Outcome, ReadWhat, VersionVector,
     Wall, Write, WriteOp,
 };
 use sterna_wire::line::{Change, Content, Deletion, Line, LineError};
@@ -232,8 +232,8 @@ fn put(content: &Content) -> Result<Vec<WriteOp>, Error> {
         Content::Value(value) => put_value(value),
         // The latest is written last.
         Content::Siblings(values) => return Ok(values.into_iter().rev().map(put_value).collect()),
-        Content::Counter(sum) => set_counter(Part::Counter, sum)?,
-        Content::FieldCounter(name, sum) => set_counter(Part::FieldCounter(name), sum)?,
+        Content::Counter(sum) => set_counter(Element::Counter, sum)?,
+        Content::FieldCounter(name, sum) => set_counter(Element::FieldCounter(name), sum)?,
         Content::Field(name, value) => WriteOp::ChangeMap {
             put: vec![(name, value)],
             add: Vec::new(),
@@ -260,8 +260,8 @@ fn delete(deletion: Deletion) -> Result<WriteOp, LineError> {
     Ok(match deletion {
         Deletion::Value => WriteOp::Delete { context: None },
         Deletion::Counter => WriteOp::ResetCounter,
-        Deletion::Field(name) => remove(Part::Field(name)),
-        Deletion::FieldCounter(name) => remove(Part::FieldCounter(name)),
+        Deletion::Field(name) => remove(Element::Field(name)),
+        Deletion::FieldCounter(name) => remove(Element::FieldCounter(name)),
         Deletion::Member(member) => WriteOp::ChangeSet {
             add: Vec::new(),
             remove: vec![member],
@@ -285,7 +285,7 @@ impl From<LineError> for Error {
 }
 
 /// Resets a counter and adds to it in one write, so that a repetition does not count twice.
-fn set_counter(counter: Part, sum: i128) -> Result<WriteOp, Error> {
+fn set_counter(counter: Element, sum: i128) -> Result<WriteOp, Error> {
     let sum = i64::try_from(sum).map_err(|_too_large| {
         let message = "the counter cannot be set at once: it exceeds a signed 64-bit integer";
         Error::new(ErrorKind::CounterRange, message)

@@ -149,14 +149,14 @@ mod tests {
     #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
     struct Sample {
         name: Bytes,
-        parts: Vec<Option<Bytes>>,
+        elements: Vec<Option<Bytes>>,
         number: u128,
     }
 
     fn sample() -> Sample {
         Sample {
             name: Bytes::from_static(b"name"),
-            parts: vec![None, Some(Bytes::new()), Some(Bytes::from(vec![7; 300]))],
+            elements: vec![None, Some(Bytes::new()), Some(Bytes::from(vec![7; 300]))],
             number: u128::MAX,
         }
     }

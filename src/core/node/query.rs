@@ -13,7 +13,7 @@ use crate::state::{
     State, Sweepable,
 };
 use crate::store::{Read, StoreError};
-use crate::{KeyspaceId, Part, PartitionId, VersionVector, Wall};
+use crate::{Element, KeyspaceId, PartitionId, VersionVector, Wall};
 
 /// The most bytes of members in one answer, which has to fit into a message.
 const MEMBERS_BYTES_MAX: usize = 4 << 20;
@@ -147,7 +147,7 @@ fn client(
             Data::Keys(state::keys(partition, partitions, &query, now, store)?)
         }
         Operation::Feed { query, .. } => {
-            let query = (*query, FeedExpiry::Part);
+            let query = (*query, FeedExpiry::Element);
             Data::Feed(state::feed(partition, partitions, query, now, store)?)
         }
         Operation::FeedWithKeyExpiry(query) | Operation::SlotFeed(_, query) => {
@@ -181,7 +181,7 @@ fn read(
     Ok(match what {
         ReadWhat::Value => Data::Value(state::value(keyspace, key, now, store)?),
         ReadWhat::Counter => {
-            Data::Counter(state::counter(keyspace, key, Part::Counter, store)?.unwrap_or(0))
+            Data::Counter(state::counter(keyspace, key, Element::Counter, store)?.unwrap_or(0))
         }
         ReadWhat::Members { after, most } => Data::Members(state::members(
             keyspace,
@@ -201,12 +201,16 @@ fn read(
             bytes_max,
             store,
         )?),
-        ReadWhat::Member(name) => {
-            Data::Member(state::part(keyspace, key, Part::Member(name), now, store)?)
-        }
+        ReadWhat::Member(name) => Data::Member(state::element(
+            keyspace,
+            key,
+            Element::Member(name),
+            now,
+            store,
+        )?),
         ReadWhat::Field(name) => Data::Field(
-            state::part(keyspace, key, Part::Field(name.clone()), now, store)?,
-            state::counter(keyspace, key, Part::FieldCounter(name), store)?,
+            state::element(keyspace, key, Element::Field(name.clone()), now, store)?,
+            state::counter(keyspace, key, Element::FieldCounter(name), store)?,
         ),
         ReadWhat::Size(collection) => {
             Data::Size(state::size(keyspace, key, collection, now, store)?)

@@ -119,7 +119,7 @@ impl Node {
         if request.keyspace == METADATA {
             return Ok(());
         }
-        if write.op.parts() > limits.parts_max {
+        if write.op.elements() > limits.parts_max {
             return Err(Refusal::TooManyParts);
         }
         let is_name = |name: &bytes::Bytes| (1..=limits.key_bytes_max).contains(&name.len());

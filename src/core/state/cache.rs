@@ -167,7 +167,7 @@ impl StateMachine {
                 let key = RecordKey::of_stored(name);
                 spent += key
                     .as_ref()
-                    .map_or(1, |it| sweep_cost(&it.part, record.size()));
+                    .map_or(1, |it| sweep_cost(&it.element, record.size()));
                 let is_new = matches!(&record, Record::Latest(it) if Some(it.dot.origin) == self.state.origin);
                 // The setting of notifications is no cached data.
                 let key = key.filter(|it| !is_new && client_key(&it.key).0 < DATABASES);

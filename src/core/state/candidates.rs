@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use crate::databases::{DATABASES, client_key};
-use crate::part::split_stored;
+use crate::element::split_stored;
 use crate::record::Record;
 use crate::store::{ColumnFamily, StoreError, decode_value};
-use crate::{Capacity, Part, PartitionId, Read, RecordKey, Timestamp, Wall};
+use crate::{Capacity, Element, PartitionId, Read, RecordKey, Timestamp, Wall};
 
 use super::key_view::{Clears, KeyTime, KeyView};
 use super::live::live_bytes;
@@ -133,10 +133,10 @@ impl Current {
         let candidate = &mut self.candidate;
         record.for_each_version(|at, _| candidate.written = candidate.written.max(Wall(at.micros)));
         self.records += 1;
-        self.may_expire |= matches!(key.part, Part::Expiry | Part::Floor);
-        if matches!(key.part, Part::Birth(_)) {
+        self.may_expire |= matches!(key.element, Element::Expiry | Element::Floor);
+        if matches!(key.element, Element::Birth(_)) {
             candidate.birth = record.marks().fold(candidate.birth, Ord::max);
-        } else if let Some((_, record)) = self.clears.live(&key.part, record) {
+        } else if let Some((_, record)) = self.clears.live(&key.element, record) {
             candidate.bytes += live_bytes(key, &record);
             self.greatest_mark = record.marks().fold(self.greatest_mark, Ord::max);
         }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use crate::part::{cleared_tags, stored_key};
+use crate::element::{cleared_tags, stored_key};
 use crate::store::{ColumnFamily, Span, Store, StoreError};
 use crate::{
-    Clear, Collection, Dot, Feature, Observed, Part, Record, RecordKey, Trim, TrimRange,
+    Clear, Collection, Dot, Element, Feature, Observed, Record, RecordKey, Trim, TrimRange,
     VersionVector,
 };
 
@@ -58,7 +58,7 @@ impl StateMachine {
                             ahead.extend(dots.filter(|dot| !applied.covers(*dot)));
                         }
                         Record::Counter(_) => {
-                            counters.extend(RecordKey::of_stored(name).map(|key| key.part));
+                            counters.extend(RecordKey::of_stored(name).map(|key| key.element));
                         }
                         Record::Latest(_)
                         | Record::Clear(_)
@@ -99,7 +99,7 @@ impl StateMachine {
             let span = Span::prefix(&stored_key(self.partition.records(), change.key));
             entries(store, ColumnFamily::Records, &span, |name, record| {
                 if let Record::Siblings(siblings) = record
-                    && RecordKey::of_stored(name).is_some_and(|key| range.contains(&key.part))
+                    && RecordKey::of_stored(name).is_some_and(|key| range.contains(&key.element))
                 {
                     let dots = siblings.versions.iter().map(|version| version.dot);
                     ahead.extend(dots.filter(|dot| !upto.covers(*dot)));
@@ -129,7 +129,7 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let key = change.part(Part::Clear(collection));
+        let key = change.element(Element::Clear(collection));
         let mut clear = Clear {
             dot: change.dot,
             all,

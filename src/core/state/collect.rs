@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use crate::expired::{ExpiredPage, ExpiredQuery};
 use crate::record::Record;
 use crate::store::{ColumnFamily, Store, StoreError, load};
-use crate::{Origin, Part, PartitionId, Read, RecordKey, RegionId, Timestamp, VersionVector};
+use crate::{Element, Origin, PartitionId, Read, RecordKey, RegionId, Timestamp, VersionVector};
 
 use super::index::names_in;
 use super::{StateMachine, names};
@@ -39,7 +39,7 @@ pub fn expired_values(
     for entry in entries {
         let name = names::record_of_garbage(&entry).unwrap_or_default();
         // An expired expiry still hides its key.
-        if let Some(key) = RecordKey::of_stored(name).filter(|key| key.part != Part::Expiry)
+        if let Some(key) = RecordKey::of_stored(name).filter(|key| key.element != Element::Expiry)
             && let Some(record) = load::<Record>(store, ColumnFamily::Records, name)?
         {
             bytes += key.size() + record.size();

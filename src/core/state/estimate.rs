@@ -1,6 +1,6 @@
 //! Estimates the size of a partition from its first records. Keys are stored in the order of their hashes, so these are a random sample.
 
-use crate::part::split_stored;
+use crate::element::split_stored;
 use crate::store::StoreError;
 use crate::{Listed, PartitionId, Read, Token, Wall};
 

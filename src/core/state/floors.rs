@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::databases::client_key;
 use crate::record::{Record, Version};
 use crate::store::{Store, StoreError};
-use crate::{Feature, KeyspaceKind, Part, Read, RecordKey, Timestamp};
+use crate::{Element, Feature, KeyspaceKind, Read, RecordKey, Timestamp};
 
 use super::StateMachine;
 use super::key_view::{Clears, KeyTime, KeyType, KeyView, floor, latest};
@@ -30,14 +30,14 @@ impl StateMachine {
             timestamp,
             ..tombstone
         });
-        self.put(change.part(Part::Floor), Some(&record), change, store)
+        self.put(change.element(Element::Floor), Some(&record), change, store)
     }
 
     /// Raises the floor before a record of another region is merged: if that is of a key from before a flush, or of one that was born
     /// after the deadline which it replaces. Returns whether it did.
     pub(super) fn raise_floor_before(
         &mut self,
-        RecordKey { key, part }: &RecordKey,
+        RecordKey { key, element }: &RecordKey,
         theirs: &Record,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
@@ -47,13 +47,16 @@ impl StateMachine {
         // An earlier record of this command may have replaced the first deadline.
         self.garbage.deadlines.refill(store)?;
         let flushed = self.state.cache.flushed.get(&client_key(key).0).copied();
-        let is_flushed =
-            |at: &Timestamp| KeyType::of(part).is_some() && theirs.marks().any(|mark| mark < *at);
-        let replaced = match (part, theirs) {
-            (Part::Value, Record::Latest(it)) if it.value.is_some() => {
+        let is_flushed = |at: &Timestamp| {
+            KeyType::of(element).is_some() && theirs.marks().any(|mark| mark < *at)
+        };
+        let replaced = match (element, theirs) {
+            (Element::Value, Record::Latest(it)) if it.value.is_some() => {
                 self.deadline_before(key, it, it.timestamp, store)?
             }
-            (Part::Expiry, Record::Latest(it)) => self.deadline_before(key, it, it.birth, store)?,
+            (Element::Expiry, Record::Latest(it)) => {
+                self.deadline_before(key, it, it.birth, store)?
+            }
             _ => None,
         };
         let Some(wanted) = flushed.filter(is_flushed).max(replaced) else {
@@ -81,7 +84,7 @@ impl StateMachine {
             return Ok(None);
         }
         let keyspace = self.partition.records();
-        let ours = latest(keyspace, key, Part::Expiry, store)?;
+        let ours = latest(keyspace, key, Element::Expiry, store)?;
         let Some(ours) = ours.filter(|ours| ours.rank() < theirs.rank()) else {
             return Ok(None);
         };
@@ -152,13 +155,13 @@ impl StateMachine {
         // These lookups are cheaper than the scan below, which may pass over many deleted records.
         let has_birth = self.partition.own_place().is_some()
             && KeyView::plain(keyspace, key).has_births(store)?;
-        if !has_birth && latest(keyspace, key, Part::Expiry, store)?.is_none() {
+        if !has_birth && latest(keyspace, key, Element::Expiry, store)?.is_none() {
             return Ok(true);
         }
-        let parts = self.first_parts(key, KeyType::ALL.len() + 1, store)?;
-        if !parts
+        let elements = self.first_elements(key, KeyType::ALL.len() + 1, store)?;
+        if !elements
             .iter()
-            .all(|part| matches!(part, Part::Expiry | Part::Birth(_)))
+            .all(|element| matches!(element, Element::Expiry | Element::Birth(_)))
         {
             return Ok(true);
         }
@@ -168,21 +171,21 @@ impl StateMachine {
             let current = coverage.incarnations.get(&dot.origin.region);
             current == Some(&dot.origin.incarnation) && !coverage.applied.covers(dot)
         });
-        for part in parts {
-            let Some(version) = latest(keyspace, key, part.clone(), store)? else {
+        for element in elements {
+            let Some(version) = latest(keyspace, key, element.clone(), store)? else {
                 continue;
             };
             if !coverage.collected.covers(version.dot) || is_being_filled {
                 return Ok(false);
             }
             // Only a region whose own change was collected surely has all other records of the key.
-            if part != Part::Expiry || self.state.origin == Some(version.dot.origin) {
-                rest.push(part);
+            if element != Element::Expiry || self.state.origin == Some(version.dot.origin) {
+                rest.push(element);
             }
         }
         self.change_by_itself(key, store, |this, change, store| {
             let mut rest = rest.into_iter();
-            rest.try_for_each(|part| this.remove_expired(part, change, store))
+            rest.try_for_each(|element| this.remove_expired(element, change, store))
         })?;
         Ok(true)
     }

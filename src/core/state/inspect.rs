@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::clear::Clear;
-use crate::part::stored_key;
+use crate::element::stored_key;
 use crate::record::{Record, Sum, Version};
 use crate::store::{ColumnFamily, Span, StoreError};
 use crate::{
-    Added, Collection, DIGEST_LEAVES, KeyspaceKind, Part, PartitionId, Read, RecordKey, RegionId,
-    Timestamp, Token, Wall, codec,
+    Added, Collection, DIGEST_LEAVES, Element, KeyspaceKind, PartitionId, Read, RecordKey,
+    RegionId, Timestamp, Token, Wall, codec,
 };
 
 use super::feed::register_and_counter;
@@ -25,10 +25,10 @@ use super::{entries, load_digest, read_record};
 const RECORDS_MAX: usize = 5_000;
 /// See [`RECORDS_MAX`].
 const RECORD_BYTES: usize = 4 << 10;
-/// The most parts in an answer.
-const PARTS_MAX: usize = 100;
+/// The most elements in an answer.
+const ELEMENTS_MAX: usize = 100;
 /// The most records of a stream's groups among them. They come before its entries.
-const GROUP_PARTS_MAX: usize = 30;
+const GROUP_ELEMENTS_MAX: usize = 30;
 /// The most conflicts in an answer.
 const CONFLICTS_MAX: usize = 10;
 /// Values are cut to this length. It has room for the beginning of a long name, which is stored in the value.
@@ -37,15 +37,15 @@ const VALUE_BYTES_MAX: usize = 16 << 10;
 /// What a replica has of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Inspection {
-    /// The first parts that clients see. Each sibling is one, the latest first.
-    pub parts: Vec<InspectedPart>,
-    /// The number of all parts, except those of groups of consumers. Without a `hash`, there may be more.
+    /// The first elements that clients see. Each sibling is one, the latest first.
+    pub elements: Vec<InspectedElement>,
+    /// The number of all elements, except those of groups of consumers. Without a `hash`, there may be more.
     pub size: u64,
     /// The first kept versions that lost to concurrent ones.
     pub conflicts: Vec<InspectedVersion>,
     /// When a key of a `redis` keyspace expires.
     pub expires: Option<Wall>,
-    /// The hash of all parts and their writes. `None` if the key is too large to read at once.
+    /// The hash of all elements and their writes. `None` if the key is too large to read at once.
     pub hash: Option<u128>,
     /// The leaf of the Merkle tree that has the key. If two regions have the same, they agree on a key of any size.
     pub leaf: u128,
@@ -53,9 +53,9 @@ pub struct Inspection {
 
 /// A value, counter, member, field or item. In a `redis` keyspace, clients see the sum of a version and what was added to it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct InspectedPart {
+pub struct InspectedElement {
     /// Which one.
-    pub part: Part,
+    pub element: Element,
     /// What was written.
     pub version: Option<InspectedVersion>,
     /// What all regions have added.
@@ -112,30 +112,30 @@ pub fn inspect(
                 ..InspectedVersion::of(&conflict.loser)
             });
         }
-        if let Some(RecordKey { part, .. }) = RecordKey::of_stored(name)
-            && let Some(visible) = filter.visible(&part, record)
+        if let Some(RecordKey { element, .. }) = RecordKey::of_stored(name)
+            && let Some(visible) = filter.visible(&element, record)
         {
             // Encoding cannot fail.
-            hash.update(&codec::encode(0, &(&part, &visible)).unwrap_or_default());
-            let siblings = visible.shown_versions(&part).count().max(1);
-            let pair = register_and_counter(&part).filter(|_| is_redis);
-            let part = pair.map_or(part, |(register, _)| register);
-            if matches!(&part, Part::Item(position) if group_record(position).is_some()) {
-                first.extend((first.len() < GROUP_PARTS_MAX).then_some(part));
-            } else if counted.insert(part.clone()) {
+            hash.update(&codec::encode(0, &(&element, &visible)).unwrap_or_default());
+            let siblings = visible.shown_versions(&element).count().max(1);
+            let pair = register_and_counter(&element).filter(|_| is_redis);
+            let element = pair.map_or(element, |(register, _)| register);
+            if matches!(&element, Element::Item(position) if group_record(position).is_some()) {
+                first.extend((first.len() < GROUP_ELEMENTS_MAX).then_some(element));
+            } else if counted.insert(element.clone()) {
                 found.size += siblings as u64;
-                first.extend((first.len() < PARTS_MAX).then_some(part));
+                first.extend((first.len() < ELEMENTS_MAX).then_some(element));
             }
         }
         ControlFlow::Continue(())
     };
     entries(store, ColumnFamily::Records, &span, visit)?;
-    for part in first {
-        found.parts.extend(filter.read(&part, store)?);
+    for element in first {
+        found.elements.extend(filter.read(&element, store)?);
     }
-    found.parts.truncate(PARTS_MAX);
+    found.elements.truncate(ELEMENTS_MAX);
     let deadline = filter.view.and_then(|view| view.deadline());
-    found.expires = deadline.filter(|_| !found.parts.is_empty()).map(wall);
+    found.expires = deadline.filter(|_| !found.elements.is_empty()).map(wall);
     hash.update(&found.expires.map_or(0, |at| at.0).to_be_bytes());
     found.hash = is_whole.then(|| hash.digest128());
     let leaf = Token::of(key).leaf_index(partition.range(partitions).1, DIGEST_LEAVES);
@@ -166,8 +166,12 @@ pub(super) struct Visible {
 
 impl Visible {
     /// Clients see all siblings of a value, but only the latest version of a member or field.
-    fn shown_versions(&self, part: &Part) -> impl Iterator<Item = &Version> {
-        let most = if *part == Part::Value { usize::MAX } else { 1 };
+    fn shown_versions(&self, element: &Element) -> impl Iterator<Item = &Version> {
+        let most = if *element == Element::Value {
+            usize::MAX
+        } else {
+            1
+        };
         self.versions.iter().take(most)
     }
 }
@@ -207,8 +211,8 @@ impl Filter {
     }
 
     /// `None` if clients see nothing of the record.
-    pub(super) fn visible(&mut self, part: &Part, record: Record) -> Option<Visible> {
-        let key_type = KeyType::of(part)?;
+    pub(super) fn visible(&mut self, element: &Element, record: Record) -> Option<Visible> {
+        let key_type = KeyType::of(element)?;
         let clear = key_type.collection().and_then(|of| match of {
             Collection::Set => self.set.as_ref(),
             Collection::Map => self.map.as_ref(),
@@ -222,7 +226,7 @@ impl Filter {
                 left.versions.push(version);
             }
             Record::Siblings(siblings) => {
-                let is_cleared = |dot| clear.is_some_and(|clear| clear.covers(part, dot));
+                let is_cleared = |dot| clear.is_some_and(|clear| clear.covers(element, dot));
                 left.versions = siblings.versions;
                 left.versions
                     .retain(|version| !is_cleared(version.dot) && !has_expired(version.mark()));
@@ -244,14 +248,18 @@ impl Filter {
         (!is_hidden).then_some(left)
     }
 
-    /// Reads a part. In a `redis` keyspace, that includes what was added to it.
-    fn read(&mut self, part: &Part, store: &impl Read) -> Result<Vec<InspectedPart>, StoreError> {
-        let pair = register_and_counter(part).filter(|_| self.view.is_some());
+    /// Reads an element. In a `redis` keyspace, that includes what was added to it.
+    fn read(
+        &mut self,
+        element: &Element,
+        store: &impl Read,
+    ) -> Result<Vec<InspectedElement>, StoreError> {
+        let pair = register_and_counter(element).filter(|_| self.view.is_some());
         let mut both = Visible::default();
-        for part in [part.clone()].into_iter().chain(pair.map(|pair| pair.1)) {
-            let name = RecordKey::new(self.key.clone(), part);
+        for element in [element.clone()].into_iter().chain(pair.map(|pair| pair.1)) {
+            let name = RecordKey::new(self.key.clone(), element);
             let record = read_record(self.partition.records(), &name, store)?;
-            if let Some(visible) = record.and_then(|record| self.visible(&name.part, record)) {
+            if let Some(visible) = record.and_then(|record| self.visible(&name.element, record)) {
                 both.versions.extend(visible.versions);
                 both.sums.extend(visible.sums);
             }
@@ -261,15 +269,15 @@ impl Filter {
         for sum in both.sums.iter().filter(|_| is_whole) {
             *shares.entry(sum.began.origin.region).or_default() += sum.value();
         }
-        let versions = both.shown_versions(part).map(InspectedVersion::of);
+        let versions = both.shown_versions(element).map(InspectedVersion::of);
         let only_added = both.versions.is_empty().then_some(None);
-        let parts = versions.map(Some).chain(only_added);
-        let parts = parts.map(|version| InspectedPart {
-            part: part.clone(),
+        let elements = versions.map(Some).chain(only_added);
+        let elements = elements.map(|version| InspectedElement {
+            element: element.clone(),
             version,
             added: added.clone(),
             shares: shares.clone(),
         });
-        Ok(parts.collect())
+        Ok(elements.collect())
     }
 }

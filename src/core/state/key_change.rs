@@ -1,12 +1,12 @@
-//! Changes parts of a key. Up to cluster version 6, this is also how Redis keys are deleted; since then, see [`super::key_update`].
+//! Changes elements of a key. Up to cluster version 6, this is also how Redis keys are deleted; since then, see [`super::key_update`].
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::part::stored_key;
+use crate::element::stored_key;
 use crate::record::{Record, Version};
 use crate::store::{ColumnFamily, Span, Store, StoreError};
-use crate::{Addition, Collection, Part, RecordKey, Timestamp, Wall};
+use crate::{Addition, Collection, Element, RecordKey, Timestamp, Wall};
 
 use super::StateMachine;
 use super::index::names_in;
@@ -25,11 +25,11 @@ pub struct KeyChange {
     /// Whether to delete everything that the key has.
     pub delete: Option<Deletion>,
     /// Values, members, fields, scores and items to remove, and counters to reset.
-    pub remove: Vec<Part>,
+    pub remove: Vec<Element>,
     /// Values, members, fields, scores and items to set. Since cluster version 7, also counters with an [`Addition`].
-    pub put: Vec<(Part, Bytes)>,
+    pub put: Vec<(Element, Bytes)>,
     /// Additions to counters.
-    pub add: Vec<(Part, i64)>,
+    pub add: Vec<(Element, i64)>,
 }
 
 /// Why a key is deleted.
@@ -44,22 +44,22 @@ pub enum Deletion {
 impl KeyChange {
     /// Whether it changes nothing.
     pub fn is_empty(&self) -> bool {
-        self.delete.is_none() && self.parts() == 0
+        self.delete.is_none() && self.elements() == 0
     }
 
     /// The size of its names and values, in bytes.
     pub(crate) fn size(&self) -> usize {
-        let name = |part: &Part| part.name().len() + 2;
+        let name = |element: &Element| element.name().len() + 2;
         let removed = self.remove.iter().map(name);
         let put = self
             .put
             .iter()
-            .map(|(part, value)| name(part) + value.len());
-        let added = self.add.iter().map(|(part, _)| name(part) + 8);
+            .map(|(element, value)| name(element) + value.len());
+        let added = self.add.iter().map(|(element, _)| name(element) + 8);
         removed.chain(put).chain(added).sum()
     }
 
-    pub(crate) fn parts(&self) -> usize {
+    pub(crate) fn elements(&self) -> usize {
         self.remove.len() + self.put.len() + self.add.len()
     }
 }
@@ -74,27 +74,27 @@ impl StateMachine {
         if let Some(deletion) = wanted.delete {
             self.delete_key(deletion, change, store)?;
         }
-        for part in &wanted.remove {
-            self.remove_part(part.clone(), Deletion::Wanted, change, store)?;
+        for element in &wanted.remove {
+            self.remove_element(element.clone(), Deletion::Wanted, change, store)?;
         }
-        for (part, value) in &wanted.put {
-            match part {
-                Part::Value | Part::Expiry => {
-                    self.write_latest(part.clone(), Some(value), change, store)?;
+        for (element, value) in &wanted.put {
+            match element {
+                Element::Value | Element::Expiry => {
+                    self.write_latest(element.clone(), Some(value), change, store)?;
                 }
-                Part::Field(_) | Part::Member(_) | Part::Score(_) | Part::Item(_) => {
-                    self.write_part(part.clone(), Some(value.clone()), change, store)?;
+                Element::Field(_) | Element::Member(_) | Element::Score(_) | Element::Item(_) => {
+                    self.write_element(element.clone(), Some(value.clone()), change, store)?;
                 }
-                Part::Counter | Part::FieldCounter(_) | Part::AddedScore(_) => {
+                Element::Counter | Element::FieldCounter(_) | Element::AddedScore(_) => {
                     let added = (0, Addition::decode(value.clone()));
-                    let _in_range = self.add_with(part.clone(), added, change, store)?;
+                    let _in_range = self.add_with(element.clone(), added, change, store)?;
                 }
-                Part::Clear(_) | Part::Conflict(_) | Part::Floor | Part::Birth(_) => {}
+                Element::Clear(_) | Element::Conflict(_) | Element::Floor | Element::Birth(_) => {}
             }
         }
-        for (part, delta) in &wanted.add {
+        for (element, delta) in &wanted.add {
             // The evaluator adds no numbers that could overflow.
-            let _in_range = self.add(part.clone(), *delta, change, store)?;
+            let _in_range = self.add(element.clone(), *delta, change, store)?;
         }
         Ok(())
     }
@@ -106,31 +106,31 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         if deletion == Deletion::Expired && self.is_expiry_outdated(change, store)? {
-            return self.remove_part(Part::Expiry, deletion, change, store);
+            return self.remove_element(Element::Expiry, deletion, change, store);
         }
-        let mut parts = self.first_parts(change.key, FEW + 1, store)?;
-        if parts.len() > FEW {
+        let mut elements = self.first_elements(change.key, FEW + 1, store)?;
+        if elements.len() > FEW {
             self.clear(Collection::Set, change, store)?;
             self.clear(Collection::Map, change, store)?;
-            parts = vec![Part::Value, Part::Counter, Part::Expiry];
+            elements = vec![Element::Value, Element::Counter, Element::Expiry];
         }
-        for part in parts {
-            self.remove_part(part, deletion, change, store)?;
+        for element in elements {
+            self.remove_element(element, deletion, change, store)?;
         }
         Ok(())
     }
 
-    /// The first parts of a key that have records, at most `most`.
-    pub(super) fn first_parts(
+    /// The first elements of a key that have records, at most `most`.
+    pub(super) fn first_elements(
         &self,
         key: &[u8],
         most: usize,
         store: &impl Store,
-    ) -> Result<Vec<Part>, StoreError> {
+    ) -> Result<Vec<Element>, StoreError> {
         let span = Span::prefix(&stored_key(self.partition.records(), key));
         let names = names_in(ColumnFamily::Records, &span, most, store)?;
         let keys = names.iter().filter_map(|name| RecordKey::of_stored(name));
-        Ok(keys.map(|key| key.part).collect())
+        Ok(keys.map(|key| key.element).collect())
     }
 
     /// Whether the value was written after the expiry, by a region that had not seen it.
@@ -139,26 +139,26 @@ impl StateMachine {
         change: &Change<'_>,
         store: &impl Store,
     ) -> Result<bool, StoreError> {
-        let written = |part| {
-            Ok(match self.load(&change.part(part), store)? {
+        let written = |element| {
+            Ok(match self.load(&change.element(element), store)? {
                 Some(Record::Latest(version)) if version.value.is_some() => version.timestamp,
                 Some(_) | None => Timestamp::ZERO,
             })
         };
-        Ok(written(Part::Value)? > written(Part::Expiry)?)
+        Ok(written(Element::Value)? > written(Element::Expiry)?)
     }
 
-    fn remove_part(
+    fn remove_element(
         &mut self,
-        part: Part,
+        element: Element,
         deletion: Deletion,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        match part {
-            Part::Value | Part::Expiry if deletion == Deletion::Expired => {
-                let is_expiry = part == Part::Expiry;
-                let key = change.part(part);
+        match element {
+            Element::Value | Element::Expiry if deletion == Deletion::Expired => {
+                let is_expiry = element == Element::Expiry;
+                let key = change.element(element);
                 if let Some(Record::Latest(version)) = self.load(&key, store)? {
                     // It keeps its rank, so that any later write of another region wins. The expiry goes on hiding the key until all
                     // regions have deleted what they had.
@@ -173,26 +173,26 @@ impl StateMachine {
                 }
                 Ok(())
             }
-            Part::Value | Part::Expiry => self.write_latest(part, None, change, store),
-            Part::Field(_) | Part::Member(_) | Part::Score(_) | Part::Item(_) => {
-                self.write_part(part, None, change, store)
+            Element::Value | Element::Expiry => self.write_latest(element, None, change, store),
+            Element::Field(_) | Element::Member(_) | Element::Score(_) | Element::Item(_) => {
+                self.write_element(element, None, change, store)
             }
-            Part::Counter | Part::FieldCounter(_) | Part::AddedScore(_) => {
-                self.reset(part, change, store)
+            Element::Counter | Element::FieldCounter(_) | Element::AddedScore(_) => {
+                self.reset(element, change, store)
             }
-            Part::Clear(_) | Part::Conflict(_) | Part::Floor | Part::Birth(_) => Ok(()),
+            Element::Clear(_) | Element::Conflict(_) | Element::Floor | Element::Birth(_) => Ok(()),
         }
     }
 
     /// Sets or deletes a value of which the last one wins.
     pub(super) fn write_latest(
         &mut self,
-        part: Part,
+        element: Element,
         value: Option<&Bytes>,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let key = change.part(part);
+        let key = change.element(element);
         let (has_value, replaced) = match self.load(&key, store)? {
             Some(Record::Latest(before)) => (before.value.is_some(), change.replaced(&before)),
             Some(Record::Expired(before)) => (false, before.of.0),

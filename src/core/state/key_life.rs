@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::{Record, Version};
 use crate::store::{Store, StoreError};
-use crate::{Part, Timestamp};
+use crate::{Element, Timestamp};
 
 use super::StateMachine;
 use super::key_update::{Keep, KeyUpdate, Ttl, encoded};
@@ -27,11 +27,11 @@ pub struct Life {
     pub has_expiry: bool,
     /// What happens first.
     pub end: End,
-    /// The birth of the key as far as its writer knows: the mark of its first part. `None` if this update creates it.
+    /// The birth of the key as far as its writer knows: the mark of its first element. `None` if this update creates it.
     pub birth: Option<Timestamp>,
 }
 
-/// How a key ends, other than by losing its last part.
+/// How a key ends, other than by losing its last element.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum End {
     /// It does not.
@@ -52,11 +52,11 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let (keyspace, key) = (self.partition.records(), change.key);
-        let put = update.parts.put.iter().map(|(part, _)| part);
-        let written = put.chain(update.parts.add.iter().map(|(part, _)| part));
+        let put = update.elements.put.iter().map(|(element, _)| element);
+        let written = put.chain(update.elements.add.iter().map(|(element, _)| element));
         let key_type = written.clone().find_map(KeyType::of);
         let is_set =
-            key_type == Some(KeyType::String) && written.clone().any(|it| *it == Part::Value);
+            key_type == Some(KeyType::String) && written.clone().any(|it| *it == Element::Value);
         self.state.cache.was_cache |= life.is_cache && self.has_cache_state();
         let inherited = life.birth.filter(|_| !is_set);
         if life.is_cache && (inherited.is_none() || life.end == End::Deleted) {
@@ -89,16 +89,21 @@ impl StateMachine {
                 self.write_expiry(None, birth, &view, change, store)?;
             }
             Ttl::Until(at) => self.write_expiry(Some(encoded(at)), birth, &view, change, store)?,
-            Ttl::Swept => self.remove_expired(Part::Expiry, change, store)?,
+            Ttl::Swept => self.remove_expired(Element::Expiry, change, store)?,
             Ttl::None | Ttl::Untouched | Ttl::Same => {}
         }
         if let Some(collection) = key_type.filter(|of| *of != KeyType::String)
             && life.is_cache
             && birth.is_none()
         {
-            self.write_latest(Part::Birth(collection), Some(&Bytes::new()), change, store)?;
+            self.write_latest(
+                Element::Birth(collection),
+                Some(&Bytes::new()),
+                change,
+                store,
+            )?;
         }
-        self.change_key(&update.parts, change, store)
+        self.change_key(&update.elements, change, store)
     }
 
     /// Raises the floor, and removes what the update does not keep. Returns whether there may have been something to remove.
@@ -124,7 +129,7 @@ impl StateMachine {
             End::Deleted if !life.is_alone => self.write_tombstone(change, store)?,
             End::Evicted(birth) => {
                 floor = floor.max(birth.next());
-                self.remove_expired(Part::Value, change, store)?;
+                self.remove_expired(Element::Value, change, store)?;
             }
             End::Deleted | End::None => {}
         }
@@ -133,7 +138,7 @@ impl StateMachine {
         }
         match update.keep {
             Keep::All => return Ok(life.end != End::None),
-            // In a cache, it might leave a part of another type's creation.
+            // In a cache, it might leave an element of another type's creation.
             Keep::Only(kept) => {
                 self.keep_only(view, &|of| of == kept || life.is_cache, change, store)?;
             }
@@ -155,7 +160,7 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let name = change.part(Part::Value);
+        let name = change.element(Element::Value);
         let replaced = match self.load(&name, store)? {
             Some(Record::Latest(before)) => change.replaced(&before),
             Some(_) | None => Timestamp::ZERO,
@@ -177,7 +182,7 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let name = change.part(Part::Expiry);
+        let name = change.element(Element::Expiry);
         let birth = match (birth, view.time_to_live()) {
             (None, _) => change.timestamp,
             (Some(_), Some((_, recorded))) => recorded,

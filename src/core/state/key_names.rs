@@ -4,10 +4,10 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use crate::part::split_stored;
+use crate::element::split_stored;
 use crate::record::Record;
 use crate::store::{ColumnFamily, StoreError, decode_value};
-use crate::{KeyspaceId, Part, PartitionId, Read, RecordKey, Token, VersionVector, Wall};
+use crate::{Element, KeyspaceId, PartitionId, Read, RecordKey, Token, VersionVector, Wall};
 
 use super::index::names_in;
 use super::key_view::{Clears, Gaps, KeyTime, KeyType, KeyView, expiry, latest};
@@ -69,7 +69,7 @@ pub fn key_names(
     let gaps = Gaps::load(partition, store)?;
     let from = token_name(partition.records(), query.from);
     walk((partition, partitions), &from, store, |name, stored, _| {
-        let (Some((prefix, _)), Some(RecordKey { key, part })) =
+        let (Some((prefix, _)), Some(RecordKey { key, element })) =
             (split_stored(name), RecordKey::of_stored(name))
         else {
             return Ok(Next::Record);
@@ -88,7 +88,7 @@ pub fn key_names(
         (records, budget) = (records + cost, budget.saturating_sub(cost));
         let record = decode_value(ColumnFamily::Records, name, stored)?;
         let mut expires = false;
-        let found = match clears.live(&part, record) {
+        let found = match clears.live(&element, record) {
             None if budget > 0 => return Ok(Next::Record),
             None => None,
             Some((first, record)) => {
@@ -170,12 +170,12 @@ impl Sweepable {
         key: &Bytes,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
-        let expiry = latest(keyspace, key, Part::Expiry, store)?;
+        let expiry = latest(keyspace, key, Element::Expiry, store)?;
         Ok(expiry.is_some_and(|expiry| self.stable.covers(expiry.dot)))
     }
 }
 
-/// The deadline in a stored [`Part::Expiry`].
+/// The deadline in a stored [`Element::Expiry`].
 pub(super) fn stored_expiry(name: &[u8], stored: Option<&Bytes>) -> Option<Wall> {
     match decode_value(ColumnFamily::Records, name, stored?) {
         // Up to cluster version 6, the expiry of a swept key stays for a while. The key is swept once.

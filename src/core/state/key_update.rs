@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::{Expired, Record};
 use crate::store::{ColumnFamily, Store, StoreError};
 use crate::{
-    Collection, Dot, Feature, Observed, Origin, Part, RecordKey, Timestamp, TrimRange, Write,
+    Collection, Dot, Element, Feature, Observed, Origin, RecordKey, Timestamp, TrimRange, Write,
     WriteOp,
 };
 
@@ -20,7 +20,7 @@ use super::merge::read_record;
 use super::write::Change;
 use super::{StateMachine, entries};
 
-/// What command batches change about a key: first what they do not keep, then its time to live, then its parts. Since cluster version 7.
+/// What command batches change about a key: first what they do not keep, then its time to live, then its elements. Since cluster version 7.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyUpdate {
     /// When they saw the key. What was visible then is not hidden, however late this is applied.
@@ -29,8 +29,8 @@ pub struct KeyUpdate {
     pub keep: Keep,
     /// The time to live afterwards.
     pub ttl: Ttl,
-    /// The changed parts, without a deletion.
-    pub parts: KeyChange,
+    /// The changed elements, without a deletion.
+    pub elements: KeyChange,
     /// The ends of a list or stream that are removed before all else. Since cluster version 8, whose write carries them beside the update.
     #[serde(skip)]
     pub trimmed: Vec<TrimRange>,
@@ -42,9 +42,9 @@ pub enum Keep {
     /// Everything, because nothing is hidden.
     #[default]
     All,
-    /// The parts of this type that have not expired.
+    /// The elements of this type that have not expired.
     Only(KeyType),
-    /// No part.
+    /// No element.
     Nothing,
 }
 
@@ -79,12 +79,12 @@ impl KeyUpdate {
                 ..Write::new(key, op)
             };
         }
-        let mut change = self.parts;
+        let mut change = self.elements;
         change.delete = (self.keep == Keep::Nothing).then_some(Deletion::Wanted);
         match self.ttl {
             Ttl::Untouched | Ttl::Same => {}
-            Ttl::None => change.remove.push(Part::Expiry),
-            Ttl::Until(deadline) => change.put.push((Part::Expiry, encoded(deadline))),
+            Ttl::None => change.remove.push(Element::Expiry),
+            Ttl::Until(deadline) => change.put.push((Element::Expiry, encoded(deadline))),
             Ttl::Swept => change.delete = Some(Deletion::Expired),
         }
         Write::new(key, WriteOp::Change(Box::new(change)))
@@ -114,24 +114,24 @@ impl StateMachine {
             Ttl::None => {
                 let view = KeyView::open(keyspace, key, update.time, store)?;
                 if view.deadline().is_some() {
-                    self.write_latest(Part::Expiry, None, change, store)?;
+                    self.write_latest(Element::Expiry, None, change, store)?;
                 }
             }
             Ttl::Same => {
-                let expiry = latest(keyspace, key, Part::Expiry, store)?;
+                let expiry = latest(keyspace, key, Element::Expiry, store)?;
                 let mark = expiry.map_or(change.timestamp, |expiry| expiry.timestamp);
                 // Another region may have the next cluster version already.
                 change.mark = mark.max(floor(keyspace, key, store)?);
             }
             Ttl::Until(deadline) => {
-                self.write_latest(Part::Expiry, Some(&encoded(deadline)), change, store)?;
+                self.write_latest(Element::Expiry, Some(&encoded(deadline)), change, store)?;
             }
-            Ttl::Swept => self.remove_expired(Part::Expiry, change, store)?,
+            Ttl::Swept => self.remove_expired(Element::Expiry, change, store)?,
         }
-        self.change_key(&update.parts, change, store)
+        self.change_key(&update.elements, change, store)
     }
 
-    /// Removes all parts except those of some types that have not expired.
+    /// Removes all elements except those of some types that have not expired.
     pub(super) fn keep_only(
         &mut self,
         view: &KeyView,
@@ -139,8 +139,8 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let mut parts = self.first_parts(change.key, FEW + 1, store)?;
-        if parts.len() > FEW {
+        let mut elements = self.first_elements(change.key, FEW + 1, store)?;
+        if elements.len() > FEW {
             let kept = KeyType::ALL.into_iter().filter(|of| is_kept(*of));
             let spared: BTreeSet<Collection> = kept.filter_map(KeyType::collection).collect();
             for collection in [Collection::Set, Collection::Map] {
@@ -151,35 +151,42 @@ impl StateMachine {
             for &collection in &spared {
                 self.clear_before_visible(collection, (view, is_kept), change, store)?;
             }
-            parts = vec![Part::Value, Part::Counter];
+            elements = vec![Element::Value, Element::Counter];
             if !spared.is_empty() {
-                view.records(&view.span(), Clears::default(), store, |of, part, shown| {
-                    if shown.has_expired || !is_kept(of) {
-                        parts.push(part);
-                    }
-                    ControlFlow::Continue(())
-                })?;
+                view.records(
+                    &view.span(),
+                    Clears::default(),
+                    store,
+                    |of, element, shown| {
+                        if shown.has_expired || !is_kept(of) {
+                            elements.push(element);
+                        }
+                        ControlFlow::Continue(())
+                    },
+                )?;
             }
         }
-        for part in parts {
-            let Some(key_type) = KeyType::of(&part) else {
+        for element in elements {
+            let Some(key_type) = KeyType::of(&element) else {
                 continue;
             };
-            if part != Part::Value {
+            if element != Element::Value {
                 let is_removed = |mark| !is_kept(key_type) || view.has_expired(mark);
-                self.remove_marked(part, is_removed, change, store)?;
-            } else if let Some(value) = latest(self.partition.records(), change.key, part, store)? {
+                self.remove_marked(element, is_removed, change, store)?;
+            } else if let Some(value) =
+                latest(self.partition.records(), change.key, element, store)?
+            {
                 if view.has_expired(value.timestamp) {
-                    self.remove_expired(Part::Value, change, store)?;
+                    self.remove_expired(Element::Value, change, store)?;
                 } else if !is_kept(key_type) {
-                    self.write_latest(Part::Value, None, change, store)?;
+                    self.write_latest(Element::Value, None, change, store)?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Clears the changes of each origin before the first one that is visible, if many parts are hidden. A key may have millions.
+    /// Clears the changes of each origin before the first one that is visible, if many elements are hidden. A key may have millions.
     fn clear_before_visible(
         &mut self,
         collection: Collection,
@@ -196,7 +203,7 @@ impl StateMachine {
             &view.span(),
             |name, record| {
                 let live =
-                    RecordKey::of_stored(name).and_then(|key| clears.live(&key.part, record));
+                    RecordKey::of_stored(name).and_then(|key| clears.live(&key.element, record));
                 if let Some((of, Record::Siblings(siblings))) = live
                     && of.collection() == Some(collection)
                 {
@@ -224,15 +231,15 @@ impl StateMachine {
         self.put_clear(collection, all, None, change, store)
     }
 
-    /// Removes the versions or sums of a part that have certain marks.
+    /// Removes the versions or sums of an element that have certain marks.
     fn remove_marked(
         &mut self,
-        part: Part,
+        element: Element,
         is_removed: impl Fn(Timestamp) -> bool,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let key = change.part(part);
+        let key = change.element(element);
         let mut record = read_record(self.partition.records(), &key, store)?;
         let mut is_changed = false;
         if let Some(Record::Siblings(siblings)) = &mut record {
@@ -260,11 +267,11 @@ impl StateMachine {
     /// Removes the value, the expiry or a birth, but nothing that another region has written later.
     pub(super) fn remove_expired(
         &mut self,
-        part: Part,
+        element: Element,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let Some(version) = latest(self.partition.records(), change.key, part.clone(), store)?
+        let Some(version) = latest(self.partition.records(), change.key, element.clone(), store)?
         else {
             return Ok(());
         };
@@ -272,6 +279,6 @@ impl StateMachine {
             of: version.rank(),
             dot: change.dot,
         });
-        self.put(change.part(part), Some(&tombstone), change, store)
+        self.put(change.element(element), Some(&tombstone), change, store)
     }
 }

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
-use crate::part::{LIFE, stored_key};
+use crate::element::{LIFE, stored_key};
 use crate::record::{Record, Version};
 use crate::store::{ColumnFamily, Order, Span, StoreError, Visit, load};
 use crate::{
-    Added, Collection, Dot, Duration, KeyspaceId, Part, PartitionId, Read, RecordKey, Timestamp,
+    Added, Collection, Dot, Duration, Element, KeyspaceId, PartitionId, Read, RecordKey, Timestamp,
     Wall,
 };
 
@@ -18,9 +18,9 @@ use super::key_change::FEW;
 use super::merge::read_record;
 use super::{Records, State, decoded, entries};
 
-/// The value of a part of a key.
+/// The value of an element of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum PartValue {
+pub enum ElementValue {
     /// A value, field, member, score or item.
     Bytes(Bytes),
     /// A counter.
@@ -70,7 +70,7 @@ impl KeyType {
         Self::List,
     ];
 
-    /// The collection whose clear removes its parts. A string has none.
+    /// The collection whose clear removes its elements. A string has none.
     pub(super) fn collection(self) -> Option<Collection> {
         match self {
             Self::String => None,
@@ -79,24 +79,29 @@ impl KeyType {
         }
     }
 
-    /// The part that a creation writes, and that says when it was.
-    pub(super) fn creation(self) -> Part {
-        self.collection().map_or(Part::Value, |_| Part::Birth(self))
+    /// The element that a creation writes, and that says when it was.
+    pub(super) fn creation(self) -> Element {
+        self.collection()
+            .map_or(Element::Value, |_| Element::Birth(self))
     }
 
-    /// The type that a part belongs to. `None` if it belongs to none.
-    pub fn of(part: &Part) -> Option<Self> {
-        match part {
-            Part::Value | Part::Counter => Some(Self::String),
-            Part::FieldCounter(_) | Part::Field(_) => Some(Self::Hash),
-            Part::Member(_) => Some(Self::Set),
-            Part::AddedScore(_) | Part::Score(_) => Some(Self::SortedSet),
-            Part::Item(position) if position.len() == STREAM_POSITION_BYTES => Some(Self::Stream),
-            Part::Item(position) if group_record(position).is_some() => Some(Self::Stream),
-            Part::Item(_) => Some(Self::List),
-            Part::Clear(_) | Part::Conflict(_) | Part::Expiry | Part::Floor | Part::Birth(_) => {
-                None
+    /// The type that an element belongs to. `None` if it belongs to none.
+    pub fn of(element: &Element) -> Option<Self> {
+        match element {
+            Element::Value | Element::Counter => Some(Self::String),
+            Element::FieldCounter(_) | Element::Field(_) => Some(Self::Hash),
+            Element::Member(_) => Some(Self::Set),
+            Element::AddedScore(_) | Element::Score(_) => Some(Self::SortedSet),
+            Element::Item(position) if position.len() == STREAM_POSITION_BYTES => {
+                Some(Self::Stream)
             }
+            Element::Item(position) if group_record(position).is_some() => Some(Self::Stream),
+            Element::Item(_) => Some(Self::List),
+            Element::Clear(_)
+            | Element::Conflict(_)
+            | Element::Expiry
+            | Element::Floor
+            | Element::Birth(_) => None,
         }
     }
 }
@@ -185,7 +190,7 @@ impl Expiry {
     }
 }
 
-/// Decides which parts of a key are visible at some time.
+/// Decides which elements of a key are visible at some time.
 ///
 /// Each value, member, field, score, item and sum has a *mark*: the birth of its key, or the timestamp of its write. The key's *floor*
 /// hides all lower marks, and so does a deadline that has passed. What is left after that has no time to live. In a cache, a collection
@@ -202,53 +207,53 @@ pub struct KeyView {
 
 /// What a record shows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct PartShown {
+pub struct ElementShown {
     /// What has not expired.
-    pub value: Option<PartValue>,
+    pub value: Option<ElementValue>,
     /// The greatest mark in that.
     pub mark: Timestamp,
     /// Whether it has anything that has expired, or is below the floor.
     pub has_expired: bool,
 }
 
-impl PartShown {
+impl ElementShown {
     /// What it counts in a budget of records: one, and one more for each KiB.
     pub fn cost(&self) -> usize {
         match &self.value {
-            Some(PartValue::Bytes(value)) => 1 + value.len() / 1024,
-            Some(PartValue::Added(added)) => 1 + added.size() / 1024,
+            Some(ElementValue::Bytes(value)) => 1 + value.len() / 1024,
+            Some(ElementValue::Added(added)) => 1 + added.size() / 1024,
             None => 1,
         }
     }
 }
 
-/// What [`KeyView::parts`] has found.
+/// What [`KeyView::elements`] has found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Contents {
     /// `None` if the key does not exist.
     pub key_type: Option<KeyType>,
-    /// How many parts it has passed over that have expired, or are of another type.
+    /// How many elements it has passed over that have expired, or are of another type.
     pub hidden: usize,
 }
 
-/// Some parts of a key, in the order in which they are stored.
+/// Some elements of a key, in the order in which they are stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PartRange {
+pub struct ElementRange {
     /// Where they begin.
-    pub start: Bound<Part>,
-    /// The first part after them.
-    pub end: Option<Part>,
+    pub start: Bound<Element>,
+    /// The first element after them.
+    pub end: Option<Element>,
 }
 
-impl PartRange {
-    /// All parts.
+impl ElementRange {
+    /// All elements.
     pub const ALL: Self = Self {
         start: Bound::Unbounded,
         end: None,
     };
 }
 
-impl Default for PartRange {
+impl Default for ElementRange {
     fn default() -> Self {
         Self::ALL
     }
@@ -263,11 +268,11 @@ pub(super) struct Clears {
 
 impl Clears {
     /// The type of a record and what is left of it, if it has a value or a sum. Remembers clears.
-    pub(super) fn live(&mut self, part: &Part, record: Record) -> Option<(KeyType, Record)> {
-        let Some(key_type) = KeyType::of(part) else {
-            match (part, record) {
-                (Part::Clear(Collection::Set), Record::Clear(clear)) => self.set = Some(clear),
-                (Part::Clear(Collection::Map), Record::Clear(clear)) => self.map = Some(clear),
+    pub(super) fn live(&mut self, element: &Element, record: Record) -> Option<(KeyType, Record)> {
+        let Some(key_type) = KeyType::of(element) else {
+            match (element, record) {
+                (Element::Clear(Collection::Set), Record::Clear(clear)) => self.set = Some(clear),
+                (Element::Clear(Collection::Map), Record::Clear(clear)) => self.map = Some(clear),
                 _ => {}
             }
             return None;
@@ -278,7 +283,7 @@ impl Clears {
             &self.map
         };
         let record = match clear {
-            Some(clear) => record.without_cleared(part, clear)?,
+            Some(clear) => record.without_cleared(element, clear)?,
             None => record,
         };
         let is_live = record.marks().next().is_some();
@@ -306,7 +311,7 @@ impl KeyView {
         time: KeyTime,
         store: &(impl Read + ?Sized),
     ) -> Result<Self, StoreError> {
-        let stored = latest(keyspace, key, Part::Expiry, store)?;
+        let stored = latest(keyspace, key, Element::Expiry, store)?;
         Self::with_expiry(keyspace, key, stored.as_ref(), time, store)
     }
 
@@ -326,7 +331,7 @@ impl KeyView {
         if let Some(stored) = stored
             && let Some(millis) = stored.value.as_deref().and_then(millis)
         {
-            let value = latest(keyspace, key, Part::Value, store)?;
+            let value = latest(keyspace, key, Element::Value, store)?;
             let value = value.filter(|value| value.timestamp >= view.floor);
             let is_cancelled = value.is_some_and(|value| value.rank() > stored.rank());
             view.expiry = (!is_cancelled).then(|| Expiry {
@@ -356,15 +361,15 @@ impl KeyView {
 
     fn births(&self, store: &(impl Read + ?Sized)) -> Result<Vec<(KeyType, Version)>, StoreError> {
         let (mut prefix, mut births) = (stored_key(self.keyspace, &self.key), Vec::new());
-        let part_start = prefix.len();
+        let element_start = prefix.len();
         prefix.push(LIFE);
         entries(
             store,
             ColumnFamily::Records,
             &Span::prefix(&prefix),
             |name, record| {
-                let part = name.get(part_start..).and_then(Part::of_stored);
-                if let (Some(Part::Birth(key_type)), Record::Latest(birth)) = (part, record) {
+                let element = name.get(element_start..).and_then(Element::of_stored);
+                if let (Some(Element::Birth(key_type)), Record::Latest(birth)) = (element, record) {
                     births.push((key_type, birth));
                 }
                 ControlFlow::Continue(())
@@ -383,10 +388,10 @@ impl KeyView {
         key_type: KeyType,
         store: &(impl Read + ?Sized),
     ) -> Result<Timestamp, StoreError> {
-        let sums = (key_type == KeyType::String).then_some(Part::Counter);
+        let sums = (key_type == KeyType::String).then_some(Element::Counter);
         let mut birth = Timestamp::ZERO;
-        for part in [key_type.creation()].into_iter().chain(sums) {
-            let record: Option<Record> = load(store, ColumnFamily::Records, &self.name(part))?;
+        for element in [key_type.creation()].into_iter().chain(sums) {
+            let record: Option<Record> = load(store, ColumnFamily::Records, &self.name(element))?;
             birth = record.iter().flat_map(Record::marks).fold(birth, Ord::max);
         }
         Ok(birth)
@@ -398,11 +403,11 @@ impl KeyView {
         Ok(births.fold(self.birth_of(KeyType::String, store)?, Ord::max))
     }
 
-    /// The mark of the first visible part. Zero if many deleted ones come before it.
+    /// The mark of the first visible element. Zero if many deleted ones come before it.
     pub(super) fn first_mark(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
         let (mut mark, mut budget) = (Timestamp::ZERO, FEW);
         self.page(
-            &PartRange::ALL,
+            &ElementRange::ALL,
             Order::Ascending,
             &mut budget,
             store,
@@ -474,9 +479,9 @@ impl KeyView {
     }
 
     /// What a record shows, from which everything was removed that a clear covers.
-    pub(super) fn show(&self, key_type: KeyType, record: Record) -> PartShown {
+    pub(super) fn show(&self, key_type: KeyType, record: Record) -> ElementShown {
         if self.is_early(key_type) {
-            return PartShown::default();
+            return ElementShown::default();
         }
         let (mut greatest, mut has_expired) = (Timestamp::ZERO, false);
         let mut is_visible = |mark| {
@@ -487,59 +492,63 @@ impl KeyView {
         let value = match record {
             Record::Latest(version) => {
                 let value = version.value.filter(|_| is_visible(version.timestamp));
-                value.map(PartValue::Bytes)
+                value.map(ElementValue::Bytes)
             }
             Record::Siblings(siblings) => {
                 let versions = siblings.versions.into_iter();
                 let visible = versions.filter(|version| is_visible(version.mark()));
                 let latest = visible.max_by_key(Version::rank);
-                latest.and_then(|version| version.value.map(PartValue::Bytes))
+                latest.and_then(|version| version.value.map(ElementValue::Bytes))
             }
             Record::Counter(sums) => {
                 let visible = sums
                     .iter()
                     .filter(|sum| !sum.is_reset() && is_visible(sum.mark));
-                Added::of(visible).map(PartValue::Added)
+                Added::of(visible).map(ElementValue::Added)
             }
             Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => None,
         };
-        PartShown {
+        ElementShown {
             value,
             mark: greatest,
             has_expired,
         }
     }
 
-    /// What one part shows, whichever type is visible.
-    pub fn part(&self, part: Part, store: &(impl Read + ?Sized)) -> Result<PartShown, StoreError> {
-        let key_type = KeyType::of(&part);
+    /// What one element shows, whichever type is visible.
+    pub fn element(
+        &self,
+        element: Element,
+        store: &(impl Read + ?Sized),
+    ) -> Result<ElementShown, StoreError> {
+        let key_type = KeyType::of(&element);
         let record = read_record(
             self.keyspace,
-            &RecordKey::new(self.key.clone(), part),
+            &RecordKey::new(self.key.clone(), element),
             store,
         )?;
         let shown = key_type.zip(record).map(|(of, it)| self.show(of, it));
         Ok(shown.unwrap_or_default())
     }
 
-    /// Visits the visible parts, until the visitor breaks.
-    pub fn parts(
+    /// Visits the visible elements, until the visitor breaks.
+    pub fn elements(
         &self,
         store: &(impl Read + ?Sized),
-        visit: &mut dyn FnMut(KeyType, Part, PartValue) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(KeyType, Element, ElementValue) -> ControlFlow<()>,
     ) -> Result<Contents, StoreError> {
         let mut found = Contents::default();
         self.records(
             &self.span(),
             Clears::default(),
             store,
-            |key_type, part, shown| {
+            |key_type, element, shown| {
                 found.hidden += usize::from(shown.has_expired);
                 let Some(value) = shown.value else {
                     return ControlFlow::Continue(());
                 };
                 if *found.key_type.get_or_insert(key_type) == key_type {
-                    return visit(key_type, part, value);
+                    return visit(key_type, element, value);
                 }
                 found.hidden += 1;
                 ControlFlow::Continue(())
@@ -548,18 +557,18 @@ impl KeyView {
         Ok(found)
     }
 
-    /// Visits some parts, also hidden ones, until the visitor breaks or the budget of records is used up. Then returns the
-    /// last part that it has read.
+    /// Visits some elements, also hidden ones, until the visitor breaks or the budget of records is used up. Then returns the
+    /// last element that it has read.
     pub fn page(
         &self,
-        range: &PartRange,
+        range: &ElementRange,
         order: Order,
         budget: &mut usize,
         store: &(impl Read + ?Sized),
-        visit: &mut dyn FnMut(KeyType, Part, PartShown) -> ControlFlow<()>,
-    ) -> Result<Option<Part>, StoreError> {
+        visit: &mut dyn FnMut(KeyType, Element, ElementShown) -> ControlFlow<()>,
+    ) -> Result<Option<Element>, StoreError> {
         let (mut span, mut clears) = (self.span(), Clears::default());
-        let part_start = span.from.len();
+        let element_start = span.from.len();
         match range.start.clone() {
             Bound::Included(first) => span = span.starting_at(&self.name(first)),
             Bound::Excluded(last) => span = span.after(&self.name(last)),
@@ -573,16 +582,16 @@ impl KeyView {
         }
         let mut last = None;
         let records = |name: &[u8], record: Record| {
-            let Some(part) = name.get(part_start..).and_then(Part::of_stored) else {
+            let Some(element) = name.get(element_start..).and_then(Element::of_stored) else {
                 return ControlFlow::Continue(());
             };
             *budget = budget.saturating_sub(1 + (name.len() + record.size()) / 1024);
-            let live = clears.live(&part, record);
-            let flow = live.map(|(of, record)| visit(of, part, self.show(of, record)));
+            let live = clears.live(&element, record);
+            let flow = live.map(|(of, record)| visit(of, element, self.show(of, record)));
             if *budget > 0 && flow.is_none_or(|flow| flow.is_continue()) {
                 return ControlFlow::Continue(());
             }
-            last = name.get(part_start..).and_then(Part::of_stored);
+            last = name.get(element_start..).and_then(Element::of_stored);
             ControlFlow::Break(())
         };
         decoded(
@@ -601,7 +610,7 @@ impl KeyView {
     ) -> Result<Option<Option<KeyType>>, StoreError> {
         let mut found = None;
         let rest = self.page(
-            &PartRange::ALL,
+            &ElementRange::ALL,
             Order::Ascending,
             budget,
             store,
@@ -615,9 +624,9 @@ impl KeyView {
 
     fn clears(&self, store: &(impl Read + ?Sized)) -> Result<Clears, StoreError> {
         let mut clears = Clears::default();
-        for part in [Collection::Set, Collection::Map].map(Part::Clear) {
-            if let Some(clear) = load(store, ColumnFamily::Records, &self.name(part.clone()))? {
-                clears.live(&part, clear);
+        for element in [Collection::Set, Collection::Map].map(Element::Clear) {
+            if let Some(clear) = load(store, ColumnFamily::Records, &self.name(element.clone()))? {
+                clears.live(&element, clear);
             }
         }
         Ok(clears)
@@ -637,7 +646,7 @@ impl KeyView {
 
     /// Finds the visible type.
     pub fn first(&self, store: &(impl Read + ?Sized)) -> Result<Contents, StoreError> {
-        self.parts(store, &mut |_, _, _| ControlFlow::Break(()))
+        self.elements(store, &mut |_, _, _| ControlFlow::Break(()))
     }
 
     /// Whether anything has expired, or is of another type than this one. What only the floor hides of this one does not count.
@@ -646,7 +655,7 @@ impl KeyView {
         visible: Option<KeyType>,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
-        let is_hidden = |of, shown: PartShown| shown.has_expired || Some(of) != visible;
+        let is_hidden = |of, shown: ElementShown| shown.has_expired || Some(of) != visible;
         self.has_beside(visible, is_hidden, store)
     }
 
@@ -656,26 +665,26 @@ impl KeyView {
         visible: Option<KeyType>,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
-        let is_other = |of, shown: PartShown| shown.value.is_some() && Some(of) != visible;
+        let is_other = |of, shown: ElementShown| shown.value.is_some() && Some(of) != visible;
         self.has_beside(visible, is_other, store)
     }
 
-    /// Looks for a part. Until the deadline has passed, it does not read those of the visible type.
+    /// Looks for an element. Until the deadline has passed, it does not read those of the visible type.
     fn has_beside(
         &self,
         visible: Option<KeyType>,
-        is_wanted: impl Fn(KeyType, PartShown) -> bool,
+        is_wanted: impl Fn(KeyType, ElementShown) -> bool,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
         let (mut span, mut clears) = (self.span(), Clears::default());
         if let Some(visible) = visible.filter(|_| !self.has_passed()) {
             let next = match visible {
-                KeyType::String => Part::FieldCounter(Bytes::new()),
-                KeyType::Hash => Part::Member(Bytes::new()),
-                KeyType::Set => Part::AddedScore(Bytes::new()),
-                KeyType::SortedSet => Part::Item(Bytes::new()),
+                KeyType::String => Element::FieldCounter(Bytes::new()),
+                KeyType::Hash => Element::Member(Bytes::new()),
+                KeyType::Set => Element::AddedScore(Bytes::new()),
+                KeyType::SortedSet => Element::Item(Bytes::new()),
                 // Positions in lists are about 2^63, and ids are times.
-                KeyType::Stream => Part::Item(Bytes::from_static(&[0x40])),
+                KeyType::Stream => Element::Item(Bytes::from_static(&[0x40])),
                 KeyType::List => return Ok(false),
             };
             (span, clears) = (span.starting_at(&self.name(next)), self.clears(store)?);
@@ -698,14 +707,14 @@ impl KeyView {
         span: &Span,
         mut clears: Clears,
         store: &(impl Read + ?Sized),
-        mut visit: impl FnMut(KeyType, Part, PartShown) -> ControlFlow<()>,
+        mut visit: impl FnMut(KeyType, Element, ElementShown) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let scan = |visit: Visit<'_>| store.scan_live(span, Order::Ascending, visit);
         decoded(ColumnFamily::Records, scan, |name, record| {
-            if let Some(RecordKey { part, .. }) = RecordKey::of_stored(name)
-                && let Some((key_type, record)) = clears.live(&part, record)
+            if let Some(RecordKey { element, .. }) = RecordKey::of_stored(name)
+                && let Some((key_type, record)) = clears.live(&element, record)
             {
-                return visit(key_type, part, self.show(key_type, record));
+                return visit(key_type, element, self.show(key_type, record));
             }
             ControlFlow::Continue(())
         })
@@ -716,8 +725,8 @@ impl KeyView {
         Span::prefix(&stored_key(self.keyspace, &self.key))
     }
 
-    fn name(&self, part: Part) -> Vec<u8> {
-        RecordKey::new(self.key.clone(), part).stored(self.keyspace)
+    fn name(&self, element: Element) -> Vec<u8> {
+        RecordKey::new(self.key.clone(), element).stored(self.keyspace)
     }
 }
 
@@ -725,10 +734,10 @@ impl KeyView {
 pub(super) fn latest(
     keyspace: KeyspaceId,
     key: &Bytes,
-    part: Part,
+    element: Element,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<Version>, StoreError> {
-    let name = RecordKey::new(key.clone(), part).stored(keyspace);
+    let name = RecordKey::new(key.clone(), element).stored(keyspace);
     Ok(match load(store, ColumnFamily::Records, &name)? {
         Some(Record::Latest(version)) if version.value.is_some() => Some(version),
         Some(_) | None => None,
@@ -741,14 +750,14 @@ pub(super) fn floor(
     key: &Bytes,
     store: &(impl Read + ?Sized),
 ) -> Result<Timestamp, StoreError> {
-    let name = RecordKey::new(key.clone(), Part::Floor).stored(keyspace);
+    let name = RecordKey::new(key.clone(), Element::Floor).stored(keyspace);
     Ok(match load(store, ColumnFamily::Records, &name)? {
         Some(Record::Latest(floor)) => floor.timestamp,
         Some(_) | None => Timestamp::ZERO,
     })
 }
 
-/// The time in the value of [`Part::Expiry`].
+/// The time in the value of [`Element::Expiry`].
 pub fn expiry(value: &[u8]) -> Option<Wall> {
     millis(value).map(wall)
 }

@@ -4,15 +4,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
-use crate::part::{HASH_END, listed_tags, push_escaped, split_stored};
+use crate::element::{HASH_END, listed_tags, push_escaped, split_stored};
 use crate::record::{Conflict, Record};
 use crate::store::{ColumnFamily, StoreError, decode_value};
-use crate::{Collection, Part, PartitionId, Read, RecordKey, Wall};
+use crate::{Collection, Element, PartitionId, Read, RecordKey, Wall};
 
 use super::State;
 use super::inspect::Filter;
 use super::key_view::{Gaps, KeyTime};
-use super::read::{Value, clear_of, etag_of, visible_counter, visible_part, visible_value};
+use super::read::{Value, clear_of, etag_of, visible_counter, visible_element, visible_value};
 use super::walk::{Next, walk};
 
 /// The length of the keyspace, with which stored keys begin.
@@ -44,8 +44,8 @@ pub enum ListItem {
     Counter(i128),
     /// It has a set or map.
     Collection,
-    /// The first part that it has, which tells its type. Since cluster version 7.
-    Key(Part),
+    /// The first element that it has, which tells its type. Since cluster version 7.
+    Key(Element),
 }
 
 /// Asks for a page of a listing. Since cluster version 3.
@@ -217,10 +217,10 @@ fn scan(
             }
             last.clear();
             last.extend_from_slice(name);
-            let Some((key, part)) = split_stored(name) else {
+            let Some((key, element)) = split_stored(name) else {
                 return Ok(Next::Record);
             };
-            let tag = part.first().copied().unwrap_or(0);
+            let tag = element.first().copied().unwrap_or(0);
             let has_prefix = key
                 .get(HASH_END..)
                 .is_some_and(|key| key.starts_with(&prefix));
@@ -286,11 +286,11 @@ impl Viewer {
         store: &(impl Read + ?Sized),
     ) -> Result<Option<(Bytes, ListItem)>, StoreError> {
         let record: Record = decode_value(ColumnFamily::Records, name, stored)?;
-        let Some(RecordKey { key, part }) = RecordKey::of_stored(name) else {
+        let Some(RecordKey { key, element }) = RecordKey::of_stored(name) else {
             return Ok(None);
         };
         let item = match (self.listed, record) {
-            (Listed::Values, _) if part != Part::Value => None,
+            (Listed::Values, _) if element != Element::Value => None,
             (Listed::Values, record) => {
                 let value = visible_value(&record, etag_of(stored), self.now);
                 Some(value)
@@ -309,7 +309,7 @@ impl Viewer {
                     self.clear = Some((key.clone(), clear));
                 }
                 let clear = self.clear.as_ref().and_then(|(_, clear)| clear.as_ref());
-                visible_part(&record, clear, self.now).map(|_| ListItem::Collection)
+                visible_element(&record, clear, self.now).map(|_| ListItem::Collection)
             }
             (Listed::Keys, record) => {
                 if self.filter.as_ref().is_none_or(|filter| filter.key != key) {
@@ -323,8 +323,8 @@ impl Viewer {
                     )?);
                 }
                 let filter = self.filter.as_mut();
-                let visible = filter.and_then(|filter| filter.visible(&part, record));
-                visible.map(|_| ListItem::Key(part))
+                let visible = filter.and_then(|filter| filter.visible(&element, record));
+                visible.map(|_| ListItem::Key(element))
             }
             (Listed::Conflicts | Listed::Counters, _) => None,
         };

@@ -56,9 +56,9 @@ impl LiveSize {
     }
 }
 
-/// What a record counts. The sum is stored, so this is a part of the format.
+/// What a record counts. The sum is stored, so this is an element of the format.
 pub(super) fn live_bytes(key: &RecordKey, record: &Record) -> u64 {
-    if KeyType::of(&key.part).is_none() {
+    if KeyType::of(&key.element).is_none() {
         return 0;
     }
     let length = |version: &Version| version.value.as_ref().map(bytes::Bytes::len);
@@ -76,7 +76,7 @@ pub(super) fn live_bytes(key: &RecordKey, record: &Record) -> u64 {
         }
         Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => None,
     };
-    let fixed = LiveSize::RECORD_BYTES + key.key.len() + key.part.name().len();
+    let fixed = LiveSize::RECORD_BYTES + key.key.len() + key.element.name().len();
     values.map_or(0, |values| (fixed + values) as u64)
 }
 

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::DIGEST_LEAVES;
-use crate::part::stored_leaf;
+use crate::element::stored_leaf;
 use crate::record::{Conflict, Record, Version, merge};
 use crate::store::{ColumnFamily, Span, Store, StoreError, load};
 use crate::{
-    Collection, Coverage, Dot, Feature, KeyspaceId, KeyspaceKind, Origin, Part, PartitionId, Read,
-    RecordKey, RegionId, Wall,
+    Collection, Coverage, Dot, Element, Feature, KeyspaceId, KeyspaceKind, Origin, PartitionId,
+    Read, RecordKey, RegionId, Wall,
 };
 
 use super::key_view::{KeyTime, KeyType, KeyView, expiry, latest};
@@ -116,10 +116,11 @@ impl StateMachine {
             |dot: Dot| dot.origin == *origin && dot.number > applied && dot.number <= *upto;
         for (record, is_last) in with_ends(records) {
             let (key, theirs) = record;
-            let merged = self.merge_part(record, is_last, &mut merging, store)?;
+            let merged = self.merge_element(record, is_last, &mut merging, store)?;
             // A floor or a birth is repeated with other records. If it were logged again, the feed would send the whole key again.
-            let is_repeated =
-                matches!(key.part, Part::Floor | Part::Birth(_)) && !is_last && !merged.has_changed;
+            let is_repeated = matches!(key.element, Element::Floor | Element::Birth(_))
+                && !is_last
+                && !merged.has_changed;
             if !is_repeated {
                 keys.push(key.clone());
             } else if matches!(theirs, Some(Record::Latest(it)) if is_of_page(it.dot)) {
@@ -166,7 +167,7 @@ impl StateMachine {
         let has_all = applied.includes(&sender.applied);
         for (record, is_last) in with_ends(records) {
             let (key, theirs) = record;
-            let merged = self.merge_part(record, is_last, &mut merging, store)?;
+            let merged = self.merge_element(record, is_last, &mut merging, store)?;
             let changed = merged.has_changed;
             // Records may differ if one region lacks some of their changes.
             let (mut is_known, mut may_arrive) = (has_all, false);
@@ -195,7 +196,7 @@ impl StateMachine {
     }
 
     /// Merges a record, and raises the floor of its key if it must. `is_last` says that no other record of that key follows.
-    fn merge_part(
+    fn merge_element(
         &mut self,
         (key, theirs): &(RecordKey, Option<Record>),
         is_last: bool,
@@ -210,19 +211,19 @@ impl StateMachine {
         {
             merging
                 .changed
-                .push(RecordKey::new(key.key.clone(), Part::Floor));
+                .push(RecordKey::new(key.key.clone(), Element::Floor));
         }
         let merged = self.merge_record(key, theirs.clone(), merging, store)?;
         // Keys that do not exist are deleted, too, and lose their expiries and births. That is no event.
-        let is_visible = match (&key.part, theirs) {
+        let is_visible = match (&key.element, theirs) {
             _ if !Feature::Floors.is_in(self.state.cluster_version) => true,
-            (Part::Value, _) => merged.is_live,
-            (Part::Expiry | Part::Birth(_), Some(Record::Expired(_))) => false,
-            (Part::Floor, _) if is_last => {
+            (Element::Value, _) => merged.is_live,
+            (Element::Expiry | Element::Birth(_), Some(Record::Expired(_))) => false,
+            (Element::Floor, _) if is_last => {
                 merged.has_changed && self.is_floor_hiding(&key.key, &mut 0, store)?
             }
-            (Part::Birth(_), _) if is_last => true,
-            (Part::Floor | Part::Birth(_), _) => merged.has_changed,
+            (Element::Birth(_), _) if is_last => true,
+            (Element::Floor | Element::Birth(_), _) => merged.has_changed,
             _ => true,
         };
         merging.changed.extend(is_visible.then(|| key.clone()));
@@ -248,10 +249,10 @@ impl StateMachine {
     ) -> Result<Vec<(Bytes, Version)>, StoreError> {
         let closed = Wall(self.state.closed_timestamp.micros);
         let mut passed = Vec::new();
-        for (RecordKey { key, part }, theirs) in records {
-            if let (Part::Expiry, Some(Record::Latest(theirs))) = (part, theirs)
+        for (RecordKey { key, element }, theirs) in records {
+            if let (Element::Expiry, Some(Record::Latest(theirs))) = (element, theirs)
                 && Feature::KeyLife.is_in(self.state.cluster_version)
-                && let Some(ours) = latest(self.partition.records(), key, Part::Expiry, store)?
+                && let Some(ours) = latest(self.partition.records(), key, Element::Expiry, store)?
                 && ours.rank() < theirs.rank()
                 && let Some(deadline) = ours.value.as_deref().and_then(expiry)
                 && deadline <= closed
@@ -262,7 +263,7 @@ impl StateMachine {
         Ok(passed)
     }
 
-    /// Names the keys as a whole that still have parts which these expiries have hidden. The change feed may have left them out.
+    /// Names the keys as a whole that still have elements which these expiries have hidden. The change feed may have left them out.
     fn revived(
         &self,
         passed: &[(Bytes, Version)],
@@ -324,8 +325,8 @@ impl StateMachine {
         }: &mut Merging<'_>,
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
-        if let (Part::Expiry, Some(Record::Latest(expiry))) = (&key.part, &mut theirs) {
-            // Up to cluster version 6: the sender has deleted the expired key. This region may have parts of it that the sender has never seen, and deletes it
+        if let (Element::Expiry, Some(Record::Latest(expiry))) = (&key.element, &mut theirs) {
+            // Up to cluster version 6: the sender has deleted the expired key. This region may have elements of it that the sender has never seen, and deletes it
             // by itself.
             expiry.expires = None;
         }
@@ -341,7 +342,7 @@ impl StateMachine {
         let keyspace = self.partition.records();
         let ours = read_record(keyspace, key, store)?;
         if let (Some(Record::Latest(ours)), Some(Record::Latest(theirs))) = (&ours, &theirs)
-            && key.part == Part::Value
+            && key.element == Element::Value
         {
             self.note_conflict(key, ours, theirs, rules, lost, store)?;
         }
@@ -349,7 +350,7 @@ impl StateMachine {
         let merged = without_cleared(keyspace, key, merged, store)?;
         let collect = |record: Option<Record>| {
             let record = record?;
-            if matches!(record, Record::Clear(_)) || key.part == Part::Floor {
+            if matches!(record, Record::Clear(_)) || key.element == Element::Floor {
                 // Only `sweep` knows whether what it hides is deleted.
                 return Some(record);
             }
@@ -420,7 +421,7 @@ impl StateMachine {
                     .saturating_add(kept_micros),
             ),
         };
-        let name = RecordKey::new(key.key.clone(), Part::Conflict(ours.dot));
+        let name = RecordKey::new(key.key.clone(), Element::Conflict(ours.dot));
         self.replace(&name, Some(&Record::Conflict(conflict)), Wall(0), store)?;
         self.append_change(
             dot.origin,
@@ -511,7 +512,7 @@ impl State {
 
 /// Adds a record to those for another region, in a partition of this cluster version. Returns how many bytes that adds.
 ///
-/// Before a part of a Redis key comes what it makes no sense without, unless that was `sent`: the floor, the birth of a collection, and
+/// Before an element of a Redis key comes what it makes no sense without, unless that was `sent`: the floor, the birth of a collection, and
 /// the value that a sum adds to. They may be from changes that have not arrived.
 pub fn read_to_send(
     (partition, cluster_version): (PartitionId, u16),
@@ -522,9 +523,9 @@ pub fn read_to_send(
 ) -> Result<usize, StoreError> {
     let first = records.len();
     if partition.kind() == KeyspaceKind::Redis && Feature::Floors.is_in(cluster_version) {
-        let creation = KeyType::of(&key.part).map(KeyType::creation);
-        for part in [Part::Floor].into_iter().chain(creation) {
-            let other = RecordKey::new(key.key.clone(), part);
+        let creation = KeyType::of(&key.element).map(KeyType::creation);
+        for element in [Element::Floor].into_iter().chain(creation) {
+            let other = RecordKey::new(key.key.clone(), element);
             if other != key && !sent.contains(&other) {
                 let record = read_record(partition.records(), &other, store)?;
                 records.extend(record.map(|record| (other.clone(), Some(record))));
@@ -533,7 +534,10 @@ pub fn read_to_send(
         }
     }
     let record = read_record(partition.records(), &key, store)?;
-    if matches!(key.part, Part::Value | Part::Floor | Part::Birth(_)) {
+    if matches!(
+        key.element,
+        Element::Value | Element::Floor | Element::Birth(_)
+    ) {
         sent.insert(key.clone());
     }
     records.push((key, record));
@@ -562,16 +566,16 @@ pub(super) fn without_cleared(
     record: Option<Record>,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<Record>, StoreError> {
-    let collection = match (&key.part, &record) {
-        (Part::Member(_), Some(_)) => Collection::Set,
-        (Part::Field(_) | Part::Score(_) | Part::Item(_), Some(_)) => Collection::Map,
+    let collection = match (&key.element, &record) {
+        (Element::Member(_), Some(_)) => Collection::Set,
+        (Element::Field(_) | Element::Score(_) | Element::Item(_), Some(_)) => Collection::Map,
         _ => return Ok(record),
     };
-    let clear = RecordKey::new(key.key.clone(), Part::Clear(collection));
+    let clear = RecordKey::new(key.key.clone(), Element::Clear(collection));
     let clear = load(store, ColumnFamily::Records, &clear.stored(keyspace))?;
     Ok(match clear {
         Some(Record::Clear(clear)) => {
-            record.and_then(|record| record.without_cleared(&key.part, &clear))
+            record.and_then(|record| record.without_cleared(&key.element, &clear))
         }
         Some(_) | None => record,
     })

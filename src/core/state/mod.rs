@@ -46,7 +46,7 @@ use crate::store::{
     load, save,
 };
 use crate::{
-    CLUSTER_VERSION, Coverage, Dot, FIRST_CLUSTER_VERSION, Feature, KeyspaceKind, Origin, Part,
+    CLUSTER_VERSION, Coverage, Dot, Element, FIRST_CLUSTER_VERSION, Feature, KeyspaceKind, Origin,
     PartitionId, Read, Record, RecordKey, RegionId, Timestamp, Token, VersionVector, Wall,
 };
 
@@ -63,20 +63,20 @@ pub use command::{ChangePage, Command, Reply, Rules};
 pub use estimate::{Size, estimate_size};
 pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
 pub use heads::{Census, HEAD_BYTES_MAX, Presence, Records};
-pub use inspect::{InspectedPart, InspectedVersion, Inspection, inspect};
+pub use inspect::{InspectedElement, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};
 pub use key_life::{End, Life};
 pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_names};
 pub use key_update::{Keep, KeyUpdate, Ttl};
 pub use key_view::{
-    Contents, Gaps, KeyTime, KeyType, KeyView, PartRange, PartShown, PartValue,
+    Contents, ElementRange, ElementShown, ElementValue, Gaps, KeyTime, KeyType, KeyView,
     STREAM_POSITION_BYTES, expiry, group_record, is_stream_entry,
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
 pub use merge::{LeafRecords, PageQuery, leaf_records, read_record, read_to_send};
 pub use read::{
-    FieldValue, LiveValue, MembersPage, Value, counter, fields, members, part, size, value,
+    FieldValue, LiveValue, MembersPage, Value, counter, element, fields, members, size, value,
 };
 pub(crate) use sweep::SWEEP_BUDGET;
 pub use sweep::SweepProgress;
@@ -418,8 +418,8 @@ impl StateMachine {
                 record.map_or(0, |record| live_bytes(key, record)),
             );
         }
-        self.progress.written += sweep_cost(&key.part, after.as_ref().map_or(0, Bytes::len));
-        if key.part == Part::Expiry {
+        self.progress.written += sweep_cost(&key.element, after.as_ref().map_or(0, Bytes::len));
+        if key.element == Element::Expiry {
             if let Some(at) = stored_expiry(&name, before.as_ref()) {
                 let entry = names::deadline(self.partition, at, &key.key);
                 self.garbage.deadlines.remove(entry, store);

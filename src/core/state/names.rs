@@ -41,7 +41,7 @@ pub(super) fn cache(partition: PartitionId) -> Vec<u8> {
     tagged(CACHE, partition)
 }
 
-/// How far this replica has [head rows](super::heads). It is no part of a snapshot.
+/// How far this replica has [head rows](super::heads). It is no element of a snapshot.
 pub(super) fn heads(partition: PartitionId) -> Vec<u8> {
     tagged(HEADS, partition)
 }

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
-use crate::part::{collection_tags, stored_key};
+use crate::element::{collection_tags, stored_key};
 use crate::record::{Record, Sum, Version, counter_value};
 use crate::request::Etag;
 use crate::store::{ColumnFamily, Span, StoreError, decode_value, load};
 use crate::{
-    Collection, KeyspaceId, Part, Read, RecordKey, RegionId, Timestamp, VersionVector, Wall,
+    Collection, Element, KeyspaceId, Read, RecordKey, RegionId, Timestamp, VersionVector, Wall,
 };
 
 use super::entries;
@@ -57,7 +57,7 @@ pub struct MembersPage<T> {
     /// The members or fields, in order.
     pub items: Vec<T>,
     /// If there may be more: continue after this one.
-    pub next: Option<Part>,
+    pub next: Option<Element>,
 }
 
 fn entry(version: &Version) -> LiveValue {
@@ -109,7 +109,7 @@ pub fn value(
     now: Wall,
     store: &(impl Read + ?Sized),
 ) -> Result<Value, StoreError> {
-    let name = RecordKey::new(key.clone(), Part::Value).stored(keyspace);
+    let name = RecordKey::new(key.clone(), Element::Value).stored(keyspace);
     let Some(stored) = store.get(ColumnFamily::Records, &name)? else {
         return Ok(Value::default());
     };
@@ -121,13 +121,13 @@ pub fn value(
 pub fn counter(
     keyspace: KeyspaceId,
     key: &Bytes,
-    part: Part,
+    element: Element,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<i128>, StoreError> {
     let record = load(
         store,
         ColumnFamily::Records,
-        &RecordKey::new(key.clone(), part).stored(keyspace),
+        &RecordKey::new(key.clone(), element).stored(keyspace),
     )?;
     Ok(match record {
         Some(Record::Counter(sums)) => visible_counter(&sums),
@@ -147,7 +147,7 @@ pub(super) fn clear_of(
     collection: Collection,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<Clear>, StoreError> {
-    let name = RecordKey::new(key.clone(), Part::Clear(collection)).stored(keyspace);
+    let name = RecordKey::new(key.clone(), Element::Clear(collection)).stored(keyspace);
     Ok(match load(store, ColumnFamily::Records, &name)? {
         Some(Record::Clear(clear)) => Some(clear),
         Some(_) | None => None,
@@ -169,7 +169,7 @@ fn live(record: &Record, clear: Option<&Clear>, now: Wall) -> Option<LiveValue> 
 }
 
 /// What a member or field shows; `None` if it does not exist.
-pub(super) fn visible_part(
+pub(super) fn visible_element(
     record: &Record,
     clear: Option<&Clear>,
     now: Wall,
@@ -181,15 +181,15 @@ pub(super) fn visible_part(
     }
 }
 
-/// Visits the live members or fields of a collection after a part, in order. Returns where the visitor stopped.
+/// Visits the live members or fields of a collection after an element, in order. Returns where the visitor stopped.
 fn visit(
     keyspace: KeyspaceId,
     key: &Bytes,
     collection: Collection,
-    (after, now): (Option<&Part>, Wall),
+    (after, now): (Option<&Element>, Wall),
     store: &(impl Read + ?Sized),
-    mut visit: impl FnMut(&Part, FieldValue) -> ControlFlow<()>,
-) -> Result<Option<Part>, StoreError> {
+    mut visit: impl FnMut(&Element, FieldValue) -> ControlFlow<()>,
+) -> Result<Option<Element>, StoreError> {
     let clear = clear_of(keyspace, key, collection, store)?;
     let prefix = stored_key(keyspace, key);
     let mut stopped = None;
@@ -206,15 +206,15 @@ fn visit(
             ColumnFamily::Records,
             &span,
             |name, record: Record| {
-                let Some(RecordKey { part, .. }) = RecordKey::of_stored(name) else {
+                let Some(RecordKey { element, .. }) = RecordKey::of_stored(name) else {
                     return ControlFlow::Continue(());
                 };
-                let Some(value) = visible_part(&record, clear.as_ref(), now) else {
+                let Some(value) = visible_element(&record, clear.as_ref(), now) else {
                     return ControlFlow::Continue(());
                 };
-                let flow = visit(&part, value);
+                let flow = visit(&element, value);
                 if flow.is_break() {
-                    stopped = Some(part);
+                    stopped = Some(element);
                 }
                 flow
             },
@@ -227,7 +227,7 @@ fn visit(
 pub fn members(
     keyspace: KeyspaceId,
     key: &Bytes,
-    (after, most, now): (Option<&Part>, usize, Wall),
+    (after, most, now): (Option<&Element>, usize, Wall),
     bytes_max: usize,
     store: &(impl Read + ?Sized),
 ) -> Result<MembersPage<Bytes>, StoreError> {
@@ -239,8 +239,8 @@ pub fn members(
         Collection::Set,
         (after, now),
         store,
-        |part, _| {
-            if let Part::Member(name) = part {
+        |element, _| {
+            if let Element::Member(name) = element {
                 bytes += name.len();
                 items.push(name.clone());
             }
@@ -258,7 +258,7 @@ pub fn members(
 pub fn fields(
     keyspace: KeyspaceId,
     key: &Bytes,
-    (after, most, now): (Option<&Part>, usize, Wall),
+    (after, most, now): (Option<&Element>, usize, Wall),
     bytes_max: usize,
     store: &(impl Read + ?Sized),
 ) -> Result<MembersPage<(Bytes, FieldValue)>, StoreError> {
@@ -270,11 +270,11 @@ pub fn fields(
         Collection::Map,
         (after, now),
         store,
-        |part, value| {
+        |element, value| {
             if let FieldValue::Value(entry) = &value {
                 bytes += entry.value.len();
             }
-            if let Part::Field(name) | Part::FieldCounter(name) = part {
+            if let Element::Field(name) | Element::FieldCounter(name) = element {
                 bytes += name.len();
                 items.push((name.clone(), value));
             }
@@ -305,14 +305,14 @@ pub fn size(
 }
 
 /// A member of a set, or a value field of a map, if it exists.
-pub fn part(
+pub fn element(
     keyspace: KeyspaceId,
     key: &Bytes,
-    part: Part,
+    element: Element,
     now: Wall,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<LiveValue>, StoreError> {
-    let collection = if matches!(part, Part::Member(_)) {
+    let collection = if matches!(element, Element::Member(_)) {
         Collection::Set
     } else {
         Collection::Map
@@ -321,7 +321,7 @@ pub fn part(
     let record = load(
         store,
         ColumnFamily::Records,
-        &RecordKey::new(key.clone(), part).stored(keyspace),
+        &RecordKey::new(key.clone(), element).stored(keyspace),
     )?;
     Ok(record.and_then(|record: Record| live(&record, clear.as_ref(), now)))
 }

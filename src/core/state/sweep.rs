@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use crate::clear::Clear;
-use crate::part::{cleared_tags, stored_key};
+use crate::element::{cleared_tags, stored_key};
 use crate::record::Record;
 use crate::store::{ColumnFamily, Span, Store, StoreError, decode_value, save};
-use crate::{Feature, Part, RecordKey, Wall};
+use crate::{Element, Feature, RecordKey, Wall};
 
 use super::{StateMachine, entries, names};
 
@@ -19,8 +19,8 @@ pub(crate) const SWEEP_BUDGET: usize = 512;
 const CLEAR_COST: usize = 4;
 
 /// What it costs to sweep a record of this size, in bytes.
-pub(super) fn sweep_cost(part: &Part, bytes: usize) -> usize {
-    if matches!(part, Part::Clear(_)) {
+pub(super) fn sweep_cost(element: &Element, bytes: usize) -> usize {
+    if matches!(element, Element::Clear(_)) {
         CLEAR_COST
     } else {
         1 + bytes / 4_096
@@ -105,9 +105,9 @@ impl StateMachine {
                 continue;
             };
             let record = self.load(&key, store)?;
-            spent += sweep_cost(&key.part, record.as_ref().map_or(0, Record::size));
+            spent += sweep_cost(&key.element, record.as_ref().map_or(0, Record::size));
             // Without their clear, members that are not deleted yet would come back.
-            let has_members = matches!(key.part, Part::Clear(_)) && {
+            let has_members = matches!(key.element, Element::Clear(_)) && {
                 let cleared = names::cleared(self.partition, &stored);
                 store.get(ColumnFamily::Meta, &cleared)?.is_some()
             };
@@ -115,7 +115,7 @@ impl StateMachine {
                 .as_ref()
                 .is_some_and(|it| self.is_too_new_to_expire(it));
             let collected = &self.state.coverage.collected;
-            let is_hiding = matches!((&key.part, &record), (Part::Floor, Some(Record::Latest(it))) if collected.covers(it.dot))
+            let is_hiding = matches!((&key.element, &record), (Element::Floor, Some(Record::Latest(it))) if collected.covers(it.dot))
                 && self.remove_below_floor(&key.key, &mut spent, store)?;
             let left = if is_too_new || has_members || is_hiding {
                 record
@@ -178,8 +178,8 @@ impl StateMachine {
         let Some(key) = RecordKey::of_stored(stored) else {
             return Ok(true);
         };
-        let (Part::Clear(collection), Some(Record::Clear(clear))) =
-            (&key.part, self.load(&key, store)?)
+        let (Element::Clear(collection), Some(Record::Clear(clear))) =
+            (&key.element, self.load(&key, store)?)
         else {
             return Ok(true);
         };
@@ -207,10 +207,10 @@ impl StateMachine {
                 let Some(member) = RecordKey::of_stored(name) else {
                     return ControlFlow::Continue(());
                 };
-                let left = record.clone().without_cleared(&member.part, &clear);
+                let left = record.clone().without_cleared(&member.element, &clear);
                 let is_covered = left.as_ref() != Some(&record);
                 *budget = budget.saturating_sub(if is_bounded {
-                    sweep_cost(&member.part, name.len() + record.size())
+                    sweep_cost(&member.element, name.len() + record.size())
                 } else {
                     usize::from(is_covered)
                 });

@@ -11,7 +11,7 @@ use super::{
     StateMachine, estimate_size, key_names, read_record,
 };
 use crate::{
-    CLUSTER_VERSION, Collection, ColumnFamily, KeyspaceId, Origin, Part, PartitionId, Read,
+    CLUSTER_VERSION, Collection, ColumnFamily, Element, KeyspaceId, Origin, PartitionId, Read,
     RecordKey, RegionId, Span, Store, StoreError, Timestamp, Token, Wall, Write, WriteOp,
 };
 
@@ -142,7 +142,7 @@ fn a_page_is_limited_by_the_bytes_of_its_records() {
 fn deleting_nothing_stores_nothing() {
     let mut region = Region::new();
     region.write("key".into(), WriteOp::Delete { context: None }, true);
-    let key = RecordKey::new(Bytes::from("key"), Part::Value);
+    let key = RecordKey::new(Bytes::from("key"), Element::Value);
     let found = read_record(PARTITION.keyspace, &key, &region.store).unwrap();
     assert_eq!(found, None);
     assert_eq!(region.machine.garbage_at(), None::<Wall>);
@@ -235,9 +235,9 @@ fn members(numbers: std::ops::Range<usize>) -> WriteOp {
 const CLEAR: WriteOp = WriteOp::Clear(Collection::Set);
 const DELETE: WriteOp = WriteOp::Delete { context: None };
 
-fn put(part: Part, value: Bytes) -> WriteOp {
+fn put(element: Element, value: Bytes) -> WriteOp {
     WriteOp::Change(Box::new(KeyChange {
-        put: vec![(part, value)],
+        put: vec![(element, value)],
         ..KeyChange::default()
     }))
 }
@@ -313,7 +313,7 @@ fn a_second_clear_is_swept_from_the_first_member_on() {
     while region.is_sweep_due() {
         region.apply(&Command::Sweep);
     }
-    let key = RecordKey::new(Bytes::from("set"), Part::Member(Bytes::from("000000")));
+    let key = RecordKey::new(Bytes::from("set"), Element::Member(Bytes::from("000000")));
     let stored = region
         .store
         .get(ColumnFamily::Records, &key.stored(PARTITION.keyspace));
@@ -323,7 +323,7 @@ fn a_second_clear_is_swept_from_the_first_member_on() {
 #[test]
 fn deadlines_that_have_gone_are_not_read_again() {
     let mut region = Region::at_version(CLUSTER_VERSION);
-    let expire = |millis: u64| put(Part::Expiry, millis.to_be_bytes().to_vec().into());
+    let expire = |millis: u64| put(Element::Expiry, millis.to_be_bytes().to_vec().into());
     for number in 1..=1_000 {
         region.write(number.to_string(), expire(number), false);
     }
@@ -340,7 +340,7 @@ fn deadlines_that_have_gone_are_not_read_again() {
 fn a_listing_does_not_pass_what_the_engine_keeps_of_swept_keys() {
     let mut region = Region::at_version(CLUSTER_VERSION);
     for number in 0..20_000 {
-        region.write(number.to_string(), put(Part::Value, Bytes::new()), false);
+        region.write(number.to_string(), put(Element::Value, Bytes::new()), false);
         if number >= 3 {
             region.write(number.to_string(), DELETE, false);
         }
@@ -402,11 +402,15 @@ fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
     region.machine.save(store);
     let audited =
         |store: &SlowStore| audit(PARTITION, 1, store, &mut |_| ControlFlow::Continue(()));
-    let (part, _) = snapshot_part(PARTITION, 1, SnapshotCursor::default(), 1_000, store).unwrap();
+    let (element, _) =
+        snapshot_part(PARTITION, 1, SnapshotCursor::default(), 1_000, store).unwrap();
     let (mut applier, _) = Applier::open(1, &[], &crate::Memory::default()).unwrap();
     assert_eq!(applier.clear(PARTITION, store), Ok(false));
     assert_eq!(audited(store), Ok(()));
-    let ops = vec![StoreOp::Clear(PARTITION), StoreOp::Install(PARTITION, part)];
+    let ops = vec![
+        StoreOp::Clear(PARTITION),
+        StoreOp::Install(PARTITION, element),
+    ];
     applier.stage(ops, store).unwrap();
     assert_eq!(audited(store), Ok(()));
 }

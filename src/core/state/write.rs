@@ -10,7 +10,7 @@ use crate::store::{
     version_of,
 };
 use crate::{
-    Addition, Dot, Extra, Feature, Part, Read, RecordKey, Timestamp, VersionVector, Wall, codec,
+    Addition, Dot, Element, Extra, Feature, Read, RecordKey, Timestamp, VersionVector, Wall, codec,
 };
 
 use super::merge::read_record;
@@ -67,8 +67,8 @@ impl<'a> Change<'a> {
         Wall(self.timestamp.micros)
     }
 
-    pub(super) fn part(&self, part: Part) -> RecordKey {
-        RecordKey::new(self.key.clone(), part)
+    pub(super) fn element(&self, element: Element) -> RecordKey {
+        RecordKey::new(self.key.clone(), element)
     }
 
     /// [`Version::replaced`] of a version that replaces `before`.
@@ -285,18 +285,18 @@ impl StateMachine {
             WriteOp::Delete { context } => {
                 no_counter(self.write_value(write, None, context.as_ref(), change, store)?)
             }
-            WriteOp::Add(delta) => self.add(Part::Counter, *delta, change, store)?.map(Some),
+            WriteOp::Add(delta) => self.add(Element::Counter, *delta, change, store)?.map(Some),
             WriteOp::ResetCounter => {
-                self.reset(Part::Counter, change, store)?;
+                self.reset(Element::Counter, change, store)?;
                 Ok(Some(0))
             }
             WriteOp::ChangeSet { add, remove } => {
                 for member in remove.iter().filter(|member| !add.contains(member)) {
-                    self.write_part(Part::Member(member.clone()), None, change, store)?;
+                    self.write_element(Element::Member(member.clone()), None, change, store)?;
                 }
                 for member in add {
-                    self.write_part(
-                        Part::Member(member.clone()),
+                    self.write_element(
+                        Element::Member(member.clone()),
                         Some(Bytes::new()),
                         change,
                         store,
@@ -306,19 +306,22 @@ impl StateMachine {
             }
             WriteOp::ChangeMap { put, add, remove } => {
                 for (field, delta) in add {
-                    if let Err(denied) =
-                        self.check_range(&Part::FieldCounter(field.clone()), *delta, change, store)?
-                    {
+                    if let Err(denied) = self.check_range(
+                        &Element::FieldCounter(field.clone()),
+                        *delta,
+                        change,
+                        store,
+                    )? {
                         return Ok(Err(denied));
                     }
                 }
                 for field in remove {
-                    self.write_part(Part::Field(field.clone()), None, change, store)?;
-                    self.reset(Part::FieldCounter(field.clone()), change, store)?;
+                    self.write_element(Element::Field(field.clone()), None, change, store)?;
+                    self.reset(Element::FieldCounter(field.clone()), change, store)?;
                 }
                 for (field, value) in put {
-                    self.write_part(
-                        Part::Field(field.clone()),
+                    self.write_element(
+                        Element::Field(field.clone()),
                         Some(value.clone()),
                         change,
                         store,
@@ -326,7 +329,7 @@ impl StateMachine {
                 }
                 for (field, delta) in add {
                     if let Err(denied) =
-                        self.add(Part::FieldCounter(field.clone()), *delta, change, store)?
+                        self.add(Element::FieldCounter(field.clone()), *delta, change, store)?
                     {
                         return Ok(Err(denied));
                     }
@@ -380,7 +383,7 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> OpResult {
-        let key = change.part(Part::Value);
+        let key = change.element(Element::Value);
         let name = key.stored(self.partition.records());
         let stored = store.get(ColumnFamily::Records, &name)?;
         let current: Option<Record> = stored
@@ -481,14 +484,14 @@ impl StateMachine {
     }
 
     /// Sets or removes a member or field. This replaces all versions that this region has.
-    pub(super) fn write_part(
+    pub(super) fn write_element(
         &mut self,
-        part: Part,
+        element: Element,
         value: Option<Bytes>,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let key = change.part(part);
+        let key = change.element(element);
         let before = read_record(self.partition.records(), &key, store)?;
         let mut siblings = if let Some(Record::Siblings(siblings)) = before {
             siblings
@@ -549,12 +552,12 @@ impl StateMachine {
 
     fn check_range(
         &self,
-        part: &Part,
+        element: &Element,
         delta: i64,
         change: &Change<'_>,
         store: &impl Read,
     ) -> OpResult {
-        let mut sums = self.sums(&change.part(part.clone()), store)?;
+        let mut sums = self.sums(&change.element(element.clone()), store)?;
         let sum = Self::own_sum(&mut sums, change).filter(|sum| !sum.is_reset());
         let total = sum.map_or(0, |sum| sum.total);
         Ok(total
@@ -565,23 +568,23 @@ impl StateMachine {
 
     pub(super) fn add(
         &mut self,
-        part: Part,
+        element: Element,
         delta: i64,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> OpResult<i128> {
-        self.add_with(part, (delta, None), change, store)
+        self.add_with(element, (delta, None), change, store)
     }
 
     /// Adds an integer to a counter, and perhaps a fraction or a sketch.
     pub(super) fn add_with(
         &mut self,
-        part: Part,
+        element: Element,
         (delta, addition): (i64, Option<Addition>),
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> OpResult<i128> {
-        let key = change.part(part);
+        let key = change.element(element);
         let mut sums = self.sums(&key, store)?;
         if let Some(sum) = Self::own_sum(&mut sums, change) {
             if let Some(addition) = addition {
@@ -619,11 +622,11 @@ impl StateMachine {
 
     pub(super) fn reset(
         &mut self,
-        part: Part,
+        element: Element,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let key = change.part(part);
+        let key = change.element(element);
         let mut sums = self.sums(&key, store)?;
         if sums.iter().all(Sum::is_reset) {
             return Ok(());

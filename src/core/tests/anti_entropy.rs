@@ -21,7 +21,7 @@ fn a_lost_record_comes_back_from_another_region() {
         cluster.elect(EU);
         cluster.write(US, "k", put("v"));
         cluster.run(1);
-        cluster.lose_record(EU, &record_key("k", Part::Value));
+        cluster.lose_record(EU, &record_key("k", Element::Value));
         if is_collected {
             cluster.write(US, "other", put("v"));
             cluster.write(US, "other", DELETE);
@@ -188,7 +188,7 @@ fn a_lost_record_comes_back_while_clients_write() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     cluster.write(US, "k", put("v"));
     cluster.run(1);
-    cluster.lose_record(EU, &record_key("k", Part::Value));
+    cluster.lose_record(EU, &record_key("k", Element::Value));
     cluster.drops = |message| matches!(message, RegionMessage::Page(_));
     cluster.write(US, "busy", put("v"));
     cluster.run(700);

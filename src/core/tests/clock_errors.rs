@@ -75,7 +75,8 @@ fn new_values_and_members_are_collected_only_after_their_time_to_live() {
         };
         let writes = [put("v"), add].map(|op| expiring(&cluster, "k", op));
         cluster.write_all(US, writes.into());
-        let keys = [Part::Value, Part::Member(Bytes::from("m"))].map(|part| record_key("k", part));
+        let keys = [Element::Value, Element::Member(Bytes::from("m"))]
+            .map(|element| record_key("k", element));
         let records = |cluster: &mut Cluster| keys.clone().map(|key| cluster.record(US, &key));
         let written = records(&mut cluster);
         cluster.run(29);

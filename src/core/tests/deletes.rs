@@ -66,7 +66,7 @@ fn cleared_members_do_not_come_back() {
     for key in KEYS {
         cluster.write(US, key, WriteOp::Clear(Collection::Set));
     }
-    let member = |key| record_key(key, Part::Member(Bytes::from("m")));
+    let member = |key| record_key(key, Element::Member(Bytes::from("m")));
     // Both regions have the clears, but the other one has deleted no members yet.
     let page = cluster.state(US).page(
         PARTITION,
@@ -84,7 +84,7 @@ fn cleared_members_do_not_come_back() {
     cluster.apply(US, &Command::Collect { collected, at });
     // The other region has collected a clear that this one still needs.
     let sender = cluster.state(EU).coverage.clone();
-    let records = vec![(record_key("c", Part::Clear(Collection::Set)), None)];
+    let records = vec![(record_key("c", Element::Clear(Collection::Set)), None)];
     cluster.apply(
         US,
         &Command::Repair {
@@ -251,7 +251,7 @@ fn expired_values_of_a_removed_region_are_forgotten() {
     cluster.remove(US);
     cluster.run(5);
     for id in [EU, AP] {
-        assert_eq!(cluster.record(id, &record_key("k", Part::Value)), None);
+        assert_eq!(cluster.record(id, &record_key("k", Element::Value)), None);
         assert!(!has_garbage(&mut cluster, id));
     }
 }
@@ -290,7 +290,7 @@ fn a_forgotten_delete_is_not_undone_by_a_region_that_has_lost_it() {
     let (collected, at) = (VersionVector::from_iter([delete]), cluster.clock(EU));
     cluster.apply(EU, &Command::Collect { collected, at });
     cluster.apply(EU, &Command::Sweep);
-    assert_eq!(cluster.record(EU, &record_key("k", Part::Value)), None);
+    assert_eq!(cluster.record(EU, &record_key("k", Element::Value)), None);
     let origin = Origin {
         incarnation: 2,
         ..origin(US)

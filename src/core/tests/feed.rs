@@ -19,7 +19,7 @@ impl Cluster {
         crate::state::feed(
             PARTITION,
             1,
-            (query, FeedExpiry::Part),
+            (query, FeedExpiry::Element),
             Wall(self.now),
             store,
         )
@@ -82,9 +82,9 @@ fn members_that_survive_a_clear_follow_it() {
     cluster.write(US, "set", WriteOp::Clear(Collection::Set));
     cluster.run(3);
     let page = cluster.feed_page(EU, &position);
-    let parts: Vec<_> = page.items.iter().map(|(key, _)| &key.part).collect();
-    let new = Part::Member(Bytes::from_static(b"new"));
-    assert_eq!(parts, [&Part::Clear(Collection::Set), &new]);
+    let elements: Vec<_> = page.items.iter().map(|(key, _)| &key.element).collect();
+    let new = Element::Member(Bytes::from_static(b"new"));
+    assert_eq!(elements, [&Element::Clear(Collection::Set), &new]);
     assert_eq!(page.items[0].1, Shown::Nothing);
 }
 
@@ -115,7 +115,7 @@ fn repairs_are_changes() {
     }
     cluster.write(US, "a", put("1"));
     cluster.run(3);
-    cluster.lose_record(EU, &record_key("a", Part::Value));
+    cluster.lose_record(EU, &record_key("a", Element::Value));
     let position = cluster.feed_page(EU, &FeedPosition::START).next;
     while cluster.repaired_records == 0 {
         cluster.now += 1_000_000;
@@ -146,7 +146,7 @@ fn a_scan_goes_on_however_much_changes() {
         let answer = crate::state::feed(
             PARTITION,
             1,
-            (query, FeedExpiry::Part),
+            (query, FeedExpiry::Element),
             Wall(cluster.now),
             store,
         );
@@ -169,23 +169,23 @@ fn a_type_that_becomes_hidden_is_deleted() {
     let mut machine = StateMachine::open(partition, 1, &store).unwrap();
     let mut position = FeedPosition::START;
     let mut pages = Vec::new();
-    for (index, part) in [
+    for (index, element) in [
         None,
-        Some(Part::Member(Bytes::new())),
-        Some(Part::Field(Bytes::new())),
+        Some(Element::Member(Bytes::new())),
+        Some(Element::Field(Bytes::new())),
     ]
     .into_iter()
     .enumerate()
     {
-        let command = match part {
+        let command = match element {
             None => Command::StartIncarnation { origin: origin(US) },
-            Some(part) => Command::Write {
+            Some(element) => Command::Write {
                 clock: Timestamp::ZERO,
                 rules: LWW,
                 writes: vec![Write::new(
                     Bytes::from("key"),
                     WriteOp::Change(Box::new(KeyChange {
-                        put: vec![(part, Bytes::new())],
+                        put: vec![(element, Bytes::new())],
                         ..KeyChange::default()
                     })),
                 )],
@@ -204,8 +204,13 @@ fn a_type_that_becomes_hidden_is_deleted() {
             bytes_max: 1 << 20,
             visits_max: 100,
         };
-        let answer =
-            crate::state::feed(partition, 1, (query, FeedExpiry::Part), Wall(START), &store);
+        let answer = crate::state::feed(
+            partition,
+            1,
+            (query, FeedExpiry::Element),
+            Wall(START),
+            &store,
+        );
         let Ok(FeedAnswer::Page(page)) = answer else {
             panic!("{answer:?}");
         };
@@ -213,11 +218,11 @@ fn a_type_that_becomes_hidden_is_deleted() {
         pages.push(
             page.items
                 .into_iter()
-                .map(|(key, _)| key.part)
+                .map(|(key, _)| key.element)
                 .collect::<Vec<_>>(),
         );
     }
-    let whole = Part::Clear(Collection::Map);
-    assert_eq!(pages[1], [Part::Member(Bytes::new())]);
-    assert_eq!(pages[2], [whole, Part::Field(Bytes::new())]);
+    let whole = Element::Clear(Collection::Map);
+    assert_eq!(pages[1], [Element::Member(Bytes::new())]);
+    assert_eq!(pages[2], [whole, Element::Field(Bytes::new())]);
 }

@@ -31,7 +31,7 @@ fn find(listed: Listed, key: &Bytes, now: Wall, store: &Memory) -> Option<ListIt
             (!found.live.is_empty()).then_some(ListItem::Value(found))
         }
         Listed::Counters => {
-            let found = crate::state::counter(keyspace, key, Part::Counter, store);
+            let found = crate::state::counter(keyspace, key, Element::Counter, store);
             found.unwrap().map(ListItem::Counter)
         }
         Listed::Collections(collection) => {
@@ -46,7 +46,7 @@ fn find(listed: Listed, key: &Bytes, now: Wall, store: &Memory) -> Option<ListIt
 fn write_something(cluster: &mut Cluster, names: &[Bytes], rng: &mut fastrand::Rng) {
     let key = names[rng.usize(..names.len())].clone();
     let count = if rng.u8(..10) == 0 { 200 } else { rng.u8(1..3) };
-    let parts: Vec<Bytes> = (0..count).map(|n| Bytes::from(vec![n])).collect();
+    let elements: Vec<Bytes> = (0..count).map(|n| Bytes::from(vec![n])).collect();
     let op = match rng.u8(..10) {
         0 => WriteOp::Delete { context: None },
         1 => WriteOp::ResetCounter,
@@ -56,14 +56,17 @@ fn write_something(cluster: &mut Cluster, names: &[Bytes], rng: &mut fastrand::R
         5 => WriteOp::Add(rng.i64(-1..2)),
         6 => WriteOp::ChangeSet {
             add: Vec::new(),
-            remove: parts,
+            remove: elements,
         },
         7 => WriteOp::ChangeSet {
-            add: parts,
+            add: elements,
             remove: Vec::new(),
         },
         8 => WriteOp::ChangeMap {
-            put: parts.into_iter().map(|name| (name, Bytes::new())).collect(),
+            put: elements
+                .into_iter()
+                .map(|name| (name, Bytes::new()))
+                .collect(),
             add: Vec::new(),
             remove: Vec::new(),
         },

@@ -23,7 +23,7 @@ fn writes_that_commit_together_are_told_apart() {
 /// Whether a region has kept a write as a conflict.
 fn conflicts(cluster: &mut Cluster, id: RegionId, written: Written) -> bool {
     let dot = written.dot.expect("a change");
-    let kept = cluster.record(id, &record_key("k", Part::Conflict(dot)));
+    let kept = cluster.record(id, &record_key("k", Element::Conflict(dot)));
     kept.is_some()
 }
 
@@ -89,7 +89,7 @@ fn a_counter_that_was_lost_goes_on_beside_the_old_sum() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     cluster.write(US, "k", WriteOp::Add(10));
     cluster.run(1);
-    cluster.lose_record(US, &record_key("k", Part::Counter));
+    cluster.lose_record(US, &record_key("k", Element::Counter));
     cluster.write(US, "k", WriteOp::Add(1));
     cluster.run(30);
     assert_eq!(cluster.counter(US, "k"), 11);
@@ -102,7 +102,7 @@ fn a_write_without_context_replaces_nothing() {
     let mut cluster = Cluster::new(&[US, EU], SIBLINGS);
     cluster.write(US, "k", put("a"));
     cluster.run(1);
-    cluster.lose_record(US, &record_key("k", Part::Value));
+    cluster.lose_record(US, &record_key("k", Element::Value));
     cluster.write(US, "k", put("b"));
     cluster.run(30);
     assert_eq!(cluster.values(EU, "k"), ["b", "a"]);

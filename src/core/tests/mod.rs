@@ -23,9 +23,9 @@ use crate::node::{Query, QueryAnswer, answer};
 use crate::replicate::{Effect, Local, Moment, RegionMessage, Replicator, Settings};
 use crate::state::{expired_values, read_record, value};
 use crate::{
-    ColumnFamily, Command, DIGEST_LEAVES, KeyspaceId, Memory, Origin, Part, PartitionId, Read as _,
-    Record, RecordKey, RegionId, Reply, Rules, Span, State, StateMachine, Store as _, Time,
-    Timestamp, Token, Wall, Write, WriteOp, Written,
+    ColumnFamily, Command, DIGEST_LEAVES, Element, KeyspaceId, Memory, Origin, PartitionId,
+    Read as _, Record, RecordKey, RegionId, Reply, Rules, Span, State, StateMachine, Store as _,
+    Time, Timestamp, Token, Wall, Write, WriteOp, Written,
 };
 
 const US: RegionId = RegionId(1);
@@ -89,8 +89,8 @@ fn origin(region: RegionId) -> Origin {
     }
 }
 
-fn record_key(key: &'static str, part: Part) -> RecordKey {
-    RecordKey::new(Bytes::from(key), part)
+fn record_key(key: &'static str, element: Element) -> RecordKey {
+    RecordKey::new(Bytes::from(key), element)
 }
 
 fn put(value: &'static str) -> WriteOp {
@@ -279,7 +279,7 @@ impl Cluster {
     fn counter(&mut self, id: RegionId, key: &'static str) -> i128 {
         let key = Bytes::from(key);
         let store = &self.region(id).store;
-        let found = crate::state::counter(PARTITION.keyspace, &key, Part::Counter, store);
+        let found = crate::state::counter(PARTITION.keyspace, &key, Element::Counter, store);
         found.unwrap().unwrap_or(0)
     }
 

@@ -15,7 +15,7 @@ fn pages(cluster: &Cluster, from: RegionId, to: RegionId) -> Vec<&ChangePage> {
     pages
 }
 
-/// A page contains each record once, in its present state, at its last change. If a relay split the page, the first part would
+/// A page contains each record once, in its present state, at its last change. If a relay split the page, the first element would
 /// lack the record, but claim to include its earlier changes.
 #[test]
 fn a_relay_passes_pages_on_whole() {
@@ -300,7 +300,7 @@ fn a_change_that_is_too_large_for_a_page_is_read_once_and_arrives_by_anti_entrop
     let mut cluster = Cluster::new(&[US, EU], LWW);
     cluster.run(1);
     let field = |number: u32| {
-        let name = Part::Field(number.to_string().into());
+        let name = Element::Field(number.to_string().into());
         (name, Bytes::from(vec![0; 100_000]))
     };
     let change = crate::KeyChange {

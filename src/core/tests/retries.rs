@@ -41,8 +41,8 @@ fn attempt(cluster: &mut Cluster, id: u128, op: WriteOp) -> Result<Written, Deni
 fn field(cluster: &mut Cluster, name: &'static str) -> (Option<Bytes>, Option<i128>) {
     let (keyspace, key, name) = (PARTITION.keyspace, Bytes::from("k"), Bytes::from(name));
     let (now, store) = (Wall(cluster.now), &cluster.region(US).store);
-    let register = crate::state::part(keyspace, &key, Part::Field(name.clone()), now, store);
-    let counter = crate::state::counter(keyspace, &key, Part::FieldCounter(name), store);
+    let register = crate::state::element(keyspace, &key, Element::Field(name.clone()), now, store);
+    let counter = crate::state::counter(keyspace, &key, Element::FieldCounter(name), store);
     (register.unwrap().map(|found| found.value), counter.unwrap())
 }
 

@@ -6,14 +6,14 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use sterna_core::evaluation::{Awaited, EvalRound, Job, Jobs};
 use sterna_core::state::Deadline;
-use sterna_core::{KeyChange, Part, StoreError};
+use sterna_core::{Element, KeyChange, StoreError};
 
 use super::Cache;
 use crate::error::{Error, Result};
 use crate::object::{Need, Source};
 use crate::types::value::removal_bytes;
 
-/// While an older load runs, a key gets slices until it takes this part of the cache.
+/// While an older load runs, a key gets slices until it takes this element of the cache.
 const SMALL_LOAD_DIVISOR: usize = 64;
 /// The keys in a slice of a sweep. The writer needs a few milliseconds for them.
 const SWEPT_KEYS: usize = 256;
@@ -37,11 +37,11 @@ struct Load {
     pinned: BTreeSet<Bytes>,
 }
 
-/// Parts of a key that are gone in memory, and not yet in the log. Until they are, nobody may use the key.
+/// Elements of a key that are gone in memory, and not yet in the log. Until they are, nobody may use the key.
 #[derive(Debug)]
 struct Removal {
     key: Bytes,
-    parts: VecDeque<Part>,
+    elements: VecDeque<Element>,
     /// The number of the round that has left them.
     round: u64,
 }
@@ -160,14 +160,18 @@ impl JobQueue {
         Job::Load(self.loads)
     }
 
-    /// Has parts removed that the round with this number has cut from a key.
-    pub(crate) fn add_removal(&mut self, round: u64, key: Bytes, parts: Vec<Part>) {
+    /// Has elements removed that the round with this number has cut from a key.
+    pub(crate) fn add_removal(&mut self, round: u64, key: Bytes, elements: Vec<Element>) {
         assert!(
             self.locked().all(|locked| *locked != key),
             "nobody uses a key that is being trimmed"
         );
-        let parts = parts.into();
-        self.new_removals.push(Removal { key, parts, round });
+        let elements = elements.into();
+        self.new_removals.push(Removal {
+            key,
+            elements,
+            round,
+        });
     }
 
     /// Whether the current round has called [`JobQueue::add_removal`].
@@ -176,50 +180,52 @@ impl JobQueue {
     }
 
     /// Takes back the removals of the current round.
-    pub(super) fn undo(&mut self, key: &Bytes) -> Vec<Part> {
+    pub(super) fn undo(&mut self, key: &Bytes) -> Vec<Element> {
         let undone = self.new_removals.extract_if(.., |it| it.key == key);
-        undone.flat_map(|removal| removal.parts).collect()
+        undone.flat_map(|removal| removal.elements).collect()
     }
 
-    /// The current round writes a key. A part that it has written again must be removed before that, and not later.
+    /// The current round writes a key. An element that it has written again must be removed before that, and not later.
     pub(super) fn on_written(&mut self, key: &Bytes, change: &mut KeyChange) {
         self.written_keys += 1;
         for removal in self.new_removals.iter_mut().filter(|it| it.key == key) {
-            let put = change.put.iter().map(|(part, _)| part);
-            let added = change.add.iter().map(|(part, _)| part);
-            let written: BTreeSet<&Part> = put.chain(added).collect();
-            let parts = std::mem::take(&mut removal.parts).into_iter();
-            let now: VecDeque<Part>;
-            (now, removal.parts) = parts.partition(|part| written.contains(part));
+            let put = change.put.iter().map(|(element, _)| element);
+            let added = change.add.iter().map(|(element, _)| element);
+            let written: BTreeSet<&Element> = put.chain(added).collect();
+            let elements = std::mem::take(&mut removal.elements).into_iter();
+            let now: VecDeque<Element>;
+            (now, removal.elements) = elements.partition(|element| written.contains(element));
             change.remove.extend(now);
         }
     }
 
-    /// The next parts to remove, if it is the turn of a removal.
-    pub(super) fn removal_slice(&mut self, most: usize) -> Option<(Bytes, Vec<Part>)> {
+    /// The next elements to remove, if it is the turn of a removal.
+    pub(super) fn removal_slice(&mut self, most: usize) -> Option<(Bytes, Vec<Element>)> {
         let job = self.turn.filter(|job| matches!(job, Job::Removal(_)))?;
         let Work::Removal(mut removal) = self.take(job)? else {
             return None;
         };
-        let (mut parts, mut cost) = (Vec::new(), 0);
-        // The parts of a member stand together, and go together.
-        let is_same_member = |parts: &[Part], next: &Part| {
-            parts.last().is_some_and(|last| last.name() == next.name())
+        let (mut elements, mut cost) = (Vec::new(), 0);
+        // The elements of a member stand together, and go together.
+        let is_same_member = |elements: &[Element], next: &Element| {
+            elements
+                .last()
+                .is_some_and(|last| last.name() == next.name())
         };
         while removal
-            .parts
+            .elements
             .front()
-            .is_some_and(|next| cost < most || is_same_member(&parts, next))
-            && let Some(part) = removal.parts.pop_front()
+            .is_some_and(|next| cost < most || is_same_member(&elements, next))
+            && let Some(element) = removal.elements.pop_front()
         {
-            cost += 1 + removal_bytes(&part) / 1024;
-            parts.push(part);
+            cost += 1 + removal_bytes(&element) / 1024;
+            elements.push(element);
         }
         let key = removal.key.clone();
-        if !removal.parts.is_empty() {
+        if !removal.elements.is_empty() {
             self.queue.push_back(Work::Removal(removal));
         }
-        Some((key, parts))
+        Some((key, elements))
     }
 
     fn sweep_cursor(&mut self) -> Option<&mut Option<Deadline>> {

@@ -21,7 +21,7 @@ use jobs::JobQueue;
 
 /// To free more memory than this, in bytes, takes long.
 const DISCARDED_BYTES_MIN: usize = 1 << 20;
-/// A key counts at most with this part of the cache. So a few keys that are larger than the cache can be used in turn.
+/// A key counts at most with this element of the cache. So a few keys that are larger than the cache can be used in turn.
 const LARGEST_SHARE: usize = 4;
 
 /// Memory that is no longer needed, and takes long to free.
@@ -169,7 +169,10 @@ impl Cache {
             let Some(entry) = self.entries.get_mut(key) else {
                 continue;
             };
-            if records.iter().all(|it| entry.object.mark_stale(&it.part)) {
+            if records
+                .iter()
+                .all(|it| entry.object.mark_stale(&it.element))
+            {
                 self.memory.count(key, entry);
             } else {
                 self.forget(key);
@@ -257,7 +260,7 @@ impl Cache {
                 if source.store.may_have(key)? {
                     entry.object = Object::unread();
                 }
-                // The key may be a part of a large buffer.
+                // The key may be an element of a large buffer.
                 free.insert(Bytes::copy_from_slice(key), entry).1
             }
         };
@@ -326,7 +329,7 @@ impl Cache {
             if let Some(entry) = self.entries.get_mut(&key) {
                 entry.written = self.number;
             }
-            let parts = KeyChange {
+            let elements = KeyChange {
                 remove,
                 ..KeyChange::default()
             };
@@ -334,7 +337,7 @@ impl Cache {
                 time: self.time,
                 keep: Keep::All,
                 ttl: Ttl::Untouched,
-                parts,
+                elements,
                 trimmed: Vec::new(),
             };
             let birth = Some(Timestamp::ZERO);
@@ -352,7 +355,7 @@ impl Cache {
                 self.flushes.on_written(&key);
             }
             if let Some((update, _)) = &mut update {
-                self.jobs.on_written(&key, &mut update.parts);
+                self.jobs.on_written(&key, &mut update.elements);
                 entry.written = self.number;
                 written.push(key.clone());
             }

@@ -62,7 +62,7 @@ fn getbit(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::count(usize::from(is_on)))
 }
 
-/// A part of a string, from one bit to another.
+/// An element of a string, from one bit to another.
 #[derive(Clone, Copy)]
 struct Range {
     first: usize,

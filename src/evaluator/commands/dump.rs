@@ -4,13 +4,15 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
-use sterna_wire::rdb::{self, Element, Kind, Omitted, Problem, Rebuild, StreamWriter};
+use sterna_wire::rdb::{
+    self, Element as RdbElement, Kind, Omitted, Problem, Rebuild, StreamWriter,
+};
 
 use super::arguments::Arguments;
 use super::{Command, Effect, Keys, find};
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::types::value::part_bytes;
+use crate::types::value::element_bytes;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -123,19 +125,19 @@ fn commands_of(key: &Bytes, payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<
     let (mut rebuild, mut words) = (Rebuild::new(key.clone()), 0);
     let read = rdb::read_payload(payload, &mut |element| {
         match element {
-            Element::Omitted(Omitted::Producers) => {}
-            Element::Omitted(what) => omitted = Some(what),
-            element @ (Element::Text(_)
-            | Element::Item(_)
-            | Element::Member(_)
-            | Element::Scored(..)
-            | Element::Field(..)
-            | Element::Entry(..)
-            | Element::History(_)
-            | Element::Group(_)) => {
+            RdbElement::Omitted(Omitted::Producers) => {}
+            RdbElement::Omitted(what) => omitted = Some(what),
+            element @ (RdbElement::Text(_)
+            | RdbElement::Item(_)
+            | RdbElement::Member(_)
+            | RdbElement::Scored(..)
+            | RdbElement::Field(..)
+            | RdbElement::Entry(..)
+            | RdbElement::History(_)
+            | RdbElement::Group(_)) => {
                 // The least that it can count. The exact size is checked when the key is built.
-                bytes += part_bytes(element.bytes());
-                if let Element::Entry(_, fields) = &element {
+                bytes += element_bytes(element.bytes());
+                if let RdbElement::Entry(_, fields) = &element {
                     words += fields.len();
                 }
                 // An empty field counts as one byte, but takes 32 in memory.
@@ -161,7 +163,7 @@ fn commands_of(key: &Bytes, payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<
     }
 }
 
-/// Evaluates a command as a part of this one: without permissions or notifications of its own.
+/// Evaluates a command as an element of this one: without permissions or notifications of its own.
 fn run(db: &mut Db<'_>, command: &[Bytes]) -> Result<Reply> {
     let (name, arguments) = command.split_first().ok_or(Error::SYNTAX)?;
     (find(name).ok_or(Error::SYNTAX)?.run)(db, Arguments::new(arguments))

@@ -266,8 +266,8 @@ fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if found.len() == list.len() {
         db.remove_all(key)?;
     } else {
-        let parts = list.cut(found.iter().rev().copied());
-        db.remove_cut(key, parts)?;
+        let elements = list.cut(found.iter().rev().copied());
+        db.remove_cut(key, elements)?;
     }
     Ok(Reply::count(found.len()))
 }
@@ -286,8 +286,8 @@ fn ltrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let kept = left..list.len() - right;
         let outside_in = (kept.end..list.len()).rev().chain(repeat_n(0, left));
         let ends = list.ends_around(&kept);
-        let parts = list.cut(outside_in);
-        db.remove_ends(key, parts, ends)?;
+        let elements = list.cut(outside_in);
+        db.remove_ends(key, elements, ends)?;
     }
     Ok(Reply::OK)
 }

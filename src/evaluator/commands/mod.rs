@@ -177,7 +177,7 @@ pub(crate) enum Effect {
 
 /// Whether a command needs the permission to read.
 ///
-/// Without it, a client learns what HTTP tells it, too: whether a key or part was there, how many there are, and the new value of a
+/// Without it, a client learns what HTTP tells it, too: whether a key or element was there, how many there are, and the new value of a
 /// counter (`INCR` and its like).
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Reads {
@@ -279,7 +279,7 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
 pub(crate) fn known(command: &[Bytes]) -> Result<&'static Command> {
     let (name, arguments) = command.split_first().ok_or(Error::SYNTAX)?;
     let Some(found) = find(name) else {
-        // As in Redis, both parts have a limit.
+        // As in Redis, both elements have a limit.
         let shortened = |text: &Bytes, most: usize| {
             String::from_utf8_lossy(&text.slice(..text.len().min(most))).into_owned()
         };
@@ -356,10 +356,14 @@ fn run(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<Reply> {
     let mut arguments = command.get(1..).unwrap_or_default();
     let mut copies: Vec<Bytes> = Vec::new();
     if found.effect == Effect::Write {
-        // They are parts of what the client has sent, and what is remembered of them must not keep all of that in memory.
-        copies.extend(arguments.iter().map(|part| Bytes::copy_from_slice(part)));
+        // They are elements of what the client has sent, and what is remembered of them must not keep all of that in memory.
+        copies.extend(
+            arguments
+                .iter()
+                .map(|element| Bytes::copy_from_slice(element)),
+        );
         arguments = &copies;
-        db.estimate_parts(arguments);
+        db.estimate_elements(arguments);
     }
     db.needs_room = found.effect == Effect::Write;
     db.is_use = found.is_use;

@@ -350,8 +350,8 @@ fn remove(db: &mut Db<'_>, mut arguments: Arguments<'_>, by: By) -> Result<Reply
         // Otherwise each member would be removed by itself.
         db.remove_all(key)?;
     } else {
-        let parts = set.cut(ranks);
-        db.remove_cut(key, parts)?;
+        let elements = set.cut(ranks);
+        db.remove_cut(key, elements)?;
     }
     Ok(Reply::count(count))
 }

@@ -18,7 +18,7 @@ const NEIGHBOURS: usize = 64;
 const COUNTED_MAX: usize = 100_000;
 /// The most keys that are deleted in one round.
 const CLEARED_MAX: usize = 5_000;
-/// The lowest bits of a token are not part of a cursor, so that JavaScript can hold it.
+/// The lowest bits of a token are not element of a cursor, so that JavaScript can hold it.
 pub(crate) const CURSOR_SHIFT: u32 = 12;
 /// A smaller hash or set is returned as a whole.
 const WHOLE_MAX: usize = 512;
@@ -81,7 +81,7 @@ impl<'a> ScanOptions<'a> {
     }
 
     /// The options of a scan of a hash or set, which has no types.
-    pub(super) fn read_for_part(arguments: Arguments<'a>) -> Result<Self> {
+    pub(super) fn read_for_element(arguments: Arguments<'a>) -> Result<Self> {
         let options = Self::read(arguments)?;
         if options.key_type.is_some() {
             return Err(Error::SYNTAX);

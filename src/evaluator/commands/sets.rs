@@ -274,7 +274,7 @@ fn sscan(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(set) = db.read::<Set>(key)? else {
         return Ok(scan_reply(0, Vec::new()));
     };
-    let options = ScanOptions::read_for_part(arguments)?;
+    let options = ScanOptions::read_for_element(arguments)?;
     let (page, next) = set.scan(cursor, options.count_of(set.len()));
     let page = page.into_iter().filter(|member| options.fits(member));
     Ok(scan_reply(next, page.cloned().map(Reply::Bulk).collect()))

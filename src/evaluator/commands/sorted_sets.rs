@@ -315,7 +315,7 @@ fn zscan(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(set) = db.read::<SortedSet>(key)? else {
         return Ok(scan_reply(0, Vec::new()));
     };
-    let options = ScanOptions::read_for_part(arguments)?;
+    let options = ScanOptions::read_for_element(arguments)?;
     let (page, next) = set.scan(cursor, options.count_of(set.len()));
     let page = page.into_iter();
     let page = page.filter(|Place(_, member)| options.fits(member));

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Wanted};
-use sterna_core::{Order, Part, TrimRange};
+use sterna_core::{Element, Order, TrimRange};
 
 use super::arguments::Arguments;
 use super::{Blocks, Command, Effect, Keys};
@@ -234,9 +234,9 @@ fn for_trim<'d>(db: &'d mut Db<'_>, key: &Bytes, mut trim: Trim) -> Result<(&'d 
 }
 
 /// Removes the entries that were cut from the beginning of a stream.
-fn remove_first(db: &mut Db<'_>, key: &Bytes, parts: Vec<Part>) -> Result<()> {
-    let last = parts.last().map(|it| Bytes::copy_from_slice(it.name()));
-    db.remove_ends(key, parts, last.map(TrimRange::EntriesUpTo))
+fn remove_first(db: &mut Db<'_>, key: &Bytes, elements: Vec<Element>) -> Result<()> {
+    let last = elements.last().map(|it| Bytes::copy_from_slice(it.name()));
+    db.remove_ends(key, elements, last.map(TrimRange::EntriesUpTo))
 }
 
 fn xdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

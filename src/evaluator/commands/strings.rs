@@ -316,19 +316,19 @@ fn getrange(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn setrange(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let (key, offset, part) = (arguments.next()?, arguments.integer()?, arguments.next()?);
+    let (key, offset, element) = (arguments.next()?, arguments.integer()?, arguments.next()?);
     let offset =
         usize::try_from(offset).map_err(|_negative| Error::new("ERR offset is out of range"))?;
     let text = text(db, key)?;
-    if part.is_empty() {
+    if element.is_empty() {
         return Ok(Reply::count(text.len()));
     }
-    let end = offset.saturating_add(part.len());
+    let end = offset.saturating_add(element.len());
     db.check_length(end)?;
     let mut changed = BytesMut::from(text);
     changed.resize(changed.len().max(end), 0);
     if let Some(range) = changed.get_mut(offset..end) {
-        range.copy_from_slice(part);
+        range.copy_from_slice(element);
     }
     let length = changed.len();
     db.set_text(key, changed.freeze(), true)?;

@@ -21,8 +21,8 @@ pub(super) struct Capacity {
     created: Vec<Bytes>,
     /// The size of the evictions in the log, in bytes.
     eviction_bytes: usize,
-    /// What the written parts of collections count in the partition beyond their size in the log, in bytes.
-    part_bytes: usize,
+    /// What the written elements of collections count in the partition beyond their size in the log, in bytes.
+    element_bytes: usize,
     /// Whether the room was used up when the current statement began. A statement that has begun may write any amount, or it might never end.
     is_used_up: bool,
     report: CacheReport,
@@ -38,7 +38,7 @@ impl Capacity {
             default_deadline: work.ttl.map(|ttl| now.saturating_add(millis(ttl))),
             created: Vec::new(),
             eviction_bytes: 0,
-            part_bytes: 0,
+            element_bytes: 0,
             is_used_up: false,
             report: CacheReport::default(),
         }
@@ -127,10 +127,10 @@ impl Db<'_> {
         Ok((capacity.room == Room::Full).then_some(capacity.eviction))
     }
 
-    /// A command that needs room has these arguments. The log has the key once, but each part counts with it. Most take two arguments.
-    pub(crate) fn estimate_parts(&mut self, arguments: &[Bytes]) {
+    /// A command that needs room has these arguments. The log has the key once, but each element counts with it. Most take two arguments.
+    pub(crate) fn estimate_elements(&mut self, arguments: &[Bytes]) {
         if let Some((key, rest)) = arguments.split_first() {
-            self.capacity.part_bytes += rest.len() / 2 * (key.len() + LiveSize::RECORD_BYTES);
+            self.capacity.element_bytes += rest.len() / 2 * (key.len() + LiveSize::RECORD_BYTES);
         }
     }
 
@@ -175,6 +175,6 @@ impl Db<'_> {
             return 0;
         }
         let all = self.cache.effects_bytes();
-        all.saturating_sub(self.capacity.eviction_bytes) + self.capacity.part_bytes
+        all.saturating_sub(self.capacity.eviction_bytes) + self.capacity.element_bytes
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::state::read_record;
-use sterna_core::{Dot, Feature, Part, Record, RecordKey, State};
+use sterna_core::{Dot, Element, Feature, Record, RecordKey, State};
 
 use super::Db;
 use crate::error::{Error, Result};
@@ -28,7 +28,7 @@ impl Arrivals<'_> {
         if self.are_in_order() {
             return Ok(false);
         }
-        let name = RecordKey::new(self.key.clone(), Part::Item(position(place)));
+        let name = RecordKey::new(self.key.clone(), Element::Item(position(place)));
         let record = read_record(self.source.keyspace, &name, self.source.store)?;
         let Some(Record::Siblings(siblings)) = record else {
             return Ok(false);

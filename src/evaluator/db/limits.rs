@@ -7,7 +7,7 @@ use sterna_core::{Feature, Slot};
 use super::Db;
 use crate::error::{Error, Result};
 use crate::types::long_names::is_long;
-use crate::types::value::part_bytes;
+use crate::types::value::element_bytes;
 
 impl Db<'_> {
     /// Checks whether the client may use a key.
@@ -73,7 +73,7 @@ impl Db<'_> {
 
     /// Refuses a change of so many elements before it is made, if it cannot fit. To undo it would take long.
     pub(crate) fn check_elements(count: usize) -> Result<()> {
-        if count.saturating_mul(part_bytes(0)) > EFFECTS_BYTES_MAX {
+        if count.saturating_mul(element_bytes(0)) > EFFECTS_BYTES_MAX {
             return Err(Error::effects_too_large(EFFECTS_BYTES_MAX));
         }
         Ok(())

@@ -16,7 +16,7 @@ use sterna_core::evaluation::Reply;
 use sterna_core::evaluation::{Access, CommandBatch, EvalRound, Evaluated, Evaluation, Wanted};
 use sterna_core::state::{KeyType, Life};
 use sterna_core::{
-    Eviction, Feature, Part, PartitionId, RegionId, Timestamp, TrimRange, Wall, Write, WriteOp,
+    Element, Eviction, Feature, PartitionId, RegionId, Timestamp, TrimRange, Wall, Write, WriteOp,
 };
 
 use crate::cache::Cache;
@@ -208,7 +208,7 @@ impl<'a> Db<'a> {
         self.changes
     }
 
-    /// Whether a command has left parts to be removed by a job. Its reply must wait for that.
+    /// Whether a command has left elements to be removed by a job. Its reply must wait for that.
     pub(crate) fn has_left_removals(&self) -> bool {
         self.cache.jobs.has_new_removals()
     }
@@ -355,7 +355,7 @@ impl<'a> Db<'a> {
         of_type(object)
     }
 
-    /// All of the value of a key, to change it. Creates it if it does not exist. A value without any parts disappears again.
+    /// All of the value of a key, to change it. Creates it if it does not exist. A value without any elements disappears again.
     pub(crate) fn write<K: Kind>(&mut self, key: &Bytes) -> Result<&mut K> {
         self.write_with(key, self.need_for::<K>(usize::MAX), [])
     }
@@ -411,45 +411,45 @@ impl<'a> Db<'a> {
         self.write_named(key, names).map(Some)
     }
 
-    /// Removes parts that were cut from the value of a key.
+    /// Removes elements that were cut from the value of a key.
     ///
     /// Many are removed by a job, in their order, and some stay if the leader fails meanwhile. A transaction or script is whole or
     /// nothing: it removes them at once, and is refused if that is too large a change.
-    pub(crate) fn remove_cut(&mut self, key: &Bytes, mut parts: Vec<Part>) -> Result<()> {
-        if parts.is_empty() {
+    pub(crate) fn remove_cut(&mut self, key: &Bytes, mut elements: Vec<Element>) -> Result<()> {
+        if elements.is_empty() {
             return Ok(());
         }
         let is_alone = self.waiting != Waiting::Never;
         // Up to cluster version 6, its client would not wait for the slices.
         let is_bulk =
-            Feature::Tasks.is_in(self.cluster_version) && parts.len() > self.source.sizes.bulk;
+            Feature::Tasks.is_in(self.cluster_version) && elements.len() > self.source.sizes.bulk;
         let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
         let object = self.object_mut(key, Need::TYPE)?;
-        object.shorten_removed(&mut parts);
-        if is_alone && (is_bulk || parts.iter().map(removal_bytes).sum::<usize>() > room) {
+        object.shorten_removed(&mut elements);
+        if is_alone && (is_bulk || elements.iter().map(removal_bytes).sum::<usize>() > room) {
             self.cache
                 .jobs
-                .add_removal(self.number, self.stored(key), parts);
+                .add_removal(self.number, self.stored(key), elements);
         } else {
-            object.remove_stored(parts);
+            object.remove_stored(elements);
         }
         Ok(())
     }
 
-    /// Like [`Db::remove_cut`], for parts that are exactly these ends of a list or stream. One record may remove them all.
+    /// Like [`Db::remove_cut`], for elements that are exactly these ends of a list or stream. One record may remove them all.
     ///
     /// After that record, other regions and the change feed read the rest of the key again. So it is written if that rest is
     /// small, or if a transaction would be refused otherwise.
     pub(crate) fn remove_ends(
         &mut self,
         key: &Bytes,
-        parts: Vec<Part>,
+        elements: Vec<Element>,
         ranges: impl IntoIterator<Item = TrimRange>,
     ) -> Result<()> {
-        if parts.len() > self.source.sizes.trim && Feature::Trims.is_in(self.cluster_version) {
+        if elements.len() > self.source.sizes.trim && Feature::Trims.is_in(self.cluster_version) {
             let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
             let is_refused = self.waiting == Waiting::Never
-                && parts.iter().map(removal_bytes).sum::<usize>() > room;
+                && elements.iter().map(removal_bytes).sum::<usize>() > room;
             let object = self.object_mut(key, Need::TYPE)?;
             let rest = object.value().map_or(0, Value::size);
             if is_refused || rest <= TRIM_REST_BYTES_MAX && !object.is_partial() {
@@ -457,7 +457,7 @@ impl<'a> Db<'a> {
                 return Ok(());
             }
         }
-        self.remove_cut(key, parts)
+        self.remove_cut(key, elements)
     }
 
     /// The member or field of a key that has this alias.

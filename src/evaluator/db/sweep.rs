@@ -69,7 +69,7 @@ impl Db<'_> {
             time: self.source.time,
             keep: key_type.map_or(Keep::Nothing, Keep::Only),
             ttl: Ttl::Swept,
-            parts: KeyChange::default(),
+            elements: KeyChange::default(),
             trimmed: Vec::new(),
         };
         self.cache.forget(key);

@@ -1,8 +1,8 @@
-//! What clients see of single parts of a key, for the change feed.
+//! What clients see of single elements of a key, for the change feed.
 
 use bytes::{Bytes, BytesMut};
-use sterna_core::state::{PartValue, STREAM_POSITION_BYTES, group_record};
-use sterna_core::{Added, Part, RegionId};
+use sterna_core::state::{ElementValue, STREAM_POSITION_BYTES, group_record};
+use sterna_core::{Added, Element, RegionId};
 use sterna_wire::resp::format_float;
 
 use crate::types::entry_id::EntryId;
@@ -10,9 +10,9 @@ use crate::types::sorted_set::SortedSet;
 use crate::types::stream::{self, History};
 use crate::types::value::{Kind as _, Text};
 
-/// A part of a key.
+/// An element of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum PartView {
+pub(crate) enum ElementView {
     /// The text of a string, a field or an item.
     Text(Bytes),
     /// A member of a set is there.
@@ -25,40 +25,47 @@ pub(crate) enum PartView {
     Record(Vec<Bytes>),
 }
 
-impl PartView {
-    /// `written` is what the part has, and `added` the sum of its counter. `None` if clients do not see it.
-    pub(crate) fn new(part: &Part, written: Option<Bytes>, added: Option<Added>) -> Option<Self> {
-        match part {
-            Part::Value | Part::Field(_) => {
+impl ElementView {
+    /// `written` is what the element has, and `added` the sum of its counter. `None` if clients do not see it.
+    pub(crate) fn new(
+        element: &Element,
+        written: Option<Bytes>,
+        added: Option<Added>,
+    ) -> Option<Self> {
+        match element {
+            Element::Value | Element::Field(_) => {
                 let mut text = Text::default();
-                text.load(&Part::Value, written.map(PartValue::Bytes));
-                text.load(&Part::Counter, added.map(PartValue::Added));
+                text.load(&Element::Value, written.map(ElementValue::Bytes));
+                text.load(&Element::Counter, added.map(ElementValue::Added));
                 Some(Self::Text(text.get()))
             }
-            Part::Member(_) => Some(Self::Member),
-            Part::Score(name) => {
+            Element::Member(_) => Some(Self::Member),
+            Element::Score(name) => {
                 let mut set = SortedSet::default();
-                set.load(part, written.map(PartValue::Bytes));
-                set.load(&Part::AddedScore(name.clone()), added.map(PartValue::Added));
+                set.load(element, written.map(ElementValue::Bytes));
+                set.load(
+                    &Element::AddedScore(name.clone()),
+                    added.map(ElementValue::Added),
+                );
                 set.score(name).map(format_float).map(Self::Score)
             }
-            Part::Item(position) if entry_id(position) == Some(EntryId::ZERO) => {
+            Element::Item(position) if entry_id(position) == Some(EntryId::ZERO) => {
                 Some(Self::Record(History::decode(written?)?.fields().into()))
             }
-            Part::Item(position) if entry_id(position).is_some() => written
+            Element::Item(position) if entry_id(position).is_some() => written
                 .map(|entry| Self::Entry(stream::number(&entry), stream::fields(&entry).collect())),
-            Part::Item(position) if group_record(position).is_some() => {
+            Element::Item(position) if group_record(position).is_some() => {
                 Some(Self::Record(stream::fields(&written?).collect()))
             }
-            Part::Item(_) => written.map(Self::Text),
-            Part::Clear(_)
-            | Part::Counter
-            | Part::Conflict(_)
-            | Part::FieldCounter(_)
-            | Part::Expiry
-            | Part::Floor
-            | Part::Birth(_)
-            | Part::AddedScore(_) => None,
+            Element::Item(_) => written.map(Self::Text),
+            Element::Clear(_)
+            | Element::Counter
+            | Element::Conflict(_)
+            | Element::FieldCounter(_)
+            | Element::Expiry
+            | Element::Floor
+            | Element::Birth(_)
+            | Element::AddedScore(_) => None,
         }
     }
 }

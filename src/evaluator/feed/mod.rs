@@ -3,19 +3,19 @@
 pub(crate) mod elements;
 
 use bytes::Bytes;
-use sterna_core::{Added, Part, RecordKey, Shown, Wall};
+use sterna_core::{Added, Element, RecordKey, Shown, Wall};
 use sterna_wire::line::{Change, Content, Deletion, EntryId, GroupPart, Line, LineError};
 
 use crate::databases::{DATABASES, client_key};
 use crate::types::groups::split_position;
 use crate::types::long_names;
-use elements::{PartView, entry_id_text, entry_origin, position_text};
+use elements::{ElementView, entry_id_text, entry_origin, position_text};
 
-/// The line for what a part of a key has. `None` if clients do not see it.
+/// The line for what an element of a key has. `None` if clients do not see it.
 ///
 /// The deletion of a member or field with a long name has its alias.
 pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
-    let mut stored = key.part.clone();
+    let mut stored = key.element.clone();
     let (database, key) = client_key(&key.key);
     // The setting of notifications is no key of clients.
     if database >= DATABASES {
@@ -29,17 +29,17 @@ pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
     {
         (*name, *value) = long_names::split(value.clone())?;
     }
-    let part = deletion_of(&stored)?;
+    let element = deletion_of(&stored)?;
     let put = |written, added, expires| {
         Some(Change::Put {
-            content: content_of(part.clone(), PartView::new(&stored, written, added)?)?,
+            content: content_of(element.clone(), ElementView::new(&stored, written, added)?)?,
             expires,
             version: None,
         })
     };
     let change = match shown {
-        Shown::Object { expires, .. } if part == Deletion::Expiry => {
-            expires.map_or(Change::Delete(part), Change::Expire)
+        Shown::Object { expires, .. } if element == Deletion::Expiry => {
+            expires.map_or(Change::Delete(element), Change::Expire)
         }
         Shown::Object {
             written,
@@ -51,7 +51,7 @@ pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
             added,
             expires,
         } => put(written, Some(added), expires)?,
-        Shown::Nothing | Shown::Values(_) | Shown::Counter(_) => Change::Delete(part),
+        Shown::Nothing | Shown::Values(_) | Shown::Counter(_) => Change::Delete(element),
     };
     Some(Line {
         key,
@@ -60,46 +60,49 @@ pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
     })
 }
 
-fn deletion_of(part: &Part) -> Option<Deletion> {
-    Some(match part {
-        Part::Value => Deletion::Value,
-        Part::Clear(_) => Deletion::Key,
-        Part::Expiry => Deletion::Expiry,
-        Part::Field(field) => Deletion::Field(field.clone()),
-        Part::Member(member) | Part::Score(member) => Deletion::Member(member.clone()),
-        Part::Item(position) => match entry_id_text(position) {
+fn deletion_of(element: &Element) -> Option<Deletion> {
+    Some(match element {
+        Element::Value => Deletion::Value,
+        Element::Clear(_) => Deletion::Key,
+        Element::Expiry => Deletion::Expiry,
+        Element::Field(field) => Deletion::Field(field.clone()),
+        Element::Member(member) | Element::Score(member) => Deletion::Member(member.clone()),
+        Element::Item(position) => match entry_id_text(position) {
             Some(id) => {
                 let origin = entry_origin(position).map(|region| region.0);
                 Deletion::Entry(EntryId { id, origin })
             }
             None => match split_position(position) {
-                Some((group, part)) => Deletion::Group(GroupPart { group, part }),
+                Some((group, element)) => Deletion::Group(GroupPart {
+                    group,
+                    part: element,
+                }),
                 None => Deletion::Item(position_text(position)),
             },
         },
-        Part::Counter
-        | Part::FieldCounter(_)
-        | Part::AddedScore(_)
-        | Part::Conflict(_)
-        | Part::Floor
-        | Part::Birth(_) => {
+        Element::Counter
+        | Element::FieldCounter(_)
+        | Element::AddedScore(_)
+        | Element::Conflict(_)
+        | Element::Floor
+        | Element::Birth(_) => {
             return None;
         }
     })
 }
 
-fn content_of(part: Deletion, view: PartView) -> Option<Content> {
-    Some(match (part, view) {
-        (Deletion::Value, PartView::Text(text)) => Content::Value(text),
-        (Deletion::Field(name), PartView::Text(text)) => Content::Field(name, text),
-        (Deletion::Item(at), PartView::Text(text)) => Content::Item(at, text),
-        (Deletion::Member(member), PartView::Member) => Content::Member(member),
-        (Deletion::Member(member), PartView::Score(score)) => Content::Score(member, score),
-        (Deletion::Entry(id), PartView::Entry(number, fields)) => {
+fn content_of(element: Deletion, view: ElementView) -> Option<Content> {
+    Some(match (element, view) {
+        (Deletion::Value, ElementView::Text(text)) => Content::Value(text),
+        (Deletion::Field(name), ElementView::Text(text)) => Content::Field(name, text),
+        (Deletion::Item(at), ElementView::Text(text)) => Content::Item(at, text),
+        (Deletion::Member(member), ElementView::Member) => Content::Member(member),
+        (Deletion::Member(member), ElementView::Score(score)) => Content::Score(member, score),
+        (Deletion::Entry(id), ElementView::Entry(number, fields)) => {
             Content::Entry(id, fields, Some(number))
         }
-        (Deletion::Entry(id), PartView::Record(fields)) => Content::Entry(id, fields, None),
-        (Deletion::Group(part), PartView::Record(fields)) => Content::Group(part, fields),
+        (Deletion::Entry(id), ElementView::Record(fields)) => Content::Entry(id, fields, None),
+        (Deletion::Group(element), ElementView::Record(fields)) => Content::Group(element, fields),
         _ => return None,
     })
 }
@@ -148,7 +151,7 @@ fn put(key: &Bytes, content: &Content) -> Result<Vec<Bytes>, LineError> {
         Content::Score(member, score) => command("ZADD", key, &[&text(score), member]),
         Content::Item(at, value) => command("PLACE", key, &[&"ITEM".into(), &text(at), value]),
         Content::Entry(id, fields, number) => place_entry(key, id, *number, fields),
-        Content::Group(part, fields) => place_in_group(key, part, fields),
+        Content::Group(element, fields) => place_in_group(key, element, fields),
     })
 }
 
@@ -167,7 +170,7 @@ fn delete(key: &Bytes, deletion: &Deletion) -> Vec<Vec<Bytes>> {
         Deletion::Value | Deletion::Counter => command("GETDEL", key, &[]),
         Deletion::Item(at) => command("PLACE", key, &[&"ITEM".into(), &text(at)]),
         Deletion::Entry(id) => place_entry(key, id, None, &[]),
-        Deletion::Group(part) => place_in_group(key, part, &[]),
+        Deletion::Group(element) => place_in_group(key, element, &[]),
         Deletion::Expiry => command("PERSIST", key, &[]),
         Deletion::Key | Deletion::Set | Deletion::Map => command("DEL", key, &[]),
     }]
@@ -209,7 +212,7 @@ mod tests {
 
     #[test]
     fn the_setting_of_notifications_is_not_in_the_feed() {
-        let line = |key| line_of(&RecordKey::new(key, Part::Value), Shown::Nothing);
+        let line = |key| line_of(&RecordKey::new(key, Element::Value), Shown::Nothing);
         assert!(line("key".into()).is_some() && line(NOTIFY_SETTING).is_none());
     }
 }

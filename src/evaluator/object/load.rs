@@ -1,16 +1,16 @@
 //! Reads an object from the store: no more than a command needs, and only so much at once.
 //!
-//! A large key is *partial* until a command needs all of it. Then its value has the parts at its ends, and the members or fields that
-//! commands have named. Parts that other regions have changed are *stale*, and are read again before the next command.
+//! A large key is *partial* until a command needs all of it. Then its value has the elements at its ends, and the members or fields that
+//! commands have named. Elements that other regions have changed are *stale*, and are read again before the next command.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow, RangeBounds as _};
 
 use bytes::Bytes;
 use sterna_core::state::{
-    Gaps, Keep, KeyTime, KeyType, KeyView, PartRange, PartShown, PartValue, Records,
+    ElementRange, ElementShown, ElementValue, Gaps, Keep, KeyTime, KeyType, KeyView, Records,
 };
-use sterna_core::{KeyspaceId, Order, Part, Read, StoreError};
+use sterna_core::{Element, KeyspaceId, Order, Read, StoreError};
 
 use super::{Early, GROWS_BYTES_MAX, Object};
 use crate::error::{Error, Result};
@@ -22,7 +22,7 @@ use crate::types::value::Value;
 const OBJECT_BYTES_MAX: usize = 1 << 30;
 /// See [`Object::on_stored`].
 const NAMES_MAX: usize = 10_000;
-/// What a stale part or a known name costs in memory, in bytes.
+/// What a stale element or a known name costs in memory, in bytes.
 const NAME_BYTES: usize = 96;
 
 /// Where objects come from.
@@ -85,13 +85,13 @@ struct NextRead {
     elements: usize,
 }
 
-/// What is known about the parts of a partial object that were not read yet.
+/// What is known about the elements of a partial object that were not read yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unread {
     /// How to judge them, since the first were read. The store's expiry may lag behind the object's.
     view: Option<KeyView>,
     /// Where they are. Commands change no item or entry in there, so it does not matter if the store lags.
-    range: PartRange,
+    range: ElementRange,
     /// How many elements the value lacks, if the store has counted them.
     elements: Option<usize>,
     /// The stored names of the members or fields that were read by themselves. The store may not have their changes yet.
@@ -211,7 +211,7 @@ impl Object {
         }
     }
 
-    /// Reads the next parts.
+    /// Reads the next elements.
     fn read_on(
         &mut self,
         key: &Bytes,
@@ -238,10 +238,10 @@ impl Object {
             self.value.as_ref().map_or(0, Value::len),
         );
         let (mut count, mut has_hidden, mut is_whole) = (0, false, false);
-        let mut visit = |key_type, mut part: Part, shown: PartShown| {
+        let mut visit = |key_type, mut element: Element, shown: ElementShown| {
             has_hidden |= shown.has_expired;
             let is_known =
-                long_names::name_of(&mut part).is_some_and(|it| unread.known.contains(it));
+                long_names::name_of(&mut element).is_some_and(|it| unread.known.contains(it));
             if shown.value.is_some() {
                 let visible = self.value.get_or_insert_with(|| {
                     self.birth = shown.mark;
@@ -252,7 +252,7 @@ impl Object {
                     // Types follow each other, except that entries and items may be mixed.
                     (has_hidden, is_whole) = (true, visible.key_type() < KeyType::Stream);
                 } else if !is_known {
-                    self.load(part, shown.value);
+                    self.load(element, shown.value);
                     next.elements = if need.rejects(key_type) {
                         0
                     } else {
@@ -313,21 +313,21 @@ impl Object {
         else {
             return Ok(());
         };
-        // The name may be a part of a large buffer.
+        // The name may be an element of a large buffer.
         let name = Bytes::copy_from_slice(&name);
         let (mut found, before) = (Vec::new(), value.len());
-        for part in value.parts_named(&name) {
-            let shown = view.part(part.clone(), store)?;
+        for element in value.elements_named(&name) {
+            let shown = view.element(element.clone(), store)?;
             if shown.has_expired {
                 self.keep = Keep::Only(value.key_type());
             }
-            found.extend(shown.value.map(|value| (part, value)));
+            found.extend(shown.value.map(|value| (element, value)));
         }
         if is_written || !found.is_empty() {
             unread.known.insert(name);
         }
-        for (part, value) in found {
-            self.load(part, Some(value));
+        for (element, value) in found {
+            self.load(element, Some(value));
         }
         self.count_read(before);
         Ok(())
@@ -349,32 +349,32 @@ impl Object {
         }
     }
 
-    /// The store has this part in another state. Returns false if it is better to forget the object.
-    pub(crate) fn mark_stale(&mut self, part: &Part) -> bool {
-        let key_type = KeyType::of(part);
+    /// The store has this element in another state. Returns false if it is better to forget the object.
+    pub(crate) fn mark_stale(&mut self, element: &Element) -> bool {
+        let key_type = KeyType::of(element);
         let fits = match (&self.value, &self.unread) {
             (Some(Value::String(_)), _) | (None, None) => false,
-            (Some(value), _) => key_type == Some(value.key_type()) || *part == Part::Expiry,
+            (Some(value), _) => key_type == Some(value.key_type()) || *element == Element::Expiry,
             // Only tombstones were read so far. If each merge made that begin anew, it might never end.
             (None, Some(unread)) => {
                 let is_element = key_type.is_some_and(|it| it != KeyType::String);
-                unread.view.is_some() && (is_element || *part == Part::Expiry)
+                unread.view.is_some() && (is_element || *element == Element::Expiry)
             }
         };
         let elements = self.value.as_ref().map_or(0, Value::len);
         let is_kept = fits && self.stale.len() <= elements.max(1 << 16);
         if is_kept {
-            self.stale.insert(part.clone());
+            self.stale.insert(element.clone());
         }
         is_kept
     }
 
-    /// Reads stale parts again. The store must have all changes of the object. If its type may be another one now, or other parts may be
+    /// Reads stale elements again. The store must have all changes of the object. If its type may be another one now, or other elements may be
     /// visible, it begins anew.
     fn refresh(&mut self, key: &Bytes, budget: &mut usize, source: &Source<'_>) -> Result<()> {
         let view = source.view(key)?;
         // Nobody reports that the sweep has removed the expiry of a deleted key.
-        if self.stale.remove(&Part::Expiry) || view.deadline() != self.expires {
+        if self.stale.remove(&Element::Expiry) || view.deadline() != self.expires {
             if view.has_passed() || self.keep != Keep::All {
                 self.begin_anew();
                 return Ok(());
@@ -386,9 +386,9 @@ impl Object {
             return Ok(());
         }
         while *budget > 0
-            && let Some(part) = self.stale.pop_first()
+            && let Some(element) = self.stale.pop_first()
         {
-            let shown = view.part(part.clone(), source.store)?;
+            let shown = view.element(element.clone(), source.store)?;
             *budget = budget.saturating_sub(shown.cost());
             if shown.has_expired {
                 self.keep = self
@@ -397,13 +397,13 @@ impl Object {
                     .map_or(Keep::Nothing, |it| Keep::Only(it.key_type()));
             }
             if let (None, Some(unread), Some(_)) = (&self.value, &mut self.unread, &shown.value) {
-                // Reading goes on with this part at the latest, and finds the other stale ones after it.
-                if !(unread.range.start.as_ref(), Bound::Unbounded).contains(&part) {
-                    unread.range.start = Bound::Included(part);
+                // Reading goes on with this element at the latest, and finds the other stale ones after it.
+                if !(unread.range.start.as_ref(), Bound::Unbounded).contains(&element) {
+                    unread.range.start = Bound::Included(element);
                 }
                 self.stale.clear();
             } else {
-                self.load(part, shown.value);
+                self.load(element, shown.value);
             }
         }
         if self.stale.is_empty() && self.value.as_ref().is_some_and(Value::is_empty) {
@@ -420,14 +420,14 @@ impl Object {
         self.discarded = old.value.map(Box::new);
     }
 
-    /// Takes over a stored part.
-    fn load(&mut self, mut part: Part, mut stored: Option<PartValue>) {
-        if let Some(name) = long_names::name_of(&mut part)
+    /// Takes over a stored element.
+    fn load(&mut self, mut element: Element, mut stored: Option<ElementValue>) {
+        if let Some(name) = long_names::name_of(&mut element)
             && long_names::is_alias(name)
         {
-            let long = if let Some(PartValue::Bytes(joined)) = stored.take() {
+            let long = if let Some(ElementValue::Bytes(joined)) = stored.take() {
                 long_names::split(joined).map(|(long, value)| {
-                    stored = Some(PartValue::Bytes(value));
+                    stored = Some(ElementValue::Bytes(value));
                     self.long_names.insert(name.clone(), long.clone());
                     long
                 })
@@ -438,7 +438,7 @@ impl Object {
             *name = long;
         }
         if let Some(value) = &mut self.value {
-            value.load(&part, stored);
+            value.load(&element, stored);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use sterna_core::state::{End, Keep, KeyTime, KeyType, KeyUpdate, Life, Ttl, group_record};
-use sterna_core::{Feature, KeyChange, Part, Timestamp, TrimRange};
+use sterna_core::{Element, Feature, KeyChange, Timestamp, TrimRange};
 
 use crate::types::long_names;
 use crate::types::value::{Value, removal_bytes};
@@ -16,7 +16,7 @@ pub(crate) use load::{Need, Source};
 
 /// A key that takes more memory than this, in bytes, can only shrink.
 const GROWS_BYTES_MAX: usize = 512 << 20;
-/// What an update takes in the log beside its key and its parts, in bytes.
+/// What an update takes in the log beside its key and its elements, in bytes.
 const UPDATE_BYTES: usize = 64;
 
 /// What the store has of a collection whose creation has not arrived.
@@ -25,7 +25,7 @@ enum Early {
     #[default]
     Nothing,
     Hidden,
-    /// The key was created here, too. Once the store has that, it shows these parts, as if they had arrived just afterwards.
+    /// The key was created here, too. Once the store has that, it shows these elements, as if they had arrived just afterwards.
     Shown,
 }
 
@@ -33,14 +33,14 @@ enum Early {
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Object {
-    /// It may be empty after its last part was removed. Then the key does not exist.
+    /// It may be empty after its last element was removed. Then the key does not exist.
     value: Option<Value>,
     /// In milliseconds since 1970.
     expires: Option<u64>,
-    /// `None` if the value has all parts.
+    /// `None` if the value has all elements.
     unread: Option<Box<Unread>>,
-    /// The store has these parts in another state.
-    stale: BTreeSet<Part>,
+    /// The store has these elements in another state.
+    stale: BTreeSet<Element>,
     /// The long names of its members or fields, by their aliases.
     long_names: BTreeMap<Bytes, Bytes>,
     /// What the next update keeps of what the store has.
@@ -59,8 +59,8 @@ pub(crate) struct Object {
     early: Early,
     /// The deadline that it was given since the last update. It is written even if the key is deleted then.
     new_deadline: Option<u64>,
-    /// Stored parts that the next update removes, of which the value knows nothing, and their size.
-    removed: (Vec<Part>, usize),
+    /// Stored elements that the next update removes, of which the value knows nothing, and their size.
+    removed: (Vec<Element>, usize),
     /// The ends of a list or stream that the next update removes as a whole.
     trimmed: Vec<TrimRange>,
     /// [`Value::edits`] when [`Object::has_changed`] was last called.
@@ -123,7 +123,7 @@ impl Object {
         is_there
     }
 
-    /// Removes all parts that it has, as if one by one.
+    /// Removes all elements that it has, as if one by one.
     pub(crate) fn remove_all(&mut self) {
         if self.value.is_some() {
             self.replace_by_nothing();
@@ -158,17 +158,17 @@ impl Object {
         });
     }
 
-    /// Replaces the long names in parts that were cut from the value by their aliases.
-    pub(crate) fn shorten_removed(&mut self, parts: &mut [Part]) {
-        for (alias, _) in parts.iter_mut().filter_map(long_names::shorten) {
+    /// Replaces the long names in elements that were cut from the value by their aliases.
+    pub(crate) fn shorten_removed(&mut self, elements: &mut [Element]) {
+        for (alias, _) in elements.iter_mut().filter_map(long_names::shorten) {
             self.long_names.remove(&alias);
         }
     }
 
-    /// Has the next update remove stored parts that were cut from the value.
-    pub(crate) fn remove_stored(&mut self, mut parts: Vec<Part>) {
-        self.removed.1 += parts.iter().map(removal_bytes).sum::<usize>();
-        self.removed.0.append(&mut parts);
+    /// Has the next update remove stored elements that were cut from the value.
+    pub(crate) fn remove_stored(&mut self, mut elements: Vec<Element>) {
+        self.removed.1 += elements.iter().map(removal_bytes).sum::<usize>();
+        self.removed.0.append(&mut elements);
     }
 
     /// Has the next update remove ends that were cut from the value.
@@ -195,11 +195,11 @@ impl Object {
             return Some(usize::MAX);
         }
         let count = self.value()?.takeable()?;
-        let is_added = |(part, _): &&(Part, Bytes)| {
-            matches!(part, Part::Score(_))
-                || matches!(part, Part::Item(position) if group_record(position).is_none())
+        let is_added = |(element, _): &&(Element, Bytes)| {
+            matches!(element, Element::Score(_))
+                || matches!(element, Element::Item(position) if group_record(position).is_none())
         };
-        let added = update.parts.put.iter().filter(is_added).count();
+        let added = update.elements.put.iter().filter(is_added).count();
         Some(if self.is_partial() {
             added
         } else {
@@ -207,7 +207,7 @@ impl Object {
         })
     }
 
-    /// Whether it may get more parts.
+    /// Whether it may get more elements.
     pub(crate) fn may_grow(&self) -> bool {
         self.size() < GROWS_BYTES_MAX
     }
@@ -230,7 +230,7 @@ impl Object {
             + (1 + self.trimmed.len()) * UPDATE_BYTES
     }
 
-    /// The parts that have changed since the last call, as they are stored.
+    /// The elements that have changed since the last call, as they are stored.
     fn take_change(&mut self) -> KeyChange {
         let mut change = KeyChange::default();
         if let Some(value) = &mut self.value {
@@ -240,8 +240,8 @@ impl Object {
         change
             .remove
             .append(&mut std::mem::take(&mut self.removed).0);
-        for (part, value) in &mut change.put {
-            if let Some((alias, name)) = long_names::shorten(part) {
+        for (element, value) in &mut change.put {
+            if let Some((alias, name)) = long_names::shorten(element) {
                 *value = long_names::join(&name, value);
                 self.long_names.insert(alias, name);
             }
@@ -249,9 +249,9 @@ impl Object {
         change
     }
 
-    /// Undoes what has changed since the last update, and the removal of these stored parts: they will be read again. Returns how much
+    /// Undoes what has changed since the last update, and the removal of these stored elements: they will be read again. Returns how much
     /// of the key it had. `None` if nothing has changed.
-    pub(crate) fn undo(&mut self, removed: Vec<Part>) -> Option<Need> {
+    pub(crate) fn undo(&mut self, removed: Vec<Element>) -> Option<Need> {
         let is_changed = self.is_changed;
         if let Some(deleted) = self.deleted.take() {
             *self = *deleted;
@@ -267,12 +267,12 @@ impl Object {
         }
         (self.is_changed, self.new_deadline) = (false, None);
         self.has_changed();
-        let put = change.put.into_iter().map(|(part, _)| part);
-        let added = change.add.into_iter().map(|(part, _)| part);
-        let parts = put.chain(added).chain(change.remove).chain(removed);
-        let mut parts = parts.chain([Part::Expiry]);
+        let put = change.put.into_iter().map(|(element, _)| element);
+        let added = change.add.into_iter().map(|(element, _)| element);
+        let elements = put.chain(added).chain(change.remove).chain(removed);
+        let mut elements = elements.chain([Element::Expiry]);
         let was_whole = !self.is_partial();
-        if !self.trimmed.is_empty() || !parts.all(|part| self.mark_stale(&part)) {
+        if !self.trimmed.is_empty() || !elements.all(|element| self.mark_stale(&element)) {
             self.begin_anew();
         }
         // It may have to be read anew, also later, if it turns out to be empty.
@@ -286,7 +286,7 @@ impl Object {
         time: KeyTime,
         (cluster_version, life): (u16, Life),
     ) -> Option<(KeyUpdate, Life)> {
-        let (parts, trimmed) = (self.take_change(), std::mem::take(&mut self.trimmed));
+        let (elements, trimmed) = (self.take_change(), std::mem::take(&mut self.trimmed));
         self.deleted_type = None;
         if let Some(deleted) = self.deleted.take() {
             self.deleted_type = deleted.value.as_ref().map(Value::key_type);
@@ -306,10 +306,10 @@ impl Object {
         );
         // A key that is missing here may exist elsewhere.
         let ends_unseen = end == End::Deleted && has_floors && !life.is_alone;
-        if !is_changed && parts.is_empty() && trimmed.is_empty() && !ends_unseen {
+        if !is_changed && elements.is_empty() && trimmed.is_empty() && !ends_unseen {
             return None;
         }
-        // A cache removes no part of a hidden type without the rest, which may be on its way.
+        // A cache removes no element of a hidden type without the rest, which may be on its way.
         if life.is_cache && self.has_other_type && self.keep == Keep::Nothing && end == End::None {
             end = End::Deleted;
         }
@@ -329,7 +329,10 @@ impl Object {
             ..life
         };
         // A value that is later than the expiry would cancel it.
-        let has_value = parts.put.iter().any(|(part, _)| *part == Part::Value);
+        let has_value = elements
+            .put
+            .iter()
+            .any(|(element, _)| *element == Element::Value);
         let new_deadline = self.new_deadline.take().filter(|_| self.value.is_none());
         let deadline = self.expires.or(new_deadline);
         let ttl = match deadline {
@@ -349,7 +352,7 @@ impl Object {
                 time,
                 keep,
                 ttl,
-                parts,
+                elements,
                 trimmed,
             },
             life,

@@ -1,7 +1,7 @@
 //! Pages of a set or a hash.
 
 use bytes::Bytes;
-use sterna_core::Part;
+use sterna_core::Element;
 
 use crate::types::long_names::stored;
 
@@ -19,9 +19,9 @@ pub struct PagePosition {
 
 impl PagePosition {
     /// The position that [`PagePosition::page`] has returned. `None` is the beginning.
-    pub fn of(part: Option<&Part>) -> Option<Self> {
-        let mut pieces = part
-            .map_or(&b"0"[..], Part::name)
+    pub fn of(element: Option<&Element>) -> Option<Self> {
+        let mut pieces = element
+            .map_or(&b"0"[..], Element::name)
             .splitn(2, |byte| *byte == b':');
         Some(Self {
             cursor: std::str::from_utf8(pieces.next()?).ok()?.parse().ok()?,

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use sterna_core::evaluation::{KeyAnswer, KeyCount, KeyError};
 use sterna_core::state::{KeyName, KeyType};
 use sterna_core::{
-    Collection, Data, FieldValue, KeyPage, KeyQuery, ListItem, Listed, LiveValue, MembersPage,
-    Part, ReadWhat, Timestamp, Token, Value, Wall,
+    Collection, Data, Element, FieldValue, KeyPage, KeyQuery, ListItem, Listed, LiveValue,
+    MembersPage, ReadWhat, Timestamp, Token, Value, Wall,
 };
 
 use super::{PagePosition, Result, check_type, counter, etag, text};
@@ -37,7 +37,8 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
             check_type::<Hash>(db, key)?;
         }
     }
-    let position = |after: &Option<Part>| PagePosition::of(after.as_ref()).ok_or(KeyError::Invalid);
+    let position =
+        |after: &Option<Element>| PagePosition::of(after.as_ref()).ok_or(KeyError::Invalid);
     Ok(match what {
         ReadWhat::Value => Data::Value(text(db, key)?.map(live).map(value).unwrap_or_default()),
         ReadWhat::Counter => Data::Counter(counter(text(db, key)?)?.into()),
@@ -66,7 +67,7 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
             let next = position.page(&mut items, next, (*most, MEMBERS_BYTES_MAX));
             Data::Members(MembersPage {
                 items: items.into_iter().map(|(name, _)| name).collect(),
-                next: next.map(Part::Member),
+                next: next.map(Element::Member),
             })
         }
         ReadWhat::Fields {
@@ -84,7 +85,7 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
             let field = |(name, text)| (name, FieldValue::Value(live(text)));
             Data::Fields(MembersPage {
                 items: items.into_iter().map(field).collect(),
-                next: next.map(Part::Field),
+                next: next.map(Element::Field),
             })
         }
     })

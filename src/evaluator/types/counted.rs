@@ -4,7 +4,7 @@
 //! integers in that counter show beside a text that is an integer, and its [fractions](super::fraction) beside any number.
 
 use bytes::Bytes;
-use sterna_core::{Added, KeyChange, Part};
+use sterna_core::{Added, Element, KeyChange};
 
 use super::fraction::{Fraction, TEXT_ONE, text_of, text_units};
 use crate::number::parse_integer;
@@ -151,7 +151,7 @@ impl Counted {
     }
 
     /// Passes on what has changed.
-    pub(crate) fn take_change(&mut self, text: Part, counter: Part, change: &mut KeyChange) {
+    pub(crate) fn take_change(&mut self, text: Element, counter: Element, change: &mut KeyChange) {
         if std::mem::take(&mut self.is_reset) {
             change.remove.push(counter.clone());
         }
@@ -177,15 +177,15 @@ mod tests {
         value.load_text(Some(Bytes::from("10")));
         assert_eq!(value.add(5), Some(15));
         let mut change = KeyChange::default();
-        value.take_change(Part::Value, Part::Counter, &mut change);
-        assert_eq!(change.add, [(Part::Counter, 5)]);
+        value.take_change(Element::Value, Element::Counter, &mut change);
+        assert_eq!(change.add, [(Element::Counter, 5)]);
         assert!(change.put.is_empty());
         value.set(Bytes::from("x"));
         assert_eq!(value.add(1), None);
         let mut change = KeyChange::default();
-        value.take_change(Part::Value, Part::Counter, &mut change);
-        assert_eq!(change.remove, [Part::Counter]);
-        assert_eq!(change.put, [(Part::Value, Bytes::from("x"))]);
+        value.take_change(Element::Value, Element::Counter, &mut change);
+        assert_eq!(change.remove, [Element::Counter]);
+        assert_eq!(change.put, [(Element::Value, Bytes::from("x"))]);
     }
 
     #[test]
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(value.add(1), None);
         assert_eq!(value.text(), i64::MAX.to_string());
         let mut change = KeyChange::default();
-        value.take_change(Part::Value, Part::Counter, &mut change);
+        value.take_change(Element::Value, Element::Counter, &mut change);
         assert!(change.add.is_empty());
     }
 }

@@ -4,7 +4,7 @@
 //! before, in fixed point. So a single writer sees the digits of Redis, and the sum does not depend on the order of merges.
 
 use bytes::Bytes;
-use sterna_core::{Addition, KeyChange, Part};
+use sterna_core::{Addition, Element, KeyChange};
 
 use crate::number::long_double::LongDouble;
 
@@ -46,7 +46,7 @@ impl Fraction {
     }
 
     /// Passes on what has changed.
-    pub(crate) fn take_change(&mut self, counter: &Part, change: &mut KeyChange) {
+    pub(crate) fn take_change(&mut self, counter: &Element, change: &mut KeyChange) {
         if let Some(delta) = self.0.as_mut().and_then(|units| units.delta.take()) {
             let addition = Addition::Fraction(delta).encode();
             change.put.push((counter.clone(), addition));

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part};
+use sterna_core::state::{ElementValue, KeyType};
+use sterna_core::{Element, KeyChange};
 
 use super::counted::Counted;
 use super::hash_ordered::HashOrdered;
 use super::list::Author;
 use super::long_names::is_long;
-use super::value::{Kind, Value, named_removal_bytes, part_bytes};
+use super::value::{Kind, Value, element_bytes, named_removal_bytes};
 
 /// The fields of a hash.
 #[derive(Clone, Debug, Default)]
@@ -100,7 +100,7 @@ impl Hash {
         let result = change(field);
         self.bytes = (self.bytes + cost(name, field)).saturating_sub(before);
         self.written += if self.changed.insert(name.clone()) {
-            part_bytes(name.len() + field.written_bytes())
+            element_bytes(name.len() + field.written_bytes())
         } else {
             field.written_bytes().saturating_sub(written)
         };
@@ -144,16 +144,16 @@ impl Kind for Hash {
         Value::Hash(self)
     }
 
-    fn load(&mut self, part: &Part, value: Option<PartValue>) {
-        let (Part::Field(name) | Part::FieldCounter(name)) = part else {
+    fn load(&mut self, element: &Element, value: Option<ElementValue>) {
+        let (Element::Field(name) | Element::FieldCounter(name)) = element else {
             return;
         };
         let field = self.fields.entry(name);
         let before = cost(name, field);
-        match (part, value) {
-            (Part::Field(_), Some(PartValue::Bytes(text))) => field.load_text(Some(text)),
-            (Part::Field(_), _) => field.load_text(None),
-            (_, Some(PartValue::Added(sum))) => field.load_added(Some(&sum)),
+        match (element, value) {
+            (Element::Field(_), Some(ElementValue::Bytes(text))) => field.load_text(Some(text)),
+            (Element::Field(_), _) => field.load_text(None),
+            (_, Some(ElementValue::Added(sum))) => field.load_added(Some(&sum)),
             _ => field.load_added(None),
         }
         self.bytes = (self.bytes + cost(name, field)).saturating_sub(before);
@@ -181,13 +181,13 @@ impl Kind for Hash {
     fn take_change(&mut self, change: &mut KeyChange) {
         self.written = 0;
         for name in std::mem::take(&mut self.removed) {
-            change.remove.push(Part::Field(name.clone()));
-            change.remove.push(Part::FieldCounter(name));
+            change.remove.push(Element::Field(name.clone()));
+            change.remove.push(Element::FieldCounter(name));
         }
         for name in std::mem::take(&mut self.changed) {
             if let Some(field) = self.fields.get_mut(&name) {
-                let counter = Part::FieldCounter(name.clone());
-                field.take_change(Part::Field(name), counter, change);
+                let counter = Element::FieldCounter(name.clone());
+                field.take_change(Element::Field(name), counter, change);
             }
         }
     }

@@ -1,13 +1,13 @@
 //! A map in the order of the hashes of its names.
 //!
-//! So a scan can go on after changes, after a restart, and on another node: its cursor is a part of a hash.
+//! So a scan can go on after changes, after a restart, and on another node: its cursor is an element of a hash.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The lowest bits of a hash are not part of a cursor, so that JavaScript can hold it.
+/// The lowest bits of a hash are not element of a cursor, so that JavaScript can hold it.
 const CURSOR_SHIFT: u32 = 12;
 /// A page of a scan is no larger than this, in bytes, or than its first element. So it fits in a reply.
 const PAGE_BYTES_MAX: usize = 4 << 20;

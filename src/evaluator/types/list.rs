@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part, RegionId, TrimRange, Wall};
+use sterna_core::state::{ElementValue, KeyType};
+use sterna_core::{Element, KeyChange, RegionId, TrimRange, Wall};
 
 use super::sequence::Sequence;
-use super::value::{Kind, Value, part_bytes};
+use super::value::{Kind, Value, element_bytes};
 
 /// What an item costs in memory beside its value, in bytes.
 const ITEM_BYTES: usize = 112;
@@ -147,10 +147,12 @@ impl List {
         left.map(TrimRange::ItemsUpTo).into_iter().chain(right)
     }
 
-    /// Removes items, each by the index that it has when it is its turn. Returns their parts, which [`Kind::take_change`] may not name.
-    pub(crate) fn cut(&mut self, indexes: impl Iterator<Item = usize>) -> Vec<Part> {
+    /// Removes items, each by the index that it has when it is its turn. Returns their elements, which [`Kind::take_change`] may not name.
+    pub(crate) fn cut(&mut self, indexes: impl Iterator<Item = usize>) -> Vec<Element> {
         let removed = indexes.filter_map(|index| self.remove(index));
-        removed.map(|(position, _)| Part::Item(position)).collect()
+        removed
+            .map(|(position, _)| Element::Item(position))
+            .collect()
     }
 
     fn remove(&mut self, index: usize) -> Option<(Bytes, Bytes)> {
@@ -162,7 +164,7 @@ impl List {
 
     /// The item at a position is gone, or has a new value with so many bytes.
     fn note(&mut self, position: Bytes, bytes: usize) {
-        self.written += part_bytes(position.len() + bytes);
+        self.written += element_bytes(position.len() + bytes);
         self.edits += 1;
         self.changed.insert(position);
     }
@@ -195,9 +197,9 @@ impl List {
 
     /// Replaces the item at a position, or inserts it there. Without a value, removes it.
     pub(crate) fn place(&mut self, position: Bytes, value: Option<Bytes>) {
-        let part = Part::Item(position.clone());
+        let element = Element::Item(position.clone());
         self.note(position, value.as_ref().map_or(0, Bytes::len));
-        self.load(&part, value.map(PartValue::Bytes));
+        self.load(&element, value.map(ElementValue::Bytes));
     }
 
     /// Whether items can have this position.
@@ -240,15 +242,17 @@ impl Kind for List {
         Value::List(self)
     }
 
-    fn load(&mut self, part: &Part, value: Option<PartValue>) {
-        let Part::Item(position) = part else { return };
+    fn load(&mut self, element: &Element, value: Option<ElementValue>) {
+        let Element::Item(position) = element else {
+            return;
+        };
         let found = self.find(position);
         if let Ok(index) = found
             && let Some((_, item)) = self.items.remove(index)
         {
             self.bytes = self.bytes.saturating_sub(item.len() + ITEM_BYTES);
         }
-        if let (Some(PartValue::Bytes(value)), Ok(index) | Err(index)) = (value, found) {
+        if let (Some(ElementValue::Bytes(value)), Ok(index) | Err(index)) = (value, found) {
             self.bytes += value.len() + ITEM_BYTES;
             self.items.insert(index, (position.clone(), value));
         }
@@ -278,8 +282,8 @@ impl Kind for List {
                 .ok()
                 .and_then(|index| self.items.get(index));
             match item {
-                Some((_, value)) => change.put.push((Part::Item(position), value.clone())),
-                None => change.remove.push(Part::Item(position)),
+                Some((_, value)) => change.put.push((Element::Item(position), value.clone())),
+                None => change.remove.push(Element::Item(position)),
             }
         }
     }
@@ -313,7 +317,7 @@ mod tests {
         let positions: Vec<&Bytes> = list.items.iter().map(|(position, _)| position).collect();
         assert!(positions.is_sorted_by(|a, b| a < b));
         let is_in_list = |position: &&Bytes| {
-            KeyType::of(&Part::Item((*position).clone())) == Some(KeyType::List)
+            KeyType::of(&Element::Item((*position).clone())) == Some(KeyType::List)
         };
         assert!(positions.iter().all(is_in_list));
     }

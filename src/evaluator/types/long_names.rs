@@ -5,7 +5,7 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
-use sterna_core::Part;
+use sterna_core::Element;
 
 /// The longest name that is stored as it is. Earlier releases accept no longer ones.
 const SHORT_BYTES_MAX: usize = 8 << 10;
@@ -42,27 +42,27 @@ pub(crate) fn stored(name: &Bytes) -> Bytes {
 }
 
 /// The name of a member or field.
-pub(crate) fn name_of(part: &mut Part) -> Option<&mut Bytes> {
-    match part {
-        Part::Field(name)
-        | Part::FieldCounter(name)
-        | Part::Member(name)
-        | Part::Score(name)
-        | Part::AddedScore(name) => Some(name),
-        Part::Value
-        | Part::Clear(_)
-        | Part::Counter
-        | Part::Conflict(_)
-        | Part::Expiry
-        | Part::Floor
-        | Part::Birth(_)
-        | Part::Item(_) => None,
+pub(crate) fn name_of(element: &mut Element) -> Option<&mut Bytes> {
+    match element {
+        Element::Field(name)
+        | Element::FieldCounter(name)
+        | Element::Member(name)
+        | Element::Score(name)
+        | Element::AddedScore(name) => Some(name),
+        Element::Value
+        | Element::Clear(_)
+        | Element::Counter
+        | Element::Conflict(_)
+        | Element::Expiry
+        | Element::Floor
+        | Element::Birth(_)
+        | Element::Item(_) => None,
     }
 }
 
 /// Replaces a long name by its alias. Then returns both.
-pub(crate) fn shorten(part: &mut Part) -> Option<(Bytes, Bytes)> {
-    let name = name_of(part).filter(|name| is_long(name))?;
+pub(crate) fn shorten(element: &mut Element) -> Option<(Bytes, Bytes)> {
+    let name = name_of(element).filter(|name| is_long(name))?;
     let alias = stored(name);
     Some((alias.clone(), std::mem::replace(name, alias)))
 }

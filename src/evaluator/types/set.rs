@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part};
+use sterna_core::state::{ElementValue, KeyType};
+use sterna_core::{Element, KeyChange};
 
 use super::hash_ordered::HashOrdered;
 use super::list::Author;
 use super::long_names::stored_bytes;
-use super::value::{Kind, Value, part_bytes};
+use super::value::{Kind, Value, element_bytes};
 
 /// What a member costs in memory beside its name, in bytes.
 const MEMBER_BYTES: usize = 48;
@@ -56,7 +56,7 @@ impl Set {
         }
         // Also one that was there already: the addition wins over a removal in another region.
         if self.changed.insert(member.clone()) || is_new {
-            self.written += part_bytes(member.len());
+            self.written += element_bytes(member.len());
         }
         is_new
     }
@@ -69,7 +69,7 @@ impl Set {
         self.bytes = self.bytes.saturating_sub(member.len() + MEMBER_BYTES);
         self.edits += 1;
         if self.changed.insert(member.clone()) {
-            self.written += part_bytes(stored_bytes(member));
+            self.written += element_bytes(stored_bytes(member));
         }
         true
     }
@@ -96,8 +96,10 @@ impl Kind for Set {
         Value::Set(self)
     }
 
-    fn load(&mut self, part: &Part, value: Option<PartValue>) {
-        let Part::Member(name) = part else { return };
+    fn load(&mut self, element: &Element, value: Option<ElementValue>) {
+        let Element::Member(name) = element else {
+            return;
+        };
         let cost = name.len() + MEMBER_BYTES;
         if value.is_some() {
             if self.members.insert(name, ()).is_none() {
@@ -128,9 +130,9 @@ impl Kind for Set {
         self.written = 0;
         for member in std::mem::take(&mut self.changed) {
             if self.members.contains(&member) {
-                change.put.push((Part::Member(member), Bytes::new()));
+                change.put.push((Element::Member(member), Bytes::new()));
             } else {
-                change.remove.push(Part::Member(member));
+                change.remove.push(Element::Member(member));
             }
         }
     }

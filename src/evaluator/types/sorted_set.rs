@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{KeyChange, Part};
+use sterna_core::state::{ElementValue, KeyType};
+use sterna_core::{Element, KeyChange};
 
 use super::fraction::{Fraction, score_of, score_units};
 use super::hash_ordered::HashOrdered;
 use super::list::{Author, End};
 use super::long_names::is_long;
 use super::sequence::Sequence;
-use super::value::{Kind, Value, named_removal_bytes, part_bytes};
+use super::value::{Kind, Value, element_bytes, named_removal_bytes};
 
 /// What a member costs in memory beside its name, in bytes.
 const MEMBER_BYTES: usize = 192;
@@ -196,9 +196,9 @@ impl SortedSet {
         Some(place)
     }
 
-    /// Removes the members with these ranks, from the outside in. Returns their parts, which [`Kind::take_change`] will not name.
-    pub(crate) fn cut(&mut self, ranks: Range<usize>) -> Vec<Part> {
-        let mut parts = Vec::with_capacity(ranks.len());
+    /// Removes the members with these ranks, from the outside in. Returns their elements, which [`Kind::take_change`] will not name.
+    pub(crate) fn cut(&mut self, ranks: Range<usize>) -> Vec<Element> {
+        let mut elements = Vec::with_capacity(ranks.len());
         let is_at_end = ranks.end == self.len();
         for rank in ranks.clone().rev() {
             let outermost = if is_at_end { rank } else { ranks.start };
@@ -209,11 +209,11 @@ impl SortedSet {
             self.bytes = self.bytes.saturating_sub(cost(&member));
             self.edits += 1;
             if score.added.is_some() || score.is_reset {
-                parts.push(Part::AddedScore(member.clone()));
+                elements.push(Element::AddedScore(member.clone()));
             }
-            parts.push(Part::Score(member));
+            elements.push(Element::Score(member));
         }
-        parts
+        elements
     }
 
     /// Sets the score of a member. Returns whether it is new.
@@ -237,7 +237,7 @@ impl SortedSet {
         let after = score.value();
         self.replace(member, before, Some(score));
         if self.changed.insert(member.clone()) {
-            self.written += part_bytes(member.len() + size_of::<f64>());
+            self.written += element_bytes(member.len() + size_of::<f64>());
         }
         let place = |score: f64| Place(score, Bytes::new());
         if before.map(place) != Some(place(after)) {
@@ -301,20 +301,20 @@ impl Kind for SortedSet {
         Value::SortedSet(self)
     }
 
-    fn load(&mut self, part: &Part, value: Option<PartValue>) {
-        let (Part::Score(name) | Part::AddedScore(name)) = part else {
+    fn load(&mut self, element: &Element, value: Option<ElementValue>) {
+        let (Element::Score(name) | Element::AddedScore(name)) = element else {
             return;
         };
         let score = self.scores.get(name).cloned();
         let before = score.as_ref().map(Score::value);
         let mut score = score.unwrap_or_default();
-        match (part, value) {
-            (Part::Score(_), Some(PartValue::Bytes(stored))) => {
+        match (element, value) {
+            (Element::Score(_), Some(ElementValue::Bytes(stored))) => {
                 let bits = stored.first_chunk::<8>();
                 score.written = bits.map(|bits| f64::from_be_bytes(*bits));
             }
-            (Part::Score(_), _) => score.written = None,
-            (_, Some(PartValue::Added(sum))) => {
+            (Element::Score(_), _) => score.written = None,
+            (_, Some(ElementValue::Added(sum))) => {
                 score.added = i64::try_from(sum.whole).ok();
                 score.fraction = Fraction::stored(sum.fraction);
             }
@@ -343,22 +343,22 @@ impl Kind for SortedSet {
     fn take_change(&mut self, change: &mut KeyChange) {
         self.written = 0;
         for name in std::mem::take(&mut self.removed) {
-            change.remove.push(Part::Score(name.clone()));
-            change.remove.push(Part::AddedScore(name));
+            change.remove.push(Element::Score(name.clone()));
+            change.remove.push(Element::AddedScore(name));
         }
         for name in std::mem::take(&mut self.changed) {
             let Some(score) = self.scores.get_mut(&name) else {
                 continue;
             };
             if std::mem::take(&mut score.is_reset) {
-                change.remove.push(Part::AddedScore(name.clone()));
+                change.remove.push(Element::AddedScore(name.clone()));
             }
             if std::mem::take(&mut score.is_set) {
                 let written = score.written.unwrap_or(0.0).to_be_bytes();
-                let part = Part::Score(name.clone());
-                change.put.push((part, Bytes::copy_from_slice(&written)));
+                let element = Element::Score(name.clone());
+                change.put.push((element, Bytes::copy_from_slice(&written)));
             }
-            let counter = Part::AddedScore(name);
+            let counter = Element::AddedScore(name);
             score.fraction.take_change(&counter, change);
             if let Some(delta) = score.delta.take() {
                 change.add.push((counter, delta));

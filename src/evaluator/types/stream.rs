@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use sterna_core::state::{KeyType, PartValue, STREAM_POSITION_BYTES, group_record};
-use sterna_core::{KeyChange, Part, RegionId};
+use sterna_core::state::{ElementValue, KeyType, STREAM_POSITION_BYTES, group_record};
+use sterna_core::{Element, KeyChange, RegionId};
 
 use super::entry_id::EntryId;
 use super::groups::Groups;
 use super::list::Author;
-use super::value::{Kind, Value, part_bytes};
+use super::value::{Kind, Value, element_bytes};
 
 /// What an entry costs in memory beside its value, in bytes.
 const ENTRY_BYTES: usize = 144;
@@ -296,7 +296,7 @@ impl Stream {
     pub(crate) fn put(&mut self, (id, region): Place, number: u64, fields: &[Bytes]) {
         self.forget(id, Some(region));
         let entry = encode_entry(number, fields);
-        self.written += part_bytes(STREAM_POSITION_BYTES + entry.len());
+        self.written += element_bytes(STREAM_POSITION_BYTES + entry.len());
         self.edits += 1;
         self.changed.insert((id, region));
         self.insert((id, region), entry);
@@ -339,7 +339,7 @@ impl Stream {
         let places: Vec<Place> = self.places_of(id).filter(is_meant).collect();
         for place in places {
             self.take(place);
-            self.written += part_bytes(STREAM_POSITION_BYTES);
+            self.written += element_bytes(STREAM_POSITION_BYTES);
             self.edits += 1;
             self.changed.insert(place);
         }
@@ -350,7 +350,7 @@ impl Stream {
         let places: Vec<Place> = self.places_of(id).collect();
         for place in &places {
             self.remove(*place);
-            self.written += part_bytes(STREAM_POSITION_BYTES);
+            self.written += element_bytes(STREAM_POSITION_BYTES);
             self.changed.insert(*place);
         }
         let history = self.history();
@@ -363,8 +363,8 @@ impl Stream {
         places.len()
     }
 
-    /// Removes entries from the beginning. Returns their parts, which [`Kind::take_change`] may not name.
-    pub(crate) fn trim(&mut self, trim: Trim) -> Vec<Part> {
+    /// Removes entries from the beginning. Returns their elements, which [`Kind::take_change`] may not name.
+    pub(crate) fn trim(&mut self, trim: Trim) -> Vec<Element> {
         let mut removed = Vec::new();
         while let Some((_, first)) = self.entries.first_key_value() {
             // The usual case, without a look at the first block.
@@ -385,7 +385,7 @@ impl Stream {
             }
             for place in places {
                 self.remove(place);
-                removed.push(Part::Item(position(place)));
+                removed.push(Element::Item(position(place)));
             }
         }
         removed
@@ -413,11 +413,13 @@ impl Kind for Stream {
         Value::Stream(self)
     }
 
-    fn load(&mut self, part: &Part, value: Option<PartValue>) {
-        let Part::Item(position) = part else { return };
+    fn load(&mut self, element: &Element, value: Option<ElementValue>) {
+        let Element::Item(position) = element else {
+            return;
+        };
         let Some(place) = place(position) else { return };
         let value = match value {
-            Some(PartValue::Bytes(value)) if value.first() == Some(&FORMAT) => Some(value),
+            Some(ElementValue::Bytes(value)) if value.first() == Some(&FORMAT) => Some(value),
             Some(_) | None => None,
         };
         if group_record(position).is_some() {
@@ -454,24 +456,24 @@ impl Kind for Stream {
         self.written = 0;
         self.groups.take_change(change);
         for place in std::mem::take(&mut self.changed) {
-            let part = Part::Item(position(place));
+            let element = Element::Item(position(place));
             match self.entries.get(&place) {
-                Some(entry) => change.put.push((part, entry.clone())),
-                None => change.remove.push(part),
+                Some(entry) => change.put.push((element, entry.clone())),
+                None => change.remove.push(element),
             }
         }
         if std::mem::take(&mut self.is_history_changed) {
-            let part = Part::Item(position(History::PLACE));
+            let element = Element::Item(position(History::PLACE));
             match self.history {
-                Some(history) => change.put.push((part, history.encode())),
-                None => change.remove.push(part),
+                Some(history) => change.put.push((element, history.encode())),
+                None => change.remove.push(element),
             }
         }
     }
 
     /// The entries keep their ids, and so their places.
     fn copy(&self, _: Author) -> Self {
-        let bytes = |entry: &Bytes| part_bytes(STREAM_POSITION_BYTES + entry.len());
+        let bytes = |entry: &Bytes| element_bytes(STREAM_POSITION_BYTES + entry.len());
         Self {
             written: self.entries.values().map(bytes).sum(),
             changed: self.entries.keys().copied().collect(),
@@ -508,11 +510,11 @@ mod tests {
         for mut stream in streams {
             let mut change = KeyChange::default();
             stream.take_change(&mut change);
-            for (part, value) in change.put {
-                stored.load(&part, Some(PartValue::Bytes(value)));
+            for (element, value) in change.put {
+                stored.load(&element, Some(ElementValue::Bytes(value)));
             }
-            for part in change.remove {
-                stored.load(&part, None);
+            for element in change.remove {
+                stored.load(&element, None);
             }
         }
         stored

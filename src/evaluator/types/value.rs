@@ -3,8 +3,8 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use sterna_core::state::{KeyType, PartRange, PartValue};
-use sterna_core::{Addition, KeyChange, Order, Part};
+use sterna_core::state::{ElementRange, ElementValue, KeyType};
+use sterna_core::{Addition, Element, KeyChange, Order};
 
 use super::counted::Counted;
 use super::hash::Hash;
@@ -15,28 +15,28 @@ use super::set::Set;
 use super::sorted_set::SortedSet;
 use super::stream::Stream;
 
-/// What a part takes in the log beside its name and value, in bytes.
-const PART_BYTES: usize = 4;
-/// A part counts with at least so many bytes, because a change of very many takes long.
-const PART_BYTES_MIN: usize = 32;
+/// What an element takes in the log beside its name and value, in bytes.
+const ELEMENT_BYTES: usize = 4;
+/// An element counts with at least so many bytes, because a change of very many takes long.
+const ELEMENT_BYTES_MIN: usize = 32;
 
-/// What a part counts in the size of a change, if its name and value have so many bytes.
-pub(crate) fn part_bytes(bytes: usize) -> usize {
-    (bytes + PART_BYTES).max(PART_BYTES_MIN)
+/// What an element counts in the size of a change, if its name and value have so many bytes.
+pub(crate) fn element_bytes(bytes: usize) -> usize {
+    (bytes + ELEMENT_BYTES).max(ELEMENT_BYTES_MIN)
 }
 
 /// The same for the removal of a member or field.
 pub(crate) fn named_removal_bytes(name: &[u8]) -> usize {
     // It has a value and a counter.
-    part_bytes(2 * long_names::stored_bytes(name) + PART_BYTES)
+    element_bytes(2 * long_names::stored_bytes(name) + ELEMENT_BYTES)
 }
 
-/// The same for the removal of a stored part.
-pub(crate) fn removal_bytes(part: &Part) -> usize {
-    part_bytes(part.name().len())
+/// The same for the removal of a stored element.
+pub(crate) fn removal_bytes(element: &Element) -> usize {
+    element_bytes(element.name().len())
 }
 
-/// A type of objects. It remembers which of its parts have changed.
+/// A type of objects. It remembers which of its elements have changed.
 pub(crate) trait Kind: Default {
     const TYPE: KeyType;
 
@@ -46,10 +46,10 @@ pub(crate) trait Kind: Default {
 
     fn into_value(self) -> Value;
 
-    /// Takes over a stored part. `None` if it is not there.
-    fn load(&mut self, part: &Part, value: Option<PartValue>);
+    /// Takes over a stored element. `None` if it is not there.
+    fn load(&mut self, element: &Element, value: Option<ElementValue>);
 
-    /// Whether it has no parts. Then the key does not exist.
+    /// Whether it has no elements. Then the key does not exist.
     fn is_empty(&self) -> bool;
 
     /// How often it has changed.
@@ -58,7 +58,7 @@ pub(crate) trait Kind: Default {
     /// Its approximate size in memory, in bytes.
     fn size(&self) -> usize;
 
-    /// The size of what has changed since [`Kind::take_change`], in bytes. It may count a part several times.
+    /// The size of what has changed since [`Kind::take_change`], in bytes. It may count an element several times.
     fn written(&self) -> usize;
 
     /// Passes on what has changed since the last call.
@@ -116,8 +116,8 @@ impl Value {
         }
     }
 
-    pub(crate) fn load(&mut self, part: &Part, value: Option<PartValue>) {
-        each!(self, inner => inner.load(part, value));
+    pub(crate) fn load(&mut self, element: &Element, value: Option<ElementValue>) {
+        each!(self, inner => inner.load(element, value));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -145,10 +145,9 @@ impl Value {
     }
 
     /// How many items or entries it has before a range, and after it. Each is counted up to `most`.
-    pub(crate) fn count_outside(&self, range: &PartRange, most: usize) -> (usize, usize) {
-        let is_before = |position: &[u8]| matches!(&range.start, Bound::Excluded(Part::Item(last)) if *position <= **last);
-        let is_after =
-            |position: &[u8]| matches!(&range.end, Some(Part::Item(first)) if *position >= **first);
+    pub(crate) fn count_outside(&self, range: &ElementRange, most: usize) -> (usize, usize) {
+        let is_before = |position: &[u8]| matches!(&range.start, Bound::Excluded(Element::Item(last)) if *position <= **last);
+        let is_after = |position: &[u8]| matches!(&range.end, Some(Element::Item(first)) if *position >= **first);
         let count = |order, is_outside: &dyn Fn(&[u8]) -> bool| match self {
             Self::List(list) => Order::arrange(order, list.positions())
                 .take(most)
@@ -166,15 +165,18 @@ impl Value {
         )
     }
 
-    /// The parts of its member or field with this stored name.
-    pub(crate) fn parts_named(&self, name: &Bytes) -> Vec<Part> {
-        let parts: &[fn(Bytes) -> Part] = match self {
-            Self::Hash(_) => &[Part::FieldCounter, Part::Field],
-            Self::Set(_) => &[Part::Member],
-            Self::SortedSet(_) => &[Part::AddedScore, Part::Score],
+    /// The elements of its member or field with this stored name.
+    pub(crate) fn elements_named(&self, name: &Bytes) -> Vec<Element> {
+        let elements: &[fn(Bytes) -> Element] = match self {
+            Self::Hash(_) => &[Element::FieldCounter, Element::Field],
+            Self::Set(_) => &[Element::Member],
+            Self::SortedSet(_) => &[Element::AddedScore, Element::Score],
             Self::String(_) | Self::List(_) | Self::Stream(_) => &[],
         };
-        parts.iter().map(|part| part(name.clone())).collect()
+        elements
+            .iter()
+            .map(|element| element(name.clone()))
+            .collect()
     }
 
     pub(crate) fn written(&self) -> usize {
@@ -287,15 +289,15 @@ impl Kind for Text {
         Value::String(self)
     }
 
-    fn load(&mut self, part: &Part, value: Option<PartValue>) {
-        match (part, value) {
-            (Part::Value, Some(PartValue::Bytes(text))) => self.value.load_text(Some(text)),
-            (Part::Value, _) => self.value.load_text(None),
-            (Part::Counter, Some(PartValue::Added(sum))) => {
+    fn load(&mut self, element: &Element, value: Option<ElementValue>) {
+        match (element, value) {
+            (Element::Value, Some(ElementValue::Bytes(text))) => self.value.load_text(Some(text)),
+            (Element::Value, _) => self.value.load_text(None),
+            (Element::Counter, Some(ElementValue::Added(sum))) => {
                 self.value.load_added(Some(&sum));
                 self.sketches = sum.sketches;
             }
-            (Part::Counter, _) => {
+            (Element::Counter, _) => {
                 self.value.load_added(None);
                 self.sketches.clear();
             }
@@ -321,12 +323,13 @@ impl Kind for Text {
     }
 
     fn take_change(&mut self, change: &mut KeyChange) {
-        self.value.take_change(Part::Value, Part::Counter, change);
+        self.value
+            .take_change(Element::Value, Element::Counter, change);
         if std::mem::take(&mut self.has_new_sketch)
             && let Some(sketch) = self.sketches.first()
         {
             let addition = Addition::Sketch(sketch.clone()).encode();
-            change.put.push((Part::Counter, addition));
+            change.put.push((Element::Counter, addition));
         }
     }
 

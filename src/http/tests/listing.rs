@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde_json::json;
 use sterna_core::{
-    CLUSTER_VERSION, Data, ListPage, Operation, Outcome, Part, RecordKey, Token, Unavailable, Value,
+    CLUSTER_VERSION, Data, Element, ListPage, Operation, Outcome, RecordKey, Token, Unavailable,
+    Value,
 };
 
 use crate::api::NodeHandle as _;
@@ -86,7 +87,7 @@ async fn an_empty_page_has_a_cursor() {
     let server = Server::start().await;
     // The longest name of a record. Listings do not show it, but a page may end there.
     let name = Bytes::from(vec![0xff; 8 << 10]);
-    let record = RecordKey::new(name.clone(), Part::Field(name));
+    let record = RecordKey::new(name.clone(), Element::Field(name));
     let index = Token::of(&record.key).partition_index(PARTITIONS);
     for _ in 0..index {
         let page: ListPage<Value> = ListPage {

@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use crate::replies::{Quoted, Rule};
 use crate::slots::{self, Scope, Slots};
-use crate::syntax::{Group, Part, Syntax};
+use crate::syntax::{Element, Group, Syntax};
 use crate::{allowed, arguments};
 
 /// Connections to each server. With two, one changes keys that the other watches.
@@ -98,7 +98,8 @@ struct Generator<'a> {
 /// Whether a command has a timeout.
 fn waits(syntax: &Syntax) -> bool {
     let timeout = arguments::find("wait");
-    let is_timeout = |part: &Part| matches!(part, Part::Argument(kind) if Some(*kind) == timeout);
+    let is_timeout =
+        |part: &Element| matches!(part, Element::Argument(kind) if Some(*kind) == timeout);
     syntax.parts.iter().any(is_timeout)
 }
 
@@ -277,15 +278,15 @@ impl<'a> Generator<'a> {
         command
     }
 
-    fn write(&mut self, parts: &[Part], is_small: bool, command: &mut Command) {
+    fn write(&mut self, parts: &[Element], is_small: bool, command: &mut Command) {
         for part in parts {
             match part {
-                Part::Word(word) if is_small => {
+                Element::Word(word) if is_small => {
                     command.words.push(word.to_ascii_lowercase().into_bytes());
                 }
-                Part::Word(word) => command.words.push(word.clone().into_bytes()),
-                Part::Argument(kind) => command.words.push(self.argument(*kind)),
-                Part::Command => {
+                Element::Word(word) => command.words.push(word.clone().into_bytes()),
+                Element::Argument(kind) => command.words.push(self.argument(*kind)),
+                Element::Command => {
                     // A script names a key of the slot that it uses.
                     if self.slots != Slots::Ignored
                         && command.words.pop_if(|count| count == b"0").is_some()
@@ -298,7 +299,7 @@ impl<'a> Generator<'a> {
                         command.rule = inner.rule;
                     }
                 }
-                Part::Group(group) => self.write_group(group, is_small, command),
+                Element::Group(group) => self.write_group(group, is_small, command),
             }
         }
     }

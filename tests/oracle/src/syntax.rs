@@ -19,7 +19,7 @@ pub(crate) struct Syntax {
     pub(crate) line: &'static str,
     /// The heading above that line.
     pub(crate) section: &'static str,
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<Element>,
     pub(crate) rule: Rule,
     pub(crate) is_often: bool,
     pub(crate) is_rare: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Syntax {
 
 /// A part of a command.
 #[derive(Clone, Debug)]
-pub(crate) enum Part {
+pub(crate) enum Element {
     Word(String),
     /// An argument of this kind.
     Argument(usize),
@@ -43,7 +43,7 @@ pub(crate) enum Part {
 /// One of several sequences, so many times.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
-    pub(crate) choices: Vec<Vec<Part>>,
+    pub(crate) choices: Vec<Vec<Element>>,
     pub(crate) least: usize,
     pub(crate) most: usize,
     /// Their number stands before them.
@@ -54,10 +54,10 @@ impl Syntax {
     /// The name, with that of a subcommand.
     pub(crate) fn name(&self) -> Vec<&str> {
         let words = self.parts.iter().map_while(|part| match part {
-            Part::Word(word) => Some(word.as_str()),
-            Part::Argument(_) | Part::Command | Part::Group(_) => None,
+            Element::Word(word) => Some(word.as_str()),
+            Element::Argument(_) | Element::Command | Element::Group(_) => None,
         });
-        let is_container = matches!(self.parts.first(), Some(Part::Word(word)) if CONTAINERS.contains(&word.as_str()));
+        let is_container = matches!(self.parts.first(), Some(Element::Word(word)) if CONTAINERS.contains(&word.as_str()));
         words.take(if is_container { 2 } else { 1 }).collect()
     }
 
@@ -67,7 +67,9 @@ impl Syntax {
 
     /// Whether another command is a part of it.
     pub(crate) fn has_command(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part, Part::Command))
+        self.parts
+            .iter()
+            .any(|part| matches!(part, Element::Command))
     }
 }
 
@@ -124,7 +126,7 @@ fn read(line: &'static str, section: &'static str) -> Option<Syntax> {
 fn sequences<'a>(
     tokens: &mut impl Iterator<Item = &'a str>,
     end: Option<&str>,
-) -> Option<Vec<Vec<Part>>> {
+) -> Option<Vec<Vec<Element>>> {
     let (mut done, mut parts, mut is_counted) = (Vec::new(), Vec::new(), false);
     loop {
         let Some(token) = tokens.next() else {
@@ -149,19 +151,19 @@ fn sequences<'a>(
                 continue;
             }
             "command" => {
-                parts.push(Part::Command);
+                parts.push(Element::Command);
                 continue;
             }
             word if word.starts_with(|c: char| c.is_ascii_lowercase()) => {
-                parts.push(Part::Argument(arguments::find(word)?));
+                parts.push(Element::Argument(arguments::find(word)?));
                 continue;
             }
             word => {
-                parts.push(Part::Word(word.to_owned()));
+                parts.push(Element::Word(word.to_owned()));
                 continue;
             }
         };
-        parts.push(Part::Group(Group {
+        parts.push(Element::Group(Group {
             choices: sequences(tokens, Some(closing))?,
             least,
             most,

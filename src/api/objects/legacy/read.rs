@@ -3,8 +3,8 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_core::evaluation::{KeyAnswer, KeyError, Reply};
 use sterna_core::{
-    Collection, Data, FieldValue, KeyPage, KeyQuery, ListItem, Listed, LiveValue, MembersPage,
-    Part, ReadWhat, RegionId, Timestamp, Value, Wall,
+    Collection, Data, Element, FieldValue, KeyPage, KeyQuery, ListItem, Listed, LiveValue,
+    MembersPage, ReadWhat, RegionId, Timestamp, Value, Wall,
 };
 use sterna_evaluator::{PagePosition, etag, parse_integer};
 
@@ -44,7 +44,7 @@ pub(super) fn command(key: &Bytes, what: &ReadWhat) -> Option<Command> {
     Some([vec![name.into(), key.clone()], arguments].concat())
 }
 
-fn scan(after: Option<&Part>, most: usize) -> Option<Command> {
+fn scan(after: Option<&Element>, most: usize) -> Option<Command> {
     let (cursor, count) = (PagePosition::of(after)?.cursor, PagePosition::count(most));
     Some(vec![
         cursor.to_string().into(),
@@ -87,7 +87,7 @@ pub(super) fn answer(
             let next = position.page(&mut items, next, (*most, MEMBERS_BYTES_MAX));
             Data::Members(MembersPage {
                 items: items.into_iter().map(|(name, _)| name).collect(),
-                next: next.map(Part::Member),
+                next: next.map(Element::Member),
             })
         }
         (
@@ -106,7 +106,7 @@ pub(super) fn answer(
             let field = |(name, text)| (name, FieldValue::Value(live(text)));
             Data::Fields(MembersPage {
                 items: items.into_iter().map(field).collect(),
-                next: next.map(Part::Field),
+                next: next.map(Element::Field),
             })
         }
     }))

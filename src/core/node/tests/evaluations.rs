@@ -519,7 +519,7 @@ fn a_batch_that_waits_follows_the_leader() {
 }
 
 #[test]
-fn a_batch_that_has_done_a_part_is_sent_again() {
+fn a_batch_that_has_done_an_element_is_sent_again() {
     let mut cluster = start(&[A], &[]);
     let request = cluster.send_taker(A);
     let results = vec![Evaluated::Done(TaskOutcome::SendAgain)];
@@ -610,7 +610,7 @@ pub(super) fn loading(results: Vec<Evaluated>) -> Evaluation {
     }
 }
 
-/// Sends a command batch that leaves parts to be removed, and also returns the number of its round.
+/// Sends a command batch that leaves elements to be removed, and also returns the number of its round.
 fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
     cluster.machine(A).works_aside = true;
     let request = cluster.send_batch(A);

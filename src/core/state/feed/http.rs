@@ -5,17 +5,17 @@ use bytes::Bytes;
 use crate::record::Record;
 use crate::request::Etag;
 use crate::state::read::{
-    FieldValue, clear_of, fields, members, visible_counter, visible_part, visible_value,
+    FieldValue, clear_of, fields, members, visible_counter, visible_element, visible_value,
 };
 use crate::store::{ColumnFamily, StoreError, decode_value, load};
-use crate::{Collection, Part, Read, RecordKey};
+use crate::{Collection, Element, Read, RecordKey};
 
 use super::{PAGE_BYTES_MAX, Page, Shown};
 
 impl<S: Read> Page<'_, S> {
     /// Adds what a changed record has now.
     pub(super) fn add_value_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
-        if let Part::Clear(collection) = changed.part {
+        if let Element::Clear(collection) = changed.element {
             self.add(changed.clone(), Shown::Nothing);
             return self.add_collection(&changed.key, collection);
         }
@@ -48,12 +48,12 @@ impl<S: Read> Page<'_, S> {
     fn add_collection(&mut self, key: &Bytes, collection: Collection) -> Result<(), StoreError> {
         let keyspace = self.partition.records();
         let query = (None, usize::MAX, self.now);
-        let named = |part| RecordKey::new(key.clone(), part);
+        let named = |element| RecordKey::new(key.clone(), element);
         match collection {
             Collection::Set => {
                 let found = members(keyspace, key, query, PAGE_BYTES_MAX, self.store)?;
                 for member in found.items {
-                    let member = named(Part::Member(member));
+                    let member = named(Element::Member(member));
                     let record = load(self.store, ColumnFamily::Records, &member.stored(keyspace))?;
                     let shown = self.show(&member, record)?;
                     self.add(member, shown);
@@ -64,10 +64,10 @@ impl<S: Read> Page<'_, S> {
                 for (name, value) in found.items {
                     match value {
                         FieldValue::Value(value) => {
-                            self.add(named(Part::Field(name)), Shown::Values(vec![value]));
+                            self.add(named(Element::Field(name)), Shown::Values(vec![value]));
                         }
                         FieldValue::Counter(sum) => {
-                            self.add(named(Part::FieldCounter(name)), Shown::Counter(sum));
+                            self.add(named(Element::FieldCounter(name)), Shown::Counter(sum));
                         }
                     }
                 }
@@ -81,13 +81,13 @@ impl<S: Read> Page<'_, S> {
         let Some(record) = record else {
             return Ok(Shown::Nothing);
         };
-        let collection = match key.part {
-            Part::Value => {
+        let collection = match key.element {
+            Element::Value => {
                 let live = visible_value(&record, Etag(0), self.now).live;
                 let shown = Some(live).filter(|live| !live.is_empty());
                 return Ok(shown.map_or(Shown::Nothing, Shown::Values));
             }
-            Part::Counter | Part::FieldCounter(_) => {
+            Element::Counter | Element::FieldCounter(_) => {
                 let sum = match &record {
                     Record::Counter(sums) => visible_counter(sums),
                     Record::Latest(_)
@@ -98,16 +98,16 @@ impl<S: Read> Page<'_, S> {
                 };
                 return Ok(sum.map_or(Shown::Nothing, Shown::Counter));
             }
-            Part::Member(_) => Collection::Set,
-            Part::Field(_) => Collection::Map,
-            Part::Clear(_)
-            | Part::Conflict(_)
-            | Part::Expiry
-            | Part::Floor
-            | Part::Birth(_)
-            | Part::AddedScore(_)
-            | Part::Score(_)
-            | Part::Item(_) => return Ok(Shown::Nothing),
+            Element::Member(_) => Collection::Set,
+            Element::Field(_) => Collection::Map,
+            Element::Clear(_)
+            | Element::Conflict(_)
+            | Element::Expiry
+            | Element::Floor
+            | Element::Birth(_)
+            | Element::AddedScore(_)
+            | Element::Score(_)
+            | Element::Item(_) => return Ok(Shown::Nothing),
         };
         let is_known =
             |((known, of), _): &((Bytes, Collection), _)| *known == key.key && *of == collection;
@@ -116,7 +116,7 @@ impl<S: Read> Page<'_, S> {
             self.clear = Some(((key.key.clone(), collection), clear));
         }
         let clear = self.clear.as_ref().and_then(|(_, clear)| clear.as_ref());
-        Ok(match visible_part(&record, clear, self.now) {
+        Ok(match visible_element(&record, clear, self.now) {
             Some(FieldValue::Value(value)) => Shown::Values(vec![value]),
             Some(FieldValue::Counter(_)) | None => Shown::Nothing,
         })

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::clear::Clear;
 use crate::store::{ColumnFamily, StoreError};
 use crate::{
-    Collection, Dot, KeyspaceKind, Part, PartitionId, Read, RecordKey, VersionVector, Wall,
+    Collection, Dot, Element, KeyspaceKind, PartitionId, Read, RecordKey, VersionVector, Wall,
 };
 
 use super::merge::partition_span;
@@ -76,9 +76,9 @@ pub struct FeedQuery {
 /// How a reader learns when the keys of a `redis` keyspace expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FeedExpiry {
-    /// It drops each part at the time that came with it. So when that time changes, all parts of the key come again.
-    Part,
-    /// It keeps a key until the feed deletes it. When the time of a large key changes, only its [`Part::Expiry`] comes.
+    /// It drops each element at the time that came with it. So when that time changes, all elements of the key come again.
+    Element,
+    /// It keeps a key until the feed deletes it. When the time of a large key changes, only its [`Element::Expiry`] comes.
     Key,
 }
 
@@ -96,7 +96,7 @@ pub enum FeedAnswer {
 /// A page of the feed.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct FeedPage {
-    /// What there is now, each part of a key once. What was deleted comes first.
+    /// What there is now, each element of a key once. What was deleted comes first.
     pub items: Vec<(RecordKey, Shown)>,
     /// What the reader has after this page.
     pub next: FeedPosition,
@@ -104,11 +104,11 @@ pub struct FeedPage {
     pub is_current: bool,
 }
 
-/// What a part of a key has. The part names both a register and its counter in `redis` keyspaces: [`Part::Value`], [`Part::Field`]
-/// or [`Part::Score`].
+/// What an element of a key has. The element names both a register and its counter in `redis` keyspaces: [`Element::Value`], [`Element::Field`]
+/// or [`Element::Score`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Shown {
-    /// Nothing, or no longer. After a [`Part::Clear`], everything that the collection still has follows, and in `redis` keyspaces
+    /// Nothing, or no longer. After a [`Element::Clear`], everything that the collection still has follows, and in `redis` keyspaces
     /// everything that the key still has.
     Nothing,
     /// The value of a key, a member or a field. There may be several in a `siblings` keyspace; the latest comes first.
@@ -136,7 +136,7 @@ pub enum Shown {
 }
 
 impl Shown {
-    /// A part of a key in a `redis` keyspace, in the oldest form that can express it.
+    /// An element of a key in a `redis` keyspace, in the oldest form that can express it.
     pub fn object(
         written: Option<Bytes>,
         added: Option<crate::Added>,
@@ -274,7 +274,7 @@ impl<S: Read> Page<'_, S> {
         self.partition.kind() == KeyspaceKind::Redis
     }
 
-    /// Adds what a part of a key has now, unless the page has it.
+    /// Adds what an element of a key has now, unless the page has it.
     fn add(&mut self, key: RecordKey, shown: Shown) {
         if self.seen.insert(key.clone()) {
             self.bytes += key.size() + shown.size() + ITEM_BYTES;
@@ -340,7 +340,8 @@ impl<S: Read> Page<'_, S> {
     }
 
     fn add_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
-        if !changed.key.starts_with(&self.prefix) || matches!(changed.part, Part::Conflict(_)) {
+        if !changed.key.starts_with(&self.prefix) || matches!(changed.element, Element::Conflict(_))
+        {
             return Ok(());
         }
         if self.has_objects() {

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::databases::{DATABASES, client_key};
+use crate::element::EXPIRY;
 use crate::evaluation::KeyCount;
-use crate::part::EXPIRY;
 use crate::state::key_view::latest;
 use crate::state::{KeyTime, KeyView, names};
 use crate::store::{ColumnFamily, Read, StoreError, load};
-use crate::{Part, PartitionId};
+use crate::{Element, PartitionId};
 
 use super::head::Head;
 use super::reader::Records;
@@ -54,7 +54,7 @@ impl Presence {
         records: &Records<'_>,
     ) -> Result<Self, StoreError> {
         let (keyspace, key) = (partition.records(), &head.client_key());
-        let expiry = latest(keyspace, key, Part::Expiry, records)?;
+        let expiry = latest(keyspace, key, Element::Expiry, records)?;
         if expiry.as_ref().is_some_and(|it| it.expires.is_some()) {
             // A sweep of cluster version 6 has left it, and has taken it out of the index.
             return Ok(Self::Unknown);

@@ -1,4 +1,4 @@
-//! The head row of one key. A *key* is the common prefix of the names of its records here, and a *part* is the rest of a name.
+//! The head row of one key. A *key* is the common prefix of the names of its records here, and a *element* is the rest of a name.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::RecordKey;
 use crate::codec::CodingError;
-use crate::part::{CLEAR_MAP, CLEAR_SET, LIFE, split_stored};
+use crate::element::{CLEAR_MAP, CLEAR_SET, LIFE, split_stored};
 use crate::store::{ColumnFamily, Span, StoreError, decode_with, encode_version};
 
 use super::census::Presence;
@@ -15,14 +15,14 @@ use super::section::Section;
 
 /// The format version of heads.
 const VERSION: u8 = 4;
-/// The bounds of live records have at most so many bytes of their parts.
+/// The bounds of live records have at most so many bytes of their elements.
 const BOUND_BYTES_MAX: usize = 64;
 
 /// The records of a key that share a row, and what is known of its others.
 #[derive(Clone, Debug)]
 pub(super) struct Head {
     pub(super) key: Vec<u8>,
-    /// Parts and their stored records, in order.
+    /// Elements and their stored records, in order.
     pub(super) inline: Vec<(Bytes, Bytes)>,
     pub(super) spilled: BTreeMap<Section, Spilled>,
     pub(super) presence: Presence,
@@ -41,9 +41,9 @@ pub(super) struct Spilled {
     pub(super) removals: u64,
 }
 
-/// The beginning of a part, which sorts like it.
-pub(super) fn bound(part: &[u8]) -> &[u8] {
-    part.get(..BOUND_BYTES_MAX).unwrap_or(part)
+/// The beginning of an element, which sorts like it.
+pub(super) fn bound(element: &[u8]) -> &[u8] {
+    element.get(..BOUND_BYTES_MAX).unwrap_or(element)
 }
 
 /// The name of the head of a key, which ends with 0 0 where the key has 0 1. So it comes just before the key's other rows.
@@ -89,7 +89,7 @@ impl Head {
                 }),
                 [] => Err(CodingError::Empty),
             })?;
-        let shared = |(part, record)| (row.slice_ref(part), row.slice_ref(record));
+        let shared = |(element, record)| (row.slice_ref(element), row.slice_ref(record));
         let inline = inline.into_iter().map(shared).collect();
         Ok(Self {
             key,
@@ -114,12 +114,12 @@ impl Head {
         self.inline.is_empty() && self.spilled.is_empty()
     }
 
-    pub(super) fn is_spilled(&self, part: &[u8]) -> bool {
-        self.spilled.contains_key(&Section::of(part))
+    pub(super) fn is_spilled(&self, element: &[u8]) -> bool {
+        self.spilled.contains_key(&Section::of(element))
     }
 
-    pub(super) fn may_have(&self, part: &[u8]) -> bool {
-        self.find(part).is_ok() || self.is_spilled(part)
+    pub(super) fn may_have(&self, element: &[u8]) -> bool {
+        self.find(element).is_ok() || self.is_spilled(element)
     }
 
     /// Whether the key may have a floor or a clear.
@@ -134,7 +134,7 @@ impl Head {
         let mut inline = self
             .inline
             .iter()
-            .map(|(part, record)| (Section::of(part), record));
+            .map(|(element, record)| (Section::of(element), record));
         self.spilled
             .iter()
             .any(|(section, rows)| section.is_data() && rows.live > 0)
@@ -148,37 +148,37 @@ impl Head {
             .unwrap_or_default()
     }
 
-    pub(super) fn name_of(&self, part: &[u8]) -> Vec<u8> {
-        [&self.key, part].concat()
+    pub(super) fn name_of(&self, element: &[u8]) -> Vec<u8> {
+        [&self.key, element].concat()
     }
 
-    fn find(&self, part: &[u8]) -> Result<usize, usize> {
-        // Byte by byte: the part of a value is empty, and `memcmp` takes very long for that on some processors.
+    fn find(&self, element: &[u8]) -> Result<usize, usize> {
+        // Byte by byte: the element of a value is empty, and `memcmp` takes very long for that on some processors.
         self.inline
-            .binary_search_by(|(other, _)| other.iter().cmp(part))
+            .binary_search_by(|(other, _)| other.iter().cmp(element))
     }
 
     /// A record in the head itself.
-    pub(super) fn get(&self, part: &[u8]) -> Option<Bytes> {
-        let (_, record) = self.inline.get(self.find(part).ok()?)?;
+    pub(super) fn get(&self, element: &[u8]) -> Option<Bytes> {
+        let (_, record) = self.inline.get(self.find(element).ok()?)?;
         Some(record.clone())
     }
 
     /// Writes or deletes a record in the head itself.
-    pub(super) fn set(&mut self, part: &[u8], record: Option<Bytes>) {
-        let (index, known) = match self.find(part) {
+    pub(super) fn set(&mut self, element: &[u8], record: Option<Bytes>) {
+        let (index, known) = match self.find(element) {
             Ok(index) => (index, Some(self.inline.remove(index).0)),
             Err(index) => (index, None),
         };
         if let Some(record) = record {
-            let part = known.unwrap_or_else(|| Bytes::copy_from_slice(part));
-            self.inline.insert(index, (part, record));
+            let element = known.unwrap_or_else(|| Bytes::copy_from_slice(element));
+            self.inline.insert(index, (element, record));
         }
     }
 
     /// Takes out the largest sections until at most so many bytes are left. The caller must give their records rows.
     pub(super) fn spill(&mut self, bytes_max: usize) -> Vec<(Bytes, Bytes)> {
-        let size = |(part, record): &(Bytes, Bytes)| part.len() + record.len();
+        let size = |(element, record): &(Bytes, Bytes)| element.len() + record.len();
         let mut spilled = Vec::new();
         while self.inline.iter().map(size).sum::<usize>() > bytes_max {
             let mut sizes: BTreeMap<Section, usize> = BTreeMap::new();
@@ -188,12 +188,12 @@ impl Head {
             if let Some((largest, _)) = sizes.into_iter().max_by_key(|(_, bytes)| *bytes) {
                 spilled.extend(
                     self.inline
-                        .extract_if(.., |(part, _)| Section::of(part) == largest),
+                        .extract_if(.., |(element, _)| Section::of(element) == largest),
                 );
             }
         }
-        for (part, record) in &spilled {
-            self.count(part, None, Some(record));
+        for (element, record) in &spilled {
+            self.count(element, None, Some(record));
         }
         spilled
     }
@@ -201,11 +201,11 @@ impl Head {
     /// Notes that the row of a spilled record changes. Returns whether that changes the head.
     pub(super) fn count(
         &mut self,
-        part: &[u8],
+        element: &[u8],
         before: Option<&Bytes>,
         after: Option<&Bytes>,
     ) -> bool {
-        let section = Section::of(part);
+        let section = Section::of(element);
         let [was_live, is_live] = [before, after].map(|row| row.map(|it| section.is_live(it)));
         if was_live == is_live {
             return false;
@@ -214,7 +214,7 @@ impl Head {
         spilled.rows =
             (spilled.rows + u64::from(after.is_some())).saturating_sub(before.is_some().into());
         if is_live == Some(true) {
-            spilled.add_live(bound(part));
+            spilled.add_live(bound(element));
         } else if was_live == Some(true) {
             spilled.live = spilled.live.saturating_sub(1);
             spilled.removals += 1;
@@ -227,8 +227,8 @@ impl Head {
 
     /// The number of live records in a section.
     pub(super) fn live(&self, section: Section) -> u64 {
-        let is_live = |(part, record): &&(Bytes, Bytes)| {
-            Section::of(part) == section && section.is_live(record)
+        let is_live = |(element, record): &&(Bytes, Bytes)| {
+            Section::of(element) == section && section.is_live(record)
         };
         let inline = || self.inline.iter().filter(is_live).count() as u64;
         self.spilled.get(&section).map_or_else(inline, |it| it.live)

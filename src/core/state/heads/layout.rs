@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::part::split_stored;
+use crate::element::split_stored;
 use crate::state::names;
 use crate::store::ColumnFamily::{self, Meta, Records};
 use crate::store::{Order, Read, Span, StoreError, Visit, load, overlay};
@@ -82,7 +82,7 @@ impl RowLayout {
         }
     }
 
-    /// The key and the part in the name of a record, unless that has a plain row.
+    /// The key and the element in the name of a record, unless that has a plain row.
     pub(super) fn split<'n>(&self, name: &'n [u8]) -> Option<(&'n [u8], &'n [u8])> {
         self.converted.contains(name).then(|| split_stored(name))?
     }
@@ -107,11 +107,11 @@ impl RowLayout {
         rows: &dyn Read,
     ) -> Result<Option<Bytes>, StoreError> {
         if space == Records
-            && let Some((key, part)) = self.split(name)
+            && let Some((key, element)) = self.split(name)
             && let head = self.head(key, rows)?
-            && !head.is_spilled(part)
+            && !head.is_spilled(element)
         {
-            return Ok(head.get(part));
+            return Ok(head.get(element));
         }
         rows.get(space, name)
     }
@@ -233,10 +233,10 @@ impl InlineRecords {
         visit: Visit<'_>,
     ) -> ControlFlow<()> {
         while let Some(head) = &self.head
-            && let Some((part, record)) = head.inline.get(self.next)
+            && let Some((element, record)) = head.inline.get(self.next)
         {
             self.name.clone_from(&head.key);
-            self.name.extend_from_slice(part);
+            self.name.extend_from_slice(element);
             if end.is_some_and(|end| *self.name >= *end) || !span.contains(&self.name) {
                 break;
             }
@@ -274,9 +274,10 @@ fn scan_key(
     }
     let from = span.from.strip_prefix(&*head.key).unwrap_or_default();
     let to = span.to.as_ref().and_then(|to| to.strip_prefix(&*head.key));
-    let is_wanted = |part: &[u8]| !span.is_empty() && from <= part && to.is_none_or(|to| part < to);
-    let inline = head.inline.iter().filter(|(part, _)| is_wanted(part));
-    let inline = inline.map(|(part, record)| (head.name_of(part), Some(record.clone())));
+    let is_wanted =
+        |element: &[u8]| !span.is_empty() && from <= element && to.is_none_or(|to| element < to);
+    let inline = head.inline.iter().filter(|(element, _)| is_wanted(element));
+    let inline = inline.map(|(element, record)| (head.name_of(element), Some(record.clone())));
     overlay(
         order,
         order.arrange(value.into_iter().chain(inline)),

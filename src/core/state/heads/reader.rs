@@ -4,10 +4,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::part::stored_key;
+use crate::element::stored_key;
 use crate::state::{KeyType, names};
 use crate::store::{ColumnFamily, Order, Read, Span, StoreError, Visit};
-use crate::{Part, PartitionId, RecordKey};
+use crate::{Element, PartitionId, RecordKey};
 
 use super::census::{Census, Presence};
 use super::head::{Head, Spilled, end_of, head_name};
@@ -82,7 +82,7 @@ impl<'a> Records<'a> {
         let (Some(head), Some(collection)) = (self.head(key)?, key_type.collection()) else {
             return Ok(None);
         };
-        let clear = RecordKey::new(key.clone(), Part::Clear(collection));
+        let clear = RecordKey::new(key.clone(), Element::Clear(collection));
         let unswept = names::cleared(self.partition, &clear.stored(self.partition.records()));
         if self.rows.get(ColumnFamily::Meta, &unswept)?.is_some() {
             return Ok(None);
@@ -139,7 +139,7 @@ impl Recount {
         record: &Bytes,
         records: &Records<'_>,
     ) -> Result<(), StoreError> {
-        let Some((key, part)) = records.layout.split(name) else {
+        let Some((key, element)) = records.layout.split(name) else {
             return Ok(());
         };
         if self
@@ -156,9 +156,9 @@ impl Recount {
         if let Some((_, counted)) = self
             .heads
             .as_mut()
-            .filter(|(stored, _)| stored.get(part).is_none())
+            .filter(|(stored, _)| stored.get(element).is_none())
         {
-            counted.count(part, None, Some(record));
+            counted.count(element, None, Some(record));
         }
         Ok(())
     }

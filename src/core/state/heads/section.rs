@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Record;
 use crate::codec;
-use crate::part::{ADDED_SCORE, COUNTER, FIELD, FIELD_COUNTER, ITEM, MEMBER, SCORE};
+use crate::element::{ADDED_SCORE, COUNTER, FIELD, FIELD_COUNTER, ITEM, MEMBER, SCORE};
 use crate::record::{has_value, has_versions};
 use crate::state::{KeyType, STREAM_POSITION_BYTES, is_stream_entry};
 
@@ -21,9 +21,9 @@ pub(super) enum Section {
 }
 
 impl Section {
-    /// The section of a record. `part` is what follows the key in its name.
-    pub(super) fn of(part: &[u8]) -> Self {
-        match part {
+    /// The section of a record. `element` is what follows the key in its name.
+    pub(super) fn of(element: &[u8]) -> Self {
+        match element {
             [] => Self::Value,
             [ITEM, position @ ..] if is_stream_entry(position) => Self::StreamEntries,
             [ITEM, position @ ..] if position.starts_with(&[0; STREAM_POSITION_BYTES]) => {
@@ -46,7 +46,7 @@ impl Section {
         }
     }
 
-    /// The first byte of its parts. That of the value is empty.
+    /// The first byte of its elements. That of the value is empty.
     pub(super) fn tag(self) -> Option<u8> {
         match self {
             Self::Value => None,

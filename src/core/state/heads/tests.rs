@@ -7,11 +7,11 @@ use proptest::prelude::{Just, Strategy, prop_assert, prop_assert_eq, prop_oneof,
 
 use super::section::Section;
 use super::{Converted, HEAD_BYTES_MAX, RecordWriter, Records, Recount};
-use crate::part::{split_stored, stored_key};
+use crate::element::{split_stored, stored_key};
 use crate::state::KeyType;
 use crate::store::{decode_value, encode_value};
 use crate::{
-    ColumnFamily, Dot, KeyspaceId, Memory, Order, Part, PartitionId, Read, Record, RecordKey,
+    ColumnFamily, Dot, Element, KeyspaceId, Memory, Order, PartitionId, Read, Record, RecordKey,
     Siblings, Span, Store, StoreError, Timestamp, Version, Visit,
 };
 
@@ -24,22 +24,22 @@ const KEYS: [&[u8]; 3] = [b"", b"\0\0", b"k\0\x01"];
 
 type Found = Vec<(Vec<u8>, Bytes)>;
 
-fn name_of(key: &'static [u8], part: Part) -> Vec<u8> {
-    RecordKey::new(key.into(), part).stored(PARTITION.keyspace)
+fn name_of(key: &'static [u8], element: Element) -> Vec<u8> {
+    RecordKey::new(key.into(), element).stored(PARTITION.keyspace)
 }
 
 /// Names that look like those of heads, are longer than bounds, or mix lists with streams.
 fn names() -> impl Strategy<Value = Vec<u8>> {
     (0..KEYS.len(), 0..8_u8, 0..4_u8).prop_map(|(key, kind, byte)| {
-        let part = match kind {
-            0 => Part::Value,
-            1 => Part::Expiry,
-            2 => Part::Field(vec![0; byte.into()].into()),
-            3 => Part::Field([&[255; 70][..], &[byte]].concat().into()),
-            4 => Part::Item(vec![byte; 20].into()),
-            _ => Part::Item([[byte + 1; 12], [kind; 12]].concat().into()),
+        let element = match kind {
+            0 => Element::Value,
+            1 => Element::Expiry,
+            2 => Element::Field(vec![0; byte.into()].into()),
+            3 => Element::Field([&[255; 70][..], &[byte]].concat().into()),
+            4 => Element::Item(vec![byte; 20].into()),
+            _ => Element::Item([[byte + 1; 12], [kind; 12]].concat().into()),
         };
-        name_of(KEYS[key], part)
+        name_of(KEYS[key], element)
     })
 }
 
@@ -161,7 +161,7 @@ proptest! {
 
 #[test]
 fn a_head_that_is_damaged_or_missing_is_found() {
-    let (mut rows, name) = (Memory::default(), name_of(b"k", Part::Field("f".into())));
+    let (mut rows, name) = (Memory::default(), name_of(b"k", Element::Field("f".into())));
     rows.set(SPACE, name.clone(), Some(record(&name, Some(2_000))));
     assert_eq!(
         writer(&mut rows, HEAD_BYTES_MAX).convert(9),

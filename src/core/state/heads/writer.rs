@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use crate::PartitionId;
-use crate::part::split_stored;
+use crate::element::split_stored;
 use crate::state::merge::partition_span;
 use crate::state::names;
 use crate::store::ColumnFamily::{self, Meta, Records};
@@ -83,19 +83,19 @@ impl<'a> RecordWriter<'a> {
             ControlFlow::Continue(())
         })?;
         for (name, record) in plain {
-            let Some((key, part)) = split_stored(&name) else {
+            let Some((key, element)) = split_stored(&name) else {
                 return Err(StoreError::Damaged {
                     space: Records,
                     name,
                 });
             };
-            let is_large_value = part.is_empty() && record.len() > self.head_bytes_max;
+            let is_large_value = element.is_empty() && record.len() > self.head_bytes_max;
             let head = self.edit(key)?;
-            if is_large_value || head.is_spilled(part) {
-                self.is_dirty |= head.count(part, None, Some(&record));
+            if is_large_value || head.is_spilled(element) {
+                self.is_dirty |= head.count(element, None, Some(&record));
             } else {
                 self.rows.set(Records, name.clone(), None);
-                self.write_inline(key, part, Some(record))?;
+                self.write_inline(key, element, Some(record))?;
             }
         }
         save(self.rows, Meta, names::heads(partition), &converted);
@@ -103,14 +103,14 @@ impl<'a> RecordWriter<'a> {
     }
 
     fn write(&mut self, name: Vec<u8>, record: Option<Bytes>) -> Result<(), StoreError> {
-        if let Some((key, part)) = self.layout.split(&name) {
-            if !self.edit(key)?.is_spilled(part) {
-                return self.write_inline(key, part, record);
+        if let Some((key, element)) = self.layout.split(&name) {
+            if !self.edit(key)?.is_spilled(element) {
+                return self.write_inline(key, element, record);
             }
             let before = self.rows.get(Records, &name)?;
             self.is_dirty |= self
                 .edit(key)?
-                .count(part, before.as_ref(), record.as_ref());
+                .count(element, before.as_ref(), record.as_ref());
         }
         self.rows.set(Records, name, record);
         Ok(())
@@ -119,14 +119,15 @@ impl<'a> RecordWriter<'a> {
     fn write_inline(
         &mut self,
         key: &[u8],
-        part: &[u8],
+        element: &[u8],
         record: Option<Bytes>,
     ) -> Result<(), StoreError> {
         let bytes_max = self.head_bytes_max;
         let head = self.edit(key)?;
-        head.set(part, record);
-        for (part, record) in head.spill(bytes_max) {
-            self.rows.set(Records, [key, &part].concat(), Some(record));
+        head.set(element, record);
+        for (element, record) in head.spill(bytes_max) {
+            self.rows
+                .set(Records, [key, &element].concat(), Some(record));
         }
         self.is_dirty = true;
         Ok(())

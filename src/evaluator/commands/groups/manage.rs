@@ -71,8 +71,8 @@ pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
         (b"delconsumer", Some(group)) => {
             let count = group.owned_count(argument);
             db.needs_room = false;
-            let parts = db.write::<Stream>(key)?.groups.cut_consumer(name, argument);
-            db.remove_cut(key, parts)?;
+            let elements = db.write::<Stream>(key)?.groups.cut_consumer(name, argument);
+            db.remove_cut(key, elements)?;
             return Ok(Reply::count(count));
         }
         _ => return Err(wrong()),
@@ -126,8 +126,8 @@ fn destroy(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Result<Reply> {
     db.needs_room = false;
     let stream = db.edit::<Stream>(key)?.ok_or(NO_KEY)?;
     let existed = stream.groups.get(name).is_some();
-    let parts = stream.groups.cut_group(name);
+    let elements = stream.groups.cut_group(name);
     stream.keep();
-    db.remove_cut(key, parts)?;
+    db.remove_cut(key, elements)?;
     Ok(Reply::count(usize::from(existed)))
 }

@@ -9,8 +9,8 @@ mod classes;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sterna_core::state::{KeyType, PartValue};
-use sterna_core::{Feature, Part};
+use sterna_core::state::{ElementValue, KeyType};
+use sterna_core::{Element, Feature};
 
 use super::Db;
 use crate::databases::NOTIFY_SETTING;
@@ -89,10 +89,12 @@ impl Db<'_> {
 
     fn stored_classes(&self) -> Result<Classes> {
         let view = self.source.view(&NOTIFY_SETTING)?;
-        Ok(match view.part(Part::Value, self.source.store)?.value {
-            Some(PartValue::Bytes(text)) => Classes::parse(&text).unwrap_or_default(),
-            Some(_) | None => Classes::default(),
-        })
+        Ok(
+            match view.element(Element::Value, self.source.store)?.value {
+                Some(ElementValue::Bytes(text)) => Classes::parse(&text).unwrap_or_default(),
+                Some(_) | None => Classes::default(),
+            },
+        )
     }
 
     fn use_classes(&mut self, classes: Classes) {

@@ -107,9 +107,9 @@ fn few_large_elements_are_scanned_in_pages() {
         let (mut cursor, mut words) = (0, 0);
         loop {
             let reply = region.run(NOW, &format!("{scan} {cursor} COUNT 100"));
-            let mut parts = reply.split(' ');
-            cursor = parts.next().unwrap().parse::<u64>().unwrap();
-            words += parts.count();
+            let mut elements = reply.split(' ');
+            cursor = elements.next().unwrap().parse::<u64>().unwrap();
+            words += elements.count();
             if cursor == 0 {
                 break;
             }

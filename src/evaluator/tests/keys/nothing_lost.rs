@@ -179,7 +179,7 @@ fn a_refused_transaction_leaves_a_group_as_it_was() {
 }
 
 #[test]
-fn a_large_backlog_is_delivered_in_parts_and_destroyed_in_slices() {
+fn a_large_backlog_is_delivered_in_elements_and_destroyed_in_slices() {
     let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
     a.run(now, "XGROUP CREATE k g 0 MKSTREAM");
     for _ in 0..25 {
@@ -228,9 +228,9 @@ fn sketches_of_regions_are_united() {
 fn a_dense_sketch_of_two_regions_has_the_bytes_of_one() {
     let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
     let mut single = Region::new("us-east", Sizes::DEFAULT);
-    for part in 0..100 {
-        let elements: String = (0..1_000).map(|n| format!(" {part}:{n}")).collect();
-        let region = if part % 2 == 0 { &mut a } else { &mut b };
+    for element in 0..100 {
+        let elements: String = (0..1_000).map(|n| format!(" {element}:{n}")).collect();
+        let region = if element % 2 == 0 { &mut a } else { &mut b };
         for region in [region, &mut single] {
             region.run(now, &format!("PFADD k{elements}"));
         }

@@ -10,11 +10,11 @@ mod record;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sterna_core::{KeyChange, Part, RegionId};
+use sterna_core::{Element, KeyChange, RegionId};
 
 use super::entry_id::EntryId;
 use super::stream::{encode_entry, fields};
-use super::value::part_bytes;
+use super::value::element_bytes;
 
 pub(crate) use group::Group;
 pub(crate) use record::{Name, Pending, Progress, Record, check_name, split_position};
@@ -86,15 +86,15 @@ impl Groups {
         }
     }
 
-    /// Removes a group. Returns its parts, which [`Groups::take_change`] will not name.
-    pub(crate) fn cut_group(&mut self, name: &Bytes) -> Vec<Part> {
+    /// Removes a group. Returns its elements, which [`Groups::take_change`] will not name.
+    pub(crate) fn cut_group(&mut self, name: &Bytes) -> Vec<Element> {
         let group = self.groups.get(name).into_iter();
         let names = group.flat_map(Group::records).map(|record| record.name());
         self.cut(name, &names.collect::<Vec<_>>())
     }
 
     /// The same for a consumer with its pending entries.
-    pub(crate) fn cut_consumer(&mut self, name: &Bytes, consumer: &Bytes) -> Vec<Part> {
+    pub(crate) fn cut_consumer(&mut self, name: &Bytes, consumer: &Bytes) -> Vec<Element> {
         let group = self.groups.get(name).into_iter();
         let owned =
             group.flat_map(|it| it.pending_in(EntryId::ZERO..=EntryId::MAX, Some(consumer)));
@@ -140,8 +140,8 @@ impl Groups {
         self.written = 0;
         for (position, value) in std::mem::take(&mut self.changed) {
             match value {
-                Some(value) => change.put.push((Part::Item(position), value)),
-                None => change.remove.push(Part::Item(position)),
+                Some(value) => change.put.push((Element::Item(position), value)),
+                None => change.remove.push(Element::Item(position)),
             }
         }
     }
@@ -155,24 +155,24 @@ impl Groups {
         copy
     }
 
-    fn cut(&mut self, group: &Bytes, names: &[Name]) -> Vec<Part> {
+    fn cut(&mut self, group: &Bytes, names: &[Name]) -> Vec<Element> {
         let cut = |name: &Name| {
             let position = name.position(group);
             self.take(group, name);
             self.changed.remove(&position);
-            Part::Item(position)
+            Element::Item(position)
         };
         names.iter().map(cut).collect()
     }
 
     fn note(&mut self, position: Bytes, value: Option<Bytes>) {
-        self.written += part_bytes(position.len() + value.as_ref().map_or(0, Bytes::len));
+        self.written += element_bytes(position.len() + value.as_ref().map_or(0, Bytes::len));
         self.changed.insert(position, value);
     }
 
     fn insert(&mut self, group: &Bytes, record: Record) {
         if !self.groups.contains_key(group) {
-            // The name may be a part of a large buffer.
+            // The name may be an element of a large buffer.
             let name = Bytes::copy_from_slice(group);
             self.groups.insert(name, Group::default());
         }

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use sterna_core::evaluation::Task;
 use sterna_core::node::{Input, RequestId};
 use sterna_core::{
-    Condition, Consistency, Data, Denied, Duration, Etag, Feature, FeedAnswer, FeedPosition,
-    FeedQuery, KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome, Part, ReadWhat,
-    Refusal, RegionId, Request, Session, Shown, Time, Token, WhenBehind, Write, WriteOp,
+    Condition, Consistency, Data, Denied, Duration, Element, Etag, Feature, FeedAnswer,
+    FeedPosition, FeedQuery, KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome,
+    ReadWhat, Refusal, RegionId, Request, Session, Shown, Time, Token, WhenBehind, Write, WriteOp,
 };
 
 use crate::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
@@ -466,7 +466,7 @@ impl Simulation {
             let holder = partition
                 .and_then(|partition| self.holder(partition))
                 .ok_or("no replica has the key")?;
-            let value = sterna_core::state::counter(KEYSPACE, &key, Part::Counter, &holder.disk);
+            let value = sterna_core::state::counter(KEYSPACE, &key, Element::Counter, &holder.disk);
             let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
             self.clients.history.check_counter(&key, value)?;
         }
@@ -478,8 +478,12 @@ impl Simulation {
             for key in tasks::keys(number, count).map(Bytes::from) {
                 let stored = sterna_core::state::Records::open(partition, &holder.disk);
                 let stored = &stored.map_err(|error| error.to_string())?;
-                let value =
-                    sterna_core::state::counter(partition.records(), &key, Part::Counter, stored);
+                let value = sterna_core::state::counter(
+                    partition.records(),
+                    &key,
+                    Element::Counter,
+                    stored,
+                );
                 let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
                 self.clients
                     .history

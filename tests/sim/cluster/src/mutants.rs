@@ -165,7 +165,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule(
         "replies: a slice ends with a whole member",
         "../evaluator/cache/jobs.rs",
-        "cost < most || is_same_member(&parts, next)",
+        "cost < most || is_same_member(&elements, next)",
         "cost < most",
     ),
     rule(

@@ -22,7 +22,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule(
         "1: a cache records births",
         "core/state/key_life.rs",
-        "self.write_latest(Part::Birth(collection), Some(&Bytes::new()), change, store)?",
+        "self.write_latest(\n                Element::Birth(collection),\n                Some(&Bytes::new()),\n                change,\n                store,\n            )?",
         "()",
     ),
     rule(

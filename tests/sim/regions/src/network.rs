@@ -411,7 +411,7 @@ impl Region {
         found
     }
 
-    /// Whether each key that has records has one from a change that has arrived only in part. No collection covers such a change.
+    /// Whether each key that has records has one from a change that has arrived only in element. No collection covers such a change.
     pub(crate) fn has_only_lost_changes(&self) -> bool {
         let (applied, records) = (&self.machine.state().coverage.applied, self.records());
         let is_lost = |record: &Record| !record.is_within(applied);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::state::feed;
 use sterna_core::{
-    Collection, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Memory, Part,
+    Collection, Element, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Memory,
     PartitionId, RecordKey, Shown, Wall,
 };
 
@@ -43,7 +43,7 @@ impl Reader {
             bytes_max: 1_000,
             visits_max: self.rng.usize(1..4),
         };
-        let query = (query, FeedExpiry::Part);
+        let query = (query, FeedExpiry::Element);
         let answer = feed(partition, 1, query, now, store).map_err(|error| error.to_string())?;
         match answer {
             FeedAnswer::Page(page) => {
@@ -62,15 +62,15 @@ impl Reader {
 
     fn apply(&mut self, page: FeedPage) {
         for (key, shown) in page.items {
-            if let Part::Clear(collection) = key.part {
+            if let Element::Clear(collection) = key.element {
                 self.copy.retain(|kept, _| {
-                    let is_part = match collection {
-                        Collection::Set => matches!(kept.part, Part::Member(_)),
+                    let is_element = match collection {
+                        Collection::Set => matches!(kept.element, Element::Member(_)),
                         Collection::Map => {
-                            matches!(kept.part, Part::Field(_) | Part::FieldCounter(_))
+                            matches!(kept.element, Element::Field(_) | Element::FieldCounter(_))
                         }
                     };
-                    kept.key != key.key || !is_part
+                    kept.key != key.key || !is_element
                 });
             } else if shown == Shown::Nothing {
                 self.copy.remove(&key);

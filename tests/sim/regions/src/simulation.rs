@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_core::state::{counter, part, value};
+use sterna_core::state::{counter, element, value};
 use sterna_core::{
-    CLUSTER_VERSION, Command, Deletion, Dot, IdempotencyKey, KeyChange, Memory, Part, PartitionId,
-    Record, RecordKey, RegionId, Reply, Wall, Write, WriteOp, Written,
+    CLUSTER_VERSION, Command, Deletion, Dot, Element, IdempotencyKey, KeyChange, Memory,
+    PartitionId, Record, RecordKey, RegionId, Reply, Wall, Write, WriteOp, Written,
 };
 
 use crate::history::{History, Kind, Operation};
@@ -28,13 +28,13 @@ const KEYS: [Kind; 6] = [
 ];
 const STEPS: u64 = 1_500;
 
-/// The part of a collection that all writes change.
-fn member_of(kind: Kind) -> Part {
+/// The element of a collection that all writes change.
+fn member_of(kind: Kind) -> Element {
     let name = Bytes::from_static(b"member");
     if kind == Kind::Score {
-        Part::Score(name)
+        Element::Score(name)
     } else {
-        Part::Member(name)
+        Element::Member(name)
     }
 }
 
@@ -196,7 +196,7 @@ impl Simulation {
             },
             (Kind::Score, true) => WriteOp::Change(Box::new(match delta {
                 ..-2 => KeyChange {
-                    remove: vec![Part::Score(member)],
+                    remove: vec![Element::Score(member)],
                     ..KeyChange::default()
                 },
                 _ => KeyChange {
@@ -210,8 +210,8 @@ impl Simulation {
             })),
             (Kind::Score, false) => WriteOp::Change(Box::new(KeyChange {
                 put: vec![
-                    (Part::Score(member), payload.clone()),
-                    (Part::Expiry, payload),
+                    (Element::Score(member), payload.clone()),
+                    (Element::Expiry, payload),
                 ],
                 ..KeyChange::default()
             })),
@@ -292,7 +292,7 @@ impl Simulation {
                     .collect()
             }
             Kind::Counter => {
-                let stored = load_record(store, &RecordKey::new(name, Part::Counter))?;
+                let stored = load_record(store, &RecordKey::new(name, Element::Counter))?;
                 let Some(Record::Counter(sums)) = stored else {
                     return Ok(BTreeSet::new());
                 };
@@ -396,7 +396,7 @@ impl Simulation {
             let visible = match kind {
                 Kind::Set | Kind::Score => {
                     let store = &self.network.region(id)?.store;
-                    let member = part(KEYSPACE, &name, member_of(kind), now, store);
+                    let member = element(KEYSPACE, &name, member_of(kind), now, store);
                     if member.map_err(|error| error.to_string())?.is_some() {
                         self.visible(id, key, kind)?
                     } else {
@@ -422,7 +422,7 @@ impl Simulation {
             let sum = counter(
                 KEYSPACE,
                 &name,
-                Part::Counter,
+                Element::Counter,
                 &self.network.region(id)?.store,
             )
             .map_err(|error| error.to_string())?;

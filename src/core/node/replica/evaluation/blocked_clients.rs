@@ -22,7 +22,7 @@ const AWAY_MAX: Duration = Duration::from_millis(100);
 /// If a command batch that was woken is not back after so long, its node may have failed. More than a round trip between regions.
 const WOKEN_MAX: Duration = Duration::from_millis(500);
 
-/// The answer to a command batch that was woken, has waited for long enough, or has done a part of its work.
+/// The answer to a command batch that was woken, has waited for long enough, or has done an element of its work.
 pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
 
 /// The place of a command batch: since when its client waits, and a number that makes it unique.

@@ -29,7 +29,7 @@ use crate::node::stages::EntryTimes;
 use crate::replicate::{Local, Replicator};
 use crate::request::{Outcome, Unavailable, Write, WriteOp};
 use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
-use crate::{Duration, Part, PartitionId, RecordKey, Time, Wall};
+use crate::{Duration, Element, PartitionId, RecordKey, Time, Wall};
 
 use super::eviction::Evictions;
 use blocked_clients::{SEND_AGAIN, Takers, since};
@@ -573,7 +573,8 @@ impl Evaluations {
             changed.extend_from_slice(records);
         }
         for records in records.chunk_by(|one, next| one.key == next.key) {
-            let is_element = |it: &&RecordKey| matches!(it.part, Part::Item(_) | Part::Score(_));
+            let is_element =
+                |it: &&RecordKey| matches!(it.element, Element::Item(_) | Element::Score(_));
             let added = records.iter().filter(is_element).count();
             if let Some(RecordKey { key, .. }) = records.first() {
                 self.takers

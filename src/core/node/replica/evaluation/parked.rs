@@ -67,7 +67,7 @@ impl Parked {
         }
     }
 
-    /// The evaluator has forgotten the removals of all rounds before this one. A part of each may be done.
+    /// The evaluator has forgotten the removals of all rounds before this one. An element of each may be done.
     pub(super) fn forget_removals(&mut self, before: u64, outputs: &mut Vec<Output>) {
         for (_, batch) in self.take_removals(|round| round < before) {
             batch.reply_unknown(outputs);

@@ -8,7 +8,7 @@ use sterna_core::{Dot, RegionId, Timestamp, VersionVector};
 use crate::network::SimResult;
 
 use super::lives::Born;
-use super::view::{Element, View, Words};
+use super::view::{Item, View, Words};
 
 /// A command, with what its client saw of one of its keys.
 #[derive(Clone, Debug)]
@@ -41,9 +41,9 @@ pub(super) struct History {
     pub(super) is_cache: bool,
     pub(super) changes: Vec<Change>,
     /// The changes and their commands that have written each element.
-    pub(super) written: BTreeMap<Element, Vec<(usize, usize)>>,
+    pub(super) written: BTreeMap<Item, Vec<(usize, usize)>>,
     /// The elements that commands have removed which do not end the key.
-    pub(super) removed_singly: BTreeSet<Element>,
+    pub(super) removed_singly: BTreeSet<Item>,
     /// The last flush of a cache.
     pub(super) flushed: Timestamp,
     /// When a client last deleted the key, whether its region has written anything or not.
@@ -67,7 +67,7 @@ impl Seen {
     }
 
     /// What it has removed. A copy replaces everything, also by equal elements.
-    fn removed(&self) -> BTreeSet<Element> {
+    fn removed(&self) -> BTreeSet<Item> {
         if self.is_copy() {
             return self.before.elements();
         }
@@ -75,7 +75,7 @@ impl Seen {
     }
 
     /// Whether it may have written an element, new or again.
-    fn writes(&self, element: &Element) -> bool {
+    fn writes(&self, element: &Item) -> bool {
         let is_named = matches!(self.name(), "SADD" | "SMOVE" | "LMOVE")
             && (self.name() == "LMOVE" || self.command.contains(&element.name));
         self.after.elements().contains(element)
@@ -106,7 +106,7 @@ impl Change {
     }
 
     /// Whether it has written the same string, field, score or item as that of an element.
-    fn overwrites(&self, element: &Element) -> bool {
+    fn overwrites(&self, element: &Item) -> bool {
         self.commands.iter().any(|seen| {
             let has_type = |view: &View| view.key_type == Some(element.key_type);
             // Of a string, the later write wins even if it is a removal.
@@ -157,7 +157,7 @@ impl History {
     /// Judges what all regions show once they have all changes.
     pub(super) fn check(&self, view: &View) -> SimResult {
         let shown = view.elements();
-        let removed: BTreeSet<Element> = (self.commands())
+        let removed: BTreeSet<Item> = (self.commands())
             .flat_map(|(_, seen)| seen.removed())
             .collect();
         for (change, seen) in self.commands() {
@@ -187,7 +187,7 @@ impl History {
     }
 
     /// Whether an element may have gone without a removal that saw it.
-    fn may_be_lost(&self, element: &Element, change: &Change, seen: &Seen) -> bool {
+    fn may_be_lost(&self, element: &Item, change: &Change, seen: &Seen) -> bool {
         let others = self.changes.iter();
         let mut concurrent = others.filter(|other| other.is_concurrent_with(change));
         let is_register = !seen.name().contains("INCR") && seen.after.type_name() != "set";
@@ -247,7 +247,7 @@ impl History {
     }
 
     /// Whether an element was written with a time to live that nobody has changed, but the key shows none.
-    fn has_expired(&self, element: &Element, view: &View) -> bool {
+    fn has_expired(&self, element: &Item, view: &View) -> bool {
         let mut writes = self.commands().filter(|(_, seen)| seen.writes(element));
         writes.all(|(write, seen)| {
             let deadline = write.after().deadline;
@@ -277,7 +277,7 @@ impl History {
     }
 
     /// Whether each write of an element was followed by a write whose client had it, but no longer saw it.
-    fn is_gone(&self, element: &Element) -> bool {
+    fn is_gone(&self, element: &Item) -> bool {
         let mut writes = self.commands().filter(|(_, seen)| seen.writes(element));
         writes.all(|(write, seen)| {
             self.changes.iter().any(|later| {

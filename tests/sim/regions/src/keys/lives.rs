@@ -7,7 +7,7 @@ use sterna_core::{Timestamp, VersionVector, Wall};
 use crate::network::SimResult;
 
 use super::history::{Change, History, Seen};
-use super::view::{Element, View};
+use super::view::{Item, View};
 
 /// The birth of the key that a change has written, as far as clients can tell. If the change does not inherit one, both are its own
 /// timestamp.
@@ -127,7 +127,7 @@ impl History {
     /// The commands that have written an element.
     fn writers<'a>(
         &'a self,
-        element: &Element,
+        element: &Item,
     ) -> impl Iterator<Item = (&'a Change, &'a Seen)> + use<'a> {
         let found = self.written.get(element).into_iter().flatten();
         found.filter_map(|(change, command)| {
@@ -229,7 +229,7 @@ impl History {
                     ));
                 }
                 let is_whole = |creation: &Change| {
-                    let is_since = |it: &Element| {
+                    let is_since = |it: &Item| {
                         self.writers(it)
                             .any(|(by, _)| by.born.earliest >= creation.timestamp)
                     };
@@ -292,12 +292,12 @@ impl History {
     }
 
     /// Whether each element is shown, or a client has removed just that one, or has put another in its place.
-    fn are_kept(&self, elements: &BTreeSet<Element>, shown: &BTreeSet<Element>) -> bool {
+    fn are_kept(&self, elements: &BTreeSet<Item>, shown: &BTreeSet<Item>) -> bool {
         let is_kept =
-            |element: &Element| shown.contains(element) || self.removed_singly.contains(element);
+            |element: &Item| shown.contains(element) || self.removed_singly.contains(element);
         elements.iter().all(|element| {
             let written = self.writers(element).map(|(it, _)| it.timestamp).min();
-            let is_heir = |other: &Element| {
+            let is_heir = |other: &Item| {
                 let replaces = |(it, seen): (&Change, &Seen)| {
                     Some(it.timestamp) >= written
                         && (seen.name().contains("SET") || seen.name() == "ZADD")

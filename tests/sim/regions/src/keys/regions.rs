@@ -8,7 +8,7 @@ use sterna_core::evaluation::{CacheWork, EvalRound, Evaluate as _, Victim};
 use sterna_core::replicate::Settings;
 use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, audit, candidates, expiry};
 use sterna_core::{
-    CLUSTER_VERSION, Capacity, Command, Eviction, FeedExpiry, Memory, Part, Record, RecordKey,
+    CLUSTER_VERSION, Capacity, Command, Element, Eviction, FeedExpiry, Memory, Record, RecordKey,
     RegionId, Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp, Written,
 };
 use sterna_evaluator::{Evaluator, Sizes};
@@ -116,7 +116,7 @@ impl Regions {
             is_upgrade: cluster_version < CLUSTER_VERSION,
             eviction: Eviction::Never,
             may_forget: false,
-            backups: [FeedExpiry::Key, FeedExpiry::Part].map(Backup::new),
+            backups: [FeedExpiry::Key, FeedExpiry::Element].map(Backup::new),
             answered: Vec::new(),
         };
         for id in ids {
@@ -500,7 +500,7 @@ impl Regions {
             .iter_mut()
             .filter(|(key, _)| keys.contains(key))
         {
-            let name = RecordKey::new(Bytes::from_static(key.as_bytes()), Part::Expiry);
+            let name = RecordKey::new(Bytes::from_static(key.as_bytes()), Element::Expiry);
             let mut versions = Vec::new();
             for source in sources {
                 if let Some(Record::Latest(version)) = load_record(
@@ -585,7 +585,7 @@ impl Regions {
         }
         let (time, mut rng) = (self.time(id)?, self.network.rng.fork());
         let store = &self.network.region(id)?.store;
-        let mut backups = [FeedExpiry::Key, FeedExpiry::Part].map(Backup::new);
+        let mut backups = [FeedExpiry::Key, FeedExpiry::Element].map(Backup::new);
         (backups.iter_mut()).try_for_each(|backup| backup.check(store, time, &mut rng))
     }
 

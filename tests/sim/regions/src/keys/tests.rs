@@ -86,7 +86,7 @@ fn run(cluster_version: u16, events: &str) -> SimResult<String> {
     }
     let view = regions.judge()?.swap_remove(0).to_string();
     let expiring = view.split_once(" until");
-    Ok(expiring.map_or(view.clone(), |(parts, _)| format!("{parts}, expires")))
+    Ok(expiring.map_or(view.clone(), |(elements, _)| format!("{elements}, expires")))
 }
 
 #[track_caller]
@@ -127,7 +127,7 @@ fn of_two_refills_one_stays() {
 }
 
 #[test]
-fn a_cache_leaves_no_part_of_a_key() {
+fn a_cache_leaves_no_element_of_a_key() {
     for events in [
         "us: SET k 5000; sync; us: DEL k; eu: INCR k",
         "us: SADD k a b; sync; us: DEL k; eu: SADD k c",
@@ -170,7 +170,7 @@ fn of_two_refills_at_the_same_time_one_stays() {
 const ALL_CUT: &str = "cut us eu; cut us ap; cut eu ap";
 
 #[test]
-fn a_late_invalidation_ends_only_the_earlier_part_of_a_sum() {
+fn a_late_invalidation_ends_only_the_earlier_element_of_a_sum() {
     check(
         &format!(
             "allkeys; {ALL_CUT}; us: INCRBY k 4; ap: DEL k; eu: INCR k; link us eu; sync 5; us: INCRBY k 16"
@@ -315,7 +315,7 @@ fn a_backup_has_a_key_that_expires_after_the_year_9999() {
 }
 
 #[test]
-fn a_backup_gets_the_parts_that_a_late_renewal_brings_back() {
+fn a_backup_gets_the_elements_that_a_late_renewal_brings_back() {
     let members: String = ('a'..='t').map(|name| format!(" v{name}")).collect();
     check(
         &format!(
@@ -339,8 +339,8 @@ fn a_time_to_live_runs_after_a_clock_error() {
             .evaluate(us, vec![words(command)], Kind::Pipeline, 0)
             .unwrap();
         regions.commit_all(us).unwrap();
-        let parts = regions.stored(us).unwrap().swap_remove(0).parts;
-        parts
+        let elements = regions.stored(us).unwrap().swap_remove(0).parts;
+        elements
             .into_iter()
             .map(|(_, value)| value)
             .collect::<String>()
@@ -363,7 +363,7 @@ fn a_region_of_an_earlier_version_sweeps_no_new_key() {
 }
 
 #[test]
-fn many_expired_parts_beside_a_new_one_are_removed_by_one_record() {
+fn many_expired_elements_beside_a_new_one_are_removed_by_one_record() {
     let members: String = (0..1_000).map(|number| format!(" v{number}")).collect();
     let events = format!(
         "us: SADD k{members}; sync; us: PEXPIRE k 100; wait 200; eu: SADD k x; sync; us: SADD k y; small us"

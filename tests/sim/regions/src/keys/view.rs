@@ -38,7 +38,7 @@ pub(super) struct View {
 
 /// Something that one command has written. Every command writes another value, or another digit of a number in base 4.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Element {
+pub(super) struct Item {
     pub(super) key_type: usize,
     pub(super) name: String,
     pub(super) token: String,
@@ -102,7 +102,7 @@ impl View {
         if has_expired { Self::default() } else { self }
     }
 
-    pub(super) fn elements(&self) -> BTreeSet<Element> {
+    pub(super) fn elements(&self) -> BTreeSet<Item> {
         let mut elements = BTreeSet::new();
         for (name, value) in &self.parts {
             let tokens = match value.parse::<u64>() {
@@ -112,7 +112,7 @@ impl View {
                     .collect(),
                 Err(_) => vec![value.clone()],
             };
-            elements.extend(tokens.into_iter().map(|token| Element {
+            elements.extend(tokens.into_iter().map(|token| Item {
                 key_type: self.key_type.unwrap_or(0),
                 name: name.clone(),
                 token,

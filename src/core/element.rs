@@ -20,9 +20,9 @@ pub enum Collection {
     Map,
 }
 
-/// Which part of a client's key a record has. The last ones are in `redis` keyspaces only.
+/// Which element of a client's key a record has. The last ones are in `redis` keyspaces only.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Part {
+pub enum Element {
     /// The value.
     Value,
     /// The last clear of a collection.
@@ -45,14 +45,14 @@ pub enum Part {
     Score(Bytes),
     /// An item of the list. Its position is the name.
     Item(Bytes),
-    /// A tombstone that hides all parts whose marks are lower than its timestamp. Since cluster version 8.
+    /// A tombstone that hides all elements whose marks are lower than its timestamp. Since cluster version 8.
     Floor,
     /// In a cache: the last creation of a collection of this type. Since cluster version 8.
     Birth(KeyType),
 }
 
 /// The order in which they are stored.
-impl Ord for Part {
+impl Ord for Element {
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
             (Self::Conflict(one), Self::Conflict(other)) => one.cmp(other),
@@ -61,14 +61,14 @@ impl Ord for Part {
     }
 }
 
-impl PartialOrd for Part {
+impl PartialOrd for Element {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Part {
-    /// The name of its member, field or position. Other parts have an empty one.
+impl Element {
+    /// The name of its member, field or position. Other elements have an empty one.
     pub fn name(&self) -> &[u8] {
         match self {
             Self::FieldCounter(name)
@@ -154,8 +154,8 @@ impl Part {
 pub struct RecordKey {
     /// The client's key.
     pub key: Bytes,
-    /// The part of that key.
-    pub part: Part,
+    /// The element of that key.
+    pub element: Element,
 }
 
 // Tags in stored keys.
@@ -176,28 +176,28 @@ pub(crate) const ITEM: u8 = 11;
 pub(crate) const HASH_END: usize = 12;
 
 impl RecordKey {
-    /// The record for a part of a client's key.
-    pub fn new(key: Bytes, part: Part) -> Self {
-        Self { key, part }
+    /// The record for an element of a client's key.
+    pub fn new(key: Bytes, element: Element) -> Self {
+        Self { key, element }
     }
 
-    /// In change logs and in the feed of a `redis` keyspace, this stands for all parts of a key.
+    /// In change logs and in the feed of a `redis` keyspace, this stands for all elements of a key.
     pub(crate) fn whole(key: Bytes) -> Self {
-        Self::new(key, Part::Clear(Collection::Map))
+        Self::new(key, Element::Clear(Collection::Map))
     }
 
     /// Its approximate size, in bytes.
     pub fn size(&self) -> usize {
-        self.key.len() + self.part.name().len() + 16
+        self.key.len() + self.element.name().len() + 16
     }
 
-    /// The stored form: keyspace, token, key, part. So the records of a partition, of a digest leaf and of a key are adjacent.
+    /// The stored form: keyspace, token, key, element. So the records of a partition, of a digest leaf and of a key are adjacent.
     pub(crate) fn stored(&self, keyspace: KeyspaceId) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.size());
         push_key(&mut out, keyspace, &self.key);
-        out.extend(self.part.tag());
-        out.extend_from_slice(self.part.stored_name());
-        if let Part::Conflict(dot) = &self.part {
+        out.extend(self.element.tag());
+        out.extend_from_slice(self.element.stored_name());
+        if let Element::Conflict(dot) = &self.element {
             out.put_u32(dot.origin.region.0);
             out.put_u32(dot.origin.incarnation);
             out.put_u64(dot.number);
@@ -223,10 +223,10 @@ impl RecordKey {
                 (byte, _) => key.push(byte),
             }
         }
-        let part = Part::of_stored(rest.as_slice())?;
+        let element = Element::of_stored(rest.as_slice())?;
         Some(Self {
             key: Bytes::from(key),
-            part,
+            element,
         })
     }
 }
@@ -271,7 +271,7 @@ pub(crate) fn push_escaped(out: &mut Vec<u8>, key: &[u8]) {
     }
 }
 
-/// Splits the stored key of a record into [`stored_key`] and the part.
+/// Splits the stored key of a record into [`stored_key`] and the element.
 pub(crate) fn split_stored(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut pairs = stored.get(HASH_END..)?.windows(2);
     // In a key, 255 follows each 0.
@@ -299,7 +299,7 @@ pub(crate) fn collection_tags(collection: Collection) -> &'static [u8] {
     }
 }
 
-/// The tags of all records that a clear of the collection covers, or resets. In `redis` keyspaces a map also has the parts of sorted
+/// The tags of all records that a clear of the collection covers, or resets. In `redis` keyspaces a map also has the elements of sorted
 /// sets and lists.
 pub(crate) fn cleared_tags(collection: Collection) -> &'static [u8] {
     match collection {
@@ -343,23 +343,23 @@ mod tests {
                     number,
                 }
             });
-        let part = prop_oneof![
-            Just(Part::Value),
-            Just(Part::Clear(Collection::Set)),
-            Just(Part::Clear(Collection::Map)),
-            Just(Part::Counter),
-            dot.prop_map(Part::Conflict),
-            bytes().prop_map(Part::FieldCounter),
-            bytes().prop_map(Part::Field),
-            bytes().prop_map(Part::Member),
-            Just(Part::Expiry),
-            bytes().prop_map(Part::AddedScore),
-            bytes().prop_map(Part::Score),
-            bytes().prop_map(Part::Item),
-            Just(Part::Floor),
-            proptest::sample::select(&KeyType::ALL).prop_map(Part::Birth),
+        let element = prop_oneof![
+            Just(Element::Value),
+            Just(Element::Clear(Collection::Set)),
+            Just(Element::Clear(Collection::Map)),
+            Just(Element::Counter),
+            dot.prop_map(Element::Conflict),
+            bytes().prop_map(Element::FieldCounter),
+            bytes().prop_map(Element::Field),
+            bytes().prop_map(Element::Member),
+            Just(Element::Expiry),
+            bytes().prop_map(Element::AddedScore),
+            bytes().prop_map(Element::Score),
+            bytes().prop_map(Element::Item),
+            Just(Element::Floor),
+            proptest::sample::select(&KeyType::ALL).prop_map(Element::Birth),
         ];
-        (bytes(), part).prop_map(|(key, part)| RecordKey { key, part })
+        (bytes(), element).prop_map(|(key, element)| RecordKey { key, element })
     }
 
     proptest! {
