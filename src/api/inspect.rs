@@ -7,7 +7,7 @@ use sterna_core::{
     Consistency, Data, Duration, Element, Feature, KeyspaceId, Operation, Outcome, RecordKey,
     Request, Session, Shown, Unavailable, Wall, WhenBehind,
 };
-use sterna_wire::line::Content;
+use sterna_wire::change_record::Content;
 use sterna_wire::{Blob, Utc};
 
 use crate::placement::{Keyspace, MergePolicy, Topology};
@@ -291,7 +291,7 @@ fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
     if keyspace.merge == MergePolicy::Redis {
         let shown = Shown::object(written, found.added.clone(), None);
         let record = RecordKey::new(Bytes::new(), found.element.clone());
-        return sterna_evaluator::line_of(&record, shown)?
+        return sterna_evaluator::change_record_of(&record, shown)?
             .content()
             .cloned();
     }

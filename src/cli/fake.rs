@@ -17,7 +17,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use sterna_core::Token;
 use sterna_wire::Blob;
-use sterna_wire::line::{Change, Changes, Content, Deletion, Line};
+use sterna_wire::change_record::{Change, ChangeRecord, Changes, Content, Deletion};
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ pub(crate) struct State {
     keys: BTreeMap<(String, Token, Vec<u8>), Vec<Version>>,
     clock: u64,
     /// All changes in their order, with their keyspaces. A position is a number of changes.
-    changes: Vec<(String, Line)>,
+    changes: Vec<(String, ChangeRecord)>,
     /// Positions that the change log no longer has.
     pub(crate) lost_positions: Range<usize>,
     /// Keyspaces besides `default`, with their merge policies.
@@ -154,8 +154,8 @@ impl Fake {
     }
 
     /// What a keyspace has after all its changes: the last line of each part of a key.
-    pub(crate) fn lines(&self, keyspace: &str) -> Vec<Line> {
-        let mut found: Vec<Line> = Vec::new();
+    pub(crate) fn lines(&self, keyspace: &str) -> Vec<ChangeRecord> {
+        let mut found: Vec<ChangeRecord> = Vec::new();
         for (_, line) in self.state().changes.iter().filter(|(k, _)| k == keyspace) {
             let replaced = match &line.change {
                 Change::Put { content, .. } => content.deletion(),
@@ -216,7 +216,7 @@ impl State {
     /// Returns the timestamp of the new version.
     fn write(&mut self, region: &str, keyspace: &str, key: &[u8], value: Option<Bytes>) -> u64 {
         self.clock += 1;
-        let line = Line {
+        let line = ChangeRecord {
             key: Bytes::copy_from_slice(key),
             database: 0,
             change: value
@@ -349,7 +349,7 @@ impl State {
     }
 
     fn add_changes(&mut self, keyspace: &str, body: &[u8]) -> Value {
-        let lines: BTreeMap<String, Vec<Line>> = serde_json::from_slice(body).unwrap();
+        let lines: BTreeMap<String, Vec<ChangeRecord>> = serde_json::from_slice(body).unwrap();
         let results = lines.into_values().flatten().map(|line| {
             let key = Blob(line.key.clone());
             if let Some(code) = self.faults.pop_front() {

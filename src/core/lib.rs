@@ -46,9 +46,9 @@ pub use request::{
 };
 pub use slots::{SLOTS, Slot};
 pub use state::{
-    ChangeLog, ChangePage, Command, Deletion, FeedAnswer, FeedExpiry, FeedPage, FeedPosition,
-    FeedQuery, FieldValue, KeyChange, KeyPage, KeyQuery, LeafRecords, ListItem, ListPage,
-    ListQuery, Listed, LiveValue, MembersPage, PageQuery, Reply, Rules, Shown, State, StateMachine,
+    ChangeLog, Command, Deletion, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
+    FieldValue, KeyChange, KeyPage, KeyQuery, LeafRecords, ListItem, ListPage, ListQuery, Listed,
+    LiveValue, MembersPage, PageQuery, ReplicationBatch, Reply, Rules, Shown, State, StateMachine,
     Value,
 };
 pub use store::{ColumnFamily, Disk, Memory, Order, Read, Span, Store, StoreError, Visit, overlay};

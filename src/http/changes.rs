@@ -12,8 +12,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_core::{FeedExpiry, FeedPosition, KeyspaceId, codec};
 use sterna_wire::Blob;
+use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordJson, Changes, Content};
 use sterna_wire::json::Results;
-use sterna_wire::line::{Change, Changes, Content, Line, LineJson};
 
 use crate::api::{
     ChangesPage, ChangesQuery, KeyspacePosition, NodeHandle, Progress, RequestContext, TIMEOUT_MAX,
@@ -39,7 +39,7 @@ const VERSION_AHEAD: u8 = 2;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewLinesJson {
-    items: BoundedList<LineJson, ITEMS_MAX>,
+    items: BoundedList<ChangeRecordJson, ITEMS_MAX>,
 }
 
 #[derive(Serialize)]
@@ -122,7 +122,7 @@ pub(super) async fn read<N: NodeHandle>(
     Ok(http.json(&page, &session))
 }
 
-fn remove_number(line: &mut Line) {
+fn remove_number(line: &mut ChangeRecord) {
     if let Change::Put {
         content: Content::Entry(_, _, number),
         ..
@@ -142,7 +142,7 @@ pub(super) async fn write<N: NodeHandle>(
     check_count(lines.items.count)?;
     let lines = lines.items.items;
     let keys: Vec<Blob> = lines.iter().map(|line| line.key.clone()).collect();
-    let lines = lines.into_iter().map(Line::try_from).collect();
+    let lines = lines.into_iter().map(ChangeRecord::try_from).collect();
     let outcomes = http.api.write_lines(lines, &request).await?;
     let results = keys.into_iter().zip(outcomes).map(|(key, outcome)| {
         let error = outcome.err().map(Problem::from);

@@ -1,9 +1,9 @@
 //! What the server and its clients share (`docs/api.md`, `docs/redis.md`).
 
 mod blob;
+pub mod change_record;
 pub mod header;
 pub mod json;
-pub mod line;
 pub mod rdb;
 pub mod resp;
 mod stages;

@@ -1,6 +1,6 @@
 //! The change feed of a keyspace: all data, then what changes, as lines that can also be written.
 
-mod line;
+mod change_record;
 mod object_write;
 mod rewind;
 mod write;
@@ -14,7 +14,7 @@ use sterna_core::{
     Consistency, Data, Feature, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
     Operation, Outcome, Session, VersionVector,
 };
-use sterna_wire::line::Line;
+use sterna_wire::change_record::ChangeRecord;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -113,7 +113,7 @@ pub(crate) enum Progress {
 /// The lines of a page, while it is being read.
 #[derive(Default)]
 struct PageLines {
-    lines: Vec<Line>,
+    lines: Vec<ChangeRecord>,
     bytes: usize,
     session: Session,
 }
@@ -129,7 +129,7 @@ impl PageLines {
 /// A page of the feed.
 #[derive(Debug)]
 pub(crate) struct ChangesPage {
-    pub(crate) lines: Vec<Line>,
+    pub(crate) lines: Vec<ChangeRecord>,
     pub(crate) next: KeyspacePosition,
     pub(crate) progress: Progress,
     /// Includes what was read.
@@ -304,9 +304,9 @@ impl<N: NodeHandle> Api<N> {
         let items = answer.items.into_iter();
         let lines = items.filter_map(|(key, shown)| {
             if has_objects {
-                sterna_evaluator::line_of(&key, shown)
+                sterna_evaluator::change_record_of(&key, shown)
             } else {
-                line::of(&self.topology, &key, shown)
+                change_record::of(&self.topology, &key, shown)
             }
         });
         page.lines.extend(lines);

@@ -7,7 +7,7 @@ use futures_util::stream::{self, StreamExt as _};
 use sterna_core::evaluation::{CommandBatch, Reply, Statement};
 use sterna_core::{Consistency, Feature};
 use sterna_evaluator::commands_of;
-use sterna_wire::line::{Change, Content, Deletion};
+use sterna_wire::change_record::{Change, Content, Deletion};
 
 use crate::api::error::{Error, ErrorKind};
 use crate::api::node_handle::NodeHandle;

@@ -8,7 +8,7 @@ use sterna_core::{
     Collection, Consistency, Data, Element, KeyChange, Operation, Outcome, ReadWhat, VersionVector,
     Wall, Write, WriteOp,
 };
-use sterna_wire::line::{Change, Content, Deletion, Line, LineError};
+use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordError, Content, Deletion};
 
 use crate::api::client_write::write_label;
 use crate::api::error::{Error, ErrorKind};
@@ -24,7 +24,7 @@ const CONCURRENT_KEYS: usize = 256;
 const WRITE_BYTES_FULL: usize = 1 << 20;
 
 /// A line, and its index in the request.
-pub(super) type IndexedLine = (usize, Line);
+pub(super) type IndexedLine = (usize, ChangeRecord);
 
 /// The outcomes of lines, by their indices.
 pub(super) type Outcomes = BTreeMap<usize, Result<(), Error>>;
@@ -43,7 +43,7 @@ impl<N: NodeHandle> Api<N> {
     /// Writes lines: those of the same key in their order, others concurrently. Returns the outcomes in the order of the lines.
     pub(crate) async fn write_lines(
         &self,
-        lines: Vec<Result<Line, LineError>>,
+        lines: Vec<Result<ChangeRecord, ChangeRecordError>>,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
         self.check_feed_version()?;
@@ -95,10 +95,10 @@ impl<N: NodeHandle> Api<N> {
     }
 
     /// Checks a line, and says what to write for it.
-    fn line_write(&self, index: usize, line: &Line, now: Wall) -> Result<LineWrite, Error> {
+    fn line_write(&self, index: usize, line: &ChangeRecord, now: Wall) -> Result<LineWrite, Error> {
         let (ops, expires) = match &line.change {
-            _ if line.database > 0 => return Err(LineError::OnlyRedis.into()),
-            Change::Expire(_) => return Err(LineError::OnlyRedis.into()),
+            _ if line.database > 0 => return Err(ChangeRecordError::OnlyRedis.into()),
+            Change::Expire(_) => return Err(ChangeRecordError::OnlyRedis.into()),
             Change::Put {
                 content, expires, ..
             } => {
@@ -244,12 +244,12 @@ fn put(content: &Content) -> Result<Vec<WriteOp>, Error> {
             remove: Vec::new(),
         },
         Content::Score(..) | Content::Item(..) | Content::Entry(..) | Content::Group(..) => {
-            return Err(LineError::OnlyRedis.into());
+            return Err(ChangeRecordError::OnlyRedis.into());
         }
     }])
 }
 
-fn delete(deletion: Deletion) -> Result<WriteOp, LineError> {
+fn delete(deletion: Deletion) -> Result<WriteOp, ChangeRecordError> {
     // Only one of the two things that a field may have.
     let remove = |part| {
         WriteOp::Change(Box::new(KeyChange {
@@ -273,13 +273,13 @@ fn delete(deletion: Deletion) -> Result<WriteOp, LineError> {
         | Deletion::Group(_)
         | Deletion::Expiry
         | Deletion::Key => {
-            return Err(LineError::OnlyRedis);
+            return Err(ChangeRecordError::OnlyRedis);
         }
     })
 }
 
-impl From<LineError> for Error {
-    fn from(error: LineError) -> Self {
+impl From<ChangeRecordError> for Error {
+    fn from(error: ChangeRecordError) -> Self {
         Self::new(ErrorKind::Unsupported, error.to_string())
     }
 }

@@ -15,7 +15,7 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use sterna_core::Wall;
 use sterna_wire::Utc;
-use sterna_wire::line::{Line, LineError, LineJson};
+use sterna_wire::change_record::{ChangeRecord, ChangeRecordError, ChangeRecordJson};
 use zstd::Decoder;
 
 use crate::cli::CommandError;
@@ -311,7 +311,7 @@ pub(super) fn lines<'a>(
     folder: PathBuf,
     keyspace: &'a Keyspace,
     bar: &'a ProgressBar,
-) -> impl Iterator<Item = io::Result<Option<Line>>> + 'a {
+) -> impl Iterator<Item = io::Result<Option<ChangeRecord>>> + 'a {
     let open = move |name: &String| {
         let file = bar.wrap_read(File::open(folder.join(name))?);
         Ok(BufReader::new(Decoder::new(file)?).lines())
@@ -324,9 +324,9 @@ pub(super) fn lines<'a>(
         lines.into_iter().flatten().chain(error)
     });
     texts.map(
-        |text| match serde_json::from_str::<LineJson>(&text?)?.try_into() {
+        |text| match serde_json::from_str::<ChangeRecordJson>(&text?)?.try_into() {
             Ok(line) => Ok(Some(line)),
-            Err(LineError::Unclear) => Ok(None),
+            Err(ChangeRecordError::Unclear) => Ok(None),
             Err(error) => Err(io::Error::other(error)),
         },
     )
@@ -337,7 +337,7 @@ pub(super) fn check_lines(
     folder: PathBuf,
     keyspace: &Keyspace,
     bar: &ProgressBar,
-    mut visit: impl FnMut(Line),
+    mut visit: impl FnMut(ChangeRecord),
 ) -> io::Result<()> {
     let mut count = 0;
     for line in lines(folder, keyspace, bar) {

@@ -11,8 +11,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use sterna_core::Consistency;
 use sterna_wire::Blob;
+use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion};
 use sterna_wire::json::{Limits, Status};
-use sterna_wire::line::{Change, Content, Deletion, Line};
 use tokio::time::Instant;
 
 use sterna_client::Client;
@@ -385,7 +385,8 @@ impl RestoreArgs {
             loop {
                 let page = feed.next().await?;
                 for text in &page.items {
-                    let line: Line = serde_json::from_str(text.get()).map_err(io::Error::from)?;
+                    let line: ChangeRecord =
+                        serde_json::from_str(text.get()).map_err(io::Error::from)?;
                     let Some(content) = line.content().filter(|_| job.keys.contains(&line)) else {
                         continue;
                     };
@@ -400,7 +401,7 @@ impl RestoreArgs {
                         Blob(line.key.clone()),
                         Change::Delete(deletion(content, &job.target.keyspace.merge)),
                     );
-                    let item = json!(Line { change, ..line }).to_string();
+                    let item = json!(ChangeRecord { change, ..line }).to_string();
                     if rows.last().is_none_or(|last: &Row| last.item != item) {
                         bytes += item.len();
                         rows.push(Row { line: 0, key, item });

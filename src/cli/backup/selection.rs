@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use sterna_wire::line::Line;
+use sterna_wire::change_record::ChangeRecord;
 
 use sterna_client::internal::segment;
 
@@ -54,7 +54,7 @@ impl SelectionArgs {
 }
 
 impl Selection {
-    pub(super) fn contains(&self, line: &Line) -> bool {
+    pub(super) fn contains(&self, line: &ChangeRecord) -> bool {
         match self {
             Self::All => true,
             Self::Keys(database, keys) => line.database == *database && keys.contains(&line.key),

@@ -1,6 +1,6 @@
 //! What a restore must know about all lines of a keyspace before it writes the first.
 
-use sterna_wire::line::{Line, Renewals};
+use sterna_wire::change_record::{ChangeRecord, Renewals};
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct Survey {
 
 impl Survey {
     /// Takes the next line.
-    pub(super) fn add(&mut self, line: &Line) {
+    pub(super) fn add(&mut self, line: &ChangeRecord) {
         self.has_lines = true;
         self.key_bytes = self.key_bytes.max(line.key.len());
         if let Some(content) = line.content() {

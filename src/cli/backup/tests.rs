@@ -474,14 +474,14 @@ async fn only_a_restore_of_whole_keyspaces_is_repeated_with_replace() {
 /// Runs a command as it is. Returns its exit, and its notes and error.
 async fn run_at(words: &str) -> (Option<Exit>, String) {
     #[derive(clap::Parser)]
-    enum Line {
+    enum ChangeRecord {
         Backup(BackupArgs),
         Restore(RestoreArgs),
     }
     let (mut out, mut notes) = (Vec::new(), Vec::new());
-    let result = match Line::parse_from(["sterna"].into_iter().chain(words.split(' '))) {
-        Line::Backup(backup) => backup.run(&mut out, &mut notes).await,
-        Line::Restore(restore) => restore.run(&mut out, &mut notes).await,
+    let result = match ChangeRecord::parse_from(["sterna"].into_iter().chain(words.split(' '))) {
+        ChangeRecord::Backup(backup) => backup.run(&mut out, &mut notes).await,
+        ChangeRecord::Restore(restore) => restore.run(&mut out, &mut notes).await,
     };
     let notes = String::from_utf8(notes).unwrap();
     match result {

@@ -20,8 +20,8 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sterna_wire::change_record::ChangeRecord;
 use sterna_wire::json::{Limits, PutItem};
-use sterna_wire::line::Line;
 use sterna_wire::{Blob, millis};
 use tokio::time::Instant;
 
@@ -388,7 +388,7 @@ impl ImportArgs {
         let (key_bytes, value_bytes) = (key.len(), value.len());
         if self.layout.has_lines() {
             let text = String::from_utf8_lossy(&value).into_owned();
-            let line: Result<Line, _> = serde_json::from_str(&text);
+            let line: Result<ChangeRecord, _> = serde_json::from_str(&text);
             let refuse = |error| format!("key {}: {error}", json!(Blob(key)));
             return line.map(|_| text).map_err(refuse);
         }

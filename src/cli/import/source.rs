@@ -11,7 +11,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use sterna_wire::line::LineJson;
+use sterna_wire::change_record::ChangeRecordJson;
 
 use super::escapes::Escapes;
 use super::hints::{format_option, not_utf8, pairs, refuse_binary, shell_word};
@@ -241,7 +241,7 @@ impl Source {
     }
 }
 
-/// Whether the first record is a [`LineJson`], without any other fields. A file without records may have lines.
+/// Whether the first record is a [`ChangeRecordJson`], without any other fields. A file without records may have lines.
 fn begins_with_line(text: &str) -> bool {
     let mut records = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     let Some(first) = records.next() else {
@@ -249,7 +249,7 @@ fn begins_with_line(text: &str) -> bool {
     };
     let count = |text: &str| Fields::read(text).map(|fields| fields.0.len()).ok();
     first.is_ok_and(|first| {
-        let line = serde_json::from_str::<LineJson>(first.get());
+        let line = serde_json::from_str::<ChangeRecordJson>(first.get());
         line.and_then(|line| serde_json::to_string(&line))
             .is_ok_and(|known| count(&known) == count(first.get()))
     })

@@ -46,7 +46,7 @@ impl Setup {
 }
 
 #[derive(clap::Parser)]
-enum Line {
+enum ChangeRecord {
     Import(ImportArgs),
     Export(ExportArgs),
     Watch(WatchArgs),
@@ -67,11 +67,11 @@ impl Setup {
         let words = words.replace('@', &format!("{}/", self.dir.path().display()));
         let words = ["sterna"].into_iter().chain(words.split(' '));
         let (mut out, mut notes) = (Vec::new(), Vec::new());
-        let result = match Line::parse_from(words.chain([&*endpoint])) {
-            Line::Import(import) => import.run(&mut out, &mut notes).await,
-            Line::Export(export) => export.run(&mut out, &mut notes).await,
-            Line::Watch(watch) => watch.run(&mut out, &mut notes).await,
-            Line::Backup(backup) => backup.run(&mut out, &mut notes).await,
+        let result = match ChangeRecord::parse_from(words.chain([&*endpoint])) {
+            ChangeRecord::Import(import) => import.run(&mut out, &mut notes).await,
+            ChangeRecord::Export(export) => export.run(&mut out, &mut notes).await,
+            ChangeRecord::Watch(watch) => watch.run(&mut out, &mut notes).await,
+            ChangeRecord::Backup(backup) => backup.run(&mut out, &mut notes).await,
         };
         let error = result.err().map(|error| error.to_string());
         let [out, notes] = [out, notes].map(|text| String::from_utf8(text).unwrap());

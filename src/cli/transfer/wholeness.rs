@@ -7,8 +7,8 @@ use bytes::Bytes;
 use serde_json::json;
 use sterna_core::Consistency;
 use sterna_wire::Blob;
+use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion};
 use sterna_wire::json::Evicts;
-use sterna_wire::line::{Change, Content, Deletion, Line};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::feed::Feed;
@@ -48,7 +48,7 @@ impl Wholeness {
             return;
         }
         for row in rows {
-            let Ok(line) = serde_json::from_str::<Line>(&row.item) else {
+            let Ok(line) = serde_json::from_str::<ChangeRecord>(&row.item) else {
                 continue;
             };
             let key = key_of(&line);
@@ -111,7 +111,8 @@ impl Wholeness {
         while !is_current {
             let page = feed.next().await?;
             for text in &page.items {
-                let line: Line = serde_json::from_str(text.get()).map_err(io::Error::from)?;
+                let line: ChangeRecord =
+                    serde_json::from_str(text.get()).map_err(io::Error::from)?;
                 let (key, part) = (key_of(&line), line.content().and_then(written_part));
                 self.remove(key, part);
                 match self.parts.get(&key) {
@@ -128,7 +129,7 @@ impl Wholeness {
         let rows = found.into_values().map(|(database, key)| Row {
             line: 0,
             key: Blob(key.clone()),
-            item: json!(Line {
+            item: json!(ChangeRecord {
                 key,
                 database,
                 change: Change::Delete(Deletion::Key)
@@ -144,7 +145,7 @@ impl Wholeness {
     }
 }
 
-fn key_of(line: &Line) -> u64 {
+fn key_of(line: &ChangeRecord) -> u64 {
     xxh3_64_with_seed(&line.key, line.database.into())
 }
 

@@ -9,8 +9,8 @@ use crate::compare::{DigestData, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredPage, ExpiredQuery};
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
 use crate::state::{
-    self, CandidatesPage, CandidatesQuery, ChangePage, Deadline, FeedExpiry, KeyTime, PageQuery,
-    State, Sweepable,
+    self, CandidatesPage, CandidatesQuery, Deadline, FeedExpiry, KeyTime, PageQuery,
+    ReplicationBatch, State, Sweepable,
 };
 use crate::store::{Read, StoreError};
 use crate::{Element, KeyspaceId, PartitionId, VersionVector, Wall};
@@ -69,7 +69,7 @@ pub enum QueryAnswer {
     /// For a client.
     Client(Outcome),
     /// A page of a change log; `None` if the log no longer reaches back far enough.
-    Page(Option<ChangePage>),
+    Page(Option<ReplicationBatch>),
     /// For anti-entropy.
     Compare(DigestResponse),
     /// Expired values.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::compare::{Comparison, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredQuery, ExpiredValues};
-use crate::state::{ChangePage, Command, PageQuery, Rules, State, SweepProgress};
+use crate::state::{Command, PageQuery, ReplicationBatch, Rules, State, SweepProgress};
 use crate::{
     Coverage, Dot, Duration, Origin, RegionId, Time, Timestamp, Token, VersionVector, Wall,
 };
@@ -144,7 +144,7 @@ pub enum RegionMessage {
     /// The sender's state.
     Status(Status),
     /// Changes.
-    Page(ChangePage),
+    Page(ReplicationBatch),
     /// The sender has trimmed this change from its log, or cannot fit it into a message. If the receiver lacks it, it has
     /// to run anti-entropy.
     Trimmed(Dot),

@@ -1,7 +1,7 @@
 //! Handles the messages of other regions. Those with timestamps that are ahead wait for this region's clock.
 
 use crate::compare::DigestData;
-use crate::state::{ChangePage, Command, State};
+use crate::state::{Command, ReplicationBatch, State};
 use crate::{Duration, Origin, RegionId, Time};
 
 use super::{Effect, Moment, RegionMessage, Replicator, micros};
@@ -143,7 +143,7 @@ impl Replicator {
     fn propose_page(
         &mut self,
         now: Time,
-        page: ChangePage,
+        page: ReplicationBatch,
         state: &State,
         effects: &mut Vec<Effect>,
     ) {

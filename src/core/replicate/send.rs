@@ -1,6 +1,6 @@
 //! Sends statuses and pages of the change logs to other regions.
 
-use crate::state::{ChangePage, PageQuery, State};
+use crate::state::{PageQuery, ReplicationBatch, State};
 use crate::{Dot, Origin, RegionId, Time};
 
 use super::{Effect, Local, Moment, RegionMessage, Replicator, Settings, Status};
@@ -37,7 +37,7 @@ impl Replicator {
         moment: Moment,
         to: RegionId,
         query: PageQuery,
-        page: Option<ChangePage>,
+        page: Option<ReplicationBatch>,
         state: &State,
         effects: &mut Vec<Effect>,
     ) {

@@ -27,7 +27,7 @@ pub enum Command {
     /// Changes from another region.
     Merge {
         /// The changes.
-        page: ChangePage,
+        page: ReplicationBatch,
         /// The keyspace's rules.
         rules: Rules,
     },
@@ -128,7 +128,7 @@ pub struct Rules {
 /// A range of changes from a change log, with the current state of each record that they changed. A record is included
 /// once, however often it changed.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct ChangePage {
+pub struct ReplicationBatch {
     /// The origin of the changes.
     pub origin: Origin,
     /// The change before the first one.
@@ -143,7 +143,7 @@ pub struct ChangePage {
     pub complete_until: Option<Timestamp>,
 }
 
-impl ChangePage {
+impl ReplicationBatch {
     /// Its approximate size, in bytes.
     pub(crate) fn size(&self) -> usize {
         size_of_records(&self.records)

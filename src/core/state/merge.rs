@@ -16,7 +16,7 @@ use crate::{
 };
 
 use super::key_view::{KeyTime, KeyType, KeyView, expiry, latest};
-use super::{ChangeLogEntry, ChangePage, Reply, Rules, State, StateMachine, entries, names};
+use super::{ChangeLogEntry, ReplicationBatch, Reply, Rules, State, StateMachine, entries, names};
 
 /// The size of the largest page that is sent, in bytes.
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -87,11 +87,11 @@ impl StateMachine {
     /// Merges a page of another region, unless it would leave a gap or was merged before.
     pub(super) fn merge_page(
         &mut self,
-        page: &ChangePage,
+        page: &ReplicationBatch,
         rules: &Rules,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
-        let ChangePage {
+        let ReplicationBatch {
             origin,
             after,
             upto,
@@ -443,7 +443,7 @@ impl State {
         partition: PartitionId,
         query: PageQuery,
         store: &(impl Read + ?Sized),
-    ) -> Result<Option<ChangePage>, StoreError> {
+    ) -> Result<Option<ReplicationBatch>, StoreError> {
         let PageQuery {
             origin,
             after,
@@ -453,7 +453,7 @@ impl State {
         if after < self.logs.get(&origin).map_or(0, |log| log.start) {
             return Ok(None);
         }
-        let mut page = ChangePage {
+        let mut page = ReplicationBatch {
             origin,
             after,
             upto: after,

@@ -59,7 +59,7 @@ use sweep::{SweptMembers, sweep_cost};
 pub use cache::CacheState;
 pub use candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
 pub use collect::expired_values;
-pub use command::{ChangePage, Command, Reply, Rules};
+pub use command::{Command, ReplicationBatch, Reply, Rules};
 pub use estimate::{Size, estimate_size};
 pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
 pub use heads::{Census, HEAD_BYTES_MAX, Presence, Records};

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use sterna_consensus::Position;
 
 use super::{
-    ChangePage, Command, KeyChange, KeyTime, NamesQuery, PageQuery, Reply, Rules, SWEEP_BUDGET,
-    StateMachine, estimate_size, key_names, read_record,
+    Command, KeyChange, KeyTime, NamesQuery, PageQuery, ReplicationBatch, Reply, Rules,
+    SWEEP_BUDGET, StateMachine, estimate_size, key_names, read_record,
 };
 use crate::{
     CLUSTER_VERSION, Collection, ColumnFamily, Element, KeyspaceId, Origin, PartitionId, Read,
@@ -156,7 +156,7 @@ fn a_log_can_be_trimmed_inside_an_entry() {
         region: RegionId(2),
         incarnation: 1,
     };
-    let page = ChangePage {
+    let page = ReplicationBatch {
         origin,
         after: 0,
         upto: 10,

@@ -1,11 +1,11 @@
 //! Pages of changes between regions.
 
 use super::*;
-use crate::ChangePage;
+use crate::ReplicationBatch;
 use crate::replicate::TRIM_STEP;
 
 /// The pages in flight from one region to another.
-fn pages(cluster: &Cluster, from: RegionId, to: RegionId) -> Vec<&ChangePage> {
+fn pages(cluster: &Cluster, from: RegionId, to: RegionId) -> Vec<&ReplicationBatch> {
     let mut pages = Vec::new();
     for message in cluster.in_flight.get(&(from, to)).into_iter().flatten() {
         if let RegionMessage::Page(page) = message {

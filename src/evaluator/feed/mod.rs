@@ -4,7 +4,9 @@ pub(crate) mod elements;
 
 use bytes::Bytes;
 use sterna_core::{Added, Element, RecordKey, Shown, Wall};
-use sterna_wire::line::{Change, Content, Deletion, EntryId, GroupPart, Line, LineError};
+use sterna_wire::change_record::{
+    Change, ChangeRecord, ChangeRecordError, Content, Deletion, EntryId, GroupPart,
+};
 
 use crate::databases::{DATABASES, client_key};
 use crate::types::groups::split_position;
@@ -14,7 +16,7 @@ use elements::{ElementView, entry_id_text, entry_origin, position_text};
 /// The line for what an element of a key has. `None` if clients do not see it.
 ///
 /// The deletion of a member or field with a long name has its alias.
-pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
+pub fn change_record_of(key: &RecordKey, mut shown: Shown) -> Option<ChangeRecord> {
     let mut stored = key.element.clone();
     let (database, key) = client_key(&key.key);
     // The setting of notifications is no key of clients.
@@ -53,7 +55,7 @@ pub fn line_of(key: &RecordKey, mut shown: Shown) -> Option<Line> {
         } => put(written, Some(added), expires)?,
         Shown::Nothing | Shown::Values(_) | Shown::Counter(_) => Change::Delete(element),
     };
-    Some(Line {
+    Some(ChangeRecord {
         key,
         database,
         change,
@@ -111,9 +113,9 @@ fn content_of(element: Deletion, view: ElementView) -> Option<Content> {
 ///
 /// # Errors
 /// No key can have what the line says.
-pub fn commands_of(line: &Line, now: Wall) -> Result<Vec<Vec<Bytes>>, LineError> {
+pub fn commands_of(line: &ChangeRecord, now: Wall) -> Result<Vec<Vec<Bytes>>, ChangeRecordError> {
     if line.database >= DATABASES {
-        return Err(LineError::Database);
+        return Err(ChangeRecordError::Database);
     }
     let key = &line.key;
     let expire = |at: Wall| command("PEXPIREAT", key, &[&text(&(at.0 / 1000))]);
@@ -138,12 +140,14 @@ pub fn commands_of(line: &Line, now: Wall) -> Result<Vec<Vec<Bytes>>, LineError>
     })
 }
 
-fn put(key: &Bytes, content: &Content) -> Result<Vec<Bytes>, LineError> {
+fn put(key: &Bytes, content: &Content) -> Result<Vec<Bytes>, ChangeRecordError> {
     Ok(match content {
         Content::Value(value) => command("SET", key, &[value]),
-        Content::Siblings(values) => {
-            command("SET", key, &[values.first().ok_or(LineError::Unclear)?])
-        }
+        Content::Siblings(values) => command(
+            "SET",
+            key,
+            &[values.first().ok_or(ChangeRecordError::Unclear)?],
+        ),
         Content::Counter(sum) => command("SET", key, &[&text(sum)]),
         Content::Field(name, value) => command("HSET", key, &[name, value]),
         Content::FieldCounter(name, sum) => command("HSET", key, &[name, &text(sum)]),
@@ -212,7 +216,7 @@ mod tests {
 
     #[test]
     fn the_setting_of_notifications_is_not_in_the_feed() {
-        let line = |key| line_of(&RecordKey::new(key, Element::Value), Shown::Nothing);
+        let line = |key| change_record_of(&RecordKey::new(key, Element::Value), Shown::Nothing);
         assert!(line("key".into()).is_some() && line(NOTIFY_SETTING).is_none());
     }
 }

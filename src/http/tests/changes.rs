@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use serde_json::{Value, json};
 use sterna_core::Wall;
 use sterna_wire::Utc;
-use sterna_wire::line::Changes;
+use sterna_wire::change_record::Changes;
 
 use super::client::Server;
 use super::listing::raise_version;

@@ -17,7 +17,7 @@ use sterna_core::{
     KeyspaceId, Memory, Origin, PageQuery, PartitionId, RecordKey, RegionId, Reply, Rules,
     StateMachine, Timestamp, Token, Wall,
 };
-use sterna_evaluator::{Evaluator, Sizes, commands_of, line_of};
+use sterna_evaluator::{Evaluator, Sizes, change_record_of, commands_of};
 use sterna_wire::resp::encode_all;
 
 use crate::counting::{Cost, Counting};
@@ -177,7 +177,7 @@ impl Region {
         let lines = page
             .items
             .into_iter()
-            .filter_map(|(key, shown)| line_of(&key, shown));
+            .filter_map(|(key, shown)| change_record_of(&key, shown));
         let commands = lines.flat_map(|line| commands_of(&line, Wall(now)).unwrap());
         let mut restored = Self::new(REGIONS[0], Sizes::DEFAULT);
         restored.finish(now, &pipeline(commands));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::node::stages::{Stage, Stages};
-use crate::state::{ChangePage, State};
+use crate::state::{ReplicationBatch, State};
 use crate::{Duration, Origin, RegionId, Time};
 
 /// The time for sending is too long by at most this fraction. So a region that is away for days costs about 1,500 spans.
@@ -75,7 +75,7 @@ impl ChangeTimes {
         &mut self,
         now: Time,
         to: RegionId,
-        page: &ChangePage,
+        page: &ReplicationBatch,
         stages: &mut Stages,
     ) {
         let unsent = self.unsent.entry(to).or_default();
@@ -100,7 +100,7 @@ impl ChangeTimes {
     pub(crate) fn on_arrived(
         &mut self,
         now: Time,
-        (page, delay): (&ChangePage, Duration),
+        (page, delay): (&ReplicationBatch, Duration),
         state: &State,
         stages: &mut Stages,
     ) {

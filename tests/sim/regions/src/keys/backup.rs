@@ -8,8 +8,8 @@ use sterna_core::{
     CLUSTER_VERSION, Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, Memory, Origin,
     RegionId, StateMachine, Timestamp, Wall,
 };
-use sterna_evaluator::{Evaluator, commands_of, line_of};
-use sterna_wire::line::{Line, Renewals};
+use sterna_evaluator::{Evaluator, change_record_of, commands_of};
+use sterna_wire::change_record::{ChangeRecord, Renewals};
 
 use crate::network::{SimResult, records, rules, text};
 
@@ -20,7 +20,7 @@ use super::client::{self, Kind, PARTITION};
 pub(super) struct Backup {
     expiry: FeedExpiry,
     position: FeedPosition,
-    lines: Vec<Line>,
+    lines: Vec<ChangeRecord>,
 }
 
 impl Backup {
@@ -52,7 +52,7 @@ impl Backup {
         {
             FeedAnswer::Page(page) => {
                 let items = page.items.into_iter();
-                let lines = items.filter_map(|(key, shown)| line_of(&key, shown));
+                let lines = items.filter_map(|(key, shown)| change_record_of(&key, shown));
                 self.lines.extend(lines);
                 self.position = page.next;
                 return Ok(page.is_current);

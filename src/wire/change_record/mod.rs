@@ -7,13 +7,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_core::Wall;
 
-pub use json::LineJson;
+pub use json::ChangeRecordJson;
 pub use renewals::Renewals;
 
 /// What one part of a key has now. Lines that are written in their order, once or several times, lead to the same data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(try_from = "LineJson", into = "LineJson")]
-pub struct Line {
+#[serde(try_from = "ChangeRecordJson", into = "ChangeRecordJson")]
+pub struct ChangeRecord {
     /// The key.
     pub key: Bytes,
     /// The database of Redis clients; 0 in other keyspaces.
@@ -22,7 +22,7 @@ pub struct Line {
     pub change: Change,
 }
 
-/// What a [`Line`] says about its key.
+/// What a [`ChangeRecord`] says about its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     /// It has this part.
@@ -65,7 +65,7 @@ pub enum Content {
     Group(GroupPart, Vec<Bytes>),
 }
 
-/// What a [`Line`] deletes.
+/// What a [`ChangeRecord`] deletes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Deletion {
     /// The value, with its siblings.
@@ -121,7 +121,7 @@ pub struct Version {
     pub region: String,
 }
 
-impl Line {
+impl ChangeRecord {
     /// The part that the key has, if the line says that.
     pub fn content(&self) -> Option<&Content> {
         match &self.change {
@@ -174,9 +174,9 @@ impl Content {
     }
 }
 
-/// Why a [`Line`] cannot be read or written.
+/// Why a [`ChangeRecord`] cannot be read or written.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum LineError {
+pub enum ChangeRecordError {
     /// It has too little, or parts that do not belong together.
     #[error(
         "the change record does not say what its key has: it needs a value, siblings, a counter, a member, or what is deleted"
@@ -199,7 +199,7 @@ pub enum LineError {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Changes {
     /// What has changed, in order.
-    pub items: Vec<Line>,
+    pub items: Vec<ChangeRecord>,
     /// The position after this page.
     pub next: String,
     /// Whether there is nothing more at present.

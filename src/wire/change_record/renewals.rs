@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Change, Deletion, Line};
+use super::{Change, ChangeRecord, Deletion};
 
 /// The lines that only say when a key of Redis clients expires. Whoever writes old lines must know of them in advance: a line whose
 /// time has passed deletes its key, although a later line may give the key more time.
@@ -17,7 +17,7 @@ pub struct Renewals {
 
 impl Renewals {
     /// Takes the next line.
-    pub fn add(&mut self, line: &Line) {
+    pub fn add(&mut self, line: &ChangeRecord) {
         self.lines += 1;
         if let Change::Expire(_) | Change::Delete(Deletion::Expiry) = line.change {
             self.last
@@ -26,7 +26,7 @@ impl Renewals {
     }
 
     /// What to write of the line with this number, after all were added. Numbers begin with 1.
-    pub fn renewed(&self, number: u64, mut line: Line) -> Option<Line> {
+    pub fn renewed(&self, number: u64, mut line: ChangeRecord) -> Option<ChangeRecord> {
         let last = self.last.get(&(line.database, line.key.clone()));
         if last.is_some_and(|last| number < *last) {
             match &mut line.change {

@@ -1,13 +1,13 @@
 //! Items of the feed as lines.
 
 use sterna_core::{Collection, Element, LiveValue, RecordKey, Shown, Wall};
-use sterna_wire::line::{Change, Content, Deletion, Line, Version};
+use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion, Version};
 
 use crate::api::region_name;
 use crate::placement::Topology;
 
 /// The line for what an element of a key has, in a keyspace that is not for Redis clients. `None` if clients do not see it.
-pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<Line> {
+pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<ChangeRecord> {
     let change = match shown {
         Shown::Nothing => Change::Delete(deletion(&key.element)?),
         Shown::Counter(sum) => Change::Put {
@@ -22,7 +22,7 @@ pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<L
         Shown::Values(values) => put(topology, &key.element, &values)?,
         Shown::Object { .. } | Shown::Extended { .. } => return None,
     };
-    Some(Line {
+    Some(ChangeRecord {
         key: key.key.clone(),
         database: 0,
         change,

@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Content, Deletion, EntryId, GroupPart, Line, LineError, Version};
+use super::{
+    Change, ChangeRecord, ChangeRecordError, Content, Deletion, EntryId, GroupPart, Version,
+};
 use crate::{Blob, Utc};
 
-/// The fields of a [`Line`], which may not make sense together. Read this to report a wrong line by its key.
+/// The fields of a [`ChangeRecord`], which may not make sense together. Read this to report a wrong line by its key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct LineJson {
+pub struct ChangeRecordJson {
     /// The key.
     pub key: Blob,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,13 +68,13 @@ enum Deleted {
     Key,
 }
 
-impl TryFrom<LineJson> for Line {
-    type Error = LineError;
+impl TryFrom<ChangeRecordJson> for ChangeRecord {
+    type Error = ChangeRecordError;
 
-    fn try_from(mut json: LineJson) -> Result<Self, LineError> {
+    fn try_from(mut json: ChangeRecordJson) -> Result<Self, ChangeRecordError> {
         let expires = json.expires.take().map(|text| match text.parse() {
             Ok(Utc(at)) => Ok(at),
-            Err(_) => Err(LineError::Time(text)),
+            Err(_) => Err(ChangeRecordError::Time(text)),
         });
         let expires = expires.transpose()?;
         let (key, database) = (json.key.0.clone(), json.database.unwrap_or(0));
@@ -86,7 +88,7 @@ impl TryFrom<LineJson> for Line {
             }),
             None => expires.map(Change::Expire),
         };
-        let change = change.ok_or(LineError::Unclear)?;
+        let change = change.ok_or(ChangeRecordError::Unclear)?;
         Ok(Self {
             key,
             database,
@@ -95,8 +97,8 @@ impl TryFrom<LineJson> for Line {
     }
 }
 
-impl From<Line> for LineJson {
-    fn from(line: Line) -> Self {
+impl From<ChangeRecord> for ChangeRecordJson {
+    fn from(line: ChangeRecord) -> Self {
         let mut json = Self {
             key: Blob(line.key),
             database: Some(line.database).filter(|database| *database > 0),
@@ -119,7 +121,7 @@ impl From<Line> for LineJson {
     }
 }
 
-impl LineJson {
+impl ChangeRecordJson {
     fn has_content(&self) -> bool {
         let texts = [&self.field, &self.member, &self.value, &self.group];
         texts.iter().any(|text| text.is_some())
@@ -240,9 +242,9 @@ impl LineJson {
 mod tests {
     use super::*;
 
-    fn parse(rest: &str) -> (String, Result<Line, LineError>) {
+    fn parse(rest: &str) -> (String, Result<ChangeRecord, ChangeRecordError>) {
         let text = format!(r#"{{"key":"k"{rest}}}"#);
-        let json: LineJson = serde_json::from_str(&text).unwrap();
+        let json: ChangeRecordJson = serde_json::from_str(&text).unwrap();
         (text, json.try_into())
     }
 
@@ -287,7 +289,7 @@ mod tests {
             r#","value":"v","score":"1""#,
             r#","deleted":"member""#,
         ] {
-            assert_eq!(parse(rest).1, Err(LineError::Unclear), "{rest}");
+            assert_eq!(parse(rest).1, Err(ChangeRecordError::Unclear), "{rest}");
         }
     }
 }
