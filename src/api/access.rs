@@ -35,7 +35,7 @@ pub(crate) enum Caller {
     /// Access is not controlled.
     Anybody,
     /// May use only what is open to everybody. The error says why.
-    Stranger(Box<Error>),
+    Unauthenticated(Box<Error>),
     /// An administrator with a certificate.
     Admin(String),
     Token(String, Box<AccessToken>),
@@ -91,7 +91,7 @@ impl Caller {
     /// The name of the token or the administrator.
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
-            Self::Anybody | Self::Stranger(_) => None,
+            Self::Anybody | Self::Unauthenticated(_) => None,
             Self::Admin(name) | Self::Token(name, _) => Some(name),
         }
     }
@@ -101,7 +101,7 @@ impl Caller {
         let (name, token) = match self {
             Self::Anybody | Self::Admin(_) => return Ok(()),
             _ if need == Need::Open => return Ok(()),
-            Self::Stranger(why) => return Err(Error::clone(why)),
+            Self::Unauthenticated(why) => return Err(Error::clone(why)),
             Self::Token(name, token) => (name, token),
         };
         let has = |permission| token.permissions.contains(&permission);
@@ -155,7 +155,7 @@ impl Caller {
             {
                 Some(token)
             }
-            Self::Anybody | Self::Stranger(_) | Self::Admin(_) | Self::Token(..) => None,
+            Self::Anybody | Self::Unauthenticated(_) | Self::Admin(_) | Self::Token(..) => None,
         }
     }
 }

@@ -70,7 +70,7 @@ impl Caller {
     fn own_keyspace(&self) -> Option<&str> {
         match self {
             Self::Token(_, token) => token.keyspace.as_deref(),
-            Self::Anybody | Self::Stranger(_) | Self::Admin(_) => None,
+            Self::Anybody | Self::Unauthenticated(_) | Self::Admin(_) => None,
         }
     }
 

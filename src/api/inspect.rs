@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::state::{InspectedElement, InspectedVersion, Inspection, KeyType};
 use sterna_core::{
     Consistency, Data, Duration, Element, Feature, KeyspaceId, Operation, Outcome, RecordKey,
-    Request, Session, Shown, Unavailable, Wall, WhenBehind,
+    Request, Session, Unavailable, VisibleValue, Wall, WhenBehind,
 };
 use sterna_wire::change_record::Content;
 use sterna_wire::{Blob, Utc};
@@ -289,7 +289,7 @@ fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
     let written = found.version.as_ref().and_then(|it| it.value.clone());
     let added = found.added.as_ref().map(|added| added.whole);
     if keyspace.merge == MergePolicy::Redis {
-        let shown = Shown::object(written, found.added.clone(), None);
+        let shown = VisibleValue::object(written, found.added.clone(), None);
         let record = RecordKey::new(Bytes::new(), found.element.clone());
         return sterna_evaluator::change_record_of(&record, shown)?
             .content()

@@ -203,7 +203,7 @@ impl ListingQuery {
     fn operation(
         &self,
         cursor: Cursor,
-        (most, bytes_max): (usize, usize),
+        (limit, bytes_max): (usize, usize),
         is_plain: bool,
     ) -> Operation {
         let index = cursor.index;
@@ -217,7 +217,7 @@ impl ListingQuery {
                 listed: self.listed,
                 prefix: self.prefix.clone(),
                 from,
-                most,
+                limit,
                 bytes_max,
                 visits_max: VISITS_MAX,
             };
@@ -225,7 +225,7 @@ impl ListingQuery {
         }
         let query = ListQuery {
             after,
-            most,
+            limit,
             bytes_max,
             visits_max: VISITS_MAX,
         };

@@ -48,8 +48,8 @@ pub use slots::{SLOTS, Slot};
 pub use state::{
     ChangeLog, Command, Deletion, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
     FieldValue, KeyChange, KeyPage, KeyQuery, LeafRecords, ListItem, ListPage, ListQuery, Listed,
-    LiveValue, MembersPage, PageQuery, ReplicationBatch, Reply, Rules, Shown, State, StateMachine,
-    Value,
+    LiveValue, MembersPage, PageQuery, ReplicationBatch, Reply, Rules, State, StateMachine, Value,
+    VisibleValue,
 };
 pub use store::{ColumnFamily, Disk, Memory, Order, Read, Span, Store, StoreError, Visit, overlay};
 pub use time::{Duration, Time, Timestamp, Wall};

@@ -188,14 +188,14 @@ pub enum ReadWhat {
         /// Begin after this member.
         after: Option<Element>,
         /// The most members to return, at least 1.
-        most: usize,
+        limit: usize,
     },
     /// A page of the fields of its map.
     Fields {
         /// Begin after this field.
         after: Option<Element>,
         /// The most fields to return, at least 1.
-        most: usize,
+        limit: usize,
         /// End the page after this many bytes of values.
         bytes_max: usize,
     },

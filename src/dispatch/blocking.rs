@@ -15,7 +15,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long a command may wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Patience {
+pub enum BlockTimeout {
     /// It does not wait, or its timeout is wrong.
     None,
     /// So long.
@@ -145,20 +145,20 @@ impl Blocked {
 }
 
 /// How long this command may wait.
-pub fn patience(command: &[Bytes]) -> Patience {
+pub fn patience(command: &[Bytes]) -> BlockTimeout {
     let found = command.first().and_then(|name| find(name));
     let (timeout, unit) = match found.map_or(Blocks::Never, |found| found.blocks) {
         Blocks::ForLastArgument => (command.last(), 1.0),
         Blocks::ForFirstArgument => (command.get(1), 1.0),
         Blocks::ForOption => (block_option(command), 0.001),
-        Blocks::UntilFinished => return Patience::Flush,
-        Blocks::Never => return Patience::None,
+        Blocks::UntilFinished => return BlockTimeout::Flush,
+        Blocks::Never => return BlockTimeout::None,
     };
     let timeout = timeout.and_then(|text| std::str::from_utf8(text).ok()?.parse::<f64>().ok());
     match timeout.and_then(|count| Duration::try_from_secs_f64(count * unit).ok()) {
-        None => Patience::None,
-        Some(Duration::ZERO) => Patience::Endless,
-        Some(timeout) => Patience::Limited(timeout),
+        None => BlockTimeout::None,
+        Some(Duration::ZERO) => BlockTimeout::Endless,
+        Some(timeout) => BlockTimeout::Limited(timeout),
     }
 }
 
@@ -273,7 +273,7 @@ mod tests {
     fn the_names_of_a_group_and_its_consumer_are_no_options() {
         let command = "XREADGROUP GROUP streams block BLOCK 2000 STREAMS k >";
         let command: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
-        let expected = Patience::Limited(Duration::from_secs(2));
+        let expected = BlockTimeout::Limited(Duration::from_secs(2));
         assert_eq!(patience(&command), expected);
     }
 

@@ -1,11 +1,11 @@
 //! Commands on their way to the leaders, and the attempts that carry them.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{CacheHints, ClientId, CommandBatch, Reply, Task};
+use sterna_core::evaluation::{ClientId, CommandBatch, Reply, Task, TrackingHints};
 use sterna_core::{Duration, Feature, Operation, Time};
 use sterna_evaluator::{Blocks, find, is_allowed};
 
-use crate::blocking::{Blocked, Patience, Share, patience};
+use crate::blocking::{BlockTimeout, Blocked, Share, patience};
 use crate::circumstances::Circumstances;
 use crate::failure::Failure;
 use crate::scripts::{Added, Scripts};
@@ -81,11 +81,11 @@ impl Call {
             [statement] if statement.watched.is_none() => statement.commands.first(),
             _ => None,
         };
-        let kind = match only.map_or(Patience::None, |command| patience(command)) {
-            Patience::None => Kind::Pipeline,
-            Patience::Flush => Kind::Flush { has_begun: false },
-            Patience::Endless => Kind::Blocking(Blocked::new(&batch, None)),
-            Patience::Limited(timeout) => Kind::Blocking(Blocked::new(&batch, Some(timeout))),
+        let kind = match only.map_or(BlockTimeout::None, |command| patience(command)) {
+            BlockTimeout::None => Kind::Pipeline,
+            BlockTimeout::Flush => Kind::Flush { has_begun: false },
+            BlockTimeout::Endless => Kind::Blocking(Blocked::new(&batch, None)),
+            BlockTimeout::Limited(timeout) => Kind::Blocking(Blocked::new(&batch, Some(timeout))),
         };
         batch.may_wait = matches!(kind, Kind::Flush { .. });
         Self {
@@ -151,7 +151,7 @@ impl Call {
     }
 
     /// What a share means for clients that cache keys.
-    fn cache_hints(&self, batch: &CommandBatch) -> CacheHints {
+    fn cache_hints(&self, batch: &CommandBatch) -> TrackingHints {
         let is_flush = |command: &Vec<Bytes>| {
             let found = command.first().and_then(|name| find(name));
             found.is_some_and(|found| found.blocks == Blocks::UntilFinished)
@@ -160,7 +160,7 @@ impl Call {
         let is_alone = matches!(self.kind, Kind::Flush { .. });
         let may_flush = batch.statements.iter();
         let may_flush = may_flush.filter(|statement| is_alone || statement.watched.is_some());
-        CacheHints {
+        TrackingHints {
             unless: self.silent_client.filter(|_| may_write(batch)),
             is_flush: may_flush
                 .flat_map(|statement| &statement.commands)

@@ -9,8 +9,8 @@ use sterna_core::{Duration, Operation, Time};
 use crate::blocking::{Next, Share};
 use crate::call::{Attempt, Call, Kind, Sent, may_write};
 use crate::circumstances::Circumstances;
-use crate::division::Division;
 use crate::failure::{Failure, FailureKind};
+use crate::scatter_gather::ScatterGather;
 use crate::scripts::Scripts;
 use crate::slots::{CLUSTER_DOWN, Port};
 
@@ -31,7 +31,7 @@ pub struct Dispatcher {
     /// Since when the commands that have arrived together wait in vain for a leader.
     unserved_since: Option<Time>,
     /// The first unanswered statements, if several partitions are at work on them. It lasts for several calls.
-    division: Division,
+    division: ScatterGather,
 }
 
 /// What the connection must do before it asks again.
@@ -83,7 +83,7 @@ impl Dispatcher {
         }
         call.partition = None;
         if self.division.is_empty() {
-            self.division = Division::new(&call.batch.statements, call.slots);
+            self.division = ScatterGather::new(&call.batch.statements, call.slots);
             // Whichever partition fails, another one may write.
             self.note_effect(call);
         }

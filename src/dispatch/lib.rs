@@ -7,12 +7,12 @@ mod blocking;
 mod call;
 mod circumstances;
 mod dispatcher;
-mod division;
 mod failure;
+mod scatter_gather;
 mod scripts;
 mod slots;
 
-pub use blocking::{Patience, patience};
+pub use blocking::{BlockTimeout, patience};
 pub use call::{Attempt, Call, TIMEOUT};
 pub use circumstances::Circumstances;
 pub use dispatcher::{Action, Dispatcher, PAUSE, UNSERVED_MAX};

@@ -26,7 +26,7 @@ use sterna_core::evaluation::{EvalRound, Evaluate, RESTART_TIME_MAX, RoundOutcom
 use sterna_core::state::{Gaps, Records};
 use sterna_core::{PartitionId, Read, StoreError, Time, databases};
 
-use cache::Cache;
+use cache::ObjectCache;
 use db::Db;
 use error::Error;
 use object::Source;
@@ -57,7 +57,7 @@ const REPLY_TOO_LARGE: Error = Error::Stopped(Bytes::from_static(
 /// Evaluates command batches, and remembers what it has read.
 #[derive(Debug, Default)]
 pub struct Evaluator {
-    caches: BTreeMap<PartitionId, Cache>,
+    caches: BTreeMap<PartitionId, ObjectCache>,
     scripts: Scripts,
     sizes: Sizes,
     expired_keys: u64,
@@ -95,7 +95,7 @@ impl Evaluator {
 
     /// The memory of the keys that it remembers, in bytes.
     pub fn cached_bytes(&self) -> usize {
-        self.caches.values().map(Cache::bytes).sum()
+        self.caches.values().map(ObjectCache::bytes).sum()
     }
 
     /// How many expired keys it has deleted.
@@ -106,14 +106,14 @@ impl Evaluator {
     /// Large values that the last round has given up, so that another thread can free them. Otherwise the next round does.
     pub fn take_discarded(&mut self) -> Discarded {
         let caches = self.caches.values_mut();
-        caches.flat_map(Cache::take_discarded).collect()
+        caches.flat_map(ObjectCache::take_discarded).collect()
     }
 
     /// Makes room between two rounds, first in the partition with the key that was not used for longest.
     fn evict(&mut self) {
         let mut excess = self.cached_bytes().saturating_sub(self.sizes.cache_bytes);
         if excess > 0 {
-            let mut caches: Vec<&mut Cache> = self.caches.values_mut().collect();
+            let mut caches: Vec<&mut ObjectCache> = self.caches.values_mut().collect();
             caches.sort_by_key(|cache| cache.oldest());
             for cache in caches {
                 if excess > 0 {
@@ -134,7 +134,7 @@ impl Evaluate for Evaluator {
     ) -> Result<RoundOutcome, StoreError> {
         drop(self.take_discarded());
         let cache = self.caches.entry(partition);
-        let cache = cache.or_insert_with(|| Cache::new(Share::of(partition)));
+        let cache = cache.or_insert_with(|| ObjectCache::new(Share::of(partition)));
         let is_in_time = cache.advance(round.time);
         cache.begin_round(number, round.applied, self.sizes);
         match round.changed.take() {

@@ -108,7 +108,7 @@ pub(super) async fn page<N: NodeHandle>(
     let _permit = http.api.budget.reserve(bytes_max)?;
     let what = ReadWhat::Fields {
         after: query.after,
-        most: query.limit,
+        limit: query.limit,
         bytes_max,
     };
     let read = http.api.read_key(key.clone(), what, &request);

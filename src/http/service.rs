@@ -162,7 +162,7 @@ impl<N: NodeHandle> Dispatcher<N> {
         };
         Ok(match checked {
             Ok(()) => caller,
-            Err(why) => Caller::Stranger(Box::new(why)),
+            Err(why) => Caller::Unauthenticated(Box::new(why)),
         })
     }
 
@@ -186,7 +186,7 @@ impl<N: NodeHandle> Dispatcher<N> {
                      administrator. See docs/access.md",
                 )
             });
-            return Ok(Caller::Stranger(Box::new(why)));
+            return Ok(Caller::Unauthenticated(Box::new(why)));
         };
         let text = value.to_str().ok().and_then(|text| text.split_once(' '));
         match text {

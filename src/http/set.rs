@@ -82,7 +82,7 @@ pub(super) async fn page<N: NodeHandle>(
     let _permit = http.api.budget.reserve(limits.batch_bytes_max)?;
     let what = ReadWhat::Members {
         after: query.after,
-        most: query.limit,
+        limit: query.limit,
     };
     let read = http.api.read_key(key.clone(), what, &request);
     let (Data::Members(page), session) = read.await? else {

@@ -112,8 +112,10 @@ pub(super) fn refuse_page(
 /// Refuses a request that needs no token, if it is for a foreign host name or comes from a foreign page.
 pub(super) fn refuse_foreign(caller: &Caller) -> Result<(), Error> {
     match caller {
-        Caller::Stranger(why) if why.kind == ErrorKind::Forbidden => Err(Error::clone(why)),
-        Caller::Anybody | Caller::Stranger(_) | Caller::Admin(_) | Caller::Token(..) => Ok(()),
+        Caller::Unauthenticated(why) if why.kind == ErrorKind::Forbidden => Err(Error::clone(why)),
+        Caller::Anybody | Caller::Unauthenticated(_) | Caller::Admin(_) | Caller::Token(..) => {
+            Ok(())
+        }
     }
 }
 

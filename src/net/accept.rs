@@ -17,7 +17,7 @@ use sterna_core::{Duration, NodeId};
 use super::config::NetConfig;
 use super::peer::Peer;
 use super::probe::status::{PeerStatus, answer};
-use super::session::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Session, SessionError};
+use super::session::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, PeerConnection, SessionError};
 use super::tls::{CertificateError, Tls, TrustedPeers, VersionError, is_probe};
 use super::transport::{Distance, transport};
 
@@ -53,7 +53,7 @@ pub(super) struct Acceptor {
 #[derive(Clone, Debug)]
 struct InboundPeer {
     peer: Arc<Peer>,
-    sessions: mpsc::Sender<Session>,
+    sessions: mpsc::Sender<PeerConnection>,
     opening: Arc<Semaphore>,
 }
 
@@ -62,7 +62,7 @@ struct InboundPeer {
 pub(super) struct InboundPeers(Mutex<BTreeMap<NodeId, InboundPeer>>);
 
 impl InboundPeers {
-    pub(super) fn add(&self, peer: Arc<Peer>, sessions: mpsc::Sender<Session>) {
+    pub(super) fn add(&self, peer: Arc<Peer>, sessions: mpsc::Sender<PeerConnection>) {
         let opening = Arc::new(Semaphore::new(OPENING_MAX));
         self.lock().insert(
             peer.node,
@@ -132,13 +132,14 @@ enum AcceptError {
     #[error("the peer has too many connections whose lanes are not open yet")]
     Opening,
     #[error("{0}")]
-    Session(#[from] SessionError),
+    PeerConnection(#[from] SessionError),
 }
 
 impl AcceptError {
     /// Whether this happens while nothing is wrong here: the peer has found another connection, stops, or cannot be reached.
     fn is_normal(&self) -> bool {
-        let (Self::Connection(error) | Self::Session(SessionError::Connection(error))) = self
+        let (Self::Connection(error) | Self::PeerConnection(SessionError::Connection(error))) =
+            self
         else {
             return matches!(self, Self::Certificate(CertificateError::Removed { .. }));
         };
@@ -280,7 +281,7 @@ impl Acceptor {
             };
             connection.close(code, error.to_string().as_bytes());
         })?;
-        let session = Session::establish(connection, began_at, timeout).await?;
+        let session = PeerConnection::establish(connection, began_at, timeout).await?;
         drop(opening);
         // Fails only when the network stops.
         let _is_sent = sessions.send(session).await.is_ok();
@@ -292,7 +293,7 @@ impl Acceptor {
         &self,
         caller: Result<NodeId, CertificateError>,
         connection: &Connection,
-    ) -> Result<(mpsc::Sender<Session>, OwnedSemaphorePermit), AcceptError> {
+    ) -> Result<(mpsc::Sender<PeerConnection>, OwnedSemaphorePermit), AcceptError> {
         let node = caller?;
         self.trusted.check_version(node, connection)?;
         let peer = self.inbound.get(node).ok_or(AcceptError::Changing)?;

@@ -17,7 +17,7 @@ use sterna_core::{Duration, NodeId};
 
 use super::dial::{DialError, Dialer};
 use super::session::{
-    CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Inbox, Session, SessionEnd, SessionError,
+    CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Inbox, PeerConnection, SessionEnd, SessionError,
 };
 use super::tls::{TrustedPeers, VersionError};
 
@@ -35,7 +35,7 @@ pub(super) struct Connector {
     pub(super) trusted: Arc<TrustedPeers>,
     pub(super) inbox: Inbox,
     /// All new sessions with the peer, dialed and accepted ones.
-    pub(super) sessions: mpsc::Sender<Session>,
+    pub(super) sessions: mpsc::Sender<PeerConnection>,
     pub(super) tasks: TaskTracker,
 }
 
@@ -45,7 +45,7 @@ enum AttemptError {
     #[error("{0}")]
     Dial(#[from] DialError),
     #[error("{0}")]
-    Session(#[from] SessionError),
+    PeerConnection(#[from] SessionError),
     #[error("{0}")]
     ClusterVersion(#[from] VersionError),
     #[error("the attempt failed: {0}")]
@@ -54,7 +54,7 @@ enum AttemptError {
 
 impl Connector {
     /// Runs until the network stops or the peer is removed.
-    pub(super) async fn run(self: Arc<Self>, mut sessions: mpsc::Receiver<Session>) {
+    pub(super) async fn run(self: Arc<Self>, mut sessions: mpsc::Receiver<PeerConnection>) {
         let peer = &self.dialer.peer;
         let mut backoff = Backoff::default();
         let mut outage = Outage::new(Instant::now());
@@ -140,7 +140,7 @@ impl Connector {
             connection.close(CLOSE_PROTOCOL_ERROR, error.to_string().as_bytes());
             return Err(error.into());
         }
-        let session = Session::establish(connection.clone(), began_at, timeout).await;
+        let session = PeerConnection::establish(connection.clone(), began_at, timeout).await;
         if let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason() {
             let is_removed = close.error_code == CLOSE_REMOVED;
             peer.says_removed.store(is_removed, Ordering::Relaxed);
@@ -155,7 +155,7 @@ impl Connector {
         NodeId::of(&self.dialer.config.node) < self.dialer.peer.node
     }
 
-    fn origin(&self, session: &Session) -> Origin {
+    fn origin(&self, session: &PeerConnection) -> Origin {
         Origin {
             is_from_smaller: session.connection.side().is_client() == self.is_smaller(),
             began_at: session.began_at,

@@ -126,7 +126,7 @@ impl SessionError {
 
 /// A connection with all its lanes open in both directions.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct PeerConnection {
     pub(super) connection: Connection,
     /// When this node began to dial, or the first packet of the peer arrived.
     pub(super) began_at: Instant,
@@ -142,12 +142,12 @@ pub(super) enum SessionEnd {
     /// The network stops.
     Stopped,
     /// There is a new session with the peer.
-    Replaced(Session),
+    Replaced(PeerConnection),
     /// The connection was closed or lost.
     Lost(SessionError),
 }
 
-impl Session {
+impl PeerConnection {
     /// Opens our lanes and waits for the peer's. When they are open, the peer has accepted this node.
     pub(super) async fn establish(
         connection: Connection,

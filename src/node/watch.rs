@@ -388,7 +388,7 @@ impl Handle {
             key: Bytes::from_static(METADATA_KEY),
             what: ReadWhat::Fields {
                 after: None::<Element>,
-                most: REPORTS_MAX,
+                limit: REPORTS_MAX,
                 bytes_max: REPORTS_BYTES_MAX,
             },
         };

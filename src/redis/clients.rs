@@ -43,11 +43,11 @@ pub(super) struct Shown {
     pub(super) queued: Option<usize>,
     /// Keys that it watches.
     pub(super) watched: usize,
-    /// See [`Session::subscriptions`](super::connection::client_state::Session::subscriptions).
+    /// See [`ClientState::subscriptions`](super::connection::client_state::ClientState::subscriptions).
     pub(super) subscriptions: [usize; 3],
     pub(super) command: &'static str,
     pub(super) used: Instant,
-    /// See [`Session::redirect`](super::connection::client_state::Session::redirect).
+    /// See [`ClientState::redirect`](super::connection::client_state::ClientState::redirect).
     pub(super) redirect: i64,
     pub(super) blocking: Blocking,
 }

@@ -198,7 +198,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         sweep: None,
         is_alone: false,
         is_space_low: false,
-        cache: sterna_core::evaluation::CacheWork::default(),
+        cache: sterna_core::evaluation::EvictionWork::default(),
         key_bytes_max: 1000,
         value_bytes_max: 1000,
         effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

@@ -158,11 +158,11 @@ mod tests {
         name
     }
 
-    fn scan(store: &impl Read, span: &Span, order: Order, most: usize) -> Vec<(Vec<u8>, Bytes)> {
+    fn scan(store: &impl Read, span: &Span, order: Order, limit: usize) -> Vec<(Vec<u8>, Bytes)> {
         let mut found = Vec::new();
         let visit: Visit<'_> = &mut |name, value| {
             found.push((name.to_vec(), value.clone()));
-            if found.len() < most {
+            if found.len() < limit {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
@@ -236,11 +236,11 @@ mod tests {
                     snapshot.get(SPACE, &span.from),
                     model.get(SPACE, &span.from)
                 );
-                let most = rng.usize(1..100);
+                let limit = rng.usize(1..100);
                 let order = rng.choice([Order::Ascending, Order::Descending]).unwrap();
                 assert_eq!(
-                    scan(&**snapshot, &span, order, most),
-                    scan(model, &span, order, most)
+                    scan(&**snapshot, &span, order, limit),
+                    scan(model, &span, order, limit)
                 );
             }
         }

@@ -157,8 +157,8 @@ mod tests {
             let entries = vec![Entry { term: 1, payload }];
             StoreOp::Apply(PartitionId { keyspace, index }, first, entries)
         };
-        let parts = |ops: &[(u16, usize)], most| -> Vec<Vec<usize>> {
-            let parts = divide((1..).zip(ops).map(op).collect(), most, 100).into_iter();
+        let parts = |ops: &[(u16, usize)], limit| -> Vec<Vec<usize>> {
+            let parts = divide((1..).zip(ops).map(op).collect(), limit, 100).into_iter();
             parts.map(|ops| ops.iter().map(size).collect()).collect()
         };
         assert_eq!(parts(&[(0, 500), (1, 600)], 1), [[500, 600]]);

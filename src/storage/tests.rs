@@ -34,7 +34,7 @@ proptest! {
         changes in proptest::collection::vec((0..20u8, proptest::option::of(any::<u8>())), 0..12),
         from in 0..20u8,
         to in proptest::option::of(0..22u8),
-        most in 1..20usize,
+        limit in 1..20usize,
     ) {
         let value = |byte: u8| Bytes::copy_from_slice(&[byte]);
         let mut all: BTreeMap<_, _> = base.iter().map(|(&name, &byte)| (vec![name], value(byte))).collect();
@@ -55,9 +55,9 @@ proptest! {
         let mut found = Vec::new();
         staged.range(ColumnFamily::Records, &span, &mut |name, value| {
             found.push((name.to_vec(), value.clone()));
-            if found.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         }).unwrap();
-        let wanted: Vec<_> = all.into_iter().filter(|(name, _)| span.contains(name)).take(most).collect();
+        let wanted: Vec<_> = all.into_iter().filter(|(name, _)| span.contains(name)).take(limit).collect();
         prop_assert_eq!(found, wanted);
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_consensus::{Entry, Payload};
 use sterna_core::evaluation::{
-    Access, CacheWork, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluated, Reply, RoundOutcome,
-    Statement, Task, TaskOutcome,
+    Access, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluated, EvictionWork, Reply,
+    RoundOutcome, Statement, Task, TaskOutcome,
 };
 use sterna_core::node::{Applied, Applier, Input, StoreOp, encode};
 use sterna_core::state::KeyTime;
@@ -192,7 +192,7 @@ fn increment_batch(key: String) -> Box<EvalRound> {
         key_bytes_max: 100,
         value_bytes_max: 100,
         effects_bytes_max: EFFECTS_BYTES_MAX,
-        cache: CacheWork::default(),
+        cache: EvictionWork::default(),
     })
 }
 

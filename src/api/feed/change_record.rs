@@ -1,16 +1,20 @@
 //! Items of the feed as lines.
 
-use sterna_core::{Collection, Element, LiveValue, RecordKey, Shown, Wall};
+use sterna_core::{Collection, Element, LiveValue, RecordKey, VisibleValue, Wall};
 use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion, Version};
 
 use crate::api::region_name;
 use crate::placement::Topology;
 
 /// The line for what an element of a key has, in a keyspace that is not for Redis clients. `None` if clients do not see it.
-pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<ChangeRecord> {
+pub(super) fn of(
+    topology: &Topology,
+    key: &RecordKey,
+    shown: VisibleValue,
+) -> Option<ChangeRecord> {
     let change = match shown {
-        Shown::Nothing => Change::Delete(deletion(&key.element)?),
-        Shown::Counter(sum) => Change::Put {
+        VisibleValue::Nothing => Change::Delete(deletion(&key.element)?),
+        VisibleValue::Counter(sum) => Change::Put {
             content: if let Element::FieldCounter(name) = &key.element {
                 Content::FieldCounter(name.clone(), sum)
             } else {
@@ -19,8 +23,8 @@ pub(super) fn of(topology: &Topology, key: &RecordKey, shown: Shown) -> Option<C
             expires: None,
             version: None,
         },
-        Shown::Values(values) => put(topology, &key.element, &values)?,
-        Shown::Object { .. } | Shown::Extended { .. } => return None,
+        VisibleValue::Values(values) => put(topology, &key.element, &values)?,
+        VisibleValue::Object { .. } | VisibleValue::Extended { .. } => return None,
     };
     Some(ChangeRecord {
         key: key.key.clone(),

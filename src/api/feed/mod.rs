@@ -85,11 +85,11 @@ pub(crate) struct ChangesQuery {
 }
 
 impl ChangesQuery {
-    fn of_partition(&self, position: FeedPosition, (most, bytes_max): PageSize) -> FeedQuery {
+    fn of_partition(&self, position: FeedPosition, (limit, bytes_max): PageSize) -> FeedQuery {
         FeedQuery {
             position,
             prefix: self.prefix.clone(),
-            most,
+            limit,
             bytes_max,
             visits_max: VISITS_MAX,
         }

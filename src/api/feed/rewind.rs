@@ -69,7 +69,7 @@ impl<N: NodeHandle> Api<N> {
             query: Box::new(FeedQuery {
                 position: FeedPosition { since, scan: None },
                 prefix: Bytes::new(),
-                most: 1,
+                limit: 1,
                 bytes_max: 1,
                 visits_max: 1,
             }),

@@ -216,8 +216,8 @@ mod tests {
         let bomb = encode(1, &vec![None::<[u128; 20]>; count]).unwrap();
         let read = || assert_eq!(decode::<Lists>(1, &bomb), Err(CodingError::Memory));
         let spent = allocation_counter::measure(read).bytes_max;
-        let most = u64::try_from(4 * memory_max(count)).unwrap();
-        assert!(spent < most, "{spent} bytes");
+        let limit = u64::try_from(4 * memory_max(count)).unwrap();
+        assert!(spent < limit, "{spent} bytes");
         let few = encode(1, &vec![None::<[u128; 20]>; 10_000]).unwrap();
         assert_eq!(decode::<Lists>(1, &few).unwrap().len(), 10_000);
     }

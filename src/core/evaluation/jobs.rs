@@ -39,6 +39,6 @@ impl Jobs {
 pub enum Awaited {
     /// The end of a job.
     Job(Job),
-    /// [`Room`](super::Room) in a full cache.
-    Room,
+    /// [`WriteBudget`](super::WriteBudget) in a full cache.
+    WriteBudget,
 }

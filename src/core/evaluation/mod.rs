@@ -3,7 +3,7 @@
 //! The leader of a partition has them evaluated one after another, and proposes what they change as one log entry. So the log does not
 //! depend on the commands, and this crate does not know them.
 
-mod cache;
+mod eviction;
 mod jobs;
 mod key_request;
 mod reply;
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{KeyTime, Sweepable};
 use crate::{Duration, NodeId, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
 
-pub use cache::{CacheReport, CacheWork, Room, Victim};
+pub use eviction::{EvictionReport, EvictionWork, Victim, WriteBudget};
 pub use jobs::{Awaited, Job, Jobs};
 pub use key_request::{KeyAnswer, KeyCount, KeyError, KeyRequest, KeyWrite};
 pub use reply::Reply;
@@ -59,7 +59,7 @@ pub enum Task {
         /// If it may wait: since when its client does. Those that have waited longest are served first.
         since: Option<Wall>,
         /// What they mean for clients that cache keys.
-        hints: CacheHints,
+        hints: TrackingHints,
     },
     /// All statements of a command batch together, as nodes ask up to cluster version 6. They get [`TaskOutcome::Resp`].
     Legacy(CommandBatch),
@@ -73,14 +73,14 @@ impl Task {
         Self::Commands {
             batch,
             since: None,
-            hints: CacheHints::default(),
+            hints: TrackingHints::default(),
         }
     }
 }
 
 /// How the leader reports the effects of a command batch to clients that cache keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct CacheHints {
+pub struct TrackingHints {
     /// This client does not want to hear of them. The command batch is evaluated by itself, so that they are not mixed with others.
     pub unless: Option<ClientId>,
     /// The command batch deletes all keys, so everything is invalidated.
@@ -198,7 +198,7 @@ pub struct EvalRound {
     /// A statement with larger effects is refused, in bytes. At most [`EFFECTS_BYTES_MAX`].
     pub effects_bytes_max: usize,
     /// The limit of the keyspace, and what follows from it.
-    pub cache: CacheWork,
+    pub cache: EvictionWork,
 }
 
 /// What the evaluator has done with a [`EvalRound`].
@@ -238,7 +238,7 @@ pub struct Evaluation {
     /// The jobs that are left for the next rounds.
     pub jobs: Jobs,
     /// What the leader needs to keep the limit of the keyspace.
-    pub cache: CacheReport,
+    pub cache: EvictionReport,
 }
 
 /// The result of a command batch.

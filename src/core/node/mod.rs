@@ -5,19 +5,18 @@
 
 mod applier;
 mod changed_keys;
-mod claims;
 mod clock;
 mod context;
 mod event;
 mod fence;
 mod layout;
 mod layout_change;
+mod leader_hints;
 mod merges;
 mod message;
 mod neighbours;
 mod observe;
 mod outbox;
-mod pace;
 mod pending;
 mod pubsub;
 mod query;
@@ -30,6 +29,7 @@ mod stages;
 #[cfg(test)]
 mod tests;
 mod tracking;
+mod tuning;
 mod view;
 mod write_rounds;
 
@@ -59,17 +59,17 @@ pub use settled::SettledReport;
 pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
 pub use view::{RegionView, View};
 
-use claims::Claims;
 use context::{Context, Neighbour};
 use fence::OwnFences;
+use leader_hints::LeaderHints;
 use merges::Proposal;
 use outbox::Outbox;
-use pace::Pace;
 use pending::{Pending, ReplyTo};
 use replica::{Replica, SnapshotPart};
 use requests::Requests;
 use services::{Services, Turn};
 use tracking::Tracking;
+use tuning::GroupTuning;
 use write_rounds::WriteRounds;
 
 /// The interval of [`Input::Tick`], and the tick of Raft.
@@ -97,7 +97,7 @@ pub struct Node {
     fences: OwnFences,
     /// The last known leader of each partition, in each region.
     leaders: BTreeMap<(RegionId, PartitionId), NodeId>,
-    claims: Claims,
+    leader_hints: LeaderHints,
     /// Partitions that had lost their quorum for good at the last check.
     without_quorum: usize,
     ticked_at: Time,
@@ -135,7 +135,7 @@ impl Node {
             write_rounds: WriteRounds::new(present.time),
             requests: Requests::new(present),
             leaders: BTreeMap::new(),
-            claims: Claims::default(),
+            leader_hints: LeaderHints::default(),
             without_quorum: 0,
             ticked_at: present.time,
             retried_at: present.time,
@@ -328,9 +328,9 @@ impl Node {
             } else if may_propose && replica.propose_writes(turn) {
                 self.write_rounds.on_proposed(partition);
             }
-            let pace = Pace::of(&turn.context.config.layout, partition);
+            let tuning = GroupTuning::of(&turn.context.config.layout, partition);
             for (to, message) in replica.flush(turn) {
-                outbox.push(to, partition, message, pace.frame_bytes_full);
+                outbox.push(to, partition, message, tuning.frame_bytes_full);
             }
         }
         self.route_returned(present);
@@ -498,7 +498,7 @@ impl Node {
                 }
             }
             Message::FetchSnapshot { partition, part } => {
-                let bytes = Pace::of(&self.context.config.layout, partition).part_bytes;
+                let bytes = GroupTuning::of(&self.context.config.layout, partition).part_bytes;
                 let read = Output::ReadSnapshot(partition, from, (part, bytes));
                 self.services.outputs.push(read);
             }

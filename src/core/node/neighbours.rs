@@ -117,7 +117,7 @@ impl Node {
             (partition.kind() == KeyspaceKind::Redis).then(|| (*partition, raft.term()))
         });
         let led: Vec<_> = led.collect();
-        self.claims.forget_ended(now, &led);
+        self.leader_hints.forget_ended(now, &led);
         if Feature::Partitions.is_in(layout.cluster_version) && !led.is_empty() {
             let send = |node| Output::Send(node, Message::Leading(led.clone()));
             self.services.outputs.extend(layout.neighbours().map(send));
@@ -127,7 +127,8 @@ impl Node {
     pub(super) fn on_claims(&mut self, now: Time, from: NodeId, led: Vec<(PartitionId, Term)>) {
         let layout = &self.context.config.layout;
         for (partition, term) in led {
-            if layout.regions(partition).is_some() && self.claims.add(now, from, (partition, term))
+            if layout.regions(partition).is_some()
+                && self.leader_hints.add(now, from, (partition, term))
             {
                 self.leaders.insert((layout.region, partition), from);
             }

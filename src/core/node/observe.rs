@@ -124,7 +124,7 @@ impl Node {
             }
         }
         let steady = self
-            .claims
+            .leader_hints
             .steady(present.time)
             .filter(|(partition, node)| {
                 view.leaders.get(partition) == Some(node) && !view.silent.contains(node)

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::evaluation::{CacheHints, CommandBatch, KeyRequest, Task};
+use crate::evaluation::{CommandBatch, KeyRequest, Task, TrackingHints};
 use crate::node::event::{Output, RequestId};
 use crate::node::fence::Fence;
 use crate::node::layout::METADATA;
@@ -86,13 +86,13 @@ impl Pending {
     }
 
     /// What its command batch means for clients that cache keys.
-    pub(super) fn cache_hints(&self) -> CacheHints {
+    pub(super) fn cache_hints(&self) -> TrackingHints {
         if let Operation::Task(_, task) = &self.request.operation
             && let Task::Commands { hints, .. } = **task
         {
             return hints;
         }
-        CacheHints::default()
+        TrackingHints::default()
     }
 
     /// Whether it may have an effect.

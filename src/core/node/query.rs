@@ -42,7 +42,7 @@ pub enum Query {
         /// Begin after this one.
         after: Option<Deadline>,
         /// The most keys to return.
-        most: usize,
+        limit: usize,
     },
 }
 
@@ -113,13 +113,13 @@ pub fn answer(
         Query::Deadlines {
             between,
             after,
-            most,
+            limit,
         } => {
             let wanted = Sweepable {
                 deadlines: between,
                 stable: VersionVector::default(),
             };
-            let found = wanted.due(partition, after.as_ref(), most, store);
+            let found = wanted.due(partition, after.as_ref(), limit, store);
             found.map(QueryAnswer::Deadlines)
         }
     };
@@ -183,21 +183,21 @@ fn read(
         ReadWhat::Counter => {
             Data::Counter(state::counter(keyspace, key, Element::Counter, store)?.unwrap_or(0))
         }
-        ReadWhat::Members { after, most } => Data::Members(state::members(
+        ReadWhat::Members { after, limit } => Data::Members(state::members(
             keyspace,
             key,
-            (after.as_ref(), most, now),
+            (after.as_ref(), limit, now),
             MEMBERS_BYTES_MAX,
             store,
         )?),
         ReadWhat::Fields {
             after,
-            most,
+            limit,
             bytes_max,
         } => Data::Fields(state::fields(
             keyspace,
             key,
-            (after.as_ref(), most, now),
+            (after.as_ref(), limit, now),
             bytes_max,
             store,
         )?),

@@ -16,8 +16,8 @@ const SILENCE_MIN: Duration = Duration::from_secs(10);
 impl Replicator {
     /// The limit of tombstones, if the partition may forget.
     fn garbage_bytes_max(&self, state: &State) -> Option<u64> {
-        let most = self.settings.garbage_bytes_max;
-        most.filter(|_| Feature::Floors.is_in(state.cluster_version))
+        let limit = self.settings.garbage_bytes_max;
+        limit.filter(|_| Feature::Floors.is_in(state.cluster_version))
     }
 
     fn may_be_emptied(&self, state: &State) -> bool {
@@ -37,7 +37,7 @@ impl Replicator {
             .retain(|region, ended| known.get(region) <= Some(ended));
         let is_full = self
             .garbage_bytes_max(state)
-            .is_some_and(|most| state.cache.garbage_bytes > most);
+            .is_some_and(|limit| state.cache.garbage_bytes > limit);
         let peers = self.peers.iter();
         let (away, present): (Vec<_>, Vec<_>) = peers
             .filter(|_| is_full)

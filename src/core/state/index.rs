@@ -72,21 +72,21 @@ impl Index {
         self.first.first().map(Vec::as_slice)
     }
 
-    /// The first entries in a span that begins with the index, at most `most`.
+    /// The first entries in a span that begins with the index, at most `limit`.
     pub(super) fn entries(
         &self,
         span: Span,
-        most: usize,
+        limit: usize,
         store: &impl Read,
     ) -> Result<Vec<Vec<u8>>, StoreError> {
         let first = self.first.iter().take_while(|name| span.contains(name));
-        let mut found: Vec<Vec<u8>> = first.take(most).cloned().collect();
-        if let Some(rest) = self.rest.as_ref().filter(|_| found.len() < most) {
+        let mut found: Vec<Vec<u8>> = first.take(limit).cloned().collect();
+        if let Some(rest) = self.rest.as_ref().filter(|_| found.len() < limit) {
             let span = span.starting_at(&rest.from);
             found.extend(names_in(
                 ColumnFamily::Meta,
                 &span,
-                most - found.len(),
+                limit - found.len(),
                 store,
             )?);
         }
@@ -94,17 +94,17 @@ impl Index {
     }
 }
 
-/// The first names in a span, at most `most`.
+/// The first names in a span, at most `limit`.
 pub(super) fn names_in(
     space: ColumnFamily,
     span: &Span,
-    most: usize,
+    limit: usize,
     store: &(impl Read + ?Sized),
 ) -> Result<Vec<Vec<u8>>, StoreError> {
     let mut found = Vec::new();
     store.range(space, span, &mut |name, _| {
         found.push(name.to_vec());
-        if found.len() < most {
+        if found.len() < limit {
             ControlFlow::Continue(())
         } else {
             ControlFlow::Break(())

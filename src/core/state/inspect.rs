@@ -167,12 +167,12 @@ pub(super) struct Visible {
 impl Visible {
     /// Clients see all siblings of a value, but only the latest version of a member or field.
     fn shown_versions(&self, element: &Element) -> impl Iterator<Item = &Version> {
-        let most = if *element == Element::Value {
+        let limit = if *element == Element::Value {
             usize::MAX
         } else {
             1
         };
-        self.versions.iter().take(most)
+        self.versions.iter().take(limit)
     }
 }
 

@@ -120,15 +120,15 @@ impl StateMachine {
         Ok(())
     }
 
-    /// The first elements of a key that have records, at most `most`.
+    /// The first elements of a key that have records, at most `limit`.
     pub(super) fn first_elements(
         &self,
         key: &[u8],
-        most: usize,
+        limit: usize,
         store: &impl Store,
     ) -> Result<Vec<Element>, StoreError> {
         let span = Span::prefix(&stored_key(self.partition.records(), key));
-        let names = names_in(ColumnFamily::Records, &span, most, store)?;
+        let names = names_in(ColumnFamily::Records, &span, limit, store)?;
         let keys = names.iter().filter_map(|name| RecordKey::of_stored(name));
         Ok(keys.map(|key| key.element).collect())
     }

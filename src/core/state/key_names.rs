@@ -143,19 +143,19 @@ pub struct Deadline {
 }
 
 impl Sweepable {
-    /// The next keys with these deadlines, in order, at most `most`.
+    /// The next keys with these deadlines, in order, at most `limit`.
     pub fn due(
         &self,
         partition: PartitionId,
         after: Option<&Deadline>,
-        most: usize,
+        limit: usize,
         store: &(impl Read + ?Sized),
     ) -> Result<Vec<Deadline>, StoreError> {
         let mut span = names::deadlines(partition, *self.deadlines.start(), *self.deadlines.end());
         if let Some(Deadline { at, key }) = after {
             span = span.after(&names::deadline(partition, *at, key));
         }
-        let found = names_in(ColumnFamily::Meta, &span, most, store)?.into_iter();
+        let found = names_in(ColumnFamily::Meta, &span, limit, store)?.into_iter();
         let deadlines = found.map(|name| Deadline {
             at: names::time_of(&name),
             key: Bytes::copy_from_slice(names::key_of_deadline(&name)),

@@ -58,7 +58,7 @@ pub struct KeyQuery {
     /// [`KeyPage::next`] of the previous page; empty for the first.
     pub from: Bytes,
     /// The most items to return; at least 1.
-    pub most: usize,
+    pub limit: usize,
     /// Stop after this many bytes of keys and values.
     pub bytes_max: usize,
     /// Stop after reading this many records.
@@ -81,7 +81,7 @@ pub struct ListQuery {
     /// Continue after this record.
     pub after: Option<RecordKey>,
     /// The most keys to return; at least 1.
-    pub most: usize,
+    pub limit: usize,
     /// Stop after this many bytes of keys and values.
     pub bytes_max: usize,
     /// Stop after reading this many records.
@@ -178,7 +178,7 @@ fn list_after<T>(
         listed,
         prefix: Bytes::new(),
         from: from.into(),
-        most: query.most,
+        limit: query.limit,
         bytes_max: query.bytes_max,
         visits_max: query.visits_max,
     };
@@ -211,7 +211,7 @@ fn scan(
         &from,
         store,
         |name, stored, visits| {
-            if items.len() >= query.most || bytes >= query.bytes_max || visits > query.visits_max {
+            if items.len() >= query.limit || bytes >= query.bytes_max || visits > query.visits_max {
                 next = Some(name.to_vec());
                 return Ok(Next::Stop);
             }

@@ -61,7 +61,7 @@ pub use candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
 pub use collect::expired_values;
 pub use command::{Command, ReplicationBatch, Reply, Rules};
 pub use estimate::{Size, estimate_size};
-pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Shown, feed};
+pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, VisibleValue, feed};
 pub use heads::{Census, HEAD_BYTES_MAX, Presence, Records};
 pub use inspect::{InspectedElement, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};

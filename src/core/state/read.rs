@@ -223,11 +223,11 @@ fn visit(
     Ok(stopped)
 }
 
-/// Some members of a set: at most `most`, which must be at least 1. Stops after `bytes_max`.
+/// Some members of a set: at most `limit`, which must be at least 1. Stops after `bytes_max`.
 pub fn members(
     keyspace: KeyspaceId,
     key: &Bytes,
-    (after, most, now): (Option<&Element>, usize, Wall),
+    (after, limit, now): (Option<&Element>, usize, Wall),
     bytes_max: usize,
     store: &(impl Read + ?Sized),
 ) -> Result<MembersPage<Bytes>, StoreError> {
@@ -244,7 +244,7 @@ pub fn members(
                 bytes += name.len();
                 items.push(name.clone());
             }
-            if items.len() < most && bytes < bytes_max {
+            if items.len() < limit && bytes < bytes_max {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
@@ -254,11 +254,11 @@ pub fn members(
     Ok(MembersPage { items, next })
 }
 
-/// Some fields of a map, counters first: at most `most`, which must be at least 1. Stops after `bytes_max`.
+/// Some fields of a map, counters first: at most `limit`, which must be at least 1. Stops after `bytes_max`.
 pub fn fields(
     keyspace: KeyspaceId,
     key: &Bytes,
-    (after, most, now): (Option<&Element>, usize, Wall),
+    (after, limit, now): (Option<&Element>, usize, Wall),
     bytes_max: usize,
     store: &(impl Read + ?Sized),
 ) -> Result<MembersPage<(Bytes, FieldValue)>, StoreError> {
@@ -278,7 +278,7 @@ pub fn fields(
                 bytes += name.len();
                 items.push((name.clone(), value));
             }
-            if items.len() < most && bytes < bytes_max {
+            if items.len() < limit && bytes < bytes_max {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     Collection, Duration, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, KeyChange,
-    Shown,
+    VisibleValue,
 };
 
 impl Cluster {
@@ -11,7 +11,7 @@ impl Cluster {
         let query = FeedQuery {
             position: position.clone(),
             prefix: Bytes::new(),
-            most: 100,
+            limit: 100,
             bytes_max: 1 << 20,
             visits_max: 100,
         };
@@ -85,7 +85,7 @@ fn members_that_survive_a_clear_follow_it() {
     let elements: Vec<_> = page.items.iter().map(|(key, _)| &key.element).collect();
     let new = Element::Member(Bytes::from_static(b"new"));
     assert_eq!(elements, [&Element::Clear(Collection::Set), &new]);
-    assert_eq!(page.items[0].1, Shown::Nothing);
+    assert_eq!(page.items[0].1, VisibleValue::Nothing);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_scan_goes_on_however_much_changes() {
         let query = FeedQuery {
             position,
             prefix: Bytes::new(),
-            most: 4,
+            limit: 4,
             bytes_max: 1 << 20,
             visits_max: 100,
         };
@@ -200,7 +200,7 @@ fn a_type_that_becomes_hidden_is_deleted() {
         let query = FeedQuery {
             position,
             prefix: Bytes::new(),
-            most: 100,
+            limit: 100,
             bytes_max: 1 << 20,
             visits_max: 100,
         };

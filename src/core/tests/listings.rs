@@ -16,7 +16,7 @@ fn query(listed: Listed, prefix: &[u8]) -> KeyQuery {
         listed,
         prefix: Bytes::copy_from_slice(prefix),
         from: Bytes::new(),
-        most: 1_000,
+        limit: 1_000,
         bytes_max: 1 << 20,
         visits_max: 100_000,
     }
@@ -104,7 +104,7 @@ fn pages_have_every_key_once_and_nothing_else() {
         for listed in LISTINGS {
             let prefix = ["", "a", "a\0", "user:1", "c"][rng.usize(..5)].as_bytes();
             let mut query = KeyQuery {
-                most: rng.usize(1..4),
+                limit: rng.usize(1..4),
                 visits_max: rng.usize(1..40),
                 ..query(listed, prefix)
             };
@@ -112,7 +112,7 @@ fn pages_have_every_key_once_and_nothing_else() {
             for page in 0.. {
                 assert!(page < 5_000, "no end: {query:?}");
                 let page = keys(PARTITION, 1, &query, now, store).unwrap();
-                assert!(page.items.len() <= query.most);
+                assert!(page.items.len() <= query.limit);
                 found.extend(page.items);
                 let Some(next) = page.next else { break };
                 assert!(next > query.from, "no progress: {query:?}");

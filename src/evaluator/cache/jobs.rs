@@ -8,7 +8,7 @@ use sterna_core::evaluation::{Awaited, EvalRound, Job, Jobs};
 use sterna_core::state::Deadline;
 use sterna_core::{Element, KeyChange, StoreError};
 
-use super::Cache;
+use super::ObjectCache;
 use crate::error::{Error, Result};
 use crate::object::{Need, Source};
 use crate::types::value::removal_bytes;
@@ -200,7 +200,7 @@ impl JobQueue {
     }
 
     /// The next elements to remove, if it is the turn of a removal.
-    pub(super) fn removal_slice(&mut self, most: usize) -> Option<(Bytes, Vec<Element>)> {
+    pub(super) fn removal_slice(&mut self, limit: usize) -> Option<(Bytes, Vec<Element>)> {
         let job = self.turn.filter(|job| matches!(job, Job::Removal(_)))?;
         let Work::Removal(mut removal) = self.take(job)? else {
             return None;
@@ -215,7 +215,7 @@ impl JobQueue {
         while removal
             .elements
             .front()
-            .is_some_and(|next| cost < most || is_same_member(&elements, next))
+            .is_some_and(|next| cost < limit || is_same_member(&elements, next))
             && let Some(element) = removal.elements.pop_front()
         {
             cost += 1 + removal_bytes(&element) / 1024;
@@ -270,7 +270,7 @@ impl JobQueue {
     }
 }
 
-impl Cache {
+impl ObjectCache {
     /// Chooses the job whose turn it is. If that is a load, reads its slice.
     pub(crate) fn schedule(
         &mut self,

@@ -31,9 +31,9 @@ pub type Discarded = Vec<Box<dyn Send>>;
 #[derive(Debug, Default)]
 struct Entry {
     object: Object,
-    /// What is counted of it in [`Cache::bytes`].
+    /// What is counted of it in [`ObjectCache::bytes`].
     bytes: usize,
-    /// What is counted of it in [`Cache::effects_bytes`].
+    /// What is counted of it in [`ObjectCache::effects_bytes`].
     effects_bytes: usize,
     /// The numbers of the last rounds that have used it, and that have written it.
     used: u64,
@@ -86,7 +86,7 @@ impl std::fmt::Debug for Memory {
 
 /// The keys of one partition that are in memory.
 #[derive(Debug, Default)]
-pub(crate) struct Cache {
+pub(crate) struct ObjectCache {
     /// The one that was used last is at the back.
     entries: LinkedHashMap<Bytes, Entry>,
     memory: Memory,
@@ -112,7 +112,7 @@ pub(crate) struct Cache {
     time: KeyTime,
 }
 
-impl Cache {
+impl ObjectCache {
     pub(crate) fn new(share: Share) -> Self {
         Self {
             share,
@@ -247,7 +247,7 @@ impl Cache {
         &mut self,
         key: &Bytes,
         need: Need,
-        most: usize,
+        limit: usize,
         source: &Source<'_>,
     ) -> Result<bool> {
         let entry = match self.entries.raw_entry_mut().from_key(key) {
@@ -273,9 +273,9 @@ impl Cache {
             entry.object.prepare(key, had, &mut budget, source)?;
             self.records_read += usize::MAX - budget;
         }
-        let mut budget = most;
+        let mut budget = limit;
         let is_ready = entry.object.prepare(key, need, &mut budget, source);
-        self.records_read += most - budget;
+        self.records_read += limit - budget;
         self.memory.count(key, entry);
         is_ready
     }
@@ -472,7 +472,7 @@ mod tests {
             sweep: None,
             is_alone: false,
             is_space_low: false,
-            cache: sterna_core::evaluation::CacheWork::default(),
+            cache: sterna_core::evaluation::EvictionWork::default(),
             key_bytes_max: 100,
             value_bytes_max: 100,
             effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

@@ -141,11 +141,11 @@ impl Step {
             Change::Set(number) => i128::from(number),
             Change::Add(delta) => old + i128::from(delta),
         };
-        let (least, most) = field.limits();
+        let (least, limit) = field.limits();
         let fitting = match self.overflow {
             Overflow::Wrap => field.wrap(wanted),
-            Overflow::Saturate => wanted.clamp(least, most),
-            Overflow::Fail if wanted < least || wanted > most => return Reply::Null,
+            Overflow::Saturate => wanted.clamp(least, limit),
+            Overflow::Fail if wanted < least || wanted > limit => return Reply::Null,
             Overflow::Fail => wanted,
         };
         field.set(text, fitting);

@@ -185,7 +185,7 @@ struct Wanted<'a> {
     keys: &'a [Bytes],
     source: Source,
     end: End,
-    most: usize,
+    limit: usize,
 }
 
 impl<'a> Wanted<'a> {
@@ -200,7 +200,7 @@ impl<'a> Wanted<'a> {
         let (_, end) = ends
             .find(|(word, _)| arguments.accept(word))
             .ok_or(Error::SYNTAX)?;
-        let most = if arguments.len() >= 2 && arguments.accept("count") {
+        let limit = if arguments.len() >= 2 && arguments.accept("count") {
             count(&mut arguments, "ERR count should be greater than 0")?
         } else {
             1
@@ -210,13 +210,13 @@ impl<'a> Wanted<'a> {
             keys,
             source,
             end: *end,
-            most,
+            limit,
         })
     }
 
     fn take(&self, db: &mut Db<'_>) -> Result<Option<Reply>> {
         for key in self.keys {
-            if let Some(taken) = (self.source.take)(db, key, self.end, self.most)? {
+            if let Some(taken) = (self.source.take)(db, key, self.end, self.limit)? {
                 let reply = vec![Reply::Bulk(key.clone()), Reply::Array(taken)];
                 return Ok(Some(Reply::Array(reply)));
             }

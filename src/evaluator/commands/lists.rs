@@ -168,10 +168,10 @@ fn lindex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::bulk_or_null(item.cloned()))
 }
 
-/// The indexes of an element among the first `most` items, counted from an end.
-fn find(list: &List, element: &Bytes, (from, most): (End, usize)) -> impl Iterator<Item = usize> {
+/// The indexes of an element among the first `limit` items, counted from an end.
+fn find(list: &List, element: &Bytes, (from, limit): (End, usize)) -> impl Iterator<Item = usize> {
     let (len, mut items) = (list.len(), list.iter());
-    (0..len.min(most)).filter_map(move |step| {
+    (0..len.min(limit)).filter_map(move |step| {
         let (index, item) = match from {
             Left => (step, items.next()),
             Right => (len - 1 - step, items.next_back()),
@@ -257,11 +257,13 @@ fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         return Ok(Reply::ZERO);
     };
     let from = if count < 0 { Right } else { Left };
-    let most = match count {
+    let limit = match count {
         0 => usize::MAX,
         _ => usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX),
     };
-    let mut found: Vec<usize> = find(list, element, (from, usize::MAX)).take(most).collect();
+    let mut found: Vec<usize> = find(list, element, (from, usize::MAX))
+        .take(limit)
+        .collect();
     found.sort_unstable();
     if found.len() == list.len() {
         db.remove_all(key)?;

@@ -280,8 +280,8 @@ pub(crate) fn known(command: &[Bytes]) -> Result<&'static Command> {
     let (name, arguments) = command.split_first().ok_or(Error::SYNTAX)?;
     let Some(found) = find(name) else {
         // As in Redis, both elements have a limit.
-        let shortened = |text: &Bytes, most: usize| {
-            String::from_utf8_lossy(&text.slice(..text.len().min(most))).into_owned()
+        let shortened = |text: &Bytes, limit: usize| {
+            String::from_utf8_lossy(&text.slice(..text.len().min(limit))).into_owned()
         };
         let mut quoted = String::new();
         for argument in arguments {

@@ -96,7 +96,7 @@ impl Options {
                 return Ok(self.kept.map(|kept| Trim {
                     kept,
                     is_exact: !self.is_approximate,
-                    most,
+                    limit: most,
                 }));
             }
         };

@@ -135,7 +135,7 @@ fn round(access: &Access, statements: Vec<Statement>) -> EvalRound {
         sweep: None,
         is_alone: false,
         is_space_low: false,
-        cache: sterna_core::evaluation::CacheWork::default(),
+        cache: sterna_core::evaluation::EvictionWork::default(),
         key_bytes_max: BYTES_MAX,
         value_bytes_max: BYTES_MAX,
         effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

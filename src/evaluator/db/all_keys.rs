@@ -74,18 +74,18 @@ impl Db<'_> {
         Ok(Some(census))
     }
 
-    /// Deletes up to `most` keys of the current database, or of all. Returns whether there may be more.
-    pub(crate) fn clear(&mut self, databases: Databases, most: usize) -> Result<bool> {
+    /// Deletes up to `limit` keys of the current database, or of all. Returns whether there may be more.
+    pub(crate) fn clear(&mut self, databases: Databases, limit: usize) -> Result<bool> {
         self.check_all_keys()?;
         self.cache.jobs.check_unlocked(|_| true)?;
         let database = (databases == Databases::Current).then_some(self.database);
         let flush = self.cache.flushes.resume(database);
-        let mut page = self.stored_names(flush.next, most)?;
+        let mut page = self.stored_names(flush.next, limit)?;
         // A page of long keys would be too large a change.
-        let room = self.effects_bytes_max / 2;
+        let write_budget = self.effects_bytes_max / 2;
         let bytes: usize = page.names.iter().map(|name| name.key.len()).sum();
-        if most < usize::MAX && bytes > room {
-            page = self.stored_names(flush.next, room / self.key_bytes_max)?;
+        if limit < usize::MAX && bytes > write_budget {
+            page = self.stored_names(flush.next, write_budget / self.key_bytes_max)?;
         }
         let NamesPage {
             names,
@@ -117,14 +117,14 @@ impl Db<'_> {
         Ok(next.is_some())
     }
 
-    /// Up to `most` keys of the current database, in the order of their tokens, from one on. Returns the token to go on with, if there
+    /// Up to `limit` keys of the current database, in the order of their tokens, from one on. Returns the token to go on with, if there
     /// may be more. A page may be short, or empty. Keys whose tokens have the same upper 52 bits are never separated.
     pub(crate) fn names(
         &mut self,
         from: Token,
-        most: usize,
+        limit: usize,
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
-        let (all, next) = self.all_names(from, most)?;
+        let (all, next) = self.all_names(from, limit)?;
         let own = |name: KeyName| self.unstored(&name.key).map(|key| KeyName { key, ..name });
         Ok((all.into_iter().filter_map(own).collect(), next))
     }
@@ -133,10 +133,10 @@ impl Db<'_> {
     pub(crate) fn all_names(
         &mut self,
         from: Token,
-        most: usize,
+        limit: usize,
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
         self.check_all_keys()?;
-        let page = self.stored_names(from, most)?;
+        let page = self.stored_names(from, limit)?;
         let next = page.next;
         self.cache
             .count_read(page.names.len() * RECORDS_PER_LISTED_KEY);
@@ -167,11 +167,11 @@ impl Db<'_> {
     }
 
     /// A page of the keys that the store has, in all databases.
-    fn stored_names(&self, from: Token, most: usize) -> Result<NamesPage> {
+    fn stored_names(&self, from: Token, limit: usize) -> Result<NamesPage> {
         let query = NamesQuery {
             from,
-            keys_max: most,
-            records_max: most.saturating_mul(RECORDS_PER_KEY).max(RECORDS_MIN),
+            keys_max: limit,
+            records_max: limit.saturating_mul(RECORDS_PER_KEY).max(RECORDS_MIN),
             key_records_max: self.source.sizes.large,
         };
         let (time, store) = (self.source.time, self.source.store);

@@ -1,7 +1,7 @@
 //! What a cache needs: evictions, the room for writes, the keys that clients use, and the default time to live.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Awaited, CacheReport, CacheWork, Room, Victim};
+use sterna_core::evaluation::{Awaited, EvictionReport, EvictionWork, Victim, WriteBudget};
 use sterna_core::state::{End, KeyView, LiveSize};
 use sterna_core::{Duration, Eviction, Feature, Token};
 
@@ -13,7 +13,7 @@ use crate::object::Need;
 /// The state of a round.
 #[derive(Debug)]
 pub(super) struct Capacity {
-    room: Room,
+    write_budget: WriteBudget,
     eviction: Eviction,
     /// When a key expires that gets no time of its own, in milliseconds since 1970.
     default_deadline: Option<u64>,
@@ -25,22 +25,22 @@ pub(super) struct Capacity {
     element_bytes: usize,
     /// Whether the room was used up when the current statement began. A statement that has begun may write any amount, or it might never end.
     is_used_up: bool,
-    report: CacheReport,
+    report: EvictionReport,
 }
 
 impl Capacity {
     /// For a round at this time, in milliseconds since 1970.
-    pub(super) fn new(work: &CacheWork, now: u64) -> Self {
+    pub(super) fn new(work: &EvictionWork, now: u64) -> Self {
         let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         Self {
-            room: work.room,
+            write_budget: work.write_budget,
             eviction: work.eviction,
             default_deadline: work.ttl.map(|ttl| now.saturating_add(millis(ttl))),
             created: Vec::new(),
             eviction_bytes: 0,
             element_bytes: 0,
             is_used_up: false,
-            report: CacheReport::default(),
+            report: EvictionReport::default(),
         }
     }
 
@@ -114,17 +114,16 @@ impl Db<'_> {
     /// A command, a transaction or a request has room or not as a whole.
     pub(super) fn measure_room(&mut self) {
         let written = self.written_bytes();
-        self.capacity.is_used_up =
-            matches!(self.capacity.room, Room::Bytes(room) if written >= room);
+        self.capacity.is_used_up = matches!(self.capacity.write_budget, WriteBudget::Bytes(write_budget) if written >= write_budget);
     }
 
     /// Defers a write until there is room. Returns the policy if none can be made.
     pub(crate) fn await_room(&self) -> Result<Option<Eviction>> {
         let capacity = &self.capacity;
         if capacity.is_used_up {
-            return Err(Error::Deferred(Awaited::Room));
+            return Err(Error::Deferred(Awaited::WriteBudget));
         }
-        Ok((capacity.room == Room::Full).then_some(capacity.eviction))
+        Ok((capacity.write_budget == WriteBudget::Full).then_some(capacity.eviction))
     }
 
     /// A command that needs room has these arguments. The log has the key once, but each element counts with it. Most take two arguments.
@@ -162,8 +161,8 @@ impl Db<'_> {
     }
 
     /// Ends the round.
-    pub(super) fn take_cache_report(&mut self) -> CacheReport {
-        CacheReport {
+    pub(super) fn take_cache_report(&mut self) -> EvictionReport {
+        EvictionReport {
             written_bytes: self.written_bytes(),
             ..std::mem::take(&mut self.capacity.report)
         }
@@ -171,7 +170,7 @@ impl Db<'_> {
 
     /// Without a limit, nothing counts.
     fn written_bytes(&self) -> usize {
-        if self.capacity.room == Room::Unlimited {
+        if self.capacity.write_budget == WriteBudget::Unlimited {
             return 0;
         }
         let all = self.cache.effects_bytes();

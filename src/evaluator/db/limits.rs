@@ -97,9 +97,9 @@ impl Db<'_> {
 
     /// Checks the length of a new member or field.
     pub(crate) fn check_name(&self, name: &Bytes) -> Result<()> {
-        let most = self.key_bytes_max.max(self.value_bytes_max);
-        let text = if name.len() > most {
-            format!("ERR a member or field is too long: at most {most} bytes (value_bytes_max)")
+        let limit = self.key_bytes_max.max(self.value_bytes_max);
+        let text = if name.len() > limit {
+            format!("ERR a member or field is too long: at most {limit} bytes (value_bytes_max)")
         } else if is_long(name) && !Feature::LongNames.is_in(self.cluster_version) {
             "ERR a member or field is too long: at most 8192 bytes until `sterna upgrade finish`"
                 .to_owned()

@@ -19,7 +19,7 @@ use sterna_core::{
     Element, Eviction, Feature, PartitionId, RegionId, Timestamp, TrimRange, Wall, Write, WriteOp,
 };
 
-use crate::cache::Cache;
+use crate::cache::ObjectCache;
 use crate::databases::stored_key;
 use crate::error::{Error, Result};
 use crate::object::{Need, Object, Source};
@@ -52,7 +52,7 @@ pub(crate) struct Db<'a> {
     /// The number of the round.
     number: u64,
     source: Source<'a>,
-    cache: &'a mut Cache,
+    cache: &'a mut ObjectCache,
     pub(crate) scripts: &'a mut Scripts,
     /// The time of the round, in milliseconds since 1970.
     pub(crate) now: u64,
@@ -101,7 +101,7 @@ impl<'a> Db<'a> {
     pub(crate) fn new(
         partition: PartitionId,
         (number, round): (u64, &EvalRound),
-        (cache, scripts): (&'a mut Cache, &'a mut Scripts),
+        (cache, scripts): (&'a mut ObjectCache, &'a mut Scripts),
         source: Source<'a>,
     ) -> Self {
         Self {
@@ -423,10 +423,11 @@ impl<'a> Db<'a> {
         // Up to cluster version 6, its client would not wait for the slices.
         let is_bulk =
             Feature::Tasks.is_in(self.cluster_version) && elements.len() > self.source.sizes.bulk;
-        let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
+        let write_budget = self.effects_bytes_max.saturating_sub(self.effects_bytes());
         let object = self.object_mut(key, Need::TYPE)?;
         object.shorten_removed(&mut elements);
-        if is_alone && (is_bulk || elements.iter().map(removal_bytes).sum::<usize>() > room) {
+        if is_alone && (is_bulk || elements.iter().map(removal_bytes).sum::<usize>() > write_budget)
+        {
             self.cache
                 .jobs
                 .add_removal(self.number, self.stored(key), elements);
@@ -447,9 +448,9 @@ impl<'a> Db<'a> {
         ranges: impl IntoIterator<Item = TrimRange>,
     ) -> Result<()> {
         if elements.len() > self.source.sizes.trim && Feature::Trims.is_in(self.cluster_version) {
-            let room = self.effects_bytes_max.saturating_sub(self.effects_bytes());
+            let write_budget = self.effects_bytes_max.saturating_sub(self.effects_bytes());
             let is_refused = self.waiting == Waiting::Never
-                && elements.iter().map(removal_bytes).sum::<usize>() > room;
+                && elements.iter().map(removal_bytes).sum::<usize>() > write_budget;
             let object = self.object_mut(key, Need::TYPE)?;
             let rest = object.value().map_or(0, Value::size);
             if is_refused || rest <= TRIM_REST_BYTES_MAX && !object.is_partial() {

@@ -17,22 +17,22 @@ const RECORDS_PER_KEY: usize = 16;
 impl Db<'_> {
     /// Deletes the next expired keys. Must be called before any command batch has changed something.
     pub(crate) fn sweep(&mut self, sweepable: &Sweepable) -> Result<()> {
-        let (mut after, most) = self.cache.jobs.sweep_slice();
-        if most == 0 {
+        let (mut after, limit) = self.cache.jobs.sweep_slice();
+        if limit == 0 {
             return Ok(());
         }
         let (keyspace, store) = (self.partition.records(), self.source.store);
         // One more shows whether any are left.
-        let due = sweepable.due(self.partition, after.as_ref(), most + 1, store)?;
+        let due = sweepable.due(self.partition, after.as_ref(), limit + 1, store)?;
         // Perhaps these no longer expire.
         let mut unapplied = BTreeSet::new();
         if !due.is_empty() {
             unapplied.extend(self.cache.unapplied().cloned());
         }
         let mut records = 0;
-        let records_full = self.cache.records_read() + most * RECORDS_PER_KEY;
+        let records_full = self.cache.records_read() + limit * RECORDS_PER_KEY;
         for (number, deadline) in due.into_iter().enumerate() {
-            let is_full = number == most || records + self.cache.records_read() >= records_full;
+            let is_full = number == limit || records + self.cache.records_read() >= records_full;
             if let Some(after) = after.take_if(|_| is_full) {
                 self.cache.jobs.pause_sweep(after);
                 return Ok(());

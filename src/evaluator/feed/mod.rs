@@ -3,7 +3,7 @@
 pub(crate) mod elements;
 
 use bytes::Bytes;
-use sterna_core::{Added, Element, RecordKey, Shown, Wall};
+use sterna_core::{Added, Element, RecordKey, VisibleValue, Wall};
 use sterna_wire::change_record::{
     Change, ChangeRecord, ChangeRecordError, Content, Deletion, EntryId, GroupPart,
 };
@@ -16,7 +16,7 @@ use elements::{ElementView, entry_id_text, entry_origin, position_text};
 /// The line for what an element of a key has. `None` if clients do not see it.
 ///
 /// The deletion of a member or field with a long name has its alias.
-pub fn change_record_of(key: &RecordKey, mut shown: Shown) -> Option<ChangeRecord> {
+pub fn change_record_of(key: &RecordKey, mut shown: VisibleValue) -> Option<ChangeRecord> {
     let mut stored = key.element.clone();
     let (database, key) = client_key(&key.key);
     // The setting of notifications is no key of clients.
@@ -24,7 +24,7 @@ pub fn change_record_of(key: &RecordKey, mut shown: Shown) -> Option<ChangeRecor
         return None;
     }
     if let Some(name) = long_names::name_of(&mut stored).filter(|it| long_names::is_alias(it))
-        && let Shown::Object {
+        && let VisibleValue::Object {
             written: Some(value),
             ..
         } = &mut shown
@@ -40,20 +40,22 @@ pub fn change_record_of(key: &RecordKey, mut shown: Shown) -> Option<ChangeRecor
         })
     };
     let change = match shown {
-        Shown::Object { expires, .. } if element == Deletion::Expiry => {
+        VisibleValue::Object { expires, .. } if element == Deletion::Expiry => {
             expires.map_or(Change::Delete(element), Change::Expire)
         }
-        Shown::Object {
+        VisibleValue::Object {
             written,
             added,
             expires,
         } => put(written, added.map(Added::whole), expires)?,
-        Shown::Extended {
+        VisibleValue::Extended {
             written,
             added,
             expires,
         } => put(written, Some(added), expires)?,
-        Shown::Nothing | Shown::Values(_) | Shown::Counter(_) => Change::Delete(element),
+        VisibleValue::Nothing | VisibleValue::Values(_) | VisibleValue::Counter(_) => {
+            Change::Delete(element)
+        }
     };
     Some(ChangeRecord {
         key,
@@ -216,7 +218,8 @@ mod tests {
 
     #[test]
     fn the_setting_of_notifications_is_not_in_the_feed() {
-        let line = |key| change_record_of(&RecordKey::new(key, Element::Value), Shown::Nothing);
+        let line =
+            |key| change_record_of(&RecordKey::new(key, Element::Value), VisibleValue::Nothing);
         assert!(line("key".into()).is_some() && line(NOTIFY_SETTING).is_none());
     }
 }

@@ -340,7 +340,7 @@ impl Object {
 
     /// The store has all changes of the object, so it need not remember many names.
     pub(crate) fn on_stored(&mut self) {
-        if self.early == Early::Shown {
+        if self.early == Early::VisibleValue {
             self.begin_anew();
         } else if let Some(unread) = &mut self.unread
             && unread.known.len() > NAMES_MAX

@@ -26,7 +26,7 @@ enum Early {
     Nothing,
     Hidden,
     /// The key was created here, too. Once the store has that, it shows these elements, as if they had arrived just afterwards.
-    Shown,
+    VisibleValue,
 }
 
 /// See the module. Also exists for a key that does not.
@@ -320,7 +320,7 @@ impl Object {
         if life.is_cache && end != End::None {
             self.early = Early::Nothing;
         } else if is_created && self.early == Early::Hidden {
-            self.early = Early::Shown;
+            self.early = Early::VisibleValue;
         }
         let life = Life {
             has_expiry: self.has_stored_expiry,

@@ -30,8 +30,8 @@ impl PagePosition {
     }
 
     /// How many to scan for a page of so many.
-    pub fn count(most: usize) -> usize {
-        most.min(SCAN_MAX)
+    pub fn count(limit: usize) -> usize {
+        limit.min(SCAN_MAX)
     }
 
     /// Chooses a page from the names and values of a scan that goes on at `next`, in the order of their stored names: at most so many, and about so many
@@ -40,12 +40,12 @@ impl PagePosition {
         &self,
         items: &mut Vec<(Bytes, Bytes)>,
         next: u64,
-        (most, bytes_max): (usize, usize),
+        (limit, bytes_max): (usize, usize),
     ) -> Option<Bytes> {
         items.retain(|(name, _)| self.after.as_ref().is_none_or(|after| stored(name) > after));
         items.sort_by_cached_key(|(name, _)| stored(name));
         let mut bytes = 0;
-        let fitting = items.iter().take(most).take_while(|(name, value)| {
+        let fitting = items.iter().take(limit).take_while(|(name, value)| {
             let fits = bytes < bytes_max;
             bytes += name.len() + value.len();
             fits

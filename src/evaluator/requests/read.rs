@@ -57,14 +57,14 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
             Data::Field(text.map(live), number.map(i128::from))
         }
         ReadWhat::Size(_) => Data::Size(db.value(key)?.map_or(0, |value| value.len() as u64)),
-        ReadWhat::Members { after, most } => {
-            let (position, count) = (position(after)?, PagePosition::count(*most));
+        ReadWhat::Members { after, limit } => {
+            let (position, count) = (position(after)?, PagePosition::count(*limit));
             let set = db.read::<Set>(key)?;
             let scan = set.map(|set| set.scan(position.cursor, scanned_of(set.len(), count)));
             let (found, next) = scan.unwrap_or_default();
             let found = found.into_iter().map(|name| (name.clone(), Bytes::new()));
             let mut items = found.collect();
-            let next = position.page(&mut items, next, (*most, MEMBERS_BYTES_MAX));
+            let next = position.page(&mut items, next, (*limit, MEMBERS_BYTES_MAX));
             Data::Members(MembersPage {
                 items: items.into_iter().map(|(name, _)| name).collect(),
                 next: next.map(Element::Member),
@@ -72,16 +72,16 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
         }
         ReadWhat::Fields {
             after,
-            most,
+            limit,
             bytes_max,
         } => {
-            let (position, count) = (position(after)?, PagePosition::count(*most));
+            let (position, count) = (position(after)?, PagePosition::count(*limit));
             let hash = db.read::<Hash>(key)?;
             let scan = hash.map(|hash| hash.scan(position.cursor, scanned_of(hash.len(), count)));
             let (found, next) = scan.unwrap_or_default();
             let found = found.into_iter().map(|(name, text)| (name.clone(), text));
             let mut items = found.collect();
-            let next = position.page(&mut items, next, (*most, *bytes_max));
+            let next = position.page(&mut items, next, (*limit, *bytes_max));
             let field = |(name, text)| (name, FieldValue::Value(live(text)));
             Data::Fields(MembersPage {
                 items: items.into_iter().map(field).collect(),
@@ -105,12 +105,12 @@ pub(super) fn list(db: &mut Db<'_>, query: &KeyQuery) -> Result<Data> {
     let from = cursor.ok().and_then(|it| it.checked_mul(1 << CURSOR_SHIFT));
     let (mut next, mut items, mut bytes) = (from.map(Token), Vec::new(), 0);
     for _ in 0..LISTED_STEPS_MAX {
-        let Some(from) = next.filter(|_| items.len() < query.most && bytes < query.bytes_max)
+        let Some(from) = next.filter(|_| items.len() < query.limit && bytes < query.bytes_max)
         else {
             break;
         };
         let names;
-        (names, next) = db.names(from, LISTED_STEP.min(query.most - items.len()))?;
+        (names, next) = db.names(from, LISTED_STEP.min(query.limit - items.len()))?;
         let is_meant =
             |it: &KeyName| it.key_type == Some(key_type) && it.key.starts_with(&query.prefix);
         let mut last_cursor = None;

@@ -47,7 +47,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
         sweep: None,
         is_alone: false,
         is_space_low: false,
-        cache: sterna_core::evaluation::CacheWork::default(),
+        cache: sterna_core::evaluation::EvictionWork::default(),
         key_bytes_max: 1000,
         value_bytes_max: 1 << 26,
         effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

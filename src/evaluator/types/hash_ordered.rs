@@ -99,8 +99,8 @@ impl<V> HashOrdered<V> {
 
     /// A random name. In a large map, some are a little more probable than others.
     pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<(&Bytes, &V)> {
-        let most = self.len().min(NEIGHBOURS);
-        if most == 0 {
+        let limit = self.len().min(NEIGHBOURS);
+        if limit == 0 {
             return None;
         }
         let hash = if self.len() > NEIGHBOURS {
@@ -109,7 +109,7 @@ impl<V> HashOrdered<V> {
             0
         };
         let from = self.0.range((hash, Bytes::new())..);
-        let ((_, name), value) = from.chain(&self.0).nth(rng.usize(..most))?;
+        let ((_, name), value) = from.chain(&self.0).nth(rng.usize(..limit))?;
         Some((name, value))
     }
 }

@@ -76,7 +76,7 @@ pub(crate) struct Trim {
     /// Otherwise only whole blocks are removed.
     pub(crate) is_exact: bool,
     /// The most entries to remove.
-    pub(crate) most: usize,
+    pub(crate) limit: usize,
 }
 
 /// Where the entries with an id may be.
@@ -374,13 +374,13 @@ impl Stream {
             let first = block(first);
             let same = self.entries.iter();
             let same = same.take_while(|(_, entry)| block(entry) == first);
-            let most = if trim.is_exact { 1 } else { usize::MAX };
-            let places: Vec<Place> = same.take(most).map(|(place, _)| *place).collect();
+            let limit = if trim.is_exact { 1 } else { usize::MAX };
+            let places: Vec<Place> = same.take(limit).map(|(place, _)| *place).collect();
             let is_needed = match trim.kept {
                 Kept::Last(count) => self.len() - places.len() < count,
                 Kept::From(id) => places.last().is_some_and(|(last, _)| *last >= id),
             };
-            if is_needed || removed.len() + places.len() > trim.most {
+            if is_needed || removed.len() + places.len() > trim.limit {
                 break;
             }
             for place in places {
@@ -530,7 +530,7 @@ mod tests {
         stream.trim(Trim {
             kept: Kept::Last(0),
             is_exact: true,
-            most: usize::MAX,
+            limit: usize::MAX,
         });
         let history = History {
             last: EntryId::new(3, 0),

@@ -144,17 +144,17 @@ impl Value {
         }
     }
 
-    /// How many items or entries it has before a range, and after it. Each is counted up to `most`.
-    pub(crate) fn count_outside(&self, range: &ElementRange, most: usize) -> (usize, usize) {
+    /// How many items or entries it has before a range, and after it. Each is counted up to `limit`.
+    pub(crate) fn count_outside(&self, range: &ElementRange, limit: usize) -> (usize, usize) {
         let is_before = |position: &[u8]| matches!(&range.start, Bound::Excluded(Element::Item(last)) if *position <= **last);
         let is_after = |position: &[u8]| matches!(&range.end, Some(Element::Item(first)) if *position >= **first);
         let count = |order, is_outside: &dyn Fn(&[u8]) -> bool| match self {
             Self::List(list) => Order::arrange(order, list.positions())
-                .take(most)
+                .take(limit)
                 .take_while(|it| is_outside(it))
                 .count(),
             Self::Stream(stream) => Order::arrange(order, stream.positions())
-                .take(most)
+                .take(limit)
                 .take_while(|it| is_outside(it))
                 .count(),
             Self::String(_) | Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) => 0,

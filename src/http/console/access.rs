@@ -33,7 +33,7 @@ pub(in crate::http) fn show<N: NodeHandle>(
     let may = |need| caller.check(need, None).is_ok();
     let token = match caller {
         Caller::Token(_, token) => Some(token),
-        Caller::Anybody | Caller::Stranger(_) | Caller::Admin(_) => None,
+        Caller::Anybody | Caller::Unauthenticated(_) | Caller::Admin(_) => None,
     };
     Ok(json(&Access {
         controlled: http.api.is_controlled,

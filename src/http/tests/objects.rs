@@ -171,8 +171,8 @@ async fn counters_are_integers(server: Server) {
     assert_eq!(sum, r#"{"value":42}"#);
     assert_eq!(redis(&server, "GET n").await, "$2 42");
     assert_eq!(server.get(path).await.json(), json!({"value": 42}));
-    let most = format!(r#"POST /v1/counter/redis/n {{"add":{}}}"#, i64::MAX);
-    let over = send(&server, &most, &[]).await;
+    let limit = format!(r#"POST /v1/counter/redis/n {{"add":{}}}"#, i64::MAX);
+    let over = send(&server, &limit, &[]).await;
     assert_eq!(over.refusal(), "409 counter_range");
     ok(&server, "DELETE /v1/counter/redis/n").await;
     assert_eq!(redis(&server, "EXISTS n").await, ":0");

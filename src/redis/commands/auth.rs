@@ -5,7 +5,7 @@ use sterna_dispatch::Slots;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, NodeHandle};
-use crate::redis::connection::client_state::Session;
+use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::reply::error;
 
 use super::{REDIS_VERSION, unauthorized, wrong_count};
@@ -26,7 +26,7 @@ pub(crate) enum Login {
     Failed,
 }
 
-impl Session {
+impl ClientState {
     pub(crate) fn auth<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let logged_in = match arguments {
             // Without access control, a token only selects its keyspace.
@@ -98,7 +98,7 @@ impl Session {
             (Login::None, Some(certificate)) => api.administrator(certificate),
             (Login::None | Login::Failed, _) => Err(unauthorized()),
         };
-        self.caller = found.unwrap_or_else(|why| Caller::Stranger(Box::new(why)));
+        self.caller = found.unwrap_or_else(|why| Caller::Unauthenticated(Box::new(why)));
         let keyspace = api.redis_keyspace(&self.caller);
         let first = keyspace.map(|it| it.partition(0));
         self.slots = Slots::new(first, self.slots.port, self.record.id);

@@ -23,7 +23,7 @@ use crate::api::{Api, Error, ErrorKind, NodeHandle};
 use crate::placement::{Keyspace, Topology};
 
 use super::RedisServer;
-use super::connection::client_state::Session;
+use super::connection::client_state::ClientState;
 use super::connection::reply::{encoded, error, text};
 use super::routing::cluster;
 
@@ -42,7 +42,7 @@ pub(super) enum Place {
 
 /// A command of the endpoint.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Own {
+pub(super) struct LocalCommand {
     /// In small letters.
     pub(super) name: &'static str,
     /// The number of arguments with the name. If it is negative: at least so many.
@@ -52,8 +52,8 @@ pub(super) struct Own {
     pub(super) is_open: bool,
 }
 
-const fn any(name: &'static str, arity: i32) -> Own {
-    Own {
+const fn any(name: &'static str, arity: i32) -> LocalCommand {
+    LocalCommand {
         name,
         arity,
         place: Place::Any,
@@ -61,29 +61,29 @@ const fn any(name: &'static str, arity: i32) -> Own {
     }
 }
 
-const fn before(name: &'static str, arity: i32) -> Own {
-    Own {
+const fn before(name: &'static str, arity: i32) -> LocalCommand {
+    LocalCommand {
         place: Place::BeforeStatements,
         ..any(name, arity)
     }
 }
 
-const fn first(name: &'static str, arity: i32) -> Own {
-    Own {
+const fn first(name: &'static str, arity: i32) -> LocalCommand {
+    LocalCommand {
         place: Place::First,
         ..any(name, arity)
     }
 }
 
-const fn open(name: &'static str, arity: i32) -> Own {
-    Own {
+const fn open(name: &'static str, arity: i32) -> LocalCommand {
+    LocalCommand {
         is_open: true,
         ..before(name, arity)
     }
 }
 
 /// All of them.
-pub(super) const OWN: &[Own] = &[
+pub(super) const OWN: &[LocalCommand] = &[
     any("acl", -2),
     any("asking", 1),
     open("auth", -2),
@@ -157,8 +157,8 @@ pub(super) const WHILE_SUBSCRIBED: [&str; 9] = [
 ];
 
 /// The command with this name, in small or capital letters.
-pub(super) fn find(name: &[u8]) -> Option<&'static Own> {
-    static BY_NAME: LazyLock<ByName<&Own>> =
+pub(super) fn find(name: &[u8]) -> Option<&'static LocalCommand> {
+    static BY_NAME: LazyLock<ByName<&LocalCommand>> =
         LazyLock::new(|| OWN.iter().map(|own| (own.name, own)).collect());
     BY_NAME.get(name).copied()
 }
@@ -169,7 +169,7 @@ pub(super) fn known_name(name: &[u8]) -> Option<&'static str> {
     found.or_else(|| Some(find(name)?.name))
 }
 
-impl Own {
+impl LocalCommand {
     /// Whether it may be called with so many arguments, the name included.
     pub(super) fn accepts(&self, count: usize) -> bool {
         let count = i32::try_from(count).unwrap_or(i32::MAX);
@@ -213,7 +213,7 @@ fn advice(name: &[u8]) -> Option<&'static str> {
     })
 }
 
-impl Session {
+impl ClientState {
     /// Does a command that needs no data, and returns the bytes of the reply.
     pub(super) fn run_own<N: NodeHandle>(
         &mut self,

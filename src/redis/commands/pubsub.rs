@@ -7,7 +7,7 @@ use sterna_evaluator::Reply;
 
 use crate::api::{Api, Error, Need, NodeHandle};
 use crate::node::{Delivery, Subscriber};
-use crate::redis::connection::client_state::Session;
+use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::reply::{encoded, error, error_text};
 
 use super::{unknown_subcommand, wrong_count};
@@ -51,7 +51,7 @@ fn count(subscriber: Option<&Subscriber>, kind: TopicKind) -> Reply {
     })
 }
 
-impl Session {
+impl ClientState {
     /// The bytes of the messages that the client may see.
     pub(crate) fn messages(&self, deliveries: Vec<Delivery>) -> Bytes {
         let mut out = BytesMut::new();

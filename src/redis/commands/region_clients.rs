@@ -9,11 +9,11 @@ use crate::api::{Api, Need, NodeHandle};
 
 use crate::redis::RedisServer;
 use crate::redis::clients::{ClientKind, Page, Selection, Unblock};
-use crate::redis::connection::client_state::Session;
+use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::reply::error;
 use crate::redis::routing::peers::{Question, ask, node_of, region_nodes};
 
-impl Session {
+impl ClientState {
     /// `CLIENT LIST`. It leaves out the nodes that do not answer.
     pub(super) async fn list_clients<N: NodeHandle>(
         &self,

@@ -103,7 +103,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             return Err(error(wrong_count("sterna.wait")));
         };
         let deadline = Instant::now() + parse_timeout(timeout)?;
-        let keyspace = api.keyspace_for_commands(&self.session.caller);
+        let keyspace = api.keyspace_for_commands(&self.state.caller);
         let keyspace = keyspace.map_err(|why| error(error_text(&why)))?;
         let regions = named_regions(names, keyspace, api)?;
         let waits = regions.into_iter().map(|region| async move {
@@ -146,7 +146,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 "ERR the session token is damaged or from another cluster: go on without it",
             ));
         }
-        let caller = self.session.caller.clone();
+        let caller = self.state.caller.clone();
         let attempt = |left| catch_up(&needed, left, &caller, api);
         let waiting = repeat_until(Instant::now() + timeout, attempt, close);
         let seen = self.wait_for(waiting, api).await.map_err(|why| {
@@ -158,26 +158,26 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             })
         })?;
         for (region, seen) in seen.0 {
-            self.session.seen.see(seen.at, [(region, seen.timestamp)]);
+            self.state.seen.see(seen.at, [(region, seen.timestamp)]);
         }
         if token.is_some() {
             // After the reply, the client must not find older values in its cache.
             self.invalidate_meanwhile(api).await;
             return Ok(Reply::OK);
         }
-        Ok(Reply::bulk_or_null(tokens.encode(&self.session.seen)))
+        Ok(Reply::bulk_or_null(tokens.encode(&self.state.seen)))
     }
 }
 
 /// Waits until this region has what a session has seen. Returns the session with all that the region has.
 async fn catch_up<N: NodeHandle>(
-    session: &Seen,
+    state: &Seen,
     wait: Duration,
     caller: &Caller,
     api: &Api<N>,
 ) -> Result<Seen, Error> {
     let mut request = request(api, caller, wait)?;
-    request.session = session.clone();
+    request.session = state.clone();
     api.catch_up(request).await
 }
 

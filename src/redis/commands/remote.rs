@@ -65,19 +65,19 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     async fn remote_client(&mut self, arguments: &[Bytes], api: &Api<N>) -> Result<Reply, Reply> {
-        let (session, server) = (&mut self.session, self.server);
+        let (state, server) = (&mut self.state, self.server);
         let name = arguments.first().map(|name| name.to_ascii_lowercase());
         let name = name.unwrap_or_default();
         match (&*name, arguments.get(1..).unwrap_or_default()) {
-            (b"list", options) => session.list_clients(options, server, api).await,
-            (b"kill", options @ [_, ..]) => session.kill_clients(options, server, api).await,
+            (b"list", options) => state.list_clients(options, server, api).await,
+            (b"kill", options @ [_, ..]) => state.kill_clients(options, server, api).await,
             (b"unblock", [id, reason @ ..]) if reason.len() <= 1 => {
                 let arguments = (id, reason.first());
-                session.unblock_client(arguments, server, api).await
+                state.unblock_client(arguments, server, api).await
             }
             (b"tracking", [switch, options @ ..]) => {
-                session.set_tracking((switch, options), server, api).await?;
-                session.show("client");
+                state.set_tracking((switch, options), server, api).await?;
+                state.show("client");
                 Ok(Reply::OK)
             }
             _ => Err(wrong_client_count(&name)),
@@ -93,7 +93,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     ) -> Result<Reply, Error> {
         let flags = config::new_value(NOTIFICATIONS, arguments);
         if flags.is_some()
-            && let Err(reply) = config::changes(arguments, &self.session.caller, api)
+            && let Err(reply) = config::changes(arguments, &self.state.caller, api)
         {
             return Ok(reply);
         }
@@ -103,7 +103,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         if flags.is_some() && matches!(stored, Reply::Error(_)) {
             return Ok(stored);
         }
-        let mut reply = self.server.config(arguments, &self.session.caller, api);
+        let mut reply = self.server.config(arguments, &self.state.caller, api);
         if let Reply::Map(pairs) = &mut reply {
             let name = Reply::Bulk(NOTIFICATIONS.into());
             if matches!(stored, Reply::Error(_)) {

@@ -11,7 +11,7 @@ use sterna_core::evaluation::Statement;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
-use crate::redis::connection::client_state::Session;
+use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::reply::error;
 
 use super::{known_name, seconds, unknown_subcommand, wrong_count};
@@ -56,12 +56,12 @@ struct Author {
 }
 
 impl Author {
-    fn of<N: NodeHandle>(session: &Session, api: &Api<N>) -> Self {
-        let keyspace = api.keyspace_for_commands(&session.caller).ok();
+    fn of<N: NodeHandle>(state: &ClientState, api: &Api<N>) -> Self {
+        let keyspace = api.keyspace_for_commands(&state.caller).ok();
         Self {
-            user: session.user().to_owned(),
+            user: state.user().to_owned(),
             keyspace: keyspace.map(|keyspace| keyspace.id),
-            prefix: session.caller.command_access().prefix.unwrap_or_default(),
+            prefix: state.caller.command_access().prefix.unwrap_or_default(),
         }
     }
 }
@@ -79,7 +79,7 @@ impl SlowLog {
     pub(crate) fn on_statements<N: NodeHandle>(
         &self,
         (statements, time): (&[Statement], Duration),
-        session: &Session,
+        state: &ClientState,
         api: &Api<N>,
     ) {
         if !self.is_slow(time) {
@@ -92,10 +92,10 @@ impl SlowLog {
             && let Some(first) = commands.clone().next()
         {
             // Nobody knows which of them was slow, so the first stands for all.
-            return self.on_command((first, time), session, api);
+            return self.on_command((first, time), state, api);
         }
         for command in commands.skip(count.saturating_sub(ENTRIES_MAX)) {
-            self.on_command((command, each), session, api);
+            self.on_command((command, each), state, api);
         }
     }
 
@@ -103,7 +103,7 @@ impl SlowLog {
     pub(crate) fn on_command<N: NodeHandle>(
         &self,
         (command, time): (&[Bytes], Duration),
-        session: &Session,
+        state: &ClientState,
         api: &Api<N>,
     ) {
         if !self.is_slow(time) {
@@ -113,15 +113,15 @@ impl SlowLog {
         let Some(name) = command.first().and_then(|name| known_name(name)) else {
             return;
         };
-        let author = Author::of(session, api);
+        let author = Author::of(state, api);
         let mut log = self.lock();
         let reply = Reply::Array(vec![
             Reply::Integer(log.next_id),
             Reply::Integer(seconds(api)),
             Reply::Integer(micros(time)),
             Reply::bulks(shortened(command, SECRET.contains(&name))),
-            Reply::Bulk(session.record.address.to_string().into()),
-            Reply::Bulk(session.record.shown().name.clone()),
+            Reply::Bulk(state.record.address.to_string().into()),
+            Reply::Bulk(state.record.shown().name.clone()),
         ]);
         log.next_id += 1;
         log.entries.push_front(Entry { author, reply });
@@ -133,13 +133,13 @@ impl SlowLog {
     pub(crate) fn command<N: NodeHandle>(
         &self,
         arguments: &[Bytes],
-        session: &Session,
+        state: &ClientState,
         api: &Api<N>,
     ) -> Reply {
         let Some((subcommand, rest)) = arguments.split_first() else {
             return error(wrong_count("slowlog"));
         };
-        let (reader, caller) = (Author::of(session, api), &session.caller);
+        let (reader, caller) = (Author::of(state, api), &state.caller);
         let may = |need| caller.check(need, None).is_ok();
         let (may_read, is_admin) = (may(Need::Read), may(Need::Admin));
         let is_visible = |Entry { author, .. }: &Entry| {

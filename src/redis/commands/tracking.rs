@@ -11,7 +11,7 @@ use crate::api::{Api, Need, NodeHandle};
 use crate::node::{Stale, Tracker};
 
 use crate::redis::RedisServer;
-use crate::redis::connection::client_state::Session;
+use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::reply::{error, error_text};
 
@@ -57,7 +57,7 @@ enum Mode {
     Broadcast,
 }
 
-impl Session {
+impl ClientState {
     /// `CLIENT TRACKING`.
     pub(crate) async fn set_tracking<N: NodeHandle>(
         &mut self,

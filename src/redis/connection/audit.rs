@@ -8,7 +8,7 @@ use sterna_wire::Utc;
 use crate::api::{Api, Entry, NodeHandle};
 use crate::redis::commands;
 
-use super::client_state::Session;
+use super::client_state::ClientState;
 use super::reply::encoded;
 
 /// Commands that change more than some keys. They are always logged.
@@ -45,7 +45,7 @@ pub(super) fn name(command: &[Bytes]) -> String {
     known.unwrap_or("unknown").to_ascii_uppercase()
 }
 
-impl Session {
+impl ClientState {
     /// Logs a command that has got this reply, if it is worth a line.
     pub(super) fn audit<N: NodeHandle>(&self, command: &str, reply: &[u8], api: &Api<N>) {
         let Some(log) = &api.audit else {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::{CommandBatch, Statement};
 use sterna_core::node::View;
 use sterna_core::{Feature, Session as Seen};
-use sterna_dispatch::{CROSS_SLOT, Patience, Slots, patience};
+use sterna_dispatch::{BlockTimeout, CROSS_SLOT, Slots, patience};
 use sterna_evaluator::{Reply, check, keys};
 use tokio::time::Instant;
 
@@ -32,7 +32,7 @@ const POSTPONED_MAX: usize = 16;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct ClientState {
     pub(crate) record: Arc<ClientRecord>,
     pub(crate) client: Client,
     pub(crate) caller: Caller,
@@ -77,7 +77,7 @@ struct Transaction {
     is_broken: bool,
 }
 
-impl Session {
+impl ClientState {
     pub(crate) fn new(record: Arc<ClientRecord>, client: Client, port: Port) -> Self {
         Self {
             slots: Slots::new(None, port, record.id),
@@ -109,7 +109,7 @@ impl Session {
     }
 
     pub(crate) fn is_stranger(&self) -> bool {
-        matches!(self.caller, Caller::Stranger(_))
+        matches!(self.caller, Caller::Unauthenticated(_))
     }
 
     pub(crate) fn is_in_transaction(&self) -> bool {
@@ -165,7 +165,7 @@ impl Session {
             }
             Some(own) => own.place,
             // What comes before it must not wait for its reply.
-            None if patience(command) != Patience::None => Place::First,
+            None if patience(command) != BlockTimeout::None => Place::First,
             None => Place::Any,
         };
         match place {
@@ -269,9 +269,11 @@ impl Session {
             self.queue(command, pipeline);
         } else {
             match patience(&command) {
-                Patience::None => {}
-                Patience::Flush => pipeline.special = Special::Flush,
-                Patience::Endless | Patience::Limited(_) => pipeline.special = Special::Block,
+                BlockTimeout::None => {}
+                BlockTimeout::Flush => pipeline.special = Special::Flush,
+                BlockTimeout::Endless | BlockTimeout::Limited(_) => {
+                    pipeline.special = Special::Block
+                }
             }
             pipeline.push(self.statement(command));
         }

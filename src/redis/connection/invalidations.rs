@@ -15,13 +15,13 @@ use crate::api::{Api, Need, NodeHandle};
 use crate::node::{Inbox, Stale};
 use crate::redis::commands::pubsub::{INVALIDATIONS, push};
 
-use super::client_state::Session;
+use super::client_state::ClientState;
 use super::{Connection, Gone};
 
 /// While a command waits, invalidations wait so long. It may have caused them, and then its reply comes first.
 const REPLY_FIRST_FOR: Duration = Duration::from_millis(20);
 
-impl Session {
+impl ClientState {
     /// Waits until there are invalidations to pass on.
     pub(crate) fn invalidated(&self) -> impl Future<Output = ()> + use<> {
         let own = self.tracking.as_ref();
@@ -85,23 +85,23 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     /// Passes on the invalidations that wait.
     pub(crate) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Gone> {
         let mut out = BytesMut::new();
-        if let Some(tracking) = &self.session.tracking {
+        if let Some(tracking) = &self.state.tracking {
             let (mut own, redirect) = (tracking.tracker.inbox().take(), tracking.options.redirect);
-            self.session.keep_readable(&mut own, api);
+            self.state.keep_readable(&mut own, api);
             match redirect {
                 Some(target) if !own.is_empty() => {
                     if !self.server.clients.invalidate(target, own) {
                         self.on_redirect_broken(target, &mut out);
                     }
                 }
-                None if self.session.protocol >= 3 => self.session.encode_stale(own, &mut out),
+                None if self.state.protocol >= 3 => self.state.encode_stale(own, &mut out),
                 Some(_) | None => {}
             }
         }
-        let mut redirected = self.session.record.redirected.take();
-        if self.session.takes_pushes() {
-            self.session.keep_readable(&mut redirected, api);
-            self.session.encode_stale(redirected, &mut out);
+        let mut redirected = self.state.record.redirected.take();
+        if self.state.takes_pushes() {
+            self.state.keep_readable(&mut redirected, api);
+            self.state.encode_stale(redirected, &mut out);
         }
         if out.is_empty() {
             return Ok(());
@@ -111,9 +111,9 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
 
     /// The same while a command waits. If that fails, the connection ends.
     pub(crate) async fn invalidate_meanwhile(&mut self, api: &Api<N>) {
-        self.session.identify(api);
+        self.state.identify(api);
         if self.invalidate(api).await.is_err() {
-            self.session.record.kill.cancel();
+            self.state.record.kill.cancel();
         }
     }
 
@@ -124,19 +124,19 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             tokio::select! {
                 biased;
                 done = &mut event => return done,
-                () = self.session.invalidated_meanwhile() => self.invalidate_meanwhile(api).await,
+                () = self.state.invalidated_meanwhile() => self.invalidate_meanwhile(api).await,
             }
         }
     }
 
     fn on_redirect_broken(&mut self, target: u64, out: &mut BytesMut) {
-        if let Some(tracking) = &mut self.session.tracking {
+        if let Some(tracking) = &mut self.state.tracking {
             tracking.is_redirect_broken = true;
         }
-        if self.session.protocol >= 3 {
+        if self.state.protocol >= 3 {
             let word = Reply::Bulk("tracking-redir-broken".into());
             let items = vec![word, Reply::Integer(target.cast_signed())];
-            push(items, self.session.protocol, out);
+            push(items, self.state.protocol, out);
         }
     }
 }

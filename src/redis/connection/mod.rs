@@ -31,7 +31,7 @@ use crate::node::Subscriber;
 use super::clients::Registration;
 use super::commands::remote::Remote;
 use super::{Port, RedisServer, commands};
-use client_state::{Session, Silence};
+use client_state::{ClientState, Silence};
 use input::Input;
 use parser::{COMMAND_BYTES_MAX, Parser, ProtocolError};
 use pipeline::{Next, Pipeline, Special};
@@ -54,7 +54,7 @@ pub(super) struct Connection<'a, N: NodeHandle, S> {
     unfinished: Option<Pipeline>,
     /// A command that must begin the next pipeline.
     pub(super) held: Option<Vec<Bytes>>,
-    pub(super) session: Session,
+    pub(super) state: ClientState,
     pub(super) dispatcher: Dispatcher,
     /// Counts the replies that the dispatcher holds in the memory of the node.
     pub(super) held_replies: Option<OwnedSemaphorePermit>,
@@ -86,7 +86,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             parser: Parser::default(),
             unfinished: None,
             held: None,
-            session: Session::new(Arc::clone(&registration.record), client, port),
+            state: ClientState::new(Arc::clone(&registration.record), client, port),
             dispatcher: Dispatcher::default(),
             held_replies: None,
             _registration: registration,
@@ -95,7 +95,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
 
     /// Serves it until it ends. Returns the stream if the client may still have to read replies.
     pub(super) async fn run(mut self, close: &CancellationToken) -> Option<S> {
-        let kill = self.session.record.kill.clone();
+        let kill = self.state.record.kill.clone();
         let ended = kill.run_until_cancelled(self.serve(close)).await;
         matches!(ended, Some(Ok(()))).then(|| self.input.stream.unsplit(self.output))
     }
@@ -106,8 +106,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             if let received @ 1.. = std::mem::take(&mut self.input.uncounted_bytes) {
                 api.metrics.redis.input_bytes.inc_by(received as u64);
             }
-            self.session.identify(&api);
-            if self.session.is_stranger() && self.session.is_listening() {
+            self.state.identify(&api);
+            if self.state.is_stranger() && self.state.is_listening() {
                 // Its token was revoked, and it does not expect a reply.
                 return Ok(());
             }
@@ -115,8 +115,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 self.invalidate(&api).await?;
             }
             // Commands that were read ahead do not overtake earlier messages.
-            if let Some(waiting) = self.session.subscriber.as_ref().and_then(Subscriber::take) {
-                self.write(&self.session.messages(waiting), &api).await?;
+            if let Some(waiting) = self.state.subscriber.as_ref().and_then(Subscriber::take) {
+                self.write(&self.state.messages(waiting), &api).await?;
                 continue;
             }
             let mut pipeline = self.unfinished.take().unwrap_or_else(|| self.collect(&api));
@@ -125,14 +125,14 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 if self.input.has_left || close.is_cancelled() {
                     let text = "ERR the token has exceeded its rate: this command and those after it were not done";
                     return self
-                        .write(&encoded(&error(text), self.session.protocol), &api)
+                        .write(&encoded(&error(text), self.state.protocol), &api)
                         .await;
                 }
                 continue;
             }
             if pipeline.is_empty() {
                 self.dispatcher.on_idle();
-                (self.session.leaders, self.session.has_moved) = (None, false);
+                (self.state.leaders, self.state.has_moved) = (None, false);
                 if !self.next(&api, close).await? {
                     return Ok(());
                 }
@@ -145,7 +145,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             let is_counted = replies.len() > REPLY_BYTES_FREE;
             let _counted = is_counted.then(|| api.budget.reserve(replies.len()));
             api.rates
-                .count_bytes(&self.session.caller, replies.len() as u64);
+                .count_bytes(&self.state.caller, replies.len() as u64);
             self.write(&replies, &api).await?;
             if !pipeline.statements.is_empty() {
                 self.unfinished = Some(pipeline);
@@ -161,10 +161,10 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
 
     /// Takes the commands that have arrived and can be done together.
     fn collect(&mut self, api: &Api<N>) -> Pipeline {
-        let mut pipeline = Pipeline::new(self.session.silence != Silence::None);
+        let mut pipeline = Pipeline::new(self.state.silence != Silence::None);
         let mut last = Bytes::new();
         while !pipeline.is_full() {
-            let is_stranger = self.session.is_stranger();
+            let is_stranger = self.state.is_stranger();
             let next = match self.held.take() {
                 Some(command) => Ok(Some(command)),
                 None => self.parser.next(&mut self.input.buffer, is_stranger),
@@ -174,44 +174,44 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 Ok(Some(command)) => command,
                 Err(why) => {
                     if let ProtocolError::Reply(text) = why {
-                        pipeline.reply(encoded(&error(text), self.session.protocol));
+                        pipeline.reply(encoded(&error(text), self.state.protocol));
                     }
                     pipeline.next = Next::Close;
                     break;
                 }
             };
-            if !self.session.fits(&command, &pipeline, api) {
+            if !self.state.fits(&command, &pipeline, api) {
                 self.held = Some(command);
                 break;
             }
-            if api.rates.count_request(&self.session.caller).is_err() {
+            if api.rates.count_request(&self.state.caller).is_err() {
                 (self.held, pipeline.next) = (Some(command), Next::Throttle);
                 break;
             }
             let bytes = command.iter().map(|argument| argument.len() as u64);
-            api.rates.count_bytes(&self.session.caller, bytes.sum());
+            api.rates.count_bytes(&self.state.caller, bytes.sum());
             last = command.first().cloned().unwrap_or_default();
-            let silence = self.session.silence;
+            let silence = self.state.silence;
             let audited = api.audit.as_ref().map(|_log| audit::name(&command));
             let first_statement = pipeline.statements.len();
-            self.session.take(command, &mut pipeline, self.server, api);
-            self.session.track(&last, first_statement, &mut pipeline);
+            self.state.take(command, &mut pipeline, self.server, api);
+            self.state.track(&last, first_statement, &mut pipeline);
             stats::on_command(&api.metrics.redis, &last, pipeline.last_reply());
             if let (Some(name), Some(reply)) = (audited, pipeline.last_reply())
                 && !reply.starts_with(b"+QUEUED")
             {
-                self.session.audit(&name, reply, api);
+                self.state.audit(&name, reply, api);
             }
-            if self.session.silence != silence {
-                pipeline.is_silent = self.session.silence != Silence::None;
+            if self.state.silence != silence {
+                pipeline.is_silent = self.state.silence != Silence::None;
                 break;
             }
             if silence == Silence::Once {
-                self.session.silence = Silence::None;
+                self.state.silence = Silence::None;
                 break;
             }
             // Its reply may be long, and the next command must wait for the rate of that.
-            if self.session.caller.has_byte_rate()
+            if self.state.caller.has_byte_rate()
                 && !pipeline.statements.is_empty()
                 && find(&last).is_none_or(|found| !found.is_write)
             {
@@ -219,7 +219,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
         }
         if !last.is_empty() {
-            self.session
+            self.state
                 .show(commands::known_name(&last).unwrap_or("unknown"));
         }
         pipeline
@@ -231,29 +231,29 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             // It gives back what a long pipeline has taken.
             _ = self
                 .input
-                .count_memory(&api.budget, self.session.bytes())
+                .count_memory(&api.budget, self.state.bytes())
                 .await;
         }
-        let is_limited = !self.input.buffer.is_empty() || self.session.is_stranger();
-        let subscriber = self.session.subscriber.as_ref();
+        let is_limited = !self.input.buffer.is_empty() || self.state.is_stranger();
+        let subscriber = self.state.subscriber.as_ref();
         let received = async {
             match subscriber {
                 Some(subscriber) => subscriber.receive().await,
                 None => pending().await,
             }
         };
-        let may_end = self.session.is_listening() && self.session.caller.name().is_some();
+        let may_end = self.state.is_listening() && self.state.caller.name().is_some();
         let count = tokio::select! {
             biased;
             received = received => {
                 let received = received.map_err(|_too_slow| Gone)?;
-                self.session.identify(api);
-                if !self.session.is_stranger() {
-                    self.write(&self.session.messages(received), api).await?;
+                self.state.identify(api);
+                if !self.state.is_stranger() {
+                    self.write(&self.state.messages(received), api).await?;
                 }
                 return Ok(true);
             }
-            () = self.session.invalidated() => return Ok(true),
+            () = self.state.invalidated() => return Ok(true),
             count = self.input.read(&api.budget) => count?,
             () = close.cancelled() => return Ok(false),
             () = async { sleep(SILENCE_MAX).await }, if is_limited => return Err(Gone),
@@ -264,13 +264,13 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
         if self
             .input
-            .count_memory(&api.budget, self.session.bytes())
+            .count_memory(&api.budget, self.state.bytes())
             .await
             .is_err()
         {
             let text =
                 "ERR the node has no memory for this command: try again later, or use another node";
-            let reply = encoded(&error(text), self.session.protocol);
+            let reply = encoded(&error(text), self.state.protocol);
             self.write(&reply, api).await?;
             return Ok(false);
         }
@@ -280,7 +280,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     /// Reads while a command waits. Returns when the client has left, or has sent so much that nobody would notice that.
     pub(super) async fn read_ahead(&mut self, api: &Api<N>) {
         self.input
-            .read_ahead(&api.budget, self.session.bytes(), COMMAND_BYTES_MAX)
+            .read_ahead(&api.budget, self.state.bytes(), COMMAND_BYTES_MAX)
             .await;
     }
 
@@ -296,12 +296,12 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             self.dispatcher.on_effect();
         }
         if pipeline.statements.is_empty() {
-            return pipeline.join(&[], self.session.protocol, publish);
+            return pipeline.join(&[], self.state.protocol, publish);
         }
-        let batch = self.session.batch(std::mem::take(&mut pipeline.statements));
+        let batch = self.state.batch(std::mem::take(&mut pipeline.statements));
         let statements = Arc::clone(&batch.statements);
         let is_blocking = matches!(pipeline.special, Special::Block);
-        if let Some(tracking) = &self.session.tracking
+        if let Some(tracking) = &self.state.tracking
             && !is_blocking
             && !matches!(pipeline.special, Special::Remote(_))
         {
@@ -324,7 +324,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             | Special::Flush => Ok(self.call(batch, is_blocking, api, close).await),
         };
         let mut replies = done.unwrap_or_else(|why| vec![self.error_reply(&why, api, close)]);
-        if let Some(tracking) = self.session.tracking.as_ref().filter(|_| is_blocking) {
+        if let Some(tracking) = self.state.tracking.as_ref().filter(|_| is_blocking) {
             // Invalidations have overtaken its reply, so that must not be cached.
             tracking.tracker.invalidate(&pipeline.cached);
         }
@@ -341,8 +341,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 .last_mut()
                 .filter(|_| pipeline.statements.is_empty()),
         ) {
-            (Special::Watch(keys), Some(reply)) => self.session.on_watched(keys, reply),
-            (Special::Select(database), Some(Reply::Array(_))) => self.session.database = *database,
+            (Special::Watch(keys), Some(reply)) => self.state.on_watched(keys, reply),
+            (Special::Select(database), Some(Reply::Array(_))) => self.state.database = *database,
             _ => {}
         }
         if let Some(Reply::Array(results)) = replies
@@ -355,18 +355,18 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 }
             }
         }
-        pipeline.join(&replies, self.session.protocol, publish)
+        pipeline.join(&replies, self.state.protocol, publish)
     }
 
     /// Does one of [`Pipeline::postponed`].
     async fn postponed(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
         let arguments = command.get(1..).unwrap_or_default();
         match command.first().and_then(|name| commands::known_name(name)) {
-            Some("pubsub") => self.session.pubsub(arguments, api),
-            Some("slowlog") => self.server.slow_log.command(arguments, &self.session, api),
+            Some("pubsub") => self.state.pubsub(arguments, api),
+            Some("slowlog") => self.server.slow_log.command(arguments, &self.state, api),
             Some("spublish") => {
                 self.dispatcher.on_effect();
-                self.session.publish(b"spublish", arguments, api)
+                self.state.publish(b"spublish", arguments, api)
             }
             _ => {
                 let info = self.info(arguments, api).await;
@@ -383,10 +383,10 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         time: Duration,
         api: &Api<N>,
     ) {
-        let keyspace = api.keyspace_for_commands(&self.session.caller).ok();
+        let keyspace = api.keyspace_for_commands(&self.state.caller).ok();
         let keyspace = keyspace.map(|keyspace| keyspace.id);
         stats::on_replies(&api.metrics, keyspace, statements, replies, time);
-        self.session.audit_statements(statements, replies, api);
+        self.state.audit_statements(statements, replies, api);
         // A command that is meant to wait is not slow.
         let waits = matches!(
             special,
@@ -397,7 +397,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         // What was refused may have a password among its arguments.
         if !matches!((special, replies), (Special::Remote(_), [Reply::Error(_)])) {
             let slow_log = &self.server.slow_log;
-            slow_log.on_statements((done, time), &self.session, api);
+            slow_log.on_statements((done, time), &self.state, api);
         }
     }
 }

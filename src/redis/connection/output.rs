@@ -36,19 +36,19 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     /// Writes replies or messages, and reads ahead while the client does not take them.
     pub(super) async fn write(&mut self, mut bytes: &[u8], api: &Api<N>) -> Result<(), Gone> {
         api.metrics.redis.output_bytes.inc_by(bytes.len() as u64);
-        let is_stranger = self.session.is_stranger();
+        let is_stranger = self.state.is_stranger();
         let bytes_max = if is_stranger {
             BUFFER_BYTES_FULL
         } else {
             PIPELINE_BYTES_MAX
         };
-        let may_end = self.session.is_listening() && self.session.caller.name().is_some();
+        let may_end = self.state.is_listening() && self.state.caller.name().is_some();
         loop {
-            let (session, input) = (&self.session, &mut self.input);
+            let (state, input) = (&self.state, &mut self.input);
             let reading = async {
                 sleep(SENDING_AFTER).await;
                 input
-                    .read_ahead(&api.budget, session.bytes(), bytes_max)
+                    .read_ahead(&api.budget, state.bytes(), bytes_max)
                     .await;
                 if input.has_left {
                     pending::<()>().await;
@@ -56,9 +56,9 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 sleep(DEADLOCK_AFTER).await;
             };
             let too_slow = async {
-                if let Some(subscriber) = &session.subscriber {
+                if let Some(subscriber) = &state.subscriber {
                     let why = subscriber.too_slow().await;
-                    return tracing::info!(client = %session.record.address, "{why}");
+                    return tracing::info!(client = %state.record.address, "{why}");
                 }
                 loop {
                     sleep(STALL_MAX).await;
@@ -76,8 +76,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             };
             match written {
                 Ok(Progress::Partly) if may_end => {
-                    self.session.identify(api);
-                    if self.session.is_stranger() {
+                    self.state.identify(api);
+                    if self.state.is_stranger() {
                         return Err(Gone);
                     }
                 }
@@ -86,7 +86,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 // What it has sent is done all the same.
                 Err(why)
                     if [BrokenPipe, ConnectionReset].contains(&why.kind())
-                        && session.subscriber.is_none() =>
+                        && state.subscriber.is_none() =>
                 {
                     input.has_left = true;
                     return Ok(());

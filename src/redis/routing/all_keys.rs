@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Api, Error, NodeHandle};
 use crate::redis::commands::info;
 use crate::redis::connection::Connection;
-use crate::redis::connection::client_state::Session;
+use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::reply::{error, is_retryable};
 
 use super::calls::request;
@@ -57,21 +57,21 @@ impl OnAllKeys {
     pub(crate) fn of<N: NodeHandle>(
         name: &[u8],
         command: &[Bytes],
-        session: &Session,
+        state: &ClientState,
         api: &Api<N>,
     ) -> Option<Self> {
-        let may = |command: &[Bytes]| is_allowed(&session.caller.command_access(), command);
+        let may = |command: &[Bytes]| is_allowed(&state.caller.command_access(), command);
         match (name, command.get(1..)?) {
             (b"keys", [pattern]) if may(command) => Some(Self::Keys(pattern.clone())),
-            (b"scan", [cursor, options @ ..]) if !session.slots.is_whole() && may(command) => {
+            (b"scan", [cursor, options @ ..]) if !state.slots.is_whole() && may(command) => {
                 let cursor = std::str::from_utf8(cursor).ok()?.parse().ok()?;
                 Some(Self::Scan(cursor, options.to_vec()))
             }
-            (b"randomkey", []) if !session.slots.is_whole() && may(command) => Some(Self::Random),
-            (b"dbsize", []) if can_count(session, api) => Some(Self::Count),
+            (b"randomkey", []) if !state.slots.is_whole() && may(command) => Some(Self::Random),
+            (b"dbsize", []) if can_count(state, api) => Some(Self::Count),
             (b"info", sections)
                 if info::is_wanted("regions", sections)
-                    || info::is_wanted("keyspace", sections) && can_count(session, api) =>
+                    || info::is_wanted("keyspace", sections) && can_count(state, api) =>
             {
                 Some(Self::Info(sections.to_vec()))
             }
@@ -80,9 +80,9 @@ impl OnAllKeys {
     }
 }
 
-fn can_count<N: NodeHandle>(session: &Session, api: &Api<N>) -> bool {
+fn can_count<N: NodeHandle>(state: &ClientState, api: &Api<N>) -> bool {
     Feature::Tasks.is_in(api.node.revision().cluster_version)
-        && is_allowed(&session.caller.command_access(), &["dbsize".into()])
+        && is_allowed(&state.caller.command_access(), &["dbsize".into()])
 }
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
@@ -97,7 +97,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             OnAllKeys::Scan(cursor, options) => self.scan((*cursor, options), api, close).await,
             OnAllKeys::Random => self.random_key(api, close).await,
             OnAllKeys::Count => {
-                let database = self.session.database;
+                let database = self.state.database;
                 let own = |counts: &Counts| counts.get(&database).map_or(0, |count| count.keys);
                 let is_enough = |counts: &Counts| own(counts) >= DBSIZE_COUNTED_MAX;
                 let counts = self.count(is_enough, api).await?;
@@ -110,7 +110,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     /// `INFO`, with the sections that need other nodes.
     pub(crate) async fn info(&mut self, sections: &[Bytes], api: &Api<N>) -> Result<Reply, Error> {
         let is_named = |section: &Bytes| section.eq_ignore_ascii_case(b"keyspace");
-        let counts = if !info::is_wanted("keyspace", sections) || !can_count(&self.session, api) {
+        let counts = if !info::is_wanted("keyspace", sections) || !can_count(&self.state, api) {
             Counts::new()
         } else if sections.iter().any(is_named) {
             let all = |counts: &Counts| counts.values().map(|it| it.keys).sum::<u64>();
@@ -131,7 +131,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             self.server.info(
                 sections,
                 &regions,
-                (&self.session.caller, self.session.slots.port),
+                (&self.state.caller, self.state.slots.port),
                 api
             )
         );
@@ -177,7 +177,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             "1000".into(),
         ];
         let (mut keys, mut bytes) = (Vec::new(), 0);
-        for partition in shown_partitions(self.session.slots, api) {
+        for partition in shown_partitions(self.state.slots, api) {
             let mut cursor = Some(0);
             while let Some(from) = cursor {
                 let (next, found) = match self.page((partition, from), &options, api, close).await?
@@ -206,7 +206,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Reply, Error> {
-        let partition_bits = self.session.slots.count.ilog2();
+        let partition_bits = self.state.slots.count.ilog2();
         let inner_bits = CURSOR_BITS - partition_bits;
         let start = |partition: u16| u64::from(partition) << inner_bits;
         let mut pairs = options.as_chunks().0.iter();
@@ -219,7 +219,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 Reply::Array(keys),
             ])
         };
-        let partitions = shown_partitions(self.session.slots, api).into_iter();
+        let partitions = shown_partitions(self.state.slots, api).into_iter();
         let left = partitions.filter(|partition| u64::from(*partition) >= cursor >> inner_bits);
         for (scanned, partition) in left.enumerate() {
             if scanned == SCANNED_PARTITIONS_MAX || scanned > 0 && keys.len() >= count.unwrap_or(10)
@@ -252,7 +252,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Result<Reply, Error> {
-        let mut partitions = shown_partitions(self.session.slots, api);
+        let mut partitions = shown_partitions(self.state.slots, api);
         fastrand::Rng::with_seed(api.node.now().0).shuffle(&mut partitions);
         for partition in partitions {
             let reply = self
@@ -271,11 +271,11 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         is_enough: impl Fn(&Counts) -> bool,
         api: &Api<N>,
     ) -> Result<Counts, Error> {
-        let (caller, mut served_at) = (self.session.caller.clone(), Instant::now());
+        let (caller, mut served_at) = (self.state.caller.clone(), Instant::now());
         let mut request = request(api, &caller, Duration::ZERO)?;
         request.consistency = Some(Consistency::Regional);
         let mut all = Counts::new();
-        for partition in shown_partitions(self.session.slots, api) {
+        for partition in shown_partitions(self.state.slots, api) {
             let (mut own, mut from) = (Counts::new(), Token(0));
             loop {
                 let (page, next) = match api.count_keys((partition, from), &request).await {

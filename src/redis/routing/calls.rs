@@ -41,14 +41,14 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Vec<Reply> {
-        let tracking = self.session.tracking.as_ref();
+        let tracking = self.state.tracking.as_ref();
         let is_silent = tracking.is_some_and(|it| it.options.skips_own_writes);
         let silent_client = is_silent.then(|| ClientId {
             node: api.node.node(),
-            number: self.session.record.id,
+            number: self.state.record.id,
         });
-        let call = Call::new(batch, self.session.slots, silent_client);
-        let blocked = is_blocking.then(|| Blocked::new(&self.server.blocked, &self.session.record));
+        let call = Call::new(batch, self.state.slots, silent_client);
+        let blocked = is_blocking.then(|| Blocked::new(&self.server.blocked, &self.state.record));
         self.drive(call, blocked, api, close).await
     }
 
@@ -60,12 +60,12 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
         close: &CancellationToken,
     ) -> Reply {
-        let batch = self.session.batch(vec![Statement {
-            database: self.session.database,
+        let batch = self.state.batch(vec![Statement {
+            database: self.state.database,
             watched: None,
             commands: vec![command],
         }]);
-        let call = Call::internal(batch, self.session.slots, partition);
+        let call = Call::internal(batch, self.state.slots, partition);
         let mut replies = Box::pin(self.drive(call, None, api, close)).await;
         replies.pop().unwrap_or(Reply::Null)
     }
@@ -102,17 +102,17 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 Action::Reply(replies) => return replies,
                 Action::Pause => {
                     is_there &= self.pause(api).await;
-                    self.session.identify(api);
+                    self.state.identify(api);
                     continue;
                 }
                 Action::Send(attempts) if blocked.is_some() => {
-                    let caller = self.session.caller.clone();
+                    let caller = self.state.caller.clone();
                     let sent = send_all(attempts, &caller, api);
                     let results = Box::pin(self.block_on(sent, &mut is_there, api)).await;
-                    self.session.identify(api);
+                    self.state.identify(api);
                     results
                 }
-                Action::Send(attempts) => send_all(attempts, &self.session.caller, api).await,
+                Action::Send(attempts) => send_all(attempts, &self.state.caller, api).await,
             };
             for (partition, result) in results {
                 self.dispatcher
@@ -130,10 +130,10 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             has_left: self.input.has_left,
             has_more: !self.input.buffer.is_empty()
                 || self.held.is_some()
-                || self.session.is_in_transaction(),
+                || self.state.is_in_transaction(),
             is_stopping: close.is_cancelled(),
-            is_cluster_down: self.session.slots.port == Port::Cluster
-                && cluster::is_down(self.session.slots, &api.node.view()),
+            is_cluster_down: self.state.slots.port == Port::Cluster
+                && cluster::is_down(self.state.slots, &api.node.view()),
             unblocked: None,
         }
     }
@@ -155,7 +155,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     ) -> T {
         tokio::pin!(sent);
         loop {
-            let invalidated = self.session.invalidated_meanwhile();
+            let invalidated = self.state.invalidated_meanwhile();
             tokio::select! {
                 biased;
                 () = self.read_ahead(api) => {

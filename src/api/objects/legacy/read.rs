@@ -34,8 +34,8 @@ return { cursor, keys }";
 pub(super) fn command(key: &Bytes, what: &ReadWhat) -> Option<Command> {
     let (name, arguments) = match what {
         ReadWhat::Value | ReadWhat::Counter => ("GET", Vec::new()),
-        ReadWhat::Members { after, most } => ("SSCAN", scan(after.as_ref(), *most)?),
-        ReadWhat::Fields { after, most, .. } => ("HSCAN", scan(after.as_ref(), *most)?),
+        ReadWhat::Members { after, limit } => ("SSCAN", scan(after.as_ref(), *limit)?),
+        ReadWhat::Fields { after, limit, .. } => ("HSCAN", scan(after.as_ref(), *limit)?),
         ReadWhat::Member(name) => ("SISMEMBER", vec![name.clone()]),
         ReadWhat::Field(name) => ("HGET", vec![name.clone()]),
         ReadWhat::Size(Collection::Set) => ("SCARD", Vec::new()),
@@ -44,8 +44,8 @@ pub(super) fn command(key: &Bytes, what: &ReadWhat) -> Option<Command> {
     Some([vec![name.into(), key.clone()], arguments].concat())
 }
 
-fn scan(after: Option<&Element>, most: usize) -> Option<Command> {
-    let (cursor, count) = (PagePosition::of(after)?.cursor, PagePosition::count(most));
+fn scan(after: Option<&Element>, limit: usize) -> Option<Command> {
+    let (cursor, count) = (PagePosition::of(after)?.cursor, PagePosition::count(limit));
     Some(vec![
         cursor.to_string().into(),
         "COUNT".into(),
@@ -79,12 +79,12 @@ pub(super) fn answer(
         }
         (ReadWhat::Size(_), Reply::Integer(size)) => Data::Size(size.try_into().ok()?),
         (ReadWhat::Size(_), _) => return None,
-        (ReadWhat::Members { after, most }, reply) => {
+        (ReadWhat::Members { after, limit }, reply) => {
             let (next, found) = scanned(reply)?;
             let found = found.into_iter().filter_map(text);
             let mut items = found.map(|name| (name, Bytes::new())).collect();
             let position = PagePosition::of(after.as_ref())?;
-            let next = position.page(&mut items, next, (*most, MEMBERS_BYTES_MAX));
+            let next = position.page(&mut items, next, (*limit, MEMBERS_BYTES_MAX));
             Data::Members(MembersPage {
                 items: items.into_iter().map(|(name, _)| name).collect(),
                 next: next.map(Element::Member),
@@ -93,7 +93,7 @@ pub(super) fn answer(
         (
             ReadWhat::Fields {
                 after,
-                most,
+                limit,
                 bytes_max,
             },
             reply,
@@ -102,7 +102,7 @@ pub(super) fn answer(
             let mut found = found.into_iter().filter_map(text);
             let mut items = std::iter::from_fn(|| found.next().zip(found.next())).collect();
             let position = PagePosition::of(after.as_ref())?;
-            let next = position.page(&mut items, next, (*most, *bytes_max));
+            let next = position.page(&mut items, next, (*limit, *bytes_max));
             let field = |(name, text)| (name, FieldValue::Value(live(text)));
             Data::Fields(MembersPage {
                 items: items.into_iter().map(field).collect(),
@@ -127,7 +127,7 @@ pub(super) fn list_command(query: &KeyQuery) -> Option<Command> {
         from.unwrap_or_else(|| "0".into()),
         key_type.into(),
         pattern(&query.prefix),
-        query.most.to_string().into(),
+        query.limit.to_string().into(),
         query.bytes_max.to_string().into(),
     ])
 }

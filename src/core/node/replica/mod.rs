@@ -18,13 +18,13 @@ use sterna_consensus::{
     Config, Error, LogIndex, LogWrite, Persist, Raft, ReplicaId, Saved, Term, WriteId,
 };
 
+use super::tuning::GroupTuning;
 use crate::evaluation::RoundOutcome;
 use crate::node::applier::{Applied, StoreOp, encode};
 use crate::node::context::{Context, Neighbour};
 use crate::node::event::{Output, Report};
 use crate::node::fence::{Fence, Fenced, SeenFences};
 use crate::node::layout::{node_of, replica_id};
-use crate::node::pace::Pace;
 use crate::node::pending::Pending;
 use crate::node::query::Query;
 use crate::node::services::Turn;
@@ -159,14 +159,14 @@ impl Replica {
     fn raft_config(&self, context: &Context) -> Config {
         let PartitionId { keyspace, index } = self.partition;
         let usual = &context.config.consensus;
-        let pace = Pace::of(&context.config.layout, self.partition);
+        let tuning = GroupTuning::of(&context.config.layout, self.partition);
         // The partitions of a strong keyspace share the links, on which their heartbeats wait behind their entries.
         let (_, count) = self.partition.place(context.config.layout.partitions);
-        let share = usual.max_in_flight_bytes / u64::from(count.min(pace.sharing_max));
+        let share = usual.max_in_flight_bytes / u64::from(count.min(tuning.sharing_max));
         Config {
             max_in_flight_bytes: share,
-            election_ticks: usual.election_ticks * pace.election_factor,
-            max_message_bytes: usual.max_message_bytes.min(pace.entry_bytes_full as u64),
+            election_ticks: usual.election_ticks * tuning.election_factor,
+            max_message_bytes: usual.max_message_bytes.min(tuning.entry_bytes_full as u64),
             // With one seed for all partitions, one node would win all elections.
             seed: u64::from(keyspace.0) << 16 | u64::from(index),
             now: context.ticks,
@@ -661,7 +661,7 @@ impl Replica {
         let (Some(rules), Some(raft)) = (rules, &mut self.raft) else {
             return false;
         };
-        let pace = Pace::of(&turn.context.config.layout, self.partition);
+        let tuning = GroupTuning::of(&turn.context.config.layout, self.partition);
         let now = turn.present.time;
         let is_fenced = |pending: &Pending| {
             pending.is_abandoned(now) || !self.fences.allows(pending.fence, raft.term())
@@ -669,7 +669,7 @@ impl Replica {
         turn.services
             .to_route
             .extend(self.writes.take_queued_if(is_fenced));
-        self.writes.propose(raft, rules, pace, turn)
+        self.writes.propose(raft, rules, tuning, turn)
     }
 
     /// If this replica no longer leads: takes back the requests that had no effect, for another leader.

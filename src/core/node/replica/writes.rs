@@ -7,10 +7,10 @@ use sterna_consensus::{LogIndex, Position, Raft, Term};
 use crate::Time;
 use crate::node::applier::encode;
 use crate::node::event::Output;
-use crate::node::pace::Pace;
 use crate::node::pending::Pending;
 use crate::node::services::Turn;
 use crate::node::stages::EntryTimes;
+use crate::node::tuning::GroupTuning;
 use crate::request::{Denied, Written};
 use crate::state::{Command, Reply, Rules};
 
@@ -74,7 +74,7 @@ impl Writes {
         &mut self,
         raft: &mut Raft,
         rules: Rules,
-        pace: &Pace,
+        tuning: &GroupTuning,
         turn: &mut Turn<'_>,
     ) -> bool {
         let mut has_proposed = false;
@@ -82,7 +82,7 @@ impl Writes {
         while !self.queue.is_empty() {
             let mut bytes = 0;
             let fits = |pending: &&Pending| {
-                let fits = bytes < pace.entry_bytes_full;
+                let fits = bytes < tuning.entry_bytes_full;
                 bytes += pending.size();
                 fits
             };

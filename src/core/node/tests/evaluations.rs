@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::evaluation::{
-    Access, Awaited, COMMAND_MICROS_MAX, CacheHints, CommandBatch, Evaluated, Job, Jobs, Statement,
-    Task, TaskOutcome, Wanted,
+    Access, Awaited, COMMAND_MICROS_MAX, CommandBatch, Evaluated, Job, Jobs, Statement, Task,
+    TaskOutcome, TrackingHints, Wanted,
 };
 
 const TASKS: PartitionId = PartitionId {
@@ -742,7 +742,7 @@ pub(super) fn send_taker_since(cluster: &mut Cluster, id: NodeId, since: u64) ->
             Box::new(Task::Commands {
                 batch,
                 since,
-                hints: CacheHints::default(),
+                hints: TrackingHints::default(),
             }),
         ),
     )

@@ -10,13 +10,13 @@ use crate::state::read::{
 use crate::store::{ColumnFamily, StoreError, decode_value, load};
 use crate::{Collection, Element, Read, RecordKey};
 
-use super::{PAGE_BYTES_MAX, Page, Shown};
+use super::{PAGE_BYTES_MAX, Page, VisibleValue};
 
 impl<S: Read> Page<'_, S> {
     /// Adds what a changed record has now.
     pub(super) fn add_value_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
         if let Element::Clear(collection) = changed.element {
-            self.add(changed.clone(), Shown::Nothing);
+            self.add(changed.clone(), VisibleValue::Nothing);
             return self.add_collection(&changed.key, collection);
         }
         let record = load(
@@ -38,7 +38,7 @@ impl<S: Read> Page<'_, S> {
     ) -> Result<(), StoreError> {
         let record = decode_value(ColumnFamily::Records, name, stored)?;
         let shown = self.show(&key, Some(record))?;
-        if shown != Shown::Nothing {
+        if shown != VisibleValue::Nothing {
             self.add(key, shown);
         }
         Ok(())
@@ -64,10 +64,16 @@ impl<S: Read> Page<'_, S> {
                 for (name, value) in found.items {
                     match value {
                         FieldValue::Value(value) => {
-                            self.add(named(Element::Field(name)), Shown::Values(vec![value]));
+                            self.add(
+                                named(Element::Field(name)),
+                                VisibleValue::Values(vec![value]),
+                            );
                         }
                         FieldValue::Counter(sum) => {
-                            self.add(named(Element::FieldCounter(name)), Shown::Counter(sum));
+                            self.add(
+                                named(Element::FieldCounter(name)),
+                                VisibleValue::Counter(sum),
+                            );
                         }
                     }
                 }
@@ -77,15 +83,19 @@ impl<S: Read> Page<'_, S> {
     }
 
     /// What a record shows.
-    fn show(&mut self, key: &RecordKey, record: Option<Record>) -> Result<Shown, StoreError> {
+    fn show(
+        &mut self,
+        key: &RecordKey,
+        record: Option<Record>,
+    ) -> Result<VisibleValue, StoreError> {
         let Some(record) = record else {
-            return Ok(Shown::Nothing);
+            return Ok(VisibleValue::Nothing);
         };
         let collection = match key.element {
             Element::Value => {
                 let live = visible_value(&record, Etag(0), self.now).live;
                 let shown = Some(live).filter(|live| !live.is_empty());
-                return Ok(shown.map_or(Shown::Nothing, Shown::Values));
+                return Ok(shown.map_or(VisibleValue::Nothing, VisibleValue::Values));
             }
             Element::Counter | Element::FieldCounter(_) => {
                 let sum = match &record {
@@ -96,7 +106,7 @@ impl<S: Read> Page<'_, S> {
                     | Record::Conflict(_)
                     | Record::Expired(_) => None,
                 };
-                return Ok(sum.map_or(Shown::Nothing, Shown::Counter));
+                return Ok(sum.map_or(VisibleValue::Nothing, VisibleValue::Counter));
             }
             Element::Member(_) => Collection::Set,
             Element::Field(_) => Collection::Map,
@@ -107,7 +117,7 @@ impl<S: Read> Page<'_, S> {
             | Element::Birth(_)
             | Element::AddedScore(_)
             | Element::Score(_)
-            | Element::Item(_) => return Ok(Shown::Nothing),
+            | Element::Item(_) => return Ok(VisibleValue::Nothing),
         };
         let is_known =
             |((known, of), _): &((Bytes, Collection), _)| *known == key.key && *of == collection;
@@ -117,8 +127,8 @@ impl<S: Read> Page<'_, S> {
         }
         let clear = self.clear.as_ref().and_then(|(_, clear)| clear.as_ref());
         Ok(match visible_element(&record, clear, self.now) {
-            Some(FieldValue::Value(value)) => Shown::Values(vec![value]),
-            Some(FieldValue::Counter(_)) | None => Shown::Nothing,
+            Some(FieldValue::Value(value)) => VisibleValue::Values(vec![value]),
+            Some(FieldValue::Counter(_)) | None => VisibleValue::Nothing,
         })
     }
 }

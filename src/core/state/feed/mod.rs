@@ -66,7 +66,7 @@ pub struct FeedQuery {
     /// Only keys that begin with this.
     pub prefix: Bytes,
     /// The page ends after so many items; at least 1. Items of one change are never separated.
-    pub most: usize,
+    pub limit: usize,
     /// The page ends after so many bytes of names and values.
     pub bytes_max: usize,
     /// The page ends after a scan of so many records.
@@ -97,7 +97,7 @@ pub enum FeedAnswer {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct FeedPage {
     /// What there is now, each element of a key once. What was deleted comes first.
-    pub items: Vec<(RecordKey, Shown)>,
+    pub items: Vec<(RecordKey, VisibleValue)>,
     /// What the reader has after this page.
     pub next: FeedPosition,
     /// Whether the reader now has the state of the partition.
@@ -107,7 +107,7 @@ pub struct FeedPage {
 /// What an element of a key has. The element names both a register and its counter in `redis` keyspaces: [`Element::Value`], [`Element::Field`]
 /// or [`Element::Score`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Shown {
+pub enum VisibleValue {
     /// Nothing, or no longer. After a [`Element::Clear`], everything that the collection still has follows, and in `redis` keyspaces
     /// everything that the key still has.
     Nothing,
@@ -135,7 +135,7 @@ pub enum Shown {
     },
 }
 
-impl Shown {
+impl VisibleValue {
     /// An element of a key in a `redis` keyspace, in the oldest form that can express it.
     pub fn object(
         written: Option<Bytes>,
@@ -214,7 +214,7 @@ pub fn feed(
     };
     // The scan gets at least half of the page, so that it ends however much changes.
     let share = if scan.is_some() { 2 } else { 1 };
-    let limits = (query.most.div_ceil(share), query.bytes_max.div_ceil(share));
+    let limits = (query.limit.div_ceil(share), query.bytes_max.div_ceil(share));
     let Some(has_all) = page.add_changes(&state, &mut since, limits)? else {
         return Ok(FeedAnswer::Lost);
     };
@@ -234,7 +234,7 @@ pub fn feed(
         Some(_) | None => scan,
     };
     let mut items = page.items;
-    items.sort_by_key(|(_, shown)| *shown != Shown::Nothing);
+    items.sort_by_key(|(_, shown)| *shown != VisibleValue::Nothing);
     Ok(FeedAnswer::Page(FeedPage {
         items,
         is_current: has_all && scan.is_none(),
@@ -255,7 +255,7 @@ struct Page<'a, S> {
     closed: Wall,
     gaps: Gaps,
     store: &'a S,
-    items: Vec<(RecordKey, Shown)>,
+    items: Vec<(RecordKey, VisibleValue)>,
     seen: BTreeSet<RecordKey>,
     bytes: usize,
     /// The items and bytes of large keys that come again with their expiry. They take no room from changes: if that is renewed often,
@@ -275,7 +275,7 @@ impl<S: Read> Page<'_, S> {
     }
 
     /// Adds what an element of a key has now, unless the page has it.
-    fn add(&mut self, key: RecordKey, shown: Shown) {
+    fn add(&mut self, key: RecordKey, shown: VisibleValue) {
         if self.seen.insert(key.clone()) {
             self.bytes += key.size() + shown.size() + ITEM_BYTES;
             self.items.push((key, shown));
@@ -287,7 +287,7 @@ impl<S: Read> Page<'_, S> {
         &mut self,
         state: &State,
         since: &mut VersionVector,
-        (most, bytes_max): (usize, usize),
+        (limit, bytes_max): (usize, usize),
     ) -> Result<Option<bool>, StoreError> {
         let mut known = BTreeSet::new();
         for Dot { origin, number } in state.coverage.applied.iter() {
@@ -307,7 +307,7 @@ impl<S: Read> Page<'_, S> {
                 |name, entry: ChangeLogEntry| {
                     count += entry.keys.len();
                     changes.push((names::upto_of(name), entry.keys));
-                    if count < most {
+                    if count < limit {
                         ControlFlow::Continue(())
                     } else {
                         ControlFlow::Break(())
@@ -316,7 +316,7 @@ impl<S: Read> Page<'_, S> {
             )?;
             for (upto, keys) in changes {
                 let (items, bytes) = (self.items.len(), self.bytes);
-                if items - self.repeated.0 >= most || bytes - self.repeated.1 >= bytes_max {
+                if items - self.repeated.0 >= limit || bytes - self.repeated.1 >= bytes_max {
                     return Ok(Some(false));
                 }
                 for key in keys.into_iter().filter(|key| known.insert(key.clone())) {
@@ -355,7 +355,7 @@ impl<S: Read> Page<'_, S> {
         &mut self,
         partitions: u16,
         from: &Bytes,
-        (most, bytes_max, visits_max): (usize, usize, usize),
+        (limit, bytes_max, visits_max): (usize, usize, usize),
     ) -> Result<Option<Bytes>, StoreError> {
         let mut first = self.partition.records().0.to_be_bytes().to_vec();
         first.extend_from_slice(from);
@@ -364,7 +364,7 @@ impl<S: Read> Page<'_, S> {
         let store = self.store;
         store.range(ColumnFamily::Records, &span, &mut |name, stored| {
             visits += 1;
-            if self.items.len() >= most || self.bytes >= bytes_max || visits > visits_max {
+            if self.items.len() >= limit || self.bytes >= bytes_max || visits > visits_max {
                 next = name.get(KEYSPACE_BYTES..).map(Bytes::copy_from_slice);
                 return ControlFlow::Break(());
             }

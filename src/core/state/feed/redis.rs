@@ -8,7 +8,7 @@ use crate::state::key_view::{ElementValue, KeyTime, KeyType, KeyView, wall};
 use crate::store::StoreError;
 use crate::{Element, Read, RecordKey, Wall};
 
-use super::{FeedExpiry, PAGE_BYTES_MAX, Page, Shown};
+use super::{FeedExpiry, PAGE_BYTES_MAX, Page, VisibleValue};
 
 /// See [`Object::is_large`].
 const LARGE_ELEMENTS: usize = 16;
@@ -84,13 +84,16 @@ impl<S: Read> Page<'_, S> {
         let key_type = KeyType::of(&changed.element);
         let key = RecordKey::new(changed.key, shown_element(changed.element));
         if object.key_type.is_none() {
-            self.add(if key_type.is_some() { key } else { whole }, Shown::Nothing);
+            self.add(
+                if key_type.is_some() { key } else { whole },
+                VisibleValue::Nothing,
+            );
             return Ok(());
         }
         let is_other = key.element != Element::Expiry && key_type != object.key_type;
         if is_other || self.has_hidden(&key.key, object)? {
             // The key was deleted as a whole, or the reader may have elements that are hidden now, or lack some that were.
-            self.add(whole, Shown::Nothing);
+            self.add(whole, VisibleValue::Nothing);
             return self.add_object(&key.key, object);
         }
         if key.element == Element::Expiry {
@@ -100,7 +103,7 @@ impl<S: Read> Page<'_, S> {
             // It was written again after its deadline.
             self.add(
                 RecordKey::new(key.key.clone(), Element::Expiry),
-                Shown::Nothing,
+                VisibleValue::Nothing,
             );
         }
         self.add_object_element(key, object)
@@ -122,9 +125,9 @@ impl<S: Read> Page<'_, S> {
         let key = changed.key.clone();
         let has_elements = self.expiry == FeedExpiry::Element || !object.is_large;
         if object.expires().is_none() {
-            self.add(changed, Shown::Nothing);
+            self.add(changed, VisibleValue::Nothing);
         } else if !has_elements {
-            let shown = Shown::Object {
+            let shown = VisibleValue::Object {
                 written: None,
                 added: None,
                 expires: object.expires(),
@@ -186,9 +189,9 @@ impl<S: Read> Page<'_, S> {
             None => None,
         };
         let shown = if written.is_none() && added.is_none() {
-            Shown::Nothing
+            VisibleValue::Nothing
         } else {
-            Shown::object(written, added, object.expires())
+            VisibleValue::object(written, added, object.expires())
         };
         self.add(key, shown);
         Ok(())
@@ -218,7 +221,7 @@ impl<S: Read> Page<'_, S> {
         if self
             .items
             .get(before)
-            .is_some_and(|(_, shown)| *shown == Shown::Nothing)
+            .is_some_and(|(_, shown)| *shown == VisibleValue::Nothing)
         {
             self.items.truncate(before);
         }

@@ -65,11 +65,11 @@ fn record(name: &[u8], bytes: Option<usize>) -> Bytes {
     )
 }
 
-fn found(most: usize, scan: impl FnOnce(Visit<'_>) -> Result<(), StoreError>) -> Found {
+fn found(limit: usize, scan: impl FnOnce(Visit<'_>) -> Result<(), StoreError>) -> Found {
     let mut found = Vec::new();
     scan(&mut |name, record| {
         found.push((name.to_vec(), record.clone()));
-        if found.len() < most {
+        if found.len() < limit {
             ControlFlow::Continue(())
         } else {
             ControlFlow::Break(())
@@ -86,7 +86,7 @@ fn live(mut found: Found) -> Found {
 }
 
 /// Compares what two stores have at and around a name.
-fn compare(store: &dyn Read, model: &Memory, name: &[u8], most: usize) {
+fn compare(store: &dyn Read, model: &Memory, name: &[u8], limit: usize) {
     assert_eq!(store.get(SPACE, name), model.get(SPACE, name));
     let key = Span::prefix(split_stored(name).unwrap().0);
     for (all, order) in [
@@ -98,7 +98,7 @@ fn compare(store: &dyn Read, model: &Memory, name: &[u8], most: usize) {
             let [seen, expected] = [store, model].map(|it| {
                 let live = live(found(usize::MAX, |visit| it.scan_live(&span, order, visit)));
                 (
-                    found(most, |visit| it.scan(SPACE, &span, order, visit)),
+                    found(limit, |visit| it.scan(SPACE, &span, order, visit)),
                     live,
                 )
             });
@@ -130,9 +130,9 @@ proptest! {
         commands in proptest::collection::vec((proptest::collection::vec((names(), 0..100_usize), 1..8), names(), 1..12_usize), 30),
     ) {
         let (mut rows, mut model) = (Memory::default(), Memory::default());
-        for (number, (writes, probe, most)) in commands.into_iter().enumerate() {
+        for (number, (writes, probe, limit)) in commands.into_iter().enumerate() {
             if number >= plain_commands {
-                writer(&mut rows, head_bytes_max).convert(most / 2).unwrap();
+                writer(&mut rows, head_bytes_max).convert(limit / 2).unwrap();
             }
             let mut writer = writer(&mut rows, head_bytes_max);
             for (name, drawn) in writes {
@@ -141,10 +141,10 @@ proptest! {
                 model.set(SPACE, name, record);
                 prop_assert_eq!(writer.get(SPACE, &probe), model.get(SPACE, &probe));
             }
-            compare(&writer, &model, &probe, most);
+            compare(&writer, &model, &probe, limit);
             writer.finish().unwrap();
             let records = Records::open(PARTITION, &rows).unwrap();
-            compare(&records, &model, &probe, most * most);
+            compare(&records, &model, &probe, limit * limit);
             prop_assert_eq!(recount(&rows), Ok(()));
             for key in KEYS {
                 let prefix = stored_key(PARTITION.keyspace, key);

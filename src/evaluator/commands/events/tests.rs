@@ -97,7 +97,7 @@ impl Region {
             }),
             is_alone: false,
             is_space_low: false,
-            cache: sterna_core::evaluation::CacheWork::default(),
+            cache: sterna_core::evaluation::EvictionWork::default(),
             key_bytes_max: 1 << 13,
             value_bytes_max: 100,
             effects_bytes_max: EFFECTS_BYTES_MAX,

@@ -208,8 +208,8 @@ impl<'a> Query<'a> {
             unit_meters,
         };
         let count = self.count.unwrap_or(usize::MAX);
-        let most = if self.takes_any { count } else { usize::MAX };
-        let found = area.members(set).take(most);
+        let limit = if self.takes_any { count } else { usize::MAX };
+        let found = area.members(set).take(limit);
         // A count without `ANY` means the nearest ones.
         let implied = (self.count.is_some() && !self.takes_any).then_some(1.0);
         let Some(direction) = self.direction.or(implied) else {

@@ -163,7 +163,7 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
     let (key, name, consumer) = (arguments.next()?, arguments.next()?, arguments.next()?);
     let mut claim = Claim::new(db, key, name, consumer)?;
     claim.idle_min = number(&mut arguments, "min-idle-time", "XAUTOCLAIM")?;
-    let (from, mut most) = (first_id(arguments.next()?)?, COUNT_DEFAULT);
+    let (from, mut limit) = (first_id(arguments.next()?)?, COUNT_DEFAULT);
     while !arguments.is_empty() {
         if arguments.len() > 1 && arguments.accept("count") {
             let count = arguments
@@ -171,14 +171,14 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
                 .ok()
                 .filter(|it| (1..=COUNT_MAX).contains(it));
             let count = count.and_then(|count| usize::try_from(count).ok());
-            most = count.ok_or(Error::new("ERR COUNT must be > 0"))?;
+            limit = count.ok_or(Error::new("ERR COUNT must be > 0"))?;
         } else if arguments.accept("justid") {
             claim.is_just_id = true;
         } else {
             return Err(Error::SYNTAX);
         }
     }
-    let attempts = most.saturating_mul(ATTEMPTS_FACTOR);
+    let attempts = limit.saturating_mul(ATTEMPTS_FACTOR);
     let (stream, group) = existing(db, key, name)?;
     // Entries that may not have arrived yet must not use up the attempts.
     let is_known = |place: &Place| {
@@ -190,7 +190,7 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
     let (stream, mut next) = (db.write::<Stream>(key)?, EntryId::ZERO);
     for (attempt, place) in places.into_iter().enumerate() {
         let is_full =
-            claim.claimed.len() + claim.deleted.len() == most || !claim.delivered.has_room();
+            claim.claimed.len() + claim.deleted.len() == limit || !claim.delivered.has_room();
         if attempt == attempts || is_full {
             next = place.0;
             break;

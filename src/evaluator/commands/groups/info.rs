@@ -50,13 +50,13 @@ pub(super) fn xinfo(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Rep
         return Err(wrong_subcommand("XINFO", subcommand));
     }
     let count = has_count.then(|| arguments.integer()).transpose()?;
-    let most = match count.and_then(|count| usize::try_from(count).ok()) {
+    let limit = match count.and_then(|count| usize::try_from(count).ok()) {
         Some(0) => usize::MAX,
         count => count.unwrap_or(COUNT_DEFAULT),
     };
     let groups = stream.groups.iter();
-    let groups = groups.map(|(name, group)| full_group(stream, name, group, most));
-    info.push(("entries", Reply::Array(entries.take(most).collect())));
+    let groups = groups.map(|(name, group)| full_group(stream, name, group, limit));
+    info.push(("entries", Reply::Array(entries.take(limit).collect())));
     info.push(("groups", maps(groups)));
     Ok(map(info))
 }
@@ -86,19 +86,19 @@ fn group(stream: &Stream, name: &Bytes, group: &Group) -> Pairs {
     info
 }
 
-fn full_group(stream: &Stream, name: &Bytes, group: &Group, most: usize) -> Pairs {
+fn full_group(stream: &Stream, name: &Bytes, group: &Group, limit: usize) -> Pairs {
     let consumers = group.consumers().into_iter().map(|(name, seen)| {
         vec![
             ("name", Reply::Bulk(name.clone())),
             ("seen-time", Reply::Integer(integer(seen))),
             ("pel-count", Reply::count(group.owned_count(name))),
-            ("pending", pending(group, Some(name), most)),
+            ("pending", pending(group, Some(name), limit)),
         ]
     });
     let mut info = vec![("name", Reply::Bulk(name.clone()))];
     info.extend(progress(stream, group));
     info.push(("pel-count", Reply::count(group.pending().len())));
-    info.push(("pending", pending(group, None, most)));
+    info.push(("pending", pending(group, None, limit)));
     info.push(("consumers", maps(consumers)));
     info
 }
@@ -116,9 +116,9 @@ fn progress(stream: &Stream, group: &Group) -> Pairs {
 }
 
 /// The first pending entries of a consumer, or of all with their names.
-fn pending(group: &Group, consumer: Option<&Bytes>, most: usize) -> Reply {
+fn pending(group: &Group, consumer: Option<&Bytes>, limit: usize) -> Reply {
     let entries = group.pending_in(EntryId::ZERO..=EntryId::MAX, consumer);
-    let entries = entries.take(most).map(|((id, _), pending)| {
+    let entries = entries.take(limit).map(|((id, _), pending)| {
         let mut replies = vec![Reply::Bulk(id.into())];
         if consumer.is_none() {
             replies.push(Reply::Bulk(pending.consumer.clone()));

@@ -44,7 +44,7 @@ pub(super) fn xpending(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<
     if arguments.accept("idle") {
         idle_min = arguments.integer()?;
     }
-    let (from, to, most) = (arguments.next()?, arguments.next()?, count(&mut arguments)?);
+    let (from, to, limit) = (arguments.next()?, arguments.next()?, count(&mut arguments)?);
     let (ids, now) = (first_id(from)?..=last_id(to)?, db.now);
     let (_, group) = existing(db, key, name)?;
     let found = group.pending_in(ids, arguments.rest().first());
@@ -59,7 +59,7 @@ pub(super) fn xpending(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<
             ])
         })
     });
-    Ok(Reply::Array(replies.take(most).collect()))
+    Ok(Reply::Array(replies.take(limit).collect()))
 }
 
 fn summary(group: &Group) -> Reply {

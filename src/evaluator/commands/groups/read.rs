@@ -20,14 +20,14 @@ struct Reader<'a> {
     group: &'a Bytes,
     consumer: Bytes,
     /// The most entries of each stream.
-    most: usize,
+    limit: usize,
     /// Otherwise what it reads does not become pending.
     acknowledges: bool,
     delivered: Delivered,
 }
 
 pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let (mut names, mut most, mut waits, mut acknowledges) = (None, 0, false, true);
+    let (mut names, mut limit, mut waits, mut acknowledges) = (None, 0, false, true);
     while arguments.len() < 2 || !arguments.accept("streams") {
         let has_value = arguments.len() > 1;
         if has_value && arguments.accept("block") {
@@ -35,7 +35,7 @@ pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
             arguments.next()?;
             waits = true;
         } else if has_value && arguments.accept("count") {
-            most = count(&mut arguments)?;
+            limit = count(&mut arguments)?;
         } else if arguments.len() > 2 && arguments.accept("group") {
             names = Some((arguments.next()?, arguments.next()?));
         } else if arguments.accept("noack") {
@@ -57,7 +57,7 @@ pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
     let mut reader = Reader {
         group,
         consumer: consumer_name(consumer)?,
-        most: if most == 0 { usize::MAX } else { most },
+        limit: if limit == 0 { usize::MAX } else { limit },
         acknowledges,
         delivered: Delivered::default(),
     };
@@ -106,7 +106,7 @@ impl Reader<'_> {
             .filter_map(|(origin, _)| first(origin, before.of(origin)))
             .collect();
         let (mut places, mut replies) = (Vec::new(), Vec::new());
-        while replies.len() < self.most
+        while replies.len() < self.limit
             && self.delivered.has_room()
             && let Some((id, origin)) = next.pop_first()
         {
@@ -145,7 +145,7 @@ impl Reader<'_> {
         let mut replies = Vec::new();
         for (place, pending) in group.pending_in(from..=EntryId::MAX, Some(&self.consumer)) {
             // An empty reply would say that nothing is pending.
-            if replies.len() == self.most || !replies.is_empty() && !self.delivered.has_room() {
+            if replies.len() == self.limit || !replies.is_empty() && !self.delivered.has_room() {
                 break;
             }
             self.delivered

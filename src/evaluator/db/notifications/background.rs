@@ -196,10 +196,10 @@ impl Db<'_> {
         if !view.has_passed() {
             return Ok(false);
         }
-        let mut read = |view: &KeyView, most: usize| {
-            let mut budget = most;
+        let mut read = |view: &KeyView, limit: usize| {
+            let mut budget = limit;
             let found = view.type_within(&mut budget, source.store);
-            *records += most - budget;
+            *records += limit - budget;
             found
         };
         // The deadline of a deleted key stays, too.

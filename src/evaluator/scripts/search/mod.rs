@@ -89,7 +89,7 @@ fn next_match(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result<
 }
 
 fn replace(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result<Vec<Value>> {
-    let most = lower_half(inputs.integer_or(4, i32::MAX.into())?);
+    let limit = lower_half(inputs.integer_or(4, i32::MAX.into())?);
     let with = match inputs.get(3) {
         Some(with @ (Value::Table(_) | Value::Function(_))) => with.clone(),
         Some(Value::String(_) | Value::Integer(_) | Value::Number(_)) => {
@@ -98,14 +98,14 @@ fn replace(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result<Vec
         _ => return Err(inputs.error(3, "string/function/table expected")),
     };
     let (anchor, pattern) = anchored(pattern);
-    let most = if anchor == Anchor::Start {
-        most.min(1)
+    let limit = if anchor == Anchor::Start {
+        limit.min(1)
     } else {
-        most
+        limit
     };
     let mut matcher = Matcher::new(inputs.lua, text);
     let (mut out, mut copied, mut from, mut count) = (Vec::new(), 0, 0, 0);
-    while count < most
+    while count < limit
         && let Some(found) = search(&mut matcher, from, (anchor, pattern))?
     {
         out.extend(text.get(copied..found.start).unwrap_or_default());

@@ -54,9 +54,9 @@ fn they_answer_as_those_of_lua() {
     let ours = super::library(&lua).unwrap();
     let both: Function = lua.load(BOTH).set_name("=(test)").into_function().unwrap();
     for _ in 0..20_000 {
-        let mut draw = |pieces: &str, most| -> String {
+        let mut draw = |pieces: &str, limit| -> String {
             let pieces: Vec<&str> = pieces.split(' ').collect();
-            let count = rng.usize(..=most);
+            let count = rng.usize(..=limit);
             (0..count).map(|_| *rng.choice(&pieces).unwrap()).collect()
         };
         let (text, pattern) = (draw(OF_TEXTS, 8), draw(OF_PATTERNS, 5));

@@ -15,10 +15,10 @@ fn expiring(prefix: &str, count: usize) -> CommandBatch {
 
 /// Scans all keys. Returns them, and the most records that a round has read.
 fn scan(region: &mut Region) -> (Vec<String>, usize) {
-    let (mut keys, mut cursor, mut most) = (Vec::new(), "0".to_owned(), 0);
+    let (mut keys, mut cursor, mut limit) = (Vec::new(), "0".to_owned(), 0);
     loop {
         let reply = region.attempt(LATER, &batch(0, &format!("SCAN {cursor}")));
-        most = most.max(region.reads.take());
+        limit = limit.max(region.reads.take());
         let Some(reply) = reply else { continue };
         let reply = shown("SCAN", &reply.1);
         let mut found = reply.split(' ').map(str::to_owned);
@@ -26,7 +26,7 @@ fn scan(region: &mut Region) -> (Vec<String>, usize) {
         keys.extend(found);
         if cursor == "0" {
             keys.sort();
-            return (keys, most);
+            return (keys, limit);
         }
     }
 }
@@ -85,9 +85,9 @@ fn a_statement_of_a_scan_reads_little_of_what_has_gone() {
     }
     region.restart();
     region.reads.set(0);
-    let (keys, most) = scan(&mut region);
+    let (keys, limit) = scan(&mut region);
     assert_eq!(keys, ["again", "live"]);
-    assert!(most < COUNT / 3, "{most}");
+    assert!(limit < COUNT / 3, "{limit}");
     assert_eq!(region.run(LATER, "DBSIZE"), "2");
     region.restart();
     region.run(LATER, "FLUSHDB");

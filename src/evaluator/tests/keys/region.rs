@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
-    Access, CacheWork, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Job,
+    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, EvictionWork, Job,
     KeyAnswer, KeyCount, KeyRequest, RoundOutcome, Statement, Task, TaskOutcome,
 };
 use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
@@ -159,7 +159,7 @@ impl Region {
         let query = FeedQuery {
             position: FeedPosition::START,
             prefix: Bytes::new(),
-            most: 10_000,
+            limit: 10_000,
             bytes_max: 1 << 20,
             visits_max: 10_000,
         };
@@ -280,9 +280,9 @@ impl Region {
             }),
             is_alone: false,
             is_space_low: false,
-            cache: CacheWork {
+            cache: EvictionWork {
                 eviction: self.eviction,
-                ..CacheWork::default()
+                ..EvictionWork::default()
             },
             key_bytes_max: 100,
             value_bytes_max: 2 << 20,

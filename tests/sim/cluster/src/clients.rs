@@ -8,7 +8,8 @@ use sterna_core::node::{Input, RequestId};
 use sterna_core::{
     Condition, Consistency, Data, Denied, Duration, Element, Etag, Feature, FeedAnswer,
     FeedPosition, FeedQuery, KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome,
-    ReadWhat, Refusal, RegionId, Request, Session, Shown, Time, Token, WhenBehind, Write, WriteOp,
+    ReadWhat, Refusal, RegionId, Request, Session, Time, Token, VisibleValue, WhenBehind, Write,
+    WriteOp,
 };
 
 use crate::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
@@ -87,7 +88,7 @@ fn everything(prefix: Bytes) -> Box<FeedQuery> {
     Box::new(FeedQuery {
         position: FeedPosition::START,
         prefix,
-        most: 10,
+        limit: 10,
         bytes_max: 1_000,
         visits_max: 1_000,
     })
@@ -158,7 +159,7 @@ impl Simulation {
                     listed: Listed::Counters,
                     prefix: key,
                     from: Bytes::new(),
-                    most: 10,
+                    limit: 10,
                     bytes_max: 1_000,
                     visits_max: 1_000,
                 },
@@ -414,11 +415,11 @@ impl Simulation {
                 Outcome::Read(Data::Feed(FeedAnswer::Page(page)), _),
             ) => {
                 let sums = page.items.iter().filter_map(|(_, shown)| match shown {
-                    Shown::Counter(sum) => Some(*sum),
-                    Shown::Nothing
-                    | Shown::Values(_)
-                    | Shown::Object { .. }
-                    | Shown::Extended { .. } => None,
+                    VisibleValue::Counter(sum) => Some(*sum),
+                    VisibleValue::Nothing
+                    | VisibleValue::Values(_)
+                    | VisibleValue::Object { .. }
+                    | VisibleValue::Extended { .. } => None,
                 });
                 history.on_add(span, &query.prefix, 0, Some(sums.sum()))?;
                 "read"

@@ -37,10 +37,10 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
     let partitions = if regions < 4 { rng.u16(1..=3) } else { 1 };
     let copies = if rng.bool() { 3 } else { 5 };
     let (of_values, of_tasks) = if has_own_partitions {
-        let most = if regions < 4 { 2 } else { 1 };
+        let limit = if regions < 4 { 2 } else { 1 };
         (
-            PartitionId::indexes(KeyspaceKind::Http, 1 << rng.u8(0..=most)),
-            PartitionId::indexes(KeyspaceKind::Redis, 1 << rng.u8(1..=most)),
+            PartitionId::indexes(KeyspaceKind::Http, 1 << rng.u8(0..=limit)),
+            PartitionId::indexes(KeyspaceKind::Redis, 1 << rng.u8(1..=limit)),
         )
     } else {
         (0..=partitions - 1, PartitionId::ONLY..=PartitionId::ONLY)

@@ -165,8 +165,8 @@ pub(crate) const RULES: &[Rule] = &[
     rule(
         "replies: a slice ends with a whole member",
         "../evaluator/cache/jobs.rs",
-        "cost < most || is_same_member(&elements, next)",
-        "cost < most",
+        "cost < limit || is_same_member(&elements, next)",
+        "cost < limit",
     ),
     rule(
         "replies: invalidations wait for the replies that are held",

@@ -76,8 +76,8 @@ impl Strong {
             let own: Vec<&Vec<NodeId>> = order.iter().filter_map(|it| regions.get(it)).collect();
             let voters: usize = own.iter().map(|nodes| nodes.len()).sum();
             // As in a topology file, no region may have half of the voters, unless there are only two.
-            let most = voters.saturating_sub(usize::from(own.len() > 2)) / 2;
-            let is_even = own.len() == 1 || own.iter().all(|nodes| nodes.len() <= most);
+            let limit = voters.saturating_sub(usize::from(own.len() > 2)) / 2;
+            let is_even = own.len() == 1 || own.iter().all(|nodes| nodes.len() <= limit);
             let count = if is_even { usize::MAX } else { 1 };
             let members = own.iter().flat_map(|nodes| nodes.iter().take(count));
             *regions = BTreeMap::from([(RegionId::ALL, members.copied().collect())]);

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::evaluation::{Access, CommandBatch, Statement, TaskOutcome};
-use sterna_core::{FeedPage, Operation, Shown, Slot};
+use sterna_core::{FeedPage, Operation, Slot, VisibleValue};
 use sterna_wire::resp::encode_all;
 
 use crate::history::DELTA_BITS;
@@ -111,7 +111,7 @@ pub(crate) fn fed_value(page: &FeedPage, keys: &[String; 2]) -> Result<i128, Str
     }
     match page.items.as_slice() {
         [] => Ok(0),
-        [(_, left @ Shown::Object { added, .. }), (_, right)] if left == right => {
+        [(_, left @ VisibleValue::Object { added, .. }), (_, right)] if left == right => {
             Ok(added.unwrap_or(0))
         }
         items => Err(format!("the feed has different values: {items:?}")),

@@ -7,7 +7,7 @@ use fastrand::Rng;
 use sterna_core::state::feed;
 use sterna_core::{
     Collection, Element, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Memory,
-    PartitionId, RecordKey, Shown, Wall,
+    PartitionId, RecordKey, VisibleValue, Wall,
 };
 
 use crate::network::SimResult;
@@ -17,7 +17,7 @@ pub(crate) struct Reader {
     /// Its own, so that it does not change what the regions do.
     rng: Rng,
     position: FeedPosition,
-    pub(crate) copy: BTreeMap<RecordKey, Shown>,
+    pub(crate) copy: BTreeMap<RecordKey, VisibleValue>,
 }
 
 impl Reader {
@@ -39,7 +39,7 @@ impl Reader {
         let query = FeedQuery {
             position: self.position.clone(),
             prefix: Bytes::new(),
-            most: self.rng.usize(1..4),
+            limit: self.rng.usize(1..4),
             bytes_max: 1_000,
             visits_max: self.rng.usize(1..4),
         };
@@ -72,7 +72,7 @@ impl Reader {
                     };
                     kept.key != key.key || !is_element
                 });
-            } else if shown == Shown::Nothing {
+            } else if shown == VisibleValue::Nothing {
                 self.copy.remove(&key);
             } else {
                 self.copy.insert(key, shown);
@@ -84,7 +84,7 @@ impl Reader {
     /// Forgets what has expired, as readers do.
     pub(crate) fn expire(&mut self, now: Wall) {
         self.copy.retain(|_, shown| {
-            if let Shown::Values(values) = shown {
+            if let VisibleValue::Values(values) = shown {
                 values.retain(|value| value.expires.is_none_or(|expires| expires > now));
                 return !values.is_empty();
             }

@@ -55,7 +55,7 @@ struct Woken {
 
 /// The command batches of a partition that wait.
 #[derive(Debug, Default)]
-pub(crate) struct Takers {
+pub(crate) struct BlockedClients {
     waiting: BTreeMap<Place, Waiting>,
     last_place: u64,
     lines: BTreeMap<Bytes, BTreeMap<Wanted, Line>>,
@@ -77,7 +77,7 @@ pub(crate) fn since(batch: &Pending) -> Option<Wall> {
     *since
 }
 
-impl Takers {
+impl BlockedClients {
     /// A command batch has found nothing in these keys.
     pub(crate) fn wait(&mut self, batch: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
         self.last_place += 1;

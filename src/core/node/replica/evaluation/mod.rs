@@ -14,25 +14,25 @@ use bytes::Bytes;
 use sterna_consensus::{LogIndex, PendingRead, Position, Raft, ReadState, Term};
 
 use crate::evaluation::{
-    Awaited, COMMAND_MICROS_MAX, CacheWork, EvalRound, Evaluated, Evaluation, Job, Jobs, Room,
-    RoundOutcome, TaskOutcome,
+    Awaited, COMMAND_MICROS_MAX, EvalRound, Evaluated, Evaluation, EvictionWork, Job, Jobs,
+    RoundOutcome, TaskOutcome, WriteBudget,
 };
 use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
 use crate::node::event::{DiskSpace, Output, Present};
 use crate::node::fence::SeenFences;
-use crate::node::pace::Pace;
 use crate::node::pending::{Pending, ReplyTo};
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
 use crate::node::stages::EntryTimes;
+use crate::node::tuning::GroupTuning;
 use crate::replicate::{Local, Replicator};
 use crate::request::{Outcome, Unavailable, Write, WriteOp};
 use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
 use crate::{Duration, Element, PartitionId, RecordKey, Time, Wall};
 
 use super::eviction::Evictions;
-use blocked_clients::{SEND_AGAIN, Takers, since};
+use blocked_clients::{BlockedClients, SEND_AGAIN, since};
 use parked::{Parked, Reason};
 
 /// The most command batches in a round.
@@ -124,7 +124,7 @@ pub(super) struct Evaluations {
     queue: VecDeque<Pending>,
     /// In order. Only the last one may still be evaluated.
     running: VecDeque<Running>,
-    takers: Takers,
+    blocked: BlockedClients,
     parked: Parked,
     /// What the last evaluated round has left.
     jobs: Jobs,
@@ -153,7 +153,7 @@ impl Evaluations {
             partition,
             queue: VecDeque::new(),
             running: VecDeque::new(),
-            takers: Takers::default(),
+            blocked: BlockedClients::default(),
             parked: Parked::default(),
             jobs: Jobs::default(),
             first_remembered: 0,
@@ -169,7 +169,7 @@ impl Evaluations {
     }
 
     pub(super) fn push(&mut self, batch: Pending) {
-        self.queue.extend(self.takers.admit(batch));
+        self.queue.extend(self.blocked.admit(batch));
     }
 
     /// Whether any may still take effect.
@@ -195,7 +195,7 @@ impl Evaluations {
 
     /// The size of the command batches that wait for room.
     pub(super) fn bytes_awaiting_room(&self) -> u64 {
-        let waiting = self.parked.awaiting(Awaited::Room);
+        let waiting = self.parked.awaiting(Awaited::WriteBudget);
         waiting.map(|it| it.size() as u64).sum()
     }
 
@@ -236,7 +236,7 @@ impl Evaluations {
 
     /// The client that has waited since then has left.
     pub(super) fn on_left(&mut self, since: Wall, turn: &mut Turn<'_>) {
-        self.takers
+        self.blocked
             .on_left(since, turn.present.time, &mut turn.services.outputs);
     }
 
@@ -265,7 +265,7 @@ impl Evaluations {
     }
 
     /// How many of the queued command batches the next round takes, and whether it gains by waiting for more.
-    fn next_round(&self, pace: &Pace) -> (usize, bool) {
+    fn next_round(&self, tuning: &GroupTuning) -> (usize, bool) {
         let (mut count, mut statements, mut bytes) = (0, 0, 0);
         for pending in self.queue.iter().take(ROUND_TASKS_MAX) {
             if pending.cache_hints().unless.is_some() {
@@ -276,11 +276,11 @@ impl Evaluations {
             count += 1;
             statements += batch.map_or(1, |batch| batch.statements.len());
             bytes += pending.size();
-            if statements >= pace.round_statements_full || bytes >= ROUND_BYTES_FULL {
+            if statements >= tuning.round_statements_full || bytes >= ROUND_BYTES_FULL {
                 break;
             }
         }
-        let is_small = statements < pace.round_statements_full && bytes < pace.entry_bytes_full;
+        let is_small = statements < tuning.round_statements_full && bytes < tuning.entry_bytes_full;
         (count, is_small && !self.jobs.has_load())
     }
 
@@ -294,10 +294,10 @@ impl Evaluations {
     ) {
         let applied = local.state;
         let now = turn.present.time;
-        self.queue.extend(self.takers.take_due(now));
-        let room = evictions.room(self.unapplied_bytes());
-        if room != Room::Bytes(0) {
-            self.release(|awaited| awaited == Awaited::Room);
+        self.queue.extend(self.blocked.take_due(now));
+        let write_budget = evictions.write_budget(self.unapplied_bytes());
+        if write_budget != WriteBudget::Bytes(0) {
+            self.release(|awaited| awaited == Awaited::WriteBudget);
         }
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
         // The other jobs write, so their next slice follows when the last is applied.
@@ -309,8 +309,8 @@ impl Evaluations {
             || evictions.has_victims()
             || self.has_many_changes();
         let layout = &turn.context.config.layout;
-        let pace = Pace::of(layout, self.partition);
-        let is_busy = self.is_evaluating() || self.running.len() >= pace.running_max;
+        let tuning = GroupTuning::of(layout, self.partition);
+        let is_busy = self.is_evaluating() || self.running.len() >= tuning.running_max;
         let is_cache_valid = self.changed.is_some() && self.term == raft.term();
         let last = self.without_cleanups(raft.last());
         let store_has_log =
@@ -321,7 +321,7 @@ impl Evaluations {
         if is_busy || !has_work || !is_current || applied.cache.is_emptying() {
             return;
         }
-        let (count, may_grow) = self.next_round(pace);
+        let (count, may_grow) = self.next_round(tuning);
         // Each entry costs messages and a sync on every follower. So command batches gather while the last one is written.
         let is_writing = raft.durable_index() < last.index && raft.followers().next().is_some();
         if is_writing && (may_grow || layout.is_strong(self.partition.keyspace)) {
@@ -345,9 +345,9 @@ impl Evaluations {
         (self.changed, self.term) = (Some(Vec::new()), raft.term());
         let sweep_until = self.sweep_limit.map_or(time.now, |it| it.min(time.now));
         let options = layout.cache(self.partition);
-        let cache = CacheWork {
+        let cache = EvictionWork {
             ttl: options.ttl,
-            room,
+            write_budget,
             eviction: options.capacity.map(|it| it.eviction).unwrap_or_default(),
             victims: evictions.take_victims(),
         };
@@ -370,7 +370,7 @@ impl Evaluations {
             is_space_low: turn.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
             value_bytes_max: layout.limits.value_bytes_max,
-            effects_bytes_max: pace.effects_bytes_max,
+            effects_bytes_max: tuning.effects_bytes_max,
             cache,
         };
         assert_eq!(round.tasks.len(), tasks.len(), "only tasks are queued");
@@ -467,14 +467,14 @@ impl Evaluations {
                     |key: &Bytes| evaluation.writes.iter().any(|write| write.key == key);
                 let is_used =
                     |key: &Bytes| matches!(result, Evaluated::Waits(..)) || is_changed(key);
-                self.takers.on_evaluated(since, is_used, now, outputs);
+                self.blocked.on_evaluated(since, is_used, now, outputs);
             }
             // It waits from now on, so that it misses no merge while its round is being confirmed.
             if let Evaluated::Waits(keys, wanted) = result
                 && let Some(batch) = batch.take()
             {
                 batch.announce_waiting(outputs);
-                self.takers.wait(batch, keys.clone(), wanted.clone(), now);
+                self.blocked.wait(batch, keys.clone(), wanted.clone(), now);
             }
         }
         self.jobs.clone_from(&evaluation.jobs);
@@ -541,7 +541,7 @@ impl Evaluations {
             self.on_changed(changed, turn);
         } else if *reply == Reply::Revealed {
             self.changed = None;
-            self.takers.wake_all();
+            self.blocked.wake_all();
         }
         let is_reached = |running: &Running| {
             let own = running.position;
@@ -577,7 +577,7 @@ impl Evaluations {
                 |it: &&RecordKey| matches!(it.element, Element::Item(_) | Element::Score(_));
             let added = records.iter().filter(is_element).count();
             if let Some(RecordKey { key, .. }) = records.first() {
-                self.takers
+                self.blocked
                     .wake(key, added, turn.present.time, &mut turn.services.outputs);
             }
         }
@@ -628,7 +628,7 @@ impl Evaluations {
         }
         for (key, count) in evaluation.ready {
             let outputs = &mut turn.services.outputs;
-            self.takers.wake(&key, count, turn.present.time, outputs);
+            self.blocked.wake(&key, count, turn.present.time, outputs);
         }
     }
 
@@ -643,7 +643,7 @@ impl Evaluations {
     fn take_back(&mut self, lost: VecDeque<Running>) {
         // The evaluator remembers changes that were not written.
         self.changed = None;
-        self.takers.wake_all();
+        self.blocked.wake_all();
         self.jobs = Jobs::default();
         let tasks = lost.into_iter().flat_map(|running| running.tasks);
         self.requeue(tasks.flatten());
@@ -654,7 +654,7 @@ impl Evaluations {
     pub(super) fn take_unserved(&mut self) -> Vec<Pending> {
         self.take_back_running();
         let queue = std::mem::take(&mut self.queue).into_iter();
-        queue.chain(self.takers.take_all()).collect()
+        queue.chain(self.blocked.take_all()).collect()
     }
 
     /// Takes back those that were not evaluated and whose deadline has passed, and answers the others.
@@ -665,8 +665,8 @@ impl Evaluations {
         committed: LogIndex,
         outputs: &mut Vec<Output>,
     ) -> Vec<Pending> {
-        self.takers.expire(now, outputs);
-        self.queue.extend(self.takers.take_due(now));
+        self.blocked.expire(now, outputs);
+        self.queue.extend(self.blocked.take_due(now));
         let is_late = |batch: &Pending| {
             batch.deadline <= now && (!keeps_commands || batch.deadline_at_leader() <= now)
         };

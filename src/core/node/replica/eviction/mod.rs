@@ -17,7 +17,7 @@ mod last_uses;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::evaluation::{Room, Victim};
+use crate::evaluation::{Victim, WriteBudget};
 use crate::state::{Candidate, CandidatesPage, CandidatesQuery, KeyTime, LiveSize};
 use crate::{Capacity, Duration, Eviction, RegionId, Time, Token, Wall};
 
@@ -171,10 +171,10 @@ impl Situation<'_> {
             TARGET_PERCENT
         };
         // A round takes a round trip. Writes that would not fit after it must not each wait for another.
-        let room = share(self.capacity, CLIENTS_WAIT_PERCENT - target);
+        let write_budget = share(self.capacity, CLIENTS_WAIT_PERCENT - target);
         let lacking = self
             .waiting_bytes
-            .saturating_sub(room)
+            .saturating_sub(write_budget)
             .min(share(self.capacity, LACKING_PERCENT_MAX));
         (self.live.bytes + lacking).saturating_sub(share(self.capacity, target))
     }
@@ -330,10 +330,10 @@ impl Evictions {
         // A key that can never fit must not displace the others first.
         let must_go = |it: &Candidate| it.has_expired || it.bytes > at.capacity.bytes_max;
         candidates.sort_by_key(|(candidate, idle_ms)| Reverse((must_go(candidate), *idle_ms)));
-        let most = candidates.len().div_ceil(KEYS_PER_VICTIM);
+        let limit = candidates.len().div_ceil(KEYS_PER_VICTIM);
         let (mut victims, mut freed) = (Vec::new(), 0);
         for (candidate, _) in candidates {
-            if freed >= at.excess() || victims.len() >= most && !candidate.has_expired {
+            if freed >= at.excess() || victims.len() >= limit && !candidate.has_expired {
                 break;
             }
             freed += candidate.bytes;
@@ -415,16 +415,17 @@ impl Evictions {
     }
 
     /// What the next round may write, beside so many bytes of earlier ones that are not applied yet.
-    pub(super) fn room(&self, unapplied: usize) -> Room {
+    pub(super) fn write_budget(&self, unapplied: usize) -> WriteBudget {
         let Some(capacity) = self.capacity else {
-            return Room::Unlimited;
+            return WriteBudget::Unlimited;
         };
         if self.is_exhausted && self.bytes >= capacity.bytes_max {
-            return Room::Full;
+            return WriteBudget::Full;
         }
         let ceiling = share(capacity, CLIENTS_WAIT_PERCENT).max(self.eased);
-        let room = usize::try_from(ceiling.saturating_sub(self.bytes)).unwrap_or(usize::MAX);
-        Room::Bytes(room.saturating_sub(unapplied))
+        let write_budget =
+            usize::try_from(ceiling.saturating_sub(self.bytes)).unwrap_or(usize::MAX);
+        WriteBudget::Bytes(write_budget.saturating_sub(unapplied))
     }
 
     /// Whether changes of other regions come faster than keys are evicted. If none can be, the changes are merged all the same.

@@ -8,8 +8,8 @@ use crate::NodeId;
 use crate::node::applier::{SnapshotItem, StoreOp};
 use crate::node::event::{Output, Report};
 use crate::node::message::Message;
-use crate::node::pace::Pace;
 use crate::node::services::Turn;
+use crate::node::tuning::GroupTuning;
 
 use super::Replica;
 use super::log::disk_order::AfterSync;
@@ -49,9 +49,9 @@ impl Replica {
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
-        let pace = Pace::of(&turn.context.config.layout, self.partition);
+        let tuning = GroupTuning::of(&turn.context.config.layout, self.partition);
         let is_far = !turn.context.config.layout.is_near(fetch.sender());
-        if fetch.has_stopped(turn.present.time, pace.part_timeout) {
+        if fetch.has_stopped(turn.present.time, tuning.part_timeout) {
             fetch.restart(leader);
             self.clear(None, turn);
         } else if turn.services.may_copy(turn.present.time)

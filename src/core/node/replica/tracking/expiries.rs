@@ -49,7 +49,7 @@ impl Expiries {
         Some(Query::Deadlines {
             between: Wall(self.until.0 + 1)..=now,
             after: self.after.clone(),
-            most: PAGE_KEYS_MAX,
+            limit: PAGE_KEYS_MAX,
         })
     }
 

@@ -2,8 +2,8 @@
 
 use sterna_consensus::Payload;
 use sterna_core::evaluation::{
-    Access, CacheWork, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, Reply,
-    Task, TaskOutcome,
+    Access, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, EvictionWork,
+    Reply, Task, TaskOutcome,
 };
 use sterna_core::node::StoreOp;
 use sterna_core::state::KeyTime;
@@ -132,7 +132,7 @@ impl Simulation {
             key_bytes_max: usize::MAX,
             value_bytes_max: usize::MAX,
             effects_bytes_max: EFFECTS_BYTES_MAX,
-            cache: CacheWork::default(),
+            cache: EvictionWork::default(),
         };
         let disk = &self.machines.get(&node).ok_or("no such node")?.disk;
         let outcome = self

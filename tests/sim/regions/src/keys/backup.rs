@@ -37,7 +37,7 @@ impl Backup {
         let query = FeedQuery {
             position: self.position.clone(),
             prefix: bytes::Bytes::new(),
-            most: rng.usize(1..60),
+            limit: rng.usize(1..60),
             bytes_max: 10_000,
             visits_max: rng.usize(1..60),
         };

@@ -36,7 +36,7 @@ pub(super) fn round(region: RegionId, time: KeyTime) -> EvalRound {
         sweep: None,
         is_alone: false,
         is_space_low: false,
-        cache: sterna_core::evaluation::CacheWork::default(),
+        cache: sterna_core::evaluation::EvictionWork::default(),
         key_bytes_max: 100,
         value_bytes_max: 20_000,
         effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,

@@ -124,8 +124,8 @@ impl Commands {
     }
 
     fn time(&self, rng: &mut Rng) -> u64 {
-        let most = rng.choice(self.times).copied();
-        rng.u64(1..most.unwrap_or(2))
+        let limit = rng.choice(self.times).copied();
+        rng.u64(1..limit.unwrap_or(2))
     }
 
     fn text(&mut self) -> String {

@@ -197,8 +197,8 @@ fn step(
         967..975 => regions.change_leader(id, rng.usize(0..=4))?,
         975..983 => regions.forget(id)?,
         983..992 => {
-            let most = rng.choice([3, 3, 30, 100, 10_000]).unwrap_or(1);
-            regions.wait(rng.u64(0..most * 1_000_000))?;
+            let limit = rng.choice([3, 3, 30, 100, 10_000]).unwrap_or(1);
+            regions.wait(rng.u64(0..limit * 1_000_000))?;
         }
         992..1_000 if plan == Plan::WrongClock => {
             let region = regions.network.region(id)?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{CacheWork, EvalRound, Evaluate as _, Victim};
+use sterna_core::evaluation::{EvalRound, Evaluate as _, EvictionWork, Victim};
 use sterna_core::replicate::Settings;
 use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, audit, candidates, expiry};
 use sterna_core::{
@@ -237,10 +237,10 @@ impl Regions {
             cluster_version: state.cluster_version,
             sweep: region.replicator.sweepable(time.now, &region.local()),
             is_alone,
-            cache: CacheWork {
+            cache: EvictionWork {
                 eviction: self.eviction,
                 victims,
-                ..CacheWork::default()
+                ..EvictionWork::default()
             },
             ..client::round(id, time)
         };

@@ -14,14 +14,14 @@ const VALID_FOR: Duration = Duration::from_millis(700);
 const STEADY_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-struct Claim {
+struct LeaderHint {
     node: NodeId,
     term: Term,
     first_at: Time,
     last_at: Time,
 }
 
-impl Claim {
+impl LeaderHint {
     fn is_valid(&self, now: Time) -> bool {
         now.since(self.last_at) < VALID_FOR
     }
@@ -29,9 +29,9 @@ impl Claim {
 
 /// What the neighbours have said.
 #[derive(Debug, Default)]
-pub(super) struct Claims(BTreeMap<PartitionId, Claim>);
+pub(super) struct LeaderHints(BTreeMap<PartitionId, LeaderHint>);
 
-impl Claims {
+impl LeaderHints {
     /// Notes a claim. Returns false if a later leader is known.
     pub(super) fn add(
         &mut self,
@@ -44,7 +44,7 @@ impl Claims {
             return false;
         }
         let same = known.filter(|known| (known.node, known.term) == (node, term));
-        let claim = Claim {
+        let claim = LeaderHint {
             node,
             term,
             first_at: same.map_or(now, |same| same.first_at),
@@ -84,10 +84,11 @@ mod tests {
     #[test]
     fn clients_are_sent_only_to_a_leader_that_has_led_for_a_while() {
         let at = |millis| Time(0).after(Duration::from_millis(millis));
-        let mut claims = Claims::default();
+        let mut leader_hints = LeaderHints::default();
         let mut claim = |millis, node, term| {
-            claims.add(at(millis), NodeId(node), (PARTITION, term));
-            let steady = [millis, millis + 700].map(|millis| claims.steady(at(millis)).next());
+            leader_hints.add(at(millis), NodeId(node), (PARTITION, term));
+            let steady =
+                [millis, millis + 700].map(|millis| leader_hints.steady(at(millis)).next());
             assert_eq!(steady[1], None);
             steady[0].map(|(_, node)| node.0)
         };
@@ -97,7 +98,7 @@ mod tests {
         // The former leader has not noticed.
         assert_eq!(claim(800, 1, 5), None);
         assert_eq!(claim(1300, 2, 6), Some(2));
-        claims.forget_ended(at(1400), &[(PARTITION, 7)]);
-        assert_eq!(claims.steady(at(1400)).next(), None);
+        leader_hints.forget_ended(at(1400), &[(PARTITION, 7)]);
+        assert_eq!(leader_hints.steady(at(1400)).next(), None);
     }
 }

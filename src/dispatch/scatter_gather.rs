@@ -18,7 +18,7 @@ const HELD_BYTES_MAX: usize = 256 << 20;
 
 /// The first statements of a batch, until all their replies are taken.
 #[derive(Debug, Default)]
-pub(crate) struct Division {
+pub(crate) struct ScatterGather {
     parts: BTreeMap<u16, Part>,
     /// For each statement, in order.
     joins: VecDeque<Join>,
@@ -56,7 +56,7 @@ enum How {
     Transaction(Vec<Join>),
 }
 
-impl Division {
+impl ScatterGather {
     /// Divides the first statements: as many as may overtake each other if they are for different partitions.
     pub(crate) fn new(statements: &[Statement], slots: Slots) -> Self {
         let mut shares: BTreeMap<u16, Vec<Statement>> = BTreeMap::new();
@@ -388,7 +388,7 @@ mod tests {
     use crate::Port;
 
     /// `a` is in the second of two partitions, `b` and `c` are in the first.
-    fn division(commands: &str) -> Division {
+    fn division(commands: &str) -> ScatterGather {
         let first = PartitionId {
             keyspace: KeyspaceId(1),
             index: *PartitionId::indexes(KeyspaceKind::Redis, 2).start(),
@@ -404,10 +404,10 @@ mod tests {
             ],
         };
         let statements: Vec<Statement> = commands.split('|').map(statement).collect();
-        Division::new(&statements, Slots::new(Some(first), Port::Ordinary, 0))
+        ScatterGather::new(&statements, Slots::new(Some(first), Port::Ordinary, 0))
     }
 
-    fn round(division: &mut Division) -> Vec<(u16, usize)> {
+    fn round(division: &mut ScatterGather) -> Vec<(u16, usize)> {
         let round = division.next_round(1 << 30).into_iter();
         round
             .map(|(number, statements)| (number, statements.len()))

@@ -6,11 +6,11 @@ use crate::{Duration, Eviction, Timestamp, Token};
 
 /// The part of a [`EvalRound`](super::EvalRound) for a cache. The default asks for nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct CacheWork {
+pub struct EvictionWork {
     /// The time to live of a key that is created or overwritten without one.
     pub ttl: Option<Duration>,
     /// How much clients may write.
-    pub room: Room,
+    pub write_budget: WriteBudget,
     /// Which keys may be evicted.
     pub eviction: Eviction,
     /// Evict these keys first.
@@ -28,7 +28,7 @@ pub struct Victim {
 
 /// How much a round may add to a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Room {
+pub enum WriteBudget {
     /// There is no limit.
     #[default]
     Unlimited,
@@ -40,7 +40,7 @@ pub enum Room {
 
 /// The part of an [`Evaluation`](super::Evaluation) for a cache.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct CacheReport {
+pub struct EvictionReport {
     /// The tokens of the keys that clients have used, if keys may be evicted.
     pub used: Vec<Token>,
     /// How many of the victims existed.

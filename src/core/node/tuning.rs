@@ -6,7 +6,7 @@ use crate::{Duration, Limits, PartitionId};
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct GroupTuning {
     /// The election timeout, as a multiple of the configured one.
     pub(super) election_factor: u64,
     /// A log entry or a Raft message of this size gets no further writes or entries.
@@ -28,7 +28,7 @@ pub(super) struct Pace {
     pub(super) part_timeout: Duration,
 }
 
-impl Pace {
+impl GroupTuning {
     /// For a group in one region. Rounds are small, so that one can be evaluated while the last is written.
     const NEAR: Self = Self {
         election_factor: 1,
