@@ -15,8 +15,6 @@ mod cluster_state;
 mod cluster_versions;
 #[path = "harness/command.rs"]
 mod command;
-#[path = "sim/cluster/src/history.rs"]
-mod history;
 #[path = "harness/lifecycle.rs"]
 mod lifecycle;
 #[path = "crash/listings.rs"]
@@ -58,6 +56,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_client::{Client, Error, Outcome};
 use sterna_core::Consistency;
+use sterna_test_support::history;
 use tokio::task::JoinSet;
 use tokio::time::interval;
 

@@ -3,18 +3,15 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use sterna_test_support::programs::lacks;
+
 use super::connection::Connection;
 use super::{COMMANDS_PER_SEED, Comparison, Contents, RedisServer, Servers};
 
 /// Two servers. Without the program `redis-server` it says so, and returns `None`.
 fn start() -> Option<(RedisServer, RedisServer)> {
-    let servers = RedisServer::start()
-        .unwrap()
-        .zip(RedisServer::start().unwrap());
-    if servers.is_none() {
-        println!("not tested: there is no program redis-server");
-    }
-    servers
+    let server = || RedisServer::start().unwrap().unwrap();
+    (!lacks("redis-server")).then(|| (server(), server()))
 }
 
 /// Forwards connections to a server. Each reply with `from` gets `to` instead.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::evaluation::{Access, CommandBatch, Statement, Task};
 use sterna_core::{CacheOptions, Capacity, Eviction, Operation, Outcome, Slot};
+use sterna_test_support::history::SimResult;
 
-use crate::history::SimResult;
 use crate::layout::{CACHE, partitions_of};
 use crate::simulation::Simulation;
 use crate::tasks;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use sterna_core::node::View;
 use sterna_core::{Feature, KeyspaceKind, NodeId, PartitionId};
+use sterna_test_support::history::SimResult;
 
-use crate::history::SimResult;
 use crate::layout::partitions;
 use crate::simulation::{MILLISECOND, Simulation};
 

@@ -11,8 +11,8 @@ use sterna_core::{
     ReadWhat, Refusal, RegionId, Request, Session, Time, Token, VisibleValue, WhenBehind, Write,
     WriteOp,
 };
+use sterna_test_support::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
 
-use crate::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
 use crate::layout::{CACHE, KEYSPACE, TASKS, partition_count, partitions_of};
 use crate::simulation::{BEGIN, MILLISECOND, SECOND, Simulation};
 use crate::strong::{self, Strong};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 use sterna_core::node::DiskSpace;
 use sterna_core::{CLUSTER_VERSION, NodeId, RegionId};
+use sterna_test_support::history::SimResult;
 
-use crate::history::SimResult;
 use crate::layout::partitions;
 use crate::machine::Disk;
 use crate::simulation::{BEGIN, MILLISECOND, SECOND, Simulation};

@@ -5,7 +5,6 @@ mod claims;
 mod clients;
 mod connections;
 mod faults;
-mod history;
 mod layout;
 mod machine;
 mod mutants;
@@ -13,13 +12,12 @@ mod regions;
 mod simulation;
 mod strong;
 mod tasks;
-#[path = "../../consensus/src/without_rules.rs"]
-mod without_rules;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Parser;
+use sterna_test_support::mutation;
 
 use simulation::Seed;
 
@@ -79,7 +77,7 @@ fn main() -> ExitCode {
         without_rules,
     } = Arguments::parse();
     if let Some(name) = without_rules {
-        return without_rules::run(&name, seeds);
+        return mutation::run(&mutants::MUTANTS, &name, seeds);
     }
     let (mut failed, mut all) = (0, BTreeMap::new());
     let mut recorded = record.then(BTreeMap::new);
@@ -118,6 +116,11 @@ fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_rule_stands_once_in_the_source() {
+        assert_eq!(mutation::outdated(&mutants::MUTANTS), [""; 0]);
+    }
 
     #[test]
     fn fixed_seeds_hold() {

@@ -1,11 +1,14 @@
 //! The rules of a node that `--without-rules` removes, one at a time.
 
-use crate::without_rules::{Rule, rule};
+use sterna_test_support::mutation::{Mutants, Rule, rule};
 
-/// The directory of their files.
-pub(crate) const SOURCE: &str = "src/core";
+pub(crate) const MUTANTS: Mutants = Mutants {
+    package: env!("CARGO_PKG_NAME"),
+    source: "src/core",
+    rules: RULES,
+};
 
-pub(crate) const RULES: &[Rule] = &[
+const RULES: &[Rule] = &[
     rule(
         "a write is answered by its own log entry",
         "node/replica/writes.rs",

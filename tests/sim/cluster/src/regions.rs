@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_core::node::{Keyspace, Layout, SettledReport};
 use sterna_core::{CLUSTER_VERSION, NodeId, PartitionId, RegionId};
+use sterna_test_support::history::SimResult;
 
-use crate::history::SimResult;
 use crate::machine::{Disk, Machine};
 use crate::simulation::{SECOND, Simulation};
 

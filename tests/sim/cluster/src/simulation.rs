@@ -15,11 +15,11 @@ use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
 use sterna_core::{CLUSTER_VERSION, NodeId, PartitionId, RegionId, Time, Wall};
 use sterna_evaluator::{Evaluator, Sizes};
+use sterna_test_support::history::SimResult;
 
 use crate::clients::Clients;
 use crate::connections::Connections;
 use crate::faults::{Faults, LONGEST};
-use crate::history::SimResult;
 use crate::layout::{QUEUES, TASKS, draw_layout, partitions};
 use crate::machine::{Disk, Machine, Process, Transfer};
 use crate::regions::RegionChanges;

@@ -8,9 +8,9 @@ use sterna_core::{
     CLUSTER_VERSION, Condition, Duration, KeyspaceId, NodeId, Operation, PartitionId, RegionId,
     Timestamp, Write, WriteOp,
 };
+use sterna_test_support::history::{SimResult, Span};
 
 use crate::faults::LONGEST;
-use crate::history::{SimResult, Span};
 use crate::layout::{KEYSPACE, partitions};
 use crate::machine::{Disk, Machine, Process};
 use crate::simulation::{MILLISECOND, SECOND, Simulation};

@@ -7,7 +7,7 @@ use sterna_core::evaluation::{Access, CommandBatch, Statement, TaskOutcome};
 use sterna_core::{FeedPage, Operation, Slot, VisibleValue};
 use sterna_wire::resp::encode_all;
 
-use crate::history::DELTA_BITS;
+use sterna_test_support::history::DELTA_BITS;
 
 const SCRIPT: &str =
     "return {redis.call('INCRBY', KEYS[1], ARGV[1]), redis.call('INCRBY', KEYS[2], ARGV[1])}";

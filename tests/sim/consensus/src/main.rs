@@ -7,13 +7,13 @@ mod faults;
 mod mutants;
 mod simulation;
 mod trials;
-mod without_rules;
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use clap::Parser;
+use sterna_test_support::mutation;
 
 use crate::simulation::{Counts, run_seed};
 
@@ -46,7 +46,7 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Some(name) = &arguments.without_rules {
-        return without_rules::run(name, arguments.seeds);
+        return mutation::run(&mutants::MUTANTS, name, arguments.seeds);
     }
     let begin = Instant::now();
     let (counts, failures) = run_seeds(&arguments);
@@ -107,6 +107,11 @@ fn run_seeds(arguments: &Arguments) -> (Counts, Vec<(u64, String)>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_rule_stands_once_in_the_source() {
+        assert_eq!(mutation::outdated(&mutants::MUTANTS), [""; 0]);
+    }
 
     #[test]
     fn fixed_seeds_hold() {

@@ -1,11 +1,14 @@
 //! The rules of consensus that `--without-rules` removes, one at a time.
 
-use crate::without_rules::{Rule, rule};
+use sterna_test_support::mutation::{Mutants, Rule, rule};
 
-/// The directory of their files.
-pub(crate) const SOURCE: &str = "src/consensus";
+pub(crate) const MUTANTS: Mutants = Mutants {
+    package: env!("CARGO_PKG_NAME"),
+    source: "src/consensus",
+    rules: RULES,
+};
 
-pub(crate) const RULES: &[Rule] = &[
+const RULES: &[Rule] = &[
     // Elections.
     rule(
         "a replica votes once per term",

@@ -7,13 +7,12 @@ mod mutants;
 mod network;
 mod reader;
 mod simulation;
-#[path = "../../consensus/src/without_rules.rs"]
-mod without_rules;
 
 use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
 use network::Output;
+use sterna_test_support::mutation;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -65,7 +64,7 @@ fn main() -> ExitCode {
         without_rules,
     } = Arguments::parse();
     if let Some(name) = without_rules {
-        return without_rules::run(&name, seeds);
+        return mutation::run(&mutants::MUTANTS, &name, seeds);
     }
     let output = match (trace, record) {
         (_, true) => Output::Log,
@@ -97,6 +96,11 @@ fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_rule_stands_once_in_the_source() {
+        assert_eq!(mutation::outdated(&mutants::MUTANTS), [""; 0]);
+    }
 
     #[test]
     fn fixed_seeds_hold() {

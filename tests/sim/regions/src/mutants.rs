@@ -1,12 +1,15 @@
 //! The rules for the life of a Redis key that `--without-rules` removes, one at a time. The numbers are those in
 //! `docs/replication.md`. Some need `--seeds 3000`. Clauses that seeds rarely reach have tests in `keys/tests.rs`.
 
-use crate::without_rules::{Rule, rule};
+use sterna_test_support::mutation::{Mutants, Rule, rule};
 
-/// The directory of their files.
-pub(crate) const SOURCE: &str = "src";
+pub(crate) const MUTANTS: Mutants = Mutants {
+    package: env!("CARGO_PKG_NAME"),
+    source: "src",
+    rules: RULES,
+};
 
-pub(crate) const RULES: &[Rule] = &[
+const RULES: &[Rule] = &[
     rule(
         "1: a write in a cache inherits the birth",
         "core/state/key_life.rs",

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_core::evaluation::Reply;
+use sterna_test_support::history::SimResult;
 
 use super::commands::{Command, Meaning};
-use crate::history::SimResult;
 
 /// What clients know of a queue.
 #[derive(Default)]

@@ -15,8 +15,8 @@ use sterna_dispatch::{
     Slots, TIMEOUT, replies_of,
 };
 use sterna_evaluator::Evaluator;
+use sterna_test_support::history::SimResult;
 
-use crate::history::SimResult;
 use crate::layout::{QUEUES, partition_count, partitions_of};
 use crate::simulation::{MILLISECOND, Simulation};
 

@@ -2,12 +2,13 @@
 
 use sterna_core::evaluation::{EvalRound, Reply, Task};
 use sterna_core::{NodeId, PartitionId};
+use sterna_test_support::history::SimResult;
+
+use crate::layout::{QUEUES, partition_count, partitions_of};
+use crate::simulation::{MILLISECOND, SECOND, Simulation};
 
 use super::Connection;
 use super::commands::{Command, key};
-use crate::history::SimResult;
-use crate::layout::{QUEUES, partition_count, partitions_of};
-use crate::simulation::{MILLISECOND, SECOND, Simulation};
 
 impl Simulation {
     /// Waits until the present pipelines are answered, while all clients of all regions go on.

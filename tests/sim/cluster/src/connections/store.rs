@@ -8,12 +8,13 @@ use sterna_core::evaluation::{
 use sterna_core::node::StoreOp;
 use sterna_core::state::KeyTime;
 use sterna_core::{CLUSTER_VERSION, NodeId, PartitionId, Slot};
+use sterna_test_support::history::SimResult;
+
+use crate::layout::{QUEUES, partitions_of};
+use crate::simulation::Simulation;
 
 use super::commands::{Command, trimmed_keys};
 use super::judge::number;
-use crate::history::SimResult;
-use crate::layout::{QUEUES, partitions_of};
-use crate::simulation::Simulation;
 
 impl Simulation {
     /// The connections of a node's group whose trimmed keys these log entries change, with the partitions.

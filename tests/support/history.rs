@@ -11,26 +11,31 @@ use bytes::Bytes;
 use sterna_core::{RegionId, Timestamp};
 
 /// `Err` says why a run failed.
-pub(crate) type SimResult<T = ()> = Result<T, String>;
+pub type SimResult<T = ()> = Result<T, String>;
 
 /// Identifies a version of a value.
-pub(crate) type Version = (Timestamp, RegionId);
+pub type Version = (Timestamp, RegionId);
 
 /// Each delta is a power of two below this one, so that a sum shows its terms.
-pub(crate) const DELTA_BITS: usize = 40;
+pub const DELTA_BITS: usize = 40;
 
 /// The region and the time of an operation.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Span {
-    pub(crate) region: RegionId,
-    pub(crate) began: u64,
-    pub(crate) ended: u64,
+pub struct Span {
+    /// The region of its client.
+    pub region: RegionId,
+    /// When the client sent the request.
+    pub began: u64,
+    /// When the client got the reply.
+    pub ended: u64,
 }
 
 /// The condition of a write.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Precondition {
+pub enum Precondition {
+    /// The key has no value.
     Absent,
+    /// The key has this version.
     Is(Version),
 }
 
@@ -82,14 +87,14 @@ struct Counter {
 
 /// All operations, by key.
 #[derive(Default)]
-pub(crate) struct History {
+pub struct History {
     values: BTreeMap<Bytes, Value>,
     counters: BTreeMap<Bytes, Counter>,
 }
 
 impl History {
     /// A client has read a value, or that it was deleted.
-    pub(crate) fn on_read(
+    pub fn on_read(
         &mut self,
         span: Span,
         key: &Bytes,
@@ -116,7 +121,7 @@ impl History {
     }
 
     /// A client has written or deleted a value.
-    pub(crate) fn on_write(
+    pub fn on_write(
         &mut self,
         span: Span,
         key: &Bytes,
@@ -146,7 +151,7 @@ impl History {
     }
 
     /// A write has failed, or its outcome is unknown.
-    pub(crate) fn on_uncertain_write(
+    pub fn on_uncertain_write(
         &mut self,
         span: Span,
         key: &Bytes,
@@ -162,7 +167,7 @@ impl History {
     }
 
     /// Checks what needs all versions.
-    pub(crate) fn check_values(&self) -> SimResult {
+    pub fn check_values(&self) -> SimResult {
         for (key, known) in &self.values {
             let mut values = known.versions.values().flatten();
             if let Some(value) = values.find(|value| known.failed.contains(*value)) {
@@ -182,7 +187,7 @@ impl History {
     }
 
     /// A client has added to a counter. It knows the new value unless the outcome is unknown. A read adds 0.
-    pub(crate) fn on_add(
+    pub fn on_add(
         &mut self,
         span: Span,
         key: &Bytes,
@@ -204,7 +209,7 @@ impl History {
     }
 
     /// Checks all values that clients have seen of a counter, and the last one.
-    pub(crate) fn check_counter(&self, key: &Bytes, last: i128) -> SimResult {
+    pub fn check_counter(&self, key: &Bytes, last: i128) -> SimResult {
         let Some(Counter { seen, adds }) = self.counters.get(key) else {
             return if last == 0 {
                 Ok(())

@@ -5,17 +5,26 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::{fs, io};
 
-use crate::mutants::{RULES, SOURCE};
+/// The rules whose removal a simulator must notice.
+pub struct Mutants {
+    /// The package of the simulator.
+    pub package: &'static str,
+    /// The directory to which the files of the rules are relative.
+    pub source: &'static str,
+    /// The rules.
+    pub rules: &'static [Rule],
+}
 
 /// A rule: a piece of a source file, and its replacement without the rule.
-pub(crate) struct Rule {
+pub struct Rule {
     name: &'static str,
     file: &'static str,
     with: &'static str,
     without: &'static str,
 }
 
-pub(crate) const fn rule(
+/// A rule whose code `with` stands once in `file`.
+pub const fn rule(
     name: &'static str,
     file: &'static str,
     with: &'static str,
@@ -29,10 +38,13 @@ pub(crate) const fn rule(
     }
 }
 
-/// Prints a table of the rules whose name contains `part`.
-pub(crate) fn run(part: &str, seeds: u64) -> ExitCode {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-    match run_all(&workspace, part, seeds) {
+fn workspace() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// Prints a table of the rules whose name contains `filter`.
+pub fn run(mutants: &Mutants, filter: &str, seeds: u64) -> ExitCode {
+    match run_all(mutants, filter, seeds) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -48,21 +60,25 @@ fn report(line: &str) {
 }
 
 /// Returns whether some seed fails without each rule.
-fn run_all(workspace: &Path, part: &str, seeds: u64) -> io::Result<bool> {
+fn run_all(mutants: &Mutants, filter: &str, seeds: u64) -> io::Result<bool> {
     let copy = std::env::temp_dir().join(format!("sterna-without-rules-{}", std::process::id()));
     fs::create_dir_all(&copy)?;
     for entry in ["Cargo.toml", "Cargo.lock", "src", "tests", "benches"] {
-        copy_all(&workspace.join(entry), &copy.join(entry))?;
+        copy_all(&workspace().join(entry), &copy.join(entry))?;
     }
     report(&format!(
         "| without this rule | of {seeds} seeds fail | for example |\n|---|---|---|"
     ));
     let mut all_fail = true;
-    for rule in RULES.iter().filter(|rule| rule.name.contains(part)) {
-        let path = copy.join(SOURCE).join(rule.file);
+    for rule in mutants
+        .rules
+        .iter()
+        .filter(|rule| rule.name.contains(filter))
+    {
+        let path = copy.join(mutants.source).join(rule.file);
         let source = fs::read_to_string(&path)?;
         fs::write(&path, source.replace(rule.with, rule.without))?;
-        let (failed, example) = count_failures(&copy, seeds)?;
+        let (failed, example) = count_failures(&copy, mutants.package, seeds)?;
         fs::write(&path, source)?;
         report(&format!("| {} | {failed} | {example} |", rule.name));
         all_fail &= failed != "0";
@@ -84,18 +100,10 @@ fn copy_all(from: &Path, to: &PathBuf) -> io::Result<()> {
 }
 
 /// Returns the number of failed seeds, and the first failure.
-fn count_failures(workspace: &Path, seeds: u64) -> io::Result<(String, String)> {
+fn count_failures(workspace: &Path, package: &str, seeds: u64) -> io::Result<(String, String)> {
     let output = Command::new(env!("CARGO"))
-        .args([
-            "run",
-            "--release",
-            "--quiet",
-            "--package",
-            env!("CARGO_PKG_NAME"),
-            "--",
-            "--seeds",
-            &seeds.to_string(),
-        ])
+        .args(["run", "--release", "--quiet", "--package", package])
+        .args(["--", "--seeds", &seeds.to_string()])
         .env("CARGO_TARGET_DIR", workspace.join("target"))
         .env("RUSTFLAGS", "--cap-lints=allow")
         .current_dir(workspace)
@@ -123,26 +131,11 @@ fn count_failures(workspace: &Path, seeds: u64) -> io::Result<(String, String)> 
     Ok((failed.to_owned(), example))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_rule_stands_once_in_the_source() {
-        for rule in RULES {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("../../..")
-                .join(SOURCE)
-                .join(rule.file);
-            let source = fs::read_to_string(path).expect("a source file");
-            assert_eq!(
-                source.matches(rule.with).count(),
-                1,
-                "{}: `{}` in {}",
-                rule.name,
-                rule.with,
-                rule.file
-            );
-        }
-    }
+/// The names of the rules whose code does not stand exactly once in their file.
+pub fn outdated(mutants: &Mutants) -> Vec<&'static str> {
+    let outdated = mutants.rules.iter().filter(|rule| {
+        let source = fs::read_to_string(workspace().join(mutants.source).join(rule.file));
+        !source.is_ok_and(|source| source.matches(rule.with).count() == 1)
+    });
+    outdated.map(|rule| rule.name).collect()
 }

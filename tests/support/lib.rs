@@ -1,0 +1,6 @@
+//! What several test packages share.
+
+#[cfg(feature = "history")]
+pub mod history;
+pub mod mutation;
+pub mod programs;

@@ -1,0 +1,23 @@
+//! Other programs that some tests need. `cargo test` needs only Rust and a C compiler, so they may be missing.
+
+use std::io::{Write as _, stderr};
+
+/// The directories with programs. Debian has servers where only the administrator looks.
+pub fn search_path() -> String {
+    format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default())
+}
+
+/// Whether a program is missing. Then the user is told, and the test must return. The gate has installed all, so there it fails.
+pub fn lacks(program: &str) -> bool {
+    let path = search_path();
+    if std::env::split_paths(&path).any(|directory| directory.join(program).is_file()) {
+        return false;
+    }
+    let is_required = std::env::var_os("STERNA_REQUIRE_PROGRAMS").is_some();
+    assert!(!is_required, "there is no program {program}");
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or("a test");
+    // The test runner hides what `eprintln!` prints in a test that passes.
+    _ = writeln!(stderr(), "not tested: {test} needs the program {program}");
+    true
+}
