@@ -15,7 +15,7 @@ enum Usual {
     Words(&'static [&'static [u8]]),
     /// A number from the first to the last.
     Numbers(i64, i64),
-    /// The same with six decimal places.
+    /// A number in this range, with six decimal places.
     Decimals(i64, i64),
 }
 

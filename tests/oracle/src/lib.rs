@@ -32,7 +32,7 @@ use syntax::Syntax;
 /// Commands for each seed. The servers are empty before.
 pub const COMMANDS_PER_SEED: usize = 400;
 
-/// The same while other connections wait. Each of these commands is sent alone.
+/// The number of commands of a seed while other connections wait. Each of these commands is sent alone.
 const STEPS_WHILE_WAITING: usize = 100;
 
 /// Compares two servers.

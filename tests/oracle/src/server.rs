@@ -24,7 +24,7 @@ impl RedisServer {
         Self::start_with(&[])
     }
 
-    /// The same for a Redis Cluster whose only node has all slots.
+    /// Starts a Redis Cluster whose only node has all slots.
     #[expect(
         clippy::disallowed_methods,
         reason = "Redis does not tell clients when its cluster is up"

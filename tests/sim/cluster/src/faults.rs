@@ -27,7 +27,7 @@ enum Fault {
     Wipe,
     /// All stores of a region are set aside, and come back one by one.
     SetAside,
-    /// A node changes to another release. When all have the new one, the cluster's cluster version rises.
+    /// A node changes to another release. When all have the new one, the cluster version rises.
     ChangeRelease,
     /// A process freezes for a while.
     Freeze,

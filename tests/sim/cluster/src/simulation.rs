@@ -51,7 +51,7 @@ enum Event {
     LogSynced(Vec<(PartitionId, WriteId)>),
     /// A reader thread answers a query.
     Answer(u64, PartitionId, Query),
-    /// The evaluator takes a batch of command batches.
+    /// The evaluator takes a round.
     Evaluate(u64, PartitionId, Box<EvalRound>),
     ReadSnapshot(PartitionId, NodeId, u32),
     /// The Redis connection with this number goes on.

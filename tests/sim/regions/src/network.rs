@@ -46,7 +46,6 @@ pub(crate) struct Region {
     pub(crate) skew: i64,
 }
 
-/// See the module.
 pub(crate) struct Network {
     pub(crate) rng: Rng,
     pub(crate) now: u64,
@@ -411,7 +410,7 @@ impl Region {
         found
     }
 
-    /// Whether each key that has records has one from a change that has arrived only in element. No collection covers such a change.
+    /// Whether each key that has records has one from a change that has arrived only in part. No collection covers such a change.
     pub(crate) fn has_only_lost_changes(&self) -> bool {
         let (applied, records) = (&self.machine.state().coverage.applied, self.records());
         let is_lost = |record: &Record| !record.is_within(applied);

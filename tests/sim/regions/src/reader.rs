@@ -12,7 +12,6 @@ use sterna_core::{
 
 use crate::network::SimResult;
 
-/// See the module.
 pub(crate) struct Reader {
     /// Its own, so that it does not change what the regions do.
     rng: Rng,

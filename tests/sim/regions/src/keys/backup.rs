@@ -15,7 +15,6 @@ use crate::network::{SimResult, records, rules, text};
 
 use super::client::{self, Kind, PARTITION};
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Backup {
     expiry: FeedExpiry,

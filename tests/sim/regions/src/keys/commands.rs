@@ -28,7 +28,6 @@ const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K
 const REFILLS: &str =
     "DEL K, HSET K f N g N;DEL K, SADD K V V V;DEL K, ZADD K N f N g;DEL K, RPUSH K V V V";
 
-/// See the module.
 pub(super) struct Commands {
     forms: Vec<&'static str>,
     keys: usize,

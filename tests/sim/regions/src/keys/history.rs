@@ -35,7 +35,6 @@ pub(super) struct Change {
     pub(super) born: Born,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) is_cache: bool,

@@ -40,7 +40,7 @@ impl Seen {
             || self.name() == "GETDEL" && self.before != self.after
     }
 
-    /// The same, or it may replace the key.
+    /// Whether the command may delete or replace the key.
     pub(super) fn may_delete(&self) -> bool {
         let is_replaced = self.before.key_type.is_some() && self.creates();
         let is_other = is_replaced && self.before.key_type != self.after.key_type;

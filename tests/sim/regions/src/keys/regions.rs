@@ -83,7 +83,6 @@ pub(super) struct Answered {
     pub(super) reply: Bytes,
 }
 
-/// See the module.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Regions {
     pub(super) network: Network,
@@ -594,7 +593,7 @@ impl Regions {
         self.exchange_without(None, sweeps)
     }
 
-    /// The same, while one region applies nothing.
+    /// Lets the regions exchange their changes, while one region applies nothing.
     pub(super) fn exchange_without(
         &mut self,
         stalled: Option<RegionId>,

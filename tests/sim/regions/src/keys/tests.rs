@@ -127,7 +127,7 @@ fn of_two_refills_one_stays() {
 }
 
 #[test]
-fn a_cache_leaves_no_element_of_a_key() {
+fn a_cache_leaves_no_part_of_a_key() {
     for events in [
         "us: SET k 5000; sync; us: DEL k; eu: INCR k",
         "us: SADD k a b; sync; us: DEL k; eu: SADD k c",
@@ -170,7 +170,7 @@ fn of_two_refills_at_the_same_time_one_stays() {
 const ALL_CUT: &str = "cut us eu; cut us ap; cut eu ap";
 
 #[test]
-fn a_late_invalidation_ends_only_the_earlier_element_of_a_sum() {
+fn a_late_invalidation_ends_only_the_earlier_part_of_a_sum() {
     check(
         &format!(
             "allkeys; {ALL_CUT}; us: INCRBY k 4; ap: DEL k; eu: INCR k; link us eu; sync 5; us: INCRBY k 16"

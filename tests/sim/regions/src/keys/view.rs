@@ -25,7 +25,6 @@ const READS: [&str; 8] = [
     "LRANGE k 0 -1",
 ];
 
-/// See the module.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct View {
     /// The index in [`TYPES`]. `None` if the key does not exist.
