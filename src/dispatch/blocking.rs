@@ -1,4 +1,4 @@
-//! Commands that may take long, and so are not pipelined with others.
+//! Blocking commands, such as `BLPOP`, and flushes. They may take long, so they are not pipelined with other commands.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,47 +10,47 @@ use sterna_evaluator::{Blocks, find};
 
 use crate::circumstances::Circumstances;
 
-/// The leader lets a command batch wait for at most two seconds, so that the connection can look whether its client is still there.
+/// The longest time that one attempt blocks at the leader. Between attempts, the connection notices that its client has disconnected.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// How long a command may wait.
+/// How long a command may block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BlockTimeout {
-    /// It does not wait, or its timeout is wrong.
+    /// The command does not block, or its timeout is invalid.
     None,
-    /// So long.
+    /// The command blocks for at most this time.
     Limited(Duration),
-    /// Without a limit.
+    /// The command blocks indefinitely.
     Endless,
-    /// It waits for nothing, but deletes page by page until it is finished.
+    /// The command is a flush: it deletes page by page until no key is left.
     Flush,
 }
 
-/// A blocking command that is under way.
+/// The state of a blocking command across its attempts.
 #[derive(Debug)]
 pub(crate) struct Blocked {
     timeout: Option<Duration>,
     began: Option<(Time, Wall)>,
-    /// See [`last_ids`]. Empty once they are replaced.
+    /// The `$` arguments of an `XREAD`, from [`last_ids`]. Empty once they are resolved.
     last_ids: Vec<(usize, Bytes)>,
-    /// The replies to the first statements of their [`query`].
+    /// The replies so far to the [`query`] for `last_ids`.
     found_ids: Vec<Reply>,
     has_waited: bool,
-    /// Its last attempt has ended without a reply.
+    /// The last attempt ended without a reply, so the leader may have woken this client.
     may_be_woken: bool,
 }
 
-/// What one attempt carries.
+/// The statements that one attempt sends to one partition.
 pub(crate) struct Share {
     pub(crate) batch: CommandBatch,
-    /// For a blocking command: since when its client waits.
+    /// For a blocking command: when its client began to wait.
     pub(crate) since: Option<Wall>,
-    /// How long it may wait.
+    /// How long the batch may block at the leader.
     pub(crate) wait: Duration,
 }
 
 impl Share {
-    /// For a command batch that does not block. A flush may wait for keys that are being trimmed.
+    /// Wraps a non-blocking batch. Only a flush may wait, for keys that are being trimmed.
     pub(crate) fn of(batch: CommandBatch) -> Self {
         Self {
             wait: if batch.may_wait {
@@ -64,12 +64,12 @@ impl Share {
     }
 }
 
-/// How a blocking command goes on.
+/// The next step of a blocking command.
 pub(crate) enum Next {
     Send(Share),
-    /// With [`Operation::StopWaiting`](sterna_core::Operation::StopWaiting), whose result does not matter.
+    /// Send [`Operation::StopWaiting`](sterna_core::Operation::StopWaiting), and ignore its result.
     StopWaiting(Wall),
-    /// It has ended without taking anything.
+    /// End the command with this reply. It has popped nothing.
     Reply(Reply),
 }
 
@@ -85,7 +85,7 @@ impl Blocked {
         }
     }
 
-    /// Whether it knows what it waits for.
+    /// Whether all `$` arguments are resolved to stream ids.
     pub(crate) fn has_last_ids(&self) -> bool {
         self.last_ids.is_empty()
     }
@@ -97,7 +97,7 @@ impl Blocked {
             return Next::Send(Share::of(query(batch, left)));
         }
         if let Some(reply) = &now.unblocked {
-            // The leader may have woken it for an element that another client must get now.
+            // The leader may have woken this client for an element, and must now wake another one.
             if std::mem::take(&mut self.may_be_woken) && Feature::Fences.is_in(now.cluster_version)
             {
                 return Next::StopWaiting(since);
@@ -120,7 +120,7 @@ impl Blocked {
         })
     }
 
-    /// An attempt has got these replies. Returns those for the client.
+    /// Handles the replies to an attempt, and returns those that are meant for the client.
     pub(crate) fn on_replies(
         &mut self,
         batch: &mut CommandBatch,
@@ -144,7 +144,7 @@ impl Blocked {
     }
 }
 
-/// How long this command may wait.
+/// Parses how long a command may block.
 pub fn patience(command: &[Bytes]) -> BlockTimeout {
     let found = command.first().and_then(|name| find(name));
     let (timeout, unit) = match found.map_or(Blocks::Never, |found| found.blocks) {
@@ -175,8 +175,8 @@ fn block_option(command: &[Bytes]) -> Option<&Bytes> {
     }
 }
 
-/// The places of `$`, the last id, in an `XREAD`, with the keys for which they stand. They must be replaced before the command batch waits,
-/// because it is evaluated again after it was woken.
+/// The positions of `$`, the last id, in an `XREAD`, each with its stream's key. They must be resolved before the command blocks,
+/// because the leader evaluates it again after waking it.
 fn last_ids(batch: &CommandBatch) -> Vec<(usize, Bytes)> {
     let Some(Statement { commands, .. }) = batch.statements.last() else {
         return Vec::new();
@@ -196,7 +196,7 @@ fn last_ids(batch: &CommandBatch) -> Vec<(usize, Bytes)> {
         .collect()
 }
 
-/// The command batch that finds out the last ids.
+/// Builds the batch that reads the last id of each stream.
 fn query(batch: &CommandBatch, last_ids: &[(usize, Bytes)]) -> CommandBatch {
     let statement = |(_, key): &(usize, Bytes)| Statement {
         database: batch
@@ -219,7 +219,7 @@ fn query(batch: &CommandBatch, last_ids: &[(usize, Bytes)]) -> CommandBatch {
     }
 }
 
-/// Replaces the last ids by those in the replies to [`query`]. Those with an error stay, and lead to the same error again.
+/// Replaces each `$` by the id in its reply to [`query`]. After an error the `$` stays, so that `XREAD` fails with the same error.
 fn replace(batch: &mut CommandBatch, last_ids: &[(usize, Bytes)], replies: &[Reply]) {
     let statement = Arc::make_mut(&mut batch.statements).last_mut();
     let Some(command) = statement.and_then(|statement| statement.commands.first_mut()) else {
@@ -235,7 +235,7 @@ fn replace(batch: &mut CommandBatch, last_ids: &[(usize, Bytes)], replies: &[Rep
     }
 }
 
-/// The replies to a command batch that has waited. If the stream or group of an `XREADGROUP` has gone meanwhile, Redis says so.
+/// Rewords errors as Redis does when the stream or group of an `XREADGROUP` was deleted while the client was blocked.
 fn after_wait(batch: &CommandBatch, mut replies: Vec<Reply>) -> Vec<Reply> {
     let name = batch
         .statements

@@ -1,4 +1,4 @@
-//! Commands on their way to the leaders, and the attempts that carry them.
+//! A call is a command batch on its way to the leaders. An attempt is one request that carries all or part of it.
 
 use bytes::Bytes;
 use sterna_core::evaluation::{ClientId, CommandBatch, Reply, Task, TrackingHints};
@@ -11,55 +11,53 @@ use crate::failure::Failure;
 use crate::scripts::{Added, Scripts};
 use crate::slots::Slots;
 
-/// How long an attempt waits for a leader. Jedis, whose timeout is the shortest, waits for two seconds. It must get an error before, or it
-/// closes the connection.
+/// How long an attempt waits for a leader. Jedis has the shortest client timeout, two seconds, and closes the connection unless it gets
+/// a reply or an error by then.
 pub const TIMEOUT: Duration = Duration::from_millis(1900);
 
-/// A command batch, until its first statements have their replies. A [`Dispatcher`](crate::Dispatcher) drives it.
+/// A command batch in progress, driven by a [`Dispatcher`](crate::Dispatcher). It ends when a prefix of its statements is answered.
 #[derive(Debug)]
 pub struct Call {
     pub(crate) batch: CommandBatch,
     pub(crate) kind: Kind,
     pub(crate) slots: Slots,
-    /// `None` if its statements are for several partitions.
+    /// `None` if the statements span several partitions.
     pub(crate) partition: Option<u16>,
-    /// Its client caches keys, and does not want to hear of its own writes.
+    /// The client, if it uses `CLIENT TRACKING` with `NOLOOP`.
     silent_client: Option<ClientId>,
-    /// When its last attempts were sent, until their results have been looked at.
+    /// When the latest attempts were sent.
     pub(crate) sent_at: Option<Time>,
-    /// Those of them that are under way.
     pub(crate) sent: Vec<Sent>,
-    /// Those that have failed, by partition.
+    /// The failures of the latest attempts, by partition.
     pub(crate) failures: Vec<(u16, Failure)>,
-    /// Whether it has paused since they failed.
+    /// Whether the retry delay after `failures` has passed.
     pub(crate) has_paused: bool,
-    /// What its only partition has replied.
+    /// The replies, if the call has a single partition.
     pub(crate) replies: Vec<Reply>,
 }
 
-/// An attempt that is under way.
+/// An attempt that awaits its result.
 #[derive(Debug)]
 pub(crate) struct Sent {
     pub(crate) partition: u16,
-    /// The client's statements in it.
+    /// The client's statements.
     pub(crate) batch: CommandBatch,
-    /// The statements for scripts that it has besides.
+    /// The `SCRIPT` statements that were sent with `batch`.
     pub(crate) added: Option<Added>,
 }
 
 /// How a call is sent.
 #[derive(Debug)]
 pub(crate) enum Kind {
-    /// Commands of the client that do not wait.
+    /// Non-blocking commands of the client.
     Pipeline,
-    /// What the endpoint itself asks. No library repeats it.
+    /// A command that the endpoint generates. No client library retries it.
     Internal,
-    /// It deletes page by page, and is sent again for each page.
+    /// `FLUSHDB` or `FLUSHALL`, which takes one attempt for each page of keys.
     Flush {
-        /// Whether it has deleted a page.
+        /// Whether any page is deleted.
         has_begun: bool,
     },
-    /// It waits for something to take.
     Blocking(Blocked),
 }
 
@@ -68,14 +66,14 @@ pub(crate) enum Kind {
 pub struct Attempt {
     /// The number of the partition.
     pub partition: u16,
-    /// What its leader must do.
+    /// The operation for the leader.
     pub operation: Operation,
-    /// How long it may wait for something to take, beyond [`TIMEOUT`].
+    /// How long the operation may block, in addition to [`TIMEOUT`].
     pub wait: Duration,
 }
 
 impl Call {
-    /// For the commands of a client. One that waits or flushes must be the only statement.
+    /// Creates a call for a client's commands. A blocking command or a flush must be the only statement.
     pub fn new(mut batch: CommandBatch, slots: Slots, silent_client: Option<ClientId>) -> Self {
         let only = match &*batch.statements {
             [statement] if statement.watched.is_none() => statement.commands.first(),
@@ -102,7 +100,7 @@ impl Call {
         }
     }
 
-    /// For a command of the endpoint itself. Without a partition, it is routed like that of a client.
+    /// Creates a call for a command that the endpoint generates. Without `partition`, it is routed like a client's command.
     pub fn internal(batch: CommandBatch, slots: Slots, partition: Option<u16>) -> Self {
         let call = Self::new(batch, slots, None);
         Self {
@@ -112,7 +110,7 @@ impl Call {
         }
     }
 
-    /// Begins the attempt for the share of a partition.
+    /// Builds the attempt for a partition, and records it as in flight.
     pub(crate) fn attempt(
         &mut self,
         partition: u16,
@@ -150,7 +148,7 @@ impl Call {
         }
     }
 
-    /// What a share means for clients that cache keys.
+    /// Tells the leader how a batch affects client-side caches.
     fn cache_hints(&self, batch: &CommandBatch) -> TrackingHints {
         let is_flush = |command: &Vec<Bytes>| {
             let found = command.first().and_then(|name| find(name));
@@ -169,7 +167,7 @@ impl Call {
     }
 }
 
-/// Whether a command batch has more than commands that only read.
+/// Whether any command of a batch is not known to be read-only.
 pub(crate) fn may_write(batch: &CommandBatch) -> bool {
     let commands = batch
         .statements

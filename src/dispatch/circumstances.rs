@@ -1,28 +1,28 @@
-//! What a dispatcher must know of the world around it.
+//! The inputs of a dispatcher's decisions.
 
 use sterna_core::evaluation::Reply;
 use sterna_core::{Time, Wall};
 
-/// The state of a connection and its node.
+/// A snapshot of the state of a connection and its node.
 #[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Circumstances {
-    /// For timeouts.
+    /// Monotonic time, for timeouts.
     pub now: Time,
-    /// The time of the region.
+    /// Wall-clock time.
     pub wall: Wall,
-    /// The cluster version of the cluster.
+    /// The active cluster version.
     pub cluster_version: u16,
     /// The memory that the node has left for replies, in bytes.
     pub free_bytes: usize,
     /// The client has closed the connection.
     pub has_left: bool,
-    /// The client has sent more after this call, or has begun a transaction.
+    /// The client has sent more commands after this call, or has an open transaction.
     pub has_more: bool,
-    /// The node stops.
+    /// The node is shutting down.
     pub is_stopping: bool,
-    /// The client is one of Redis Cluster, and must use another node: this one is cut off.
+    /// The client uses Redis Cluster, and must switch to another node because this one is isolated.
     pub is_cluster_down: bool,
-    /// A blocking command must stop waiting, and get this reply.
+    /// If set, a blocking command stops waiting and gets this reply.
     pub unblocked: Option<Reply>,
 }

@@ -1,7 +1,7 @@
-//! The state machine that sends the calls of a connection, repeats what had no effect, and decides what the client is told.
+//! The state machine that sends the calls of a connection, retries failed attempts, and chooses the errors that the client gets.
 //!
-//! An attempt is repeated only if it is known to have had no effect, or to have asked for that. An unknown outcome of anything that may
-//! write always reaches the client.
+//! An attempt is repeated only if it certainly had no effect, or if the leader asked for that. The client always learns about an unknown
+//! outcome of a command that may write.
 
 use sterna_core::evaluation::{CommandBatch, Reply};
 use sterna_core::{Duration, Operation, Time};
@@ -14,39 +14,39 @@ use crate::scatter_gather::ScatterGather;
 use crate::scripts::Scripts;
 use crate::slots::{CLUSTER_DOWN, Port};
 
-/// The time between two attempts, in which the rest of a pipeline can arrive.
+/// The delay before a retry. It also gives the rest of a pipeline time to arrive.
 pub const PAUSE: Duration = Duration::from_millis(20);
-/// How long a call waits to be served if its client must not repeat it.
+/// How long a call is retried if its client cannot safely retry it.
 pub const UNSERVED_MAX: Duration = Duration::from_secs(30);
-/// How long a call waits for a node that has too much to do.
+/// How long other calls are retried while the node is overloaded.
 const OVERLOADED_MAX: Duration = Duration::from_secs(10);
 
-/// What a connection remembers between its calls.
+/// The dispatch state of one connection, which outlives its calls.
 #[derive(Debug, Default)]
 pub struct Dispatcher {
     /// Whether a command of this connection may have had an effect.
     has_written: bool,
-    /// The same for the commands of a cluster client that have arrived together.
+    /// For a cluster client: whether a command may have had an effect since the connection was last idle.
     has_just_written: bool,
-    /// Since when the commands that have arrived together wait in vain for a leader.
+    /// When the current series of retryable failures began.
     unserved_since: Option<Time>,
-    /// The first unanswered statements, if several partitions are at work on them. It lasts for several calls.
+    /// The oldest unanswered statements, if they span several partitions. Answering them may take several calls.
     division: ScatterGather,
 }
 
-/// What the connection must do before it asks again.
+/// What the connection must do before it calls [`Dispatcher::next`] again.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Action {
-    /// Send these at once, and pass each result to [`Dispatcher::on_result`].
+    /// Send these attempts concurrently, and pass each result to [`Dispatcher::on_result`].
     Send(Vec<Attempt>),
-    /// Read ahead for [`PAUSE`].
+    /// Wait for [`RETRY_DELAY`], and keep reading from the client.
     Pause,
-    /// The call has ended. These are the replies to its first statements, at least one. The others need a new call.
+    /// The call has ended, with replies to a non-empty prefix of its statements. The remaining statements need a new call.
     Reply(Vec<Reply>),
 }
 
 impl Dispatcher {
-    /// Decides how a call goes on.
+    /// Decides the next action for a call.
     pub fn next(&mut self, call: &mut Call, now: &Circumstances, scripts: &Scripts) -> Action {
         assert!(
             call.sent.is_empty(),
@@ -101,7 +101,7 @@ impl Dispatcher {
         Action::Send(shares.collect())
     }
 
-    /// The attempt for a partition has ended. `result` comes from [`replies_of`](crate::replies_of).
+    /// Handles the result of the attempt for a partition. `result` comes from [`replies_of`](crate::replies_of).
     pub fn on_result(
         &mut self,
         call: &mut Call,
@@ -145,33 +145,33 @@ impl Dispatcher {
         }
     }
 
-    /// The connection itself has done something that must not be repeated, such as `PUBLISH`.
+    /// Records a local side effect that must not be repeated, such as `PUBLISH`.
     pub fn on_effect(&mut self) {
         self.has_written = true;
     }
 
-    /// All commands that have arrived are answered.
+    /// Records that all received commands are answered.
     pub fn on_idle(&mut self) {
         self.has_just_written = false;
         self.unserved_since = None;
     }
 
-    /// Whether the last commands have waited in vain for a leader.
+    /// Whether the latest attempt failed with a retryable error, for example because there was no leader.
     pub fn is_unserved(&self) -> bool {
         self.unserved_since.is_some()
     }
 
-    /// Whether replies wait for those to earlier statements. Invalidations must wait, too, or a client would cache a stale value.
+    /// Whether replies may be buffered behind unanswered statements. Then invalidations must wait, or a client would cache a stale value.
     pub fn holds_replies(&self) -> bool {
         !self.division.is_empty()
     }
 
-    /// The size of the replies that wait for those to earlier statements, in bytes.
+    /// The size of the replies that are buffered behind unanswered statements.
     pub fn held_bytes(&self) -> usize {
         self.division.held_bytes()
     }
 
-    /// The error for a statement that has failed. Some libraries also repeat a pipeline after `CLUSTERDOWN`.
+    /// The error reply for a failed statement. Some client libraries also retry a whole pipeline after `CLUSTERDOWN`.
     pub fn error_reply(&self, why: &Failure, now: &Circumstances) -> Reply {
         Reply::Error(
             if why.kind.is_retryable() && now.is_cluster_down && !self.has_just_written {
@@ -184,13 +184,13 @@ impl Dispatcher {
         )
     }
 
-    /// Whether the client may get an error after which libraries repeat a whole pipeline. Nobody sees where a pipeline begins, so no
-    /// earlier command may have had an effect. And no later one may follow.
+    /// Whether it is safe to send an error after which client libraries retry a whole pipeline. The server cannot see where a pipeline
+    /// begins, so no earlier command may have had an effect, and no later command may follow.
     fn may_repeat(&self, now: &Circumstances) -> bool {
         !self.has_written && !now.has_more
     }
 
-    /// A call may have changed something.
+    /// Records that a call may have changed data.
     fn note_effect(&mut self, call: &Call) {
         let is_internal = matches!(call.kind, Kind::Internal);
         let is_news =
@@ -200,7 +200,7 @@ impl Dispatcher {
         }
     }
 
-    /// Turns the failures of the last attempts into replies, except those that are sent again.
+    /// Turns the failures of the latest attempts into error replies, unless they are retried.
     fn settle_failures(&mut self, call: &mut Call, sent_at: Time, now: &Circumstances) {
         let failures = std::mem::take(&mut call.failures);
         let retries = match failures.iter().find(|(_, why)| why.kind.is_retryable()) {
@@ -225,7 +225,7 @@ impl Dispatcher {
         }
     }
 
-    /// Whether to send again what had no effect.
+    /// Whether to retry an attempt that had no effect.
     fn retries(
         &mut self,
         call: &Call,
@@ -238,12 +238,12 @@ impl Dispatcher {
         if let Kind::Blocking(blocked) = &call.kind
             && blocked.has_last_ids()
         {
-            // It waits for a leader as it waits for something to take.
+            // A blocking command waits for a leader for as long as it would wait for data.
             return call.batch.may_wait;
         }
         let is_overloaded = kind == FailureKind::Overloaded;
         let is_flush = matches!(call.kind, Kind::Flush { .. });
-        // A client that has left may send its commands elsewhere, if they have no leader here. A flush goes on all the same.
+        // A client that disconnects for lack of a leader may resend its commands elsewhere. A flush is retried even then.
         let patience = if now.has_left && !is_flush && !is_overloaded {
             Duration::ZERO
         } else if !self.may_repeat(now) {

@@ -1,4 +1,4 @@
-//! Why an attempt has no replies, and what its client is told.
+//! Failures of attempts, and their error replies.
 
 use std::borrow::Cow;
 
@@ -6,32 +6,32 @@ use sterna_core::evaluation::{Reply, TaskOutcome};
 use sterna_core::{Outcome, Unavailable};
 use sterna_wire::resp;
 
-/// Why an attempt has no replies.
+/// Why an attempt failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// What follows from it.
+    /// Decides whether a retry is safe.
     pub kind: FailureKind,
-    /// The cause, and what to do.
+    /// The cause, and advice for the user.
     pub message: Cow<'static, str>,
 }
 
-/// Except after [`FailureKind::Unknown`], the attempt had no effect and never will.
+/// The class of a failure. Except after [`FailureKind::Unknown`], the attempt had no effect and never will.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailureKind {
-    /// No leader has served it.
+    /// No leader served the attempt.
     Unavailable,
-    /// The node has too much to do.
+    /// The node is overloaded.
     Overloaded,
-    /// The region lacks data, or a read has got no answer.
+    /// The region has not caught up, or a read timed out.
     NotYet,
-    /// It may have had an effect.
+    /// The attempt may have had an effect.
     Unknown,
-    /// Another attempt would fail, too. The client's error begins with this word.
+    /// A retry would fail, too. Holds the error code, such as `NOPERM`.
     Refused(&'static str),
 }
 
 impl FailureKind {
-    /// The kind of an outcome that has no replies.
+    /// Classifies an outcome that has no replies.
     pub fn of(outcome: &Outcome) -> Self {
         match outcome {
             Outcome::Unavailable(Unavailable::Overloaded) => Self::Overloaded,
@@ -47,20 +47,20 @@ impl FailureKind {
         }
     }
 
-    /// Whether nothing was done, and another attempt may succeed.
+    /// Whether the attempt had no effect, and a retry may succeed.
     pub fn is_retryable(self) -> bool {
         matches!(self, Self::Unavailable | Self::Overloaded | Self::NotYet)
     }
 }
 
 impl Failure {
-    /// The text of the error: a word that command batches know, and what to do.
+    /// The text of the error reply: an error code, then the message.
     pub fn text(&self) -> String {
         let word = match self.kind {
             FailureKind::Unknown => {
                 return "UNKNOWN the command may have taken effect: read on this connection before you repeat it".into();
             }
-            // Libraries repeat commands by themselves after these two.
+            // Client libraries retry automatically after these two codes.
             FailureKind::Unavailable => "LOADING",
             FailureKind::Overloaded | FailureKind::NotYet => "TRYAGAIN",
             FailureKind::Refused(word) => word,
@@ -69,7 +69,7 @@ impl Failure {
     }
 }
 
-/// The replies to the first statements of a command batch. There are none if it must be sent again.
+/// Extracts the replies to a prefix of a batch's statements. The list is empty if the batch must be sent again.
 ///
 /// # Errors
 /// The outcome itself, if it is not that of an evaluated command batch.

@@ -1,7 +1,8 @@
-//! The way from a Redis connection to the leaders and back, without I/O. The server and the cluster simulator run the same code.
+//! Internal to the Sterna server, without a stable interface: routes the commands of a Redis connection to leaders, and retries them.
 //!
-//! [`Slots`] says which partition a command is for. A [`Call`] is a pipeline on its way, and the connection's [`Dispatcher`] decides what
-//! happens to it next: which attempts to send, when to pause, and what the client is told. `docs/reliability.md` has the rules for replies.
+//! [`Slots`] maps commands to partitions. A [`Call`] is a command batch in progress. The connection's [`Dispatcher`] decides which attempts
+//! to send, when to retry, and what to reply, by the rules in `docs/reliability.md`. The package does no I/O, so the server and the cluster
+//! simulator run the same code.
 
 mod blocking;
 mod call;
@@ -20,5 +21,5 @@ pub use failure::{Failure, FailureKind, replies_of};
 pub use scripts::Scripts;
 pub use slots::{CLUSTER_DOWN, CROSS_SLOT, Port, Slots};
 
-/// The longest command. Its parts must fit into one message between nodes.
+/// The size limit of a command. Its arguments must fit into one message between nodes.
 pub const COMMAND_BYTES_MAX: usize = 16 << 20;

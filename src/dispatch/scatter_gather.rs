@@ -1,4 +1,4 @@
-//! Divides statements among partitions, and joins the replies. The statements of each partition stay in their order.
+//! Splits statements among partitions, and joins the replies. Each partition runs its statements in their original order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,35 +9,34 @@ use sterna_evaluator::{Joined, ScriptUse, find, keys};
 
 use crate::slots::{Divisible, Route, Slots};
 
-/// So many partitions get their statements at the same time.
+/// The maximum number of concurrent attempts.
 const ROUND_PARTITIONS_MAX: usize = 32;
-/// With so many bytes of replies that cannot be written yet, or if the node has less memory left, only the first statement goes on.
+/// If buffered replies reach this size, or the node has less free memory, only the oldest statement is sent.
 const HELD_BYTES_FULL: usize = 32 << 20;
-/// With so many, it fails if it is divided.
+/// If buffered replies reach this size, the oldest statement fails if it spans several partitions.
 const HELD_BYTES_MAX: usize = 256 << 20;
 
-/// The first statements of a batch, until all their replies are taken.
+/// Tracks a prefix of a batch's statements until all their replies are taken.
 #[derive(Debug, Default)]
 pub(crate) struct ScatterGather {
     parts: BTreeMap<u16, Part>,
-    /// For each statement, in order.
+    /// One for each statement, in order.
     joins: VecDeque<Join>,
-    /// The size of the replies in `parts`.
+    /// The size of the replies in `queues`.
     held_bytes: usize,
 }
 
-/// The share of one partition.
+/// The unanswered statements and the buffered replies of one partition.
 #[derive(Debug, Default)]
 struct Part {
-    /// Those without a reply.
     statements: Arc<[Statement]>,
     replies: VecDeque<Reply>,
 }
 
-/// How the replies of partitions become that to a statement or command.
+/// How to combine the replies of partitions into the reply to one statement or command.
 #[derive(Debug)]
 struct Join {
-    /// Each has one reply to it.
+    /// Each of these partitions contributes one reply.
     partitions: Vec<u16>,
     how: How,
     is_write: bool,
@@ -45,19 +44,19 @@ struct Join {
 
 #[derive(Debug)]
 enum How {
-    /// The first reply counts.
+    /// Use the first reply.
     Same,
     Sum,
-    /// Arrays of 0 and 1: all partitions must have 1.
+    /// The element-wise AND of arrays of 0 and 1, for `SCRIPT EXISTS`.
     All,
-    /// Arrays of values. These are the partitions of the keys, in order.
+    /// Interleave arrays of values, for `MGET`. Holds the partition of each key, in order.
     Values(Vec<u16>),
-    /// Arrays with the replies to these commands.
+    /// Combine the replies to `EXEC`. Holds a join for each queued command.
     Transaction(Vec<Join>),
 }
 
 impl ScatterGather {
-    /// Divides the first statements: as many as may overtake each other if they are for different partitions.
+    /// Splits the longest prefix of `statements` whose order across partitions does not matter.
     pub(crate) fn new(statements: &[Statement], slots: Slots) -> Self {
         let mut shares: BTreeMap<u16, Vec<Statement>> = BTreeMap::new();
         let (mut joins, mut has_new_script) = (VecDeque::new(), false);
@@ -65,7 +64,7 @@ impl ScatterGather {
             let route = slots.route(statement);
             let uses = || statement.commands.iter().filter_map(|it| ScriptUse::of(it));
             let is_alone = matches!(route, Route::Anywhere | Route::Everywhere);
-            // This node must learn the text first, because the other partition does not have it.
+            // This node must cache the new script first, because another partition may lack it.
             let may_need_script =
                 has_new_script && uses().any(|it| matches!(it, ScriptUse::Run(_)));
             if !joins.is_empty() && (is_alone || may_need_script) {
@@ -102,7 +101,7 @@ impl ScatterGather {
         self.held_bytes
     }
 
-    /// What to send next, to which partitions, if the node has so much memory left. Empty if the first statement has all its replies.
+    /// The statements to send next, by partition. Empty if the oldest statement has all its replies.
     pub(crate) fn next_round(&mut self, free_bytes: usize) -> Vec<(u16, Arc<[Statement]>)> {
         let is_due = |number: &u16| {
             let part = self.parts.get(number);
@@ -147,7 +146,7 @@ impl ScatterGather {
             .collect()
     }
 
-    /// A partition has done its first statements.
+    /// Buffers a partition's replies to a prefix of its statements.
     pub(crate) fn on_replies(&mut self, number: u16, replies: Vec<Reply>) {
         if let Some(part) = self.parts.get_mut(&number) {
             part.statements = part
@@ -160,7 +159,7 @@ impl ScatterGather {
         }
     }
 
-    /// All statements that a partition has left get this error.
+    /// Answers all remaining statements of a partition with an error.
     pub(crate) fn on_failure(&mut self, number: u16, error: Reply) {
         let left = self
             .parts
@@ -169,7 +168,7 @@ impl ScatterGather {
         self.on_replies(number, vec![error; left]);
     }
 
-    /// The replies to the first statements, as far as they are complete.
+    /// Takes the joined replies up to the first statement that still lacks a reply.
     pub(crate) fn take_replies(&mut self) -> Vec<Reply> {
         let mut joined = Vec::new();
         loop {
@@ -194,7 +193,7 @@ impl ScatterGather {
     }
 }
 
-/// Passes on the share of each partition in a statement.
+/// Splits a statement, and calls `add` with each partition and its fragment.
 fn divide(
     statement: &Statement,
     route: Route,
@@ -254,7 +253,7 @@ fn divide(
     }
 }
 
-/// Adds the shares in a command to those of the partitions. Without keys, it goes `home`.
+/// Splits a command, and appends its fragments to `fragments`. A command without keys goes to `default_partition`.
 fn divide_command(
     command: &[Bytes],
     home: u16,
@@ -307,7 +306,7 @@ fn is_write(command: &[Bytes]) -> bool {
 }
 
 impl Join {
-    /// `next` takes the next reply of a partition.
+    /// Builds the joined reply. `next` takes the next reply of a partition.
     fn reply(self, next: &mut dyn FnMut(u16) -> Option<Reply>) -> Reply {
         let wrong = || error("ERR a leader has sent a reply that does not fit the command");
         if let [number] = self.partitions[..] {
@@ -367,7 +366,7 @@ impl Join {
     }
 }
 
-/// The error for a statement of which some partitions have failed. If others have written, no client may think that nothing was done.
+/// The error for a statement that failed in any partition. A partial write is `UNKNOWN`, so that no client assumes it had no effect.
 fn failure(replies: &[Reply], is_write: bool) -> Option<Reply> {
     let is_error = |reply: &&Reply| matches!(reply, Reply::Error(_));
     let unknown = replies.iter().find(|reply| reply.is_error("UNKNOWN"));

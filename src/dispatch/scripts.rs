@@ -1,4 +1,4 @@
-//! The scripts of this node's clients. A new leader knows none, so they are loaded again before the commands that need them.
+//! The node's script cache. A new leader knows no scripts, so each batch loads the ones that it needs.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,27 +9,27 @@ use sterna_evaluator::{ScriptTexts, ScriptUse, is_allowed};
 
 use crate::COMMAND_BYTES_MAX;
 
-/// The most scripts of a command batch that are loaded again or learnt.
+/// The maximum number of scripts that one batch loads or looks up.
 const SCRIPTS_MAX: usize = 256;
 
-/// The texts of the scripts that this node has seen.
+/// The sources of the scripts that this node has seen.
 #[derive(Debug, Default)]
 pub struct Scripts(Mutex<ScriptTexts>);
 
-/// The statements that were added to a command batch.
+/// Describes the `SCRIPT` statements that were added to a batch.
 #[derive(Debug, Default)]
 pub(crate) struct Added {
-    /// So many stand before the client's, and load scripts.
+    /// The number of `SCRIPT LOAD` statements before the client's.
     loads: usize,
     /// The number of the client's statements.
     statements: usize,
-    /// For each of those after them, which ask for a script: its text, if the client has sent that.
+    /// One for each lookup after the client's statements: the script's source, if the client sent it.
     questions: Vec<Option<Bytes>>,
     has_flush: bool,
 }
 
 impl Scripts {
-    /// Adds statements that load the scripts which this node has, and that ask the leader for the others. `None` if it uses no scripts.
+    /// Adds statements that load cached scripts, and that look up the others at the leader. `None` if the batch uses no scripts.
     pub(crate) fn add_statements(&self, batch: &mut CommandBatch) -> Option<Added> {
         let commands = batch
             .statements
@@ -89,7 +89,7 @@ impl Scripts {
         Some(added)
     }
 
-    /// Learns from the replies to the added statements, and returns the others.
+    /// Updates the cache from the replies to the added statements, and returns the replies to the client's statements.
     pub(crate) fn take_replies(&self, added: Added, mut replies: Vec<Reply>) -> Vec<Reply> {
         if added.has_flush {
             *self.texts() = ScriptTexts::default();

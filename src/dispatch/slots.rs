@@ -1,29 +1,29 @@
-//! Which partition a command is for, and whether its keys may be used together.
+//! Maps commands to partitions, and checks that their keys may be used together.
 //!
-//! What is allowed depends on slots, never on partitions. So a command batch works with any number of them.
+//! The checks depend on hash slots, never on partitions. So an application works with any number of partitions.
 
 use bytes::Bytes;
 use sterna_core::evaluation::Statement;
 use sterna_core::{PartitionId, Slot};
 use sterna_evaluator::{Joined, Routing, find, keys};
 
-/// The error of Redis Cluster. Libraries compare all of it.
+/// The error of Redis Cluster for keys in different slots. Client libraries compare the whole text.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-/// The error after which clients of Redis Cluster ask another node. Nothing was done.
+/// The error after which cluster clients switch to another node. The command had no effect.
 pub const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
 
-/// The two ports of a node. They differ because nothing else shows that a client uses all nodes.
+/// The two Redis ports of a node. Only the port tells the node whether a client is cluster-aware.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Port {
-    /// The node stands for the whole region.
+    /// The node acts as a single server for the whole region.
     Ordinary,
     /// The node is one master of a Redis Cluster.
     Cluster,
 }
 
 impl Port {
-    /// What Redis calls a server that behaves like this.
+    /// The server mode in `HELLO` and `INFO`.
     pub fn mode(self) -> &'static str {
         match self {
             Self::Ordinary => "standalone",
@@ -32,10 +32,10 @@ impl Port {
     }
 }
 
-/// How the keyspace of a connection is divided.
+/// Maps the keys of a connection's keyspace to partitions.
 #[derive(Clone, Copy, Debug)]
 pub struct Slots {
-    /// Its first partition. `None` while the client has no keyspace.
+    /// The keyspace's first partition. `None` while the client has no keyspace.
     first: Option<PartitionId>,
     /// The number of partitions.
     pub count: u16,
@@ -49,18 +49,18 @@ pub struct Slots {
 /// Where a statement must go.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Route {
-    /// It names no key.
+    /// The statement has no keys.
     Anywhere,
-    /// The partition with this number has all its keys.
+    /// All keys are in the partition with this number.
     To(u16),
-    /// Its keys are in several partitions.
+    /// The keys span several partitions.
     Divided,
-    /// Each partition must do it.
+    /// Every partition must run the statement.
     Everywhere,
 }
 
 impl Slots {
-    /// Those of the connection with this id, in the keyspace with this first partition.
+    /// `first` is the keyspace's first partition. The id `connection` spreads commands without keys over the partitions.
     pub fn new(first: Option<PartitionId>, port: Port, connection: u64) -> Self {
         let place = first.and_then(PartitionId::own_place);
         let count = place.map_or(1, |(_, count)| count);
@@ -73,7 +73,7 @@ impl Slots {
         }
     }
 
-    /// The same in a keyspace with the option `split_transactions`.
+    /// Applies the keyspace option `split_transactions`.
     #[must_use]
     pub fn with_split_transactions(self) -> Self {
         Self {
@@ -82,7 +82,7 @@ impl Slots {
         }
     }
 
-    /// Whether one leader has all that the connection sees.
+    /// Whether the connection sees a standalone server with a single partition.
     pub fn is_whole(self) -> bool {
         self.count == 1 && self.port == Port::Ordinary
     }
@@ -100,7 +100,7 @@ impl Slots {
         Slot::of(key).partition(self.count)
     }
 
-    /// Whether a command may be done with its keys.
+    /// Whether a command passes the cross-slot check. `is_queued` is true inside `MULTI`.
     pub fn allows(self, command: &[Bytes], is_queued: bool) -> bool {
         let may_divide = if is_queued {
             self.splits_transactions
@@ -112,7 +112,7 @@ impl Slots {
             || have_one_slot(keys(command).map(|key| &key[..]))
     }
 
-    /// The same for a transaction whose commands are allowed.
+    /// Whether a transaction passes the cross-slot check, given that each of its commands does.
     pub fn allows_transaction(self, statement: &Statement) -> bool {
         let is_joint =
             |command: &Vec<Bytes>| matches!(routing(command), Routing::Joint | Routing::Everywhere);
@@ -140,7 +140,7 @@ impl Slots {
         }
     }
 
-    /// The partition that can do all these statements, if there is one.
+    /// The partition that can run all these statements, if there is one.
     pub(crate) fn common_partition(self, statements: &[Statement]) -> Option<u16> {
         if self.count == 1 {
             return Some(0);
@@ -156,13 +156,12 @@ impl Slots {
         Some(common.unwrap_or(self.home))
     }
 
-    /// The partition for a statement without keys.
     pub(crate) fn home(self) -> u16 {
         self.home
     }
 }
 
-/// A command that does the same with each of its keys.
+/// A command that treats each key independently, such as `MGET` or `DEL`, and so can be split among partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Divisible {
     pub(crate) joined: Joined,
@@ -171,7 +170,7 @@ pub(crate) struct Divisible {
 }
 
 impl Divisible {
-    /// `None` if it is another command, or has a key without a value.
+    /// `None` if the command cannot be split, or if a key lacks its value.
     pub(crate) fn of(command: &[Bytes]) -> Option<Self> {
         let (name, rest) = command.split_first()?;
         let found = find(name)?;
@@ -185,7 +184,7 @@ impl Divisible {
     }
 }
 
-/// The leader refuses an unknown command, so that goes anywhere.
+/// The routing policy of a command. An unknown command may go to any leader, which refuses it.
 fn routing(command: &[Bytes]) -> Routing {
     let found = command.first().and_then(|name| find(name));
     found.map_or(Routing::Slot, |found| found.routing)
@@ -193,7 +192,7 @@ fn routing(command: &[Bytes]) -> Routing {
 
 /// The keys that a statement names or has watched.
 fn statement_keys(statement: &Statement) -> impl Iterator<Item = &[u8]> {
-    // The number of its database stands before a watched key.
+    // A watched key is prefixed with its database number.
     let watched = statement
         .watched
         .iter()

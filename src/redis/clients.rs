@@ -1,4 +1,4 @@
-//! The open connections of this node, as other connections see them.
+//! The registry of this node's open connections, for `CLIENT LIST`, `KILL` and `UNBLOCK`, and for redirected invalidations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -14,10 +14,10 @@ use tokio_util::sync::CancellationToken;
 use crate::node::{Inbox, Stale};
 use crate::placement::Topology;
 
-/// A page with so many bytes gets no further lines. It must fit into an answer to another node.
+/// A page of `CLIENT LIST` ends at this size, because it must fit into one message between nodes.
 const PAGE_BYTES_FULL: usize = 256 << 10;
 
-/// What others may know about a connection.
+/// The part of a connection that other connections can access.
 #[derive(Debug)]
 pub(super) struct ClientRecord {
     pub(super) id: u64,
@@ -30,7 +30,7 @@ pub(super) struct ClientRecord {
     pub(super) redirected: Arc<Inbox>,
 }
 
-/// The part that changes.
+/// The mutable fields of `CLIENT INFO`.
 #[derive(Clone, Debug)]
 pub(super) struct Shown {
     pub(super) name: Bytes,
@@ -39,15 +39,15 @@ pub(super) struct Shown {
     pub(super) user: String,
     pub(super) database: u8,
     pub(super) protocol: u8,
-    /// The commands in its transaction.
+    /// The number of queued commands, inside `MULTI`.
     pub(super) queued: Option<usize>,
-    /// Keys that it watches.
+    /// The number of watched keys.
     pub(super) watched: usize,
-    /// See [`ClientState::subscriptions`](super::connection::client_state::ClientState::subscriptions).
+    /// The numbers of subscribed channels, patterns and shard channels.
     pub(super) subscriptions: [usize; 3],
     pub(super) command: &'static str,
     pub(super) used: Instant,
-    /// See [`ClientState::redirect`](super::connection::client_state::ClientState::redirect).
+    /// The reply to `CLIENT GETREDIR`.
     pub(super) redirect: i64,
     pub(super) blocking: Blocking,
 }
@@ -57,7 +57,7 @@ pub(super) struct Shown {
 pub(super) enum Blocking {
     No,
     Yes,
-    /// It must stop waiting.
+    /// `CLIENT UNBLOCK` has told the command to stop waiting.
     Ended(Unblock),
 }
 
@@ -68,10 +68,10 @@ pub(super) enum Unblock {
     Error,
 }
 
-/// The connections for which all of this holds.
+/// Matches the connections that meet all of the given conditions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Selection {
-    /// The only token whose connections the client may see.
+    /// Restricts the caller to the connections of this token.
     pub(super) owner: Option<String>,
     pub(super) ids: Option<BTreeSet<u64>>,
     pub(super) except: Option<u64>,
@@ -81,20 +81,20 @@ pub(super) struct Selection {
     pub(super) kind: Option<ClientKind>,
 }
 
-/// A `TYPE` of connections.
+/// The `TYPE` option of `CLIENT LIST` and `CLIENT KILL`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum ClientKind {
     Normal,
     Subscriber,
-    /// Masters and replicas. There are none.
+    /// Masters and replicas. Sterna has no such connections.
     Server,
 }
 
-/// Some lines of `CLIENT LIST`.
+/// A page of `CLIENT LIST`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Page {
     pub(super) lines: String,
-    /// The id after which to go on, if there may be more.
+    /// The id after which the next page begins, if there may be one.
     pub(super) next: Option<u64>,
 }
 
@@ -128,7 +128,7 @@ impl ClientRecord {
         self.shown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends its blocking command. Returns whether it has one.
+    /// Ends the client's blocking command. Returns whether the client was blocked.
     pub(super) fn unblock(&self, how: Unblock) -> bool {
         let blocking = &mut self.shown().blocking;
         let is_blocked = *blocking == Blocking::Yes;
@@ -138,7 +138,7 @@ impl ClientRecord {
         is_blocked
     }
 
-    /// A line for `CLIENT LIST`, without its end.
+    /// The client's line in `CLIENT LIST`, without a line break.
     pub(super) fn line(&self, listen: &str) -> String {
         let shown = self.shown().clone();
         let flags = [
@@ -175,7 +175,7 @@ impl ClientRecord {
     }
 }
 
-/// A connection among the others, while it is open.
+/// Removes a connection from the registry when dropped.
 #[derive(Debug)]
 pub(super) struct Registration<'a> {
     clients: &'a Clients,
@@ -195,7 +195,6 @@ pub(super) struct Clients(Mutex<Numbered>);
 #[derive(Debug)]
 struct Numbered {
     first_id: u64,
-    /// The number of connections since the start.
     total: u64,
     open: BTreeMap<u64, Arc<ClientRecord>>,
 }
@@ -214,7 +213,7 @@ impl Clients {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a connection, until the result is dropped.
+    /// Registers a connection until the result is dropped.
     pub(super) fn add(&self, address: SocketAddr) -> Registration<'_> {
         let mut all = self.lock();
         let id = all.first_id + all.total;
@@ -258,14 +257,14 @@ impl Clients {
         self.lock().total
     }
 
-    /// The connections of a selection, in order. `listen` is the address of this endpoint.
+    /// The matching connections, ordered by id. `listen` is the address of this endpoint.
     pub(super) fn select(&self, selection: &Selection, listen: &str) -> Vec<Arc<ClientRecord>> {
         let mut all: Vec<_> = self.lock().open.values().cloned().collect();
         all.retain(|client| selection.has(client, listen));
         all
     }
 
-    /// The lines of the first connections of a selection after an id.
+    /// The page of matching connections that begins after the id `after`.
     pub(super) fn page(&self, selection: &Selection, after: u64, listen: &str) -> Page {
         let mut page = Page::default();
         let selected = self.select(selection, listen);
@@ -280,7 +279,7 @@ impl Clients {
         page
     }
 
-    /// Gives invalidations to a connection. Returns whether it exists.
+    /// Queues redirected invalidations for a connection. Returns whether the connection exists.
     pub(super) fn invalidate(&self, id: u64, all: Vec<Stale>) -> bool {
         let Some(client) = self.lock().open.get(&id).cloned() else {
             return false;
@@ -292,7 +291,7 @@ impl Clients {
     }
 }
 
-/// The lowest id of a node's connections. Its upper bits tell the nodes of a region apart, and it is exact as a floating-point number.
+/// The lowest client id of a node. The upper bits identify the node, and every id is exact as a 64-bit float.
 pub(super) fn first_id(node: NodeId) -> u64 {
     u64::from(node.0 % (1 << 20)) << 32 | 1
 }

@@ -21,9 +21,9 @@ use super::connection::parser::Parser;
 
 /// Long enough that quadratic time shows.
 const INPUT_BYTES_MAX: usize = 128 << 10;
-/// Any input may take so long, and so much more for each byte. Tests are not optimised.
+/// The time limit of an input: a base, and an amount per byte. Tests are not optimised.
 const TIME_MAX: (Duration, Duration) = (Duration::from_millis(200), Duration::from_micros(20));
-/// The same for memory, in bytes. One byte of MessagePack is a table.
+/// The memory limit of an input: a base, and an amount per byte. One byte of MessagePack can become a Lua table.
 const MEMORY_MAX: (usize, usize) = (1 << 20, 256);
 /// Numbers at the edges of types and limits.
 const NUMBERS: &str = "0 -1 1 255 8000 65536 262144 16777216 2147483647 2147483648 -2147483648 4294967295 9223372036854775807 1e999";

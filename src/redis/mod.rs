@@ -1,9 +1,11 @@
-//! The endpoint for Redis clients.
+//! The Redis endpoint: serves RESP on top of [`crate::api`].
 //!
-//! A connection takes all complete commands out of its buffer and sends them to the leader of the data as one command batch
-//! ([`sterna_core::evaluation`]), or as one for each partition. It reads ahead only while that waits, or while the client takes no replies.
-//! Commands that concern the connection or the node are done
-//! here. Everything that a client can make it hold has a limit: connections, bytes in flight, arguments, and half commands.
+//! - [`connection`] reads and parses commands, keeps the state of a client, and writes replies.
+//! - [`commands`] implements the commands about the connection, the node or the cluster. Commands on data are in `sterna_evaluator`.
+//! - [`routing`] sends the commands on data to the leaders of their partitions, and requests to the other nodes of the region.
+//! - [`clients`] is the registry of open connections, and [`reply`] builds common replies.
+//!
+//! Everything that a client can make the node hold has a limit: connections, bytes in flight, arguments, and incomplete commands.
 
 mod clients;
 mod commands;
@@ -47,11 +49,11 @@ pub struct Options {
     pub tls: Option<Arc<HttpTls>>,
     /// The limit of open connections. Several servers may share it.
     pub connections: Connections,
-    /// Time that a stopping server gives to its last requests before it closes their connections.
+    /// How long a stopping server waits for requests in flight before it closes their connections.
     pub stop_max: Duration,
 }
 
-/// Serves Redis clients until `stop`, then answers the last requests.
+/// Serves Redis clients until `stop`, then answers the requests in flight.
 pub(crate) async fn serve<N: NodeHandle>(
     listeners: Vec<(Port, TcpListener)>,
     api: Api<N>,
@@ -85,14 +87,14 @@ pub(crate) async fn serve<N: NodeHandle>(
     tokio::join!(join_all(for_clients), for_nodes);
 }
 
-/// For a node without an address for Redis clients: answers the endpoints of its region until `stop`.
+/// For a node without a Redis port: answers the other endpoints of its region until `stop`.
 pub(crate) async fn serve_nodes<N: NodeHandle>(node: N, stop: CancellationToken) {
     let clients = Clients::new(node.node());
     stop.run_until_cancelled(peers::answer_all(&clients, &node))
         .await;
 }
 
-/// What all connections share.
+/// The state that all connections share.
 #[derive(Debug)]
 struct RedisServer<N> {
     current: ArcSwap<Api<N>>,
@@ -101,7 +103,7 @@ struct RedisServer<N> {
     settings: Settings,
     slow_log: SlowLog,
     started: Instant,
-    /// Clients that wait until there is something to take.
+    /// The number of blocked clients.
     blocked: AtomicUsize,
 }
 
@@ -130,7 +132,7 @@ struct Endpoint<N> {
 }
 
 impl<N: NodeHandle> Protocol for Endpoint<N> {
-    /// A subscriber may take its time. The connection itself ends when its replies take memory that others need.
+    /// No TCP user timeout, because a subscriber may read slowly. `Connection::write` disconnects clients that hold too much memory.
     const STALL_MAX: Option<Duration> = None;
 
     async fn serve<S>(&self, stream: S, client: Client, close: &CancellationToken) -> Option<S>

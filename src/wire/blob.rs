@@ -28,7 +28,7 @@ impl Serialize for Blob {
     }
 }
 
-/// Whether escapes make a text longer than base64. What earlier releases could store stays a string.
+/// Whether escapes make a text longer than base64. Values within the size limit of earlier releases always stay strings.
 fn is_too_long_as_string(text: &[u8]) -> bool {
     let escape_bytes = |byte: &u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,

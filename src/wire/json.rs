@@ -115,21 +115,21 @@ pub struct Status {
     pub region: String,
     /// The responding node.
     pub node: String,
-    /// Whether it takes all writes.
+    /// Whether the node accepts all writes.
     pub ready: bool,
     pub not_ready: Vec<String>,
-    /// What an operator should do something about.
+    /// Conditions that need an operator's attention.
     #[serde(default)]
     pub warnings: Vec<String>,
     /// Partitions that the node stores.
     pub partitions: u64,
-    /// Those that have a leader.
+    /// Stored partitions that have a leader.
     pub available: u64,
-    /// Those that the node leads.
+    /// Partitions that the node leads.
     pub leading: u64,
     #[serde(default)]
     pub requests: usize,
-    /// The cluster version of the cluster. `None` if the node is of the first release.
+    /// The active cluster version. `None` if the node runs the first release.
     pub level: Option<u16>,
     /// The highest cluster version that the node knows.
     pub level_known: Option<u16>,
@@ -144,7 +144,7 @@ pub struct Status {
     pub sent_bytes: BTreeMap<String, u64>,
     #[serde(default)]
     pub received_bytes: BTreeMap<String, u64>,
-    /// Where the time of writes has gone since the start.
+    /// The time that writes have spent in each stage since the start.
     #[serde(default)]
     pub stages: StageTotals,
 }
@@ -164,7 +164,7 @@ pub struct PeerEntry {
     pub node: String,
     #[serde(default)]
     pub region: String,
-    /// Whether it is connected.
+    /// Whether the peer is connected.
     pub up: bool,
     #[serde(default)]
     pub rtt_ms: f64,
@@ -196,13 +196,13 @@ pub struct KeyspaceEntry {
     /// Replicas in each region.
     pub replication: usize,
     pub consistency: String,
-    /// Only if it has its own number.
+    /// The number of partitions, if the keyspace sets it explicitly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u16>,
-    /// Its number of partitions in any case. Earlier releases do not say it.
+    /// The effective number of partitions. Earlier releases omit it.
     #[serde(default)]
     pub partition_count: u16,
-    /// Which keys it may evict as soon as they are written. Earlier releases do not say that, either.
+    /// Which keys may be evicted as soon as they are written. Earlier releases omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evicts: Option<Evicts>,
 }
@@ -212,7 +212,7 @@ pub struct KeyspaceEntry {
 #[serde(rename_all = "snake_case")]
 pub enum Evicts {
     All,
-    /// Those that their clients give a time to live.
+    /// Keys that their clients give a time to live.
     Expiring,
 }
 
@@ -308,7 +308,7 @@ pub struct TopologyState<History> {
     pub text: String,
     /// How many changes are not complete.
     pub unfinished: usize,
-    /// The last text whose change is complete, if the present one is not.
+    /// The last fully applied topology, while the current change is incomplete.
     pub last_complete: Option<String>,
     /// For each region, how many partitions hold up the present change.
     #[serde(default)]
@@ -328,7 +328,7 @@ pub struct TopologyState<History> {
     /// How many partitions the node's region has.
     #[serde(default)]
     pub partitions: usize,
-    /// Those led by this node that hold up no change.
+    /// Partitions led by this node that hold up no change.
     #[serde(default)]
     pub settled: Vec<String>,
     pub history: History,

@@ -1,11 +1,11 @@
 //! Replies in RESP, the protocol of Redis.
 //!
-//! The Redis endpoint writes them, and the lab reads them. Up to cluster version 6, they also go from the leader to the endpoint in this form.
+//! The Redis endpoint encodes them, and clients decode them. Up to cluster version 6, leaders also send RESP to the endpoint.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use sterna_core::evaluation::Reply;
 
-/// Appends a reply in the form of the protocol's version 2 or 3.
+/// Appends a reply in RESP2 or RESP3.
 pub fn encode(reply: &Reply, protocol: u8, out: &mut BytesMut) {
     let is_new = protocol >= 3;
     match reply {
@@ -103,7 +103,7 @@ pub fn format_float(value: f64) -> String {
     format!("{digits}e{sign}{:02}", exponent.unsigned_abs())
 }
 
-/// Replies one after the other.
+/// Encodes a sequence of replies.
 pub fn encode_all(replies: &[Reply], protocol: u8) -> Bytes {
     let mut out = BytesMut::new();
     for reply in replies {
@@ -112,7 +112,7 @@ pub fn encode_all(replies: &[Reply], protocol: u8) -> Bytes {
     out.freeze()
 }
 
-/// Takes the first reply. `None`, and takes nothing, if it is incomplete or damaged. A push message is an array.
+/// Takes the first reply. If that is incomplete or malformed, returns `None` and consumes nothing. A push becomes an array.
 pub fn decode(bytes: &mut Bytes) -> Option<Reply> {
     let mut rest = bytes.clone();
     let reply = take(&mut rest, 0)?;
@@ -152,7 +152,7 @@ fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Takes so many bytes, and the end of the line after them.
+/// Takes `length` bytes, and skips the CRLF after them.
 fn take_line(bytes: &mut Bytes, length: usize) -> Option<Bytes> {
     if bytes.len() < length.checked_add(2)? {
         return None;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::Duration;
 use sterna_core::node::{Stage, Stages};
 
-/// The stages that any write has passed, by name.
+/// The count and total duration of each stage of the write path, by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct StageTotals(BTreeMap<String, Total>);
 
@@ -27,7 +27,7 @@ impl StageTotals {
         Self(totals.collect())
     }
 
-    /// What a node has added since an earlier state.
+    /// The increase since an earlier snapshot of the same node.
     #[must_use]
     pub fn since(mut self, earlier: &Self) -> Self {
         self.combine(earlier, u64::saturating_sub);
@@ -35,7 +35,7 @@ impl StageTotals {
         self
     }
 
-    /// Adds those of another node, or of another time.
+    /// Adds the totals of another node or period.
     pub fn add(&mut self, other: &Self) {
         self.combine(other, u64::saturating_add);
     }

@@ -1,4 +1,4 @@
-//! Times as texts.
+//! Formats and parses times.
 
 use std::fmt;
 use std::str::FromStr;
@@ -60,7 +60,7 @@ impl FromStr for Utc {
     }
 }
 
-/// A text is no time.
+/// The error for a text that is not a valid [`Utc`] time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InvalidTime;
 
@@ -72,7 +72,7 @@ impl fmt::Display for InvalidTime {
 
 impl std::error::Error for InvalidTime {}
 
-/// A duration as headers have it; at least one millisecond.
+/// Formats a duration for a header; at least one millisecond.
 pub fn millis(duration: Duration) -> String {
     format!("{}ms", duration.as_millis().max(1))
 }
@@ -87,7 +87,7 @@ pub fn parse_timestamp(text: &str) -> Option<Timestamp> {
 }
 
 /// Converts days since 1970 to year, month and day. Years start in March, so that the leap day is the last day, and
-/// repeat every 400 years (Hinnant, "chrono-Compatible Low-Cluster version Date Algorithms").
+/// repeat every 400 years (Hinnant, "chrono-Compatible Low-Level Date Algorithms").
 fn date(days: u64) -> (u64, u64, u64) {
     const ERA_DAYS: u64 = 146_097;
     let days = days + 719_468;

@@ -11,18 +11,18 @@ use crate::redis::connection::reply::error;
 use super::{REDIS_VERSION, unauthorized, wrong_count};
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-/// Each token is longer.
+/// Every token is longer than this.
 const TOKEN_BYTES_MIN: usize = 32;
 
-/// What a client has said about itself.
+/// The credentials that a client has presented.
 #[derive(Debug)]
 pub(crate) enum Login {
     None,
-    /// The text of its token. It is checked again before the client gets anything.
+    /// An access token. It is checked again before the client gets any data.
     Token(String),
-    /// The keyspace that it has named as its user, without access control.
+    /// Without access control: the keyspace that the client gave as its user name.
     Keyspace(String),
-    /// It has tried to use a token where it needs none.
+    /// Without access control: a login has failed, so the client must not fall back to the default keyspace.
     Failed,
 }
 
@@ -56,7 +56,7 @@ impl ClientState {
         let checked = check_token(user, password, api);
         match &checked {
             Ok(token) => self.login = Login::Token(token.clone()),
-            // Commands that were sent with `AUTH` must not reach the keyspace of those without a token.
+            // Commands pipelined after a failed `AUTH` must not reach the default keyspace.
             Err(_) if !api.is_controlled && !matches!(self.login, Login::Token(_)) => {
                 self.login = Login::Failed;
             }
@@ -72,7 +72,7 @@ impl ClientState {
         if name != "default" {
             let found = api.keyspace_for_commands(&Caller::in_keyspace(&name));
             let Ok(keyspace) = found else {
-                // A lock that was sent with a mistyped name must not be taken in a keyspace that merges.
+                // After a mistyped name, a lock meant for a strong keyspace must not be taken in an eventually consistent one.
                 if api.topology.keyspaces.iter().any(|it| it.is_strong) {
                     self.login = Login::Failed;
                     self.identify(api);
@@ -89,7 +89,7 @@ impl ClientState {
         Ok(())
     }
 
-    /// Finds out again who the client is: tokens and certificates end.
+    /// Checks the client's credentials again, because tokens and certificates can expire or be revoked.
     pub(crate) fn identify<N: NodeHandle>(&mut self, api: &Api<N>) {
         let found = match (&self.login, &self.client.admin) {
             (Login::Token(token), _) => api.token_holder(token),
@@ -167,7 +167,7 @@ impl ClientState {
     }
 }
 
-/// Whether a password must be a token. Without access control any other is ignored, unless it looks like one that is mistyped.
+/// Whether a password must be a valid token. Without access control it is ignored, unless it looks like a token, even a mistyped one.
 fn is_checked<N: NodeHandle>(password: &[u8], api: &Api<N>) -> bool {
     let text = String::from_utf8_lossy(password);
     let has_name =
@@ -196,7 +196,7 @@ fn check_token<N: NodeHandle>(user: &[u8], token: &[u8], api: &Api<N>) -> Result
 pub(crate) const BAD_NAME: &str =
     "ERR Client names cannot contain spaces, newlines or special characters.";
 
-/// Whether it may be the name of a connection: it is shown in lists with spaces in between.
+/// Whether a client name is valid. `CLIENT LIST` separates its fields with spaces.
 pub(crate) fn is_name(name: &[u8]) -> bool {
     name.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }

@@ -1,4 +1,4 @@
-//! `CLIENT`: what a connection tells about itself. For the rest, see [`super::remote`].
+//! The subcommands of `CLIENT` that concern only the calling connection. [`super::remote`] dispatches the others.
 
 use bytes::Bytes;
 use sterna_evaluator::Reply;

@@ -1,7 +1,7 @@
 //! The descriptions of commands, for `COMMAND DOCS` and `HELP`.
 //!
-//! In `command_docs.txt`, a line with `#` begins a group. Each other one has a name, arguments, `::` and a summary. Among the arguments,
-//! `[ ]` are optional, `( )` belong together, `|` separates choices, `...` repeats, and capitals are typed as they are.
+//! In `command_docs.txt`, a line with `#` begins a group. Every other line has a name, arguments, `::` and a summary. In the arguments,
+//! `[ ]` is optional, `( )` groups, `|` separates choices, `...` repeats, and uppercase words are literal.
 
 use std::iter::Peekable;
 use std::sync::LazyLock;
@@ -11,7 +11,7 @@ use sterna_evaluator::Reply;
 /// The description of a command.
 #[derive(Debug)]
 pub(super) struct Doc {
-    /// In small letters. That of a subcommand is like `client|list`.
+    /// Lowercase. A subcommand has the form `client|list`.
     pub(super) name: &'static str,
     pub(super) group: &'static str,
     arguments: &'static str,
@@ -34,7 +34,7 @@ static DOCS: LazyLock<Vec<Doc>> = LazyLock::new(|| {
     docs.collect()
 });
 
-/// The command or subcommand with this name, in small or capital letters.
+/// Looks up a command or subcommand, ignoring case.
 pub(super) fn find(name: &[u8]) -> Option<&'static Doc> {
     let mut docs = DOCS.iter();
     docs.find(|doc| name.eq_ignore_ascii_case(doc.name.as_bytes()))
@@ -47,7 +47,7 @@ impl Doc {
             .filter(move |doc| parent(doc) == Some(self.name))
     }
 
-    /// The reply to its subcommand `HELP`. `None` if it has no subcommands.
+    /// The reply to the subcommand `HELP`. `None` if the command has no subcommands.
     pub(super) fn help(&self) -> Option<Reply> {
         let name = self.name.to_ascii_uppercase();
         let mut lines = vec![format!(
@@ -62,7 +62,7 @@ impl Doc {
         (lines.len() > 1).then(|| Reply::Array(lines.collect()))
     }
 
-    /// Its name and its description, in the reply to `COMMAND DOCS`.
+    /// The command's entry in the reply to `COMMAND DOCS`.
     pub(super) fn reply(&self) -> (Reply, Reply) {
         let mut fields = vec![
             (text("summary"), text(self.summary)),
@@ -107,7 +107,7 @@ impl Argument {
         }
     }
 
-    /// Several arguments as one.
+    /// Groups arguments into a `block` or `oneof`. A single argument stays as it is.
     fn of(kind: &'static str, parts: Vec<Self>) -> Self {
         match <[Self; 1]>::try_from(parts) {
             Ok([only]) => only,

@@ -1,4 +1,4 @@
-//! `COMMAND`: what clients ask about the commands.
+//! `COMMAND` and its subcommands.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::{OWN, unknown_subcommand, wrong_count};
 use crate::redis::commands;
 use crate::redis::connection::reply::error;
 
-/// All commands: those for data, and those of the endpoint.
+/// The evaluator's commands and the local ones, sorted by name.
 fn all() -> Vec<CommandInfo> {
     let own = OWN.iter().filter(|own| find(own.name.as_bytes()).is_none());
     let own = own.map(|own| CommandInfo {
@@ -77,7 +77,7 @@ fn list(options: &[Bytes]) -> Reply {
                 None => true,
                 Some((b"module", _)) => false,
                 Some((b"pattern", pattern)) => glob::matches(pattern, name.as_bytes()),
-                // Only its subcommands do anything.
+                // A container command has no category: only its subcommands do.
                 Some((b"aclcat", _)) if is_container && name == command.name => false,
                 Some((b"aclcat", wanted)) => is_in_category(&command, doc, wanted),
                 Some(_) => return error("ERR syntax error"),
@@ -88,7 +88,7 @@ fn list(options: &[Bytes]) -> Reply {
     Reply::bulks(names)
 }
 
-/// Categories are those of `COMMAND INFO`, and the groups under the names that Redis has for them.
+/// Whether a command is in an ACL category: one from `COMMAND INFO`, or the one that corresponds to its group.
 fn is_in_category(command: &CommandInfo, doc: Option<&Doc>, wanted: &[u8]) -> bool {
     let group = doc.map(|doc| match doc.group {
         "generic" => "keyspace",
@@ -138,7 +138,7 @@ fn info(command: &CommandInfo) -> Reply {
     ])
 }
 
-/// The keys among the arguments of a command.
+/// `COMMAND GETKEYS`.
 fn get_keys(name: &[u8], command: &[Bytes]) -> Reply {
     let Some(name) = commands::known_name(name) else {
         return error("ERR Invalid command specified");

@@ -1,4 +1,4 @@
-//! `CONFIG`: parameters that programs read and set. Each node remembers them, and most have no effect.
+//! `CONFIG`: parameters that applications read and set. Each node keeps them in memory, and most have no effect.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,10 +15,10 @@ use super::{unknown_subcommand, wrong_count};
 
 /// The parameter that the leader keeps for a whole keyspace.
 pub(crate) const NOTIFICATIONS: &str = "notify-keyspace-events";
-/// It concerns the clients of all tokens, so only an administrator may set it.
+/// This parameter affects the clients of all tokens, so only an administrator may set it.
 const TRACKED_KEYS_MAX: &str = "tracking-table-max-keys";
 
-/// The parameters with their first values.
+/// The parameters with their defaults.
 const PARAMETERS: [(&str, &str); 40] = [
     ("activerehashing", "yes"),
     ("appendfsync", "always"),
@@ -64,7 +64,7 @@ const PARAMETERS: [(&str, &str); 40] = [
     ("zset-max-listpack-entries", "128"),
     ("zset-max-listpack-value", "64"),
 ];
-/// Earlier names of parameters, with the present ones.
+/// Deprecated parameter names, with their replacements.
 const OLD_NAMES: [(&str, &str); 6] = [
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
     ("hash-max-ziplist-value", "hash-max-listpack-value"),
@@ -73,7 +73,6 @@ const OLD_NAMES: [(&str, &str); 6] = [
     ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
-/// The longest value that is remembered.
 const VALUE_BYTES_MAX: usize = 1024;
 
 /// The parameters that were set.
@@ -105,7 +104,7 @@ impl<N: NodeHandle> RedisServer<N> {
         }
     }
 
-    /// Passes on the parameters that have an effect.
+    /// Applies the parameters that have an effect.
     pub(crate) fn apply_settings(&self, node: &N) {
         let number = |name| self.settings.number(name);
         let count = |name| usize::try_from(number(name)).unwrap_or(0);
@@ -121,7 +120,7 @@ impl Settings {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The value of a parameter, or its first one if that is no number.
+    /// The numeric value of a parameter, or its default if the value is not a number.
     fn number(&self, name: &str) -> i64 {
         let set = self.lock().get(name).and_then(|value| parse_integer(value));
         let first = || PARAMETERS.iter().find(|it| it.0 == name)?.1.parse().ok();
@@ -212,7 +211,7 @@ fn matches_any(patterns: &[Bytes], name: &str) -> bool {
     patterns.any(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
 }
 
-/// All names, each with its entry of [`PARAMETERS`].
+/// All names, including deprecated ones, each with its entry in [`PARAMETERS`].
 fn parameters() -> impl Iterator<Item = (&'static str, (&'static str, &'static str))> {
     PARAMETERS.into_iter().flat_map(|parameter| {
         let old = OLD_NAMES.into_iter();

@@ -1,4 +1,4 @@
-//! `INFO`: the state of the node in the form of Redis.
+//! `INFO`: the state of the node, in the format of Redis.
 
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
@@ -38,7 +38,7 @@ pub(crate) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
 }
 
 impl<N: NodeHandle> RedisServer<N> {
-    /// The text of these sections, or of the usual ones. `regions` has the lines that only other nodes know.
+    /// The text of the `wanted` sections, or of the default ones. `regions` is the body of the section that needs other nodes.
     pub(crate) fn info(
         &self,
         wanted: &[Bytes],
@@ -104,7 +104,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 let resident = resident_bytes().unwrap_or(0);
                 let capacity = keyspace.and_then(|keyspace| keyspace.capacity);
                 let live = cache().and_then(|cache| cache.all_bytes);
-                // Tools compare it with `maxmemory`.
+                // Tools compare `used_memory` with `maxmemory`.
                 let used = capacity.map_or(resident, |_| live.unwrap_or(0));
                 let limit = capacity.map_or(0, |capacity| capacity.bytes_max);
                 let policy = capacity.map(|it| it.eviction).unwrap_or_default();
@@ -199,7 +199,7 @@ impl<N: NodeHandle> RedisServer<N> {
     }
 }
 
-/// A number of bytes for people.
+/// Formats a size like `1.50M`.
 fn human(bytes: u64) -> String {
     let (mut whole, mut rest, mut unit) = (bytes, 0, "B");
     for next in ["K", "M", "G", "T"] {

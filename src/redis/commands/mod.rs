@@ -1,4 +1,7 @@
-//! The commands that the endpoint does itself: they concern the connection or the node, not the data.
+//! The commands that the endpoint runs itself, because they concern the connection, the node or the cluster, or span all partitions.
+//!
+//! To add one, list it in [`LOCAL_COMMANDS`] and `command_docs.txt`, and run it in [`ClientState::run_local`], or in [`remote`] if it
+//! must wait for other nodes. Commands on the data of a key belong to `sterna_evaluator`.
 
 pub(crate) mod auth;
 mod client;
@@ -27,28 +30,28 @@ use super::connection::client_state::ClientState;
 use super::connection::reply::{encoded, error, text};
 use super::routing::cluster;
 
-/// The version of Redis whose commands there are. Clients decide by it what they use.
+/// The Redis version that the endpoint reports. Clients use it to detect features.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
 /// Where in a pipeline a command may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Place {
     Any,
-    /// Not after commands that need data: it changes how they are done, or is seen at once.
+    /// Before all commands on data, because the command changes how they run, or has an immediately visible effect.
     BeforeStatements,
-    /// It changes who gets replies, or it waits.
+    /// At the start, because the command changes which replies are sent, or blocks.
     First,
 }
 
-/// A command of the endpoint.
+/// A command that the endpoint runs itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalCommand {
-    /// In small letters.
+    /// Lowercase.
     pub(super) name: &'static str,
-    /// The number of arguments with the name. If it is negative: at least so many.
+    /// The number of arguments, including the name. `-n` means at least `n`.
     pub(super) arity: i32,
     pub(super) place: Place,
-    /// Whether it needs no token.
+    /// Whether the command is allowed before authentication.
     pub(super) is_open: bool,
 }
 
@@ -82,7 +85,6 @@ const fn open(name: &'static str, arity: i32) -> LocalCommand {
     }
 }
 
-/// All of them.
 pub(super) const OWN: &[LocalCommand] = &[
     any("acl", -2),
     any("asking", 1),
@@ -139,11 +141,11 @@ pub(super) const OWN: &[LocalCommand] = &[
     before("watch", -2),
 ];
 
-/// Those that are not queued in a transaction.
+/// The commands that run immediately inside `MULTI`.
 pub(super) const ENDS_TRANSACTION: [&str; 6] =
     ["discard", "exec", "multi", "quit", "reset", "watch"];
 
-/// Those that a subscriber may use before version 3 of the protocol.
+/// The commands that a RESP2 subscriber may use.
 pub(super) const WHILE_SUBSCRIBED: [&str; 9] = [
     "ping",
     "psubscribe",
@@ -156,21 +158,21 @@ pub(super) const WHILE_SUBSCRIBED: [&str; 9] = [
     "unsubscribe",
 ];
 
-/// The command with this name, in small or capital letters.
+/// Looks up a local command, ignoring case.
 pub(super) fn find(name: &[u8]) -> Option<&'static LocalCommand> {
     static BY_NAME: LazyLock<ByName<&LocalCommand>> =
         LazyLock::new(|| OWN.iter().map(|own| (own.name, own)).collect());
     BY_NAME.get(name).copied()
 }
 
-/// The name of any command that there is, in small letters.
+/// The lowercase name of a local or evaluator command, if it exists.
 pub(super) fn known_name(name: &[u8]) -> Option<&'static str> {
     let found = sterna_evaluator::find(name).map(|found| found.name);
     found.or_else(|| Some(find(name)?.name))
 }
 
 impl LocalCommand {
-    /// Whether it may be called with so many arguments, the name included.
+    /// Checks the arity. `count` includes the name.
     pub(super) fn accepts(&self, count: usize) -> bool {
         let count = i32::try_from(count).unwrap_or(i32::MAX);
         count == self.arity || self.arity < 0 && count >= -self.arity
@@ -189,7 +191,7 @@ pub(super) fn no_auth() -> Bytes {
     Bytes::from_static(b"NOAUTH Authentication required.")
 }
 
-/// Why a client is a stranger that has not said who it is.
+/// The error for a client that has not authenticated.
 pub(super) fn unauthorized() -> Error {
     Error::new(
         ErrorKind::Unauthorized,
@@ -197,7 +199,7 @@ pub(super) fn unauthorized() -> Error {
     )
 }
 
-/// What to use instead of a command that there will never be.
+/// What to use instead of a command that is deliberately unsupported.
 fn advice(name: &[u8]) -> Option<&'static str> {
     Some(match name {
         b"debug" => "it is for tests of Redis itself",
@@ -214,7 +216,7 @@ fn advice(name: &[u8]) -> Option<&'static str> {
 }
 
 impl ClientState {
-    /// Does a command that needs no data, and returns the bytes of the reply.
+    /// Runs a local command, and returns the encoded reply.
     pub(super) fn run_own<N: NodeHandle>(
         &mut self,
         name: &[u8],
@@ -320,7 +322,7 @@ impl ClientState {
         }
     }
 
-    /// After a reply, a majority has the data on disk.
+    /// `WAIT`. It never blocks, because every acknowledged write is already on the disks of a majority.
     fn wait<N: NodeHandle>(&self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let numbers = arguments.iter().map(|text| parse_integer(text));
         match numbers.collect::<Option<Vec<_>>>().as_deref() {
@@ -334,7 +336,7 @@ impl ClientState {
     }
 }
 
-/// The number of replicas that decide on a write together.
+/// The size of a keyspace's Raft groups.
 fn replicas(keyspace: &Keyspace, topology: &Topology) -> usize {
     let each = usize::from(keyspace.replication);
     if !keyspace.is_strong {
@@ -347,7 +349,7 @@ fn replicas(keyspace: &Keyspace, topology: &Topology) -> usize {
     regions.map(|region| region.nodes.len().min(each)).sum()
 }
 
-/// The reply to the subcommand `HELP`, if this is one.
+/// The reply to the subcommand `HELP`. `None` for any other command.
 fn help(name: &[u8], arguments: &[Bytes]) -> Option<Reply> {
     let (first, rest) = arguments.split_first()?;
     let doc = first
@@ -365,7 +367,6 @@ pub(super) fn seconds<N: NodeHandle>(api: &Api<N>) -> i64 {
     i64::try_from(now).unwrap_or(i64::MAX)
 }
 
-/// The error for a subcommand that there is not.
 pub(super) fn unknown_subcommand(command: &str, subcommand: &Bytes) -> Reply {
     let subcommand = String::from_utf8_lossy(subcommand);
     error(format!(
@@ -383,7 +384,7 @@ fn memory(arguments: &[Bytes]) -> Reply {
     }
 }
 
-/// There are no functions, but command batches that clean up or list everything ask for them.
+/// `FUNCTION`. Sterna has no functions, but tools that clean up or list everything send these subcommands.
 fn function(arguments: &[Bytes]) -> Reply {
     let subcommand = arguments.first().map(|name| name.to_ascii_lowercase());
     match subcommand.as_deref() {

@@ -12,12 +12,12 @@ use crate::redis::connection::reply::{encoded, error, error_text};
 
 use super::{unknown_subcommand, wrong_count};
 
-/// The channel on which a subscriber gets invalidations before version 3 of the protocol.
+/// The channel on which RESP2 subscribers get invalidations.
 pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
-/// The channels of notifications begin with this.
+/// The prefix of the channels for keyspace notifications.
 const NOTIFICATIONS: &[u8] = b"__key";
 
-/// What a command is about: a kind of topic, and the words for its subscriptions and their end.
+/// The kind of topic that a command subscribes to or unsubscribes from, and the command's name in its confirmations.
 fn kind(name: &[u8]) -> (TopicKind, &'static str) {
     match name {
         b"psubscribe" => (TopicKind::Pattern, "psubscribe"),
@@ -29,7 +29,7 @@ fn kind(name: &[u8]) -> (TopicKind, &'static str) {
     }
 }
 
-/// Appends something that is not the reply to a command: a push, or before version 3 an array.
+/// Appends an out-of-band message: a push in RESP3, an array in RESP2.
 pub(crate) fn push(items: Vec<Reply>, protocol: u8, out: &mut BytesMut) {
     let start = out.len();
     sterna_wire::resp::encode(&Reply::Array(items), protocol, out);
@@ -40,7 +40,7 @@ pub(crate) fn push(items: Vec<Reply>, protocol: u8, out: &mut BytesMut) {
     }
 }
 
-/// The number that a client gets with each change of its subscriptions. Those of `SSUBSCRIBE` count for themselves.
+/// The subscription count in a confirmation. Shard channels are counted separately.
 fn count(subscriber: Option<&Subscriber>, kind: TopicKind) -> Reply {
     let count = |kind| subscriber.map_or(0, |open| open.count(kind));
     Reply::count(match kind {
@@ -52,7 +52,7 @@ fn count(subscriber: Option<&Subscriber>, kind: TopicKind) -> Reply {
 }
 
 impl ClientState {
-    /// The bytes of the messages that the client may see.
+    /// Encodes the messages that the client may see.
     pub(crate) fn messages(&self, deliveries: Vec<Delivery>) -> Bytes {
         let mut out = BytesMut::new();
         for Delivery {
@@ -78,12 +78,11 @@ impl ClientState {
         out.freeze()
     }
 
-    /// Whether the client gets messages. Before version 3, it can then do nothing else.
     pub(crate) fn is_subscribed(&self) -> bool {
         self.subscriptions() != [0; 3]
     }
 
-    /// How many it has of channels, of patterns, and of channels of `SSUBSCRIBE`.
+    /// The numbers of subscribed channels, patterns and shard channels.
     pub(crate) fn subscriptions(&self) -> [usize; 3] {
         let kinds = [
             TopicKind::Channel,
@@ -109,7 +108,7 @@ impl ClientState {
             .get_or_insert_with(|| api.node.add_subscriber(keyspace));
         let mut out = BytesMut::new();
         for topic in topics {
-            // A copy, because it may be a part of a large buffer.
+            // Copy the name, so that it does not keep a large read buffer alive.
             subscriber.subscribe(kind, Bytes::copy_from_slice(topic));
             let count = count(Some(subscriber), kind);
             let items = vec![Reply::Bulk(word.into()), Reply::Bulk(topic.clone()), count];
@@ -118,7 +117,7 @@ impl ClientState {
         out.freeze()
     }
 
-    /// Ends these subscriptions, or all of this kind.
+    /// Unsubscribes from `topics`, or from all topics of the command's kind if none are given.
     pub(crate) fn unsubscribe(&mut self, name: &[u8], topics: &[Bytes]) -> Bytes {
         let (kind, word) = kind(name);
         let mut topics = topics.to_vec();
@@ -224,7 +223,7 @@ impl ClientState {
         }
     }
 
-    /// After a login: ends all subscriptions unless the new token allows each of them. Returns what tells the client so.
+    /// After a login: ends all subscriptions unless the new token allows each of them. Returns the encoded confirmations.
     pub(crate) fn end_foreign_subscriptions<N: NodeHandle>(&mut self, api: &Api<N>) -> Bytes {
         let Some(subscriber) = &self.subscriber else {
             return Bytes::new();
@@ -269,7 +268,7 @@ impl ClientState {
         checked.map_err(|why| error(error_text(&why)))
     }
 
-    /// A token for keys with a prefix is for channels with it, too, and for patterns that match no others.
+    /// A token's key prefix also restricts channels. A pattern is allowed if it matches only channels with that prefix.
     fn check_topic(&self, kind: TopicKind, name: &[u8]) -> Result<(), Error> {
         match kind {
             TopicKind::Pattern => self.caller.check_key(&literal_start(name)),
@@ -278,7 +277,7 @@ impl ClientState {
     }
 }
 
-/// What all texts that match a pattern begin with.
+/// The literal prefix of a glob pattern.
 fn literal_start(mut pattern: &[u8]) -> Vec<u8> {
     let mut start = Vec::new();
     loop {

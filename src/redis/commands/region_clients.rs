@@ -48,7 +48,7 @@ impl ClientState {
     ) -> Result<Reply, Reply> {
         let question = Question::Kill(self.to_kill(options)?);
         let mut count = 0;
-        // This node comes last, because the client may end its own connection.
+        // This node comes last, because the client may kill itself.
         for node in region_nodes(api) {
             let killed: Option<usize> = ask(node, &question, &server.clients, api).await;
             count += killed.unwrap_or(0);
@@ -86,7 +86,7 @@ impl ClientState {
         Ok(Reply::count(count.unwrap_or(0)))
     }
 
-    /// Checks the connection that is to get this one's invalidations. At another node, it would not notice that this node has failed.
+    /// Checks the target of `REDIRECT`. It must be on this node: elsewhere, it would not notice that this node has failed.
     pub(super) fn check_redirect<N: NodeHandle>(
         &self,
         id: u64,
@@ -105,7 +105,7 @@ impl ClientState {
         ))
     }
 
-    /// The connections that the client may see and end: all for an administrator, otherwise those of its token.
+    /// The connections that the client may list and kill: all for an administrator, otherwise those of its token.
     fn visible(&self) -> Selection {
         let is_admin = self.caller.check(Need::Admin, None).is_ok();
         Selection {
@@ -121,7 +121,7 @@ impl ClientState {
         }
     }
 
-    /// The connections for which all options of `CLIENT KILL` hold.
+    /// Parses the options of `CLIENT KILL`.
     fn to_kill(&self, options: &[Bytes]) -> Result<Selection, Reply> {
         let text = |value: &Bytes| Some(String::from_utf8_lossy(value).into_owned());
         let mut selection = self.visible();
@@ -152,7 +152,7 @@ impl ClientState {
     }
 }
 
-/// The lines of some connections at one node.
+/// Fetches all pages of `CLIENT LIST` from one node.
 async fn list<N: NodeHandle>(
     node: NodeId,
     selection: &Selection,

@@ -1,4 +1,4 @@
-//! What Redis clients can ask about regions: `STERNA.WAIT`, `STERNA.SESSION` and `INFO regions`.
+//! Commands about replication between regions: `STERNA.WAIT`, `STERNA.SESSION` and `INFO regions`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -27,10 +27,10 @@ use crate::redis::routing::peers::{Question, ask, region_nodes};
 
 use super::wrong_count;
 
-/// How long `STERNA.SESSION` waits if its client does not say.
+/// The default timeout of `STERNA.SESSION`.
 const SESSION_WAIT: Duration = Duration::from_secs(5);
 
-/// What the leaders on one node know about another region.
+/// The state of replication with another region, as the leaders on one node see it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RegionReport {
     region: RegionId,
@@ -150,7 +150,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         let attempt = |left| catch_up(&needed, left, &caller, api);
         let waiting = repeat_until(Instant::now() + timeout, attempt, close);
         let seen = self.wait_for(waiting, api).await.map_err(|why| {
-            // Libraries would repeat a whole pipeline after the usual words.
+            // After `LOADING` or `TRYAGAIN`, client libraries would retry a whole pipeline.
             error(match token {
                 Some(_) if is_retryable(&why) => format!("NOTYET {}", why.message),
                 None if is_retryable(&why) => format!("ERR {}", why.message),
@@ -169,7 +169,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 }
 
-/// Waits until this region has what a session has seen. Returns the session with all that the region has.
+/// Waits until this region has caught up with a session. Returns the session, advanced to the region's current state.
 async fn catch_up<N: NodeHandle>(
     state: &Seen,
     wait: Duration,
@@ -181,7 +181,7 @@ async fn catch_up<N: NodeHandle>(
     api.catch_up(request).await
 }
 
-/// Makes attempts, each with the time that is left, until one succeeds or fails for good.
+/// Retries `attempt`, passing it the remaining time, until it succeeds, fails permanently, or reaches the deadline.
 async fn repeat_until<T, F: Future<Output = Result<T, Error>>>(
     deadline: Instant,
     attempt: impl Fn(Duration) -> F,
@@ -200,7 +200,7 @@ async fn repeat_until<T, F: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// Reads a timeout in milliseconds. 0 is the longest.
+/// Parses a timeout in milliseconds. 0 means the maximum.
 fn parse_timeout(text: &[u8]) -> Result<Duration, Reply> {
     let millis = parse_integer(text).and_then(|millis| u64::try_from(millis).ok());
     match millis.map(Duration::from_millis) {
@@ -213,7 +213,7 @@ fn parse_timeout(text: &[u8]) -> Result<Duration, Reply> {
     }
 }
 
-/// The regions with these names. Without names, all others that have the keyspace.
+/// Resolves region names. Without names, returns all other regions that have the keyspace.
 fn named_regions<N: NodeHandle>(
     names: &[Bytes],
     keyspace: &Keyspace,

@@ -1,4 +1,4 @@
-//! The endpoint's own commands that need other nodes. Each is the only statement of its pipeline.
+//! Dispatches the endpoint's commands that must wait for other nodes. Each is the only statement of its pipeline.
 
 use bytes::Bytes;
 use sterna_core::Feature;
@@ -12,21 +12,21 @@ use crate::redis::connection::Connection;
 use super::auth::wrong_client_count;
 use super::config::{self, NOTIFICATIONS};
 
-/// A kind of such commands.
+/// A command that the endpoint runs with other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Remote {
     /// `STERNA.WAIT`.
     Wait,
     /// `STERNA.SESSION`.
     Session,
-    /// `CLIENT`, about other connections or about tracking.
+    /// `CLIENT KILL`, `LIST`, `TRACKING` or `UNBLOCK`.
     Client,
-    /// `CONFIG`, about the notifications of the keyspace.
+    /// `CONFIG GET` or `SET` that includes `notify-keyspace-events`.
     Config,
 }
 
 impl Remote {
-    /// `None` if this is another command. `name` is in small letters.
+    /// `None` for any other command. `name` is lowercase.
     pub(crate) fn of<N: NodeHandle>(name: &[u8], command: &[Bytes], api: &Api<N>) -> Option<Self> {
         match name {
             b"sterna.wait" => Some(Self::Wait),
@@ -84,7 +84,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    /// Each partition keeps the setting of notifications, and this node all others.
+    /// `CONFIG` with `notify-keyspace-events`, which the partitions store. This node keeps all other parameters.
     async fn remote_config(
         &mut self,
         arguments: &[Bytes],
@@ -98,7 +98,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             return Ok(reply);
         }
         let command = ["STERNA.NOTIFY".into()].into_iter().chain(flags.cloned());
-        // Monitors read all parameters, also while there is no leader.
+        // Monitoring tools read all parameters, so `CONFIG GET` must succeed even without a leader.
         let stored = self.ask(None, command.collect(), api, close).await;
         if flags.is_some() && matches!(stored, Reply::Error(_)) {
             return Ok(stored);
@@ -107,7 +107,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         if let Reply::Map(pairs) = &mut reply {
             let name = Reply::Bulk(NOTIFICATIONS.into());
             if matches!(stored, Reply::Error(_)) {
-                // The token may not read it, or no leader has answered.
+                // The token may not read the parameter, or no leader has answered.
                 pairs.retain(|(other, _)| *other != name);
             } else if let Some((_, value)) = pairs.iter_mut().find(|(other, _)| *other == name) {
                 *value = stored;

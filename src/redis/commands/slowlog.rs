@@ -1,4 +1,4 @@
-//! `SLOWLOG`: the last commands for which clients of this node have waited long.
+//! `SLOWLOG`: the most recent slow commands of this node's clients.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -16,19 +16,19 @@ use crate::redis::connection::reply::error;
 
 use super::{known_name, seconds, unknown_subcommand, wrong_count};
 
-/// The most entries, whatever `slowlog-max-len` says.
+/// The upper bound of `slowlog-max-len`.
 const ENTRIES_MAX: usize = 1_024;
-/// The most arguments in an entry, as in Redis.
+/// An entry is truncated to this many arguments, as in Redis.
 const ARGUMENTS_MAX: usize = 32;
-/// The most bytes of an argument, as in Redis.
+/// An argument is truncated to this size, as in Redis.
 const ARGUMENT_BYTES_MAX: usize = 128;
 /// The arguments of these commands may be passwords.
 const SECRET: [&str; 4] = ["acl", "auth", "hello", "migrate"];
 
-/// See the module.
+/// The slow log that all connections of a node share.
 #[derive(Debug, Default)]
 pub(crate) struct SlowLog {
-    /// Commands that take so long are logged. None are if it is negative.
+    /// `slowlog-log-slower-than`. A negative value disables the log.
     threshold_micros: AtomicI64,
     entries_max: AtomicUsize,
     log: Mutex<Log>,
@@ -37,7 +37,7 @@ pub(crate) struct SlowLog {
 #[derive(Debug, Default)]
 struct Log {
     next_id: i64,
-    /// The latest comes first.
+    /// Newest first.
     entries: VecDeque<Entry>,
 }
 
@@ -47,7 +47,7 @@ struct Entry {
     reply: Reply,
 }
 
-/// Who has sent a command, and which keys it could use.
+/// The user who sent a command, and the keys that this user could access.
 #[derive(Debug)]
 struct Author {
     user: String,
@@ -75,7 +75,7 @@ impl SlowLog {
         self.lock().entries.truncate(entries_max);
     }
 
-    /// Logs the commands of statements if they were slow. They have taken this time together.
+    /// Logs the commands of statements if they were slow. `time` is their total duration.
     pub(crate) fn on_statements<N: NodeHandle>(
         &self,
         (statements, time): (&[Statement], Duration),
@@ -91,7 +91,7 @@ impl SlowLog {
         if !self.is_slow(each)
             && let Some(first) = commands.clone().next()
         {
-            // Nobody knows which of them was slow, so the first stands for all.
+            // It is unknown which command was slow, so the first one represents the batch.
             return self.on_command((first, time), state, api);
         }
         for command in commands.skip(count.saturating_sub(ENTRIES_MAX)) {
@@ -109,7 +109,7 @@ impl SlowLog {
         if !self.is_slow(time) {
             return;
         }
-        // What is no command may be a password.
+        // An unknown command name may be a password.
         let Some(name) = command.first().and_then(|name| known_name(name)) else {
             return;
         };
@@ -129,7 +129,7 @@ impl SlowLog {
             .truncate(self.entries_max.load(Ordering::Relaxed));
     }
 
-    /// `SLOWLOG`. A client sees the commands of its token, an administrator those of all; but only about keys that it may read.
+    /// `SLOWLOG`. A client sees its token's commands, and an administrator everybody's, but only for keys that they may read.
     pub(crate) fn command<N: NodeHandle>(
         &self,
         arguments: &[Bytes],
@@ -183,7 +183,7 @@ fn micros(time: Duration) -> i64 {
     i64::try_from(time.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Copies of the first bytes of the first arguments.
+/// A truncated copy of a command. Secret arguments are redacted.
 fn shortened(command: &[Bytes], is_secret: bool) -> Vec<Bytes> {
     let kept = if command.len() > ARGUMENTS_MAX {
         ARGUMENTS_MAX - 1

@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING`: which keys a client caches, and how it wants to hear that they have changed.
+//! `CLIENT TRACKING` and `CLIENT CACHING`: which keys a client caches, and where their invalidations go.
 
 use std::time::Duration;
 
@@ -15,21 +15,20 @@ use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::reply::{error, error_text};
 
-/// So long `CLIENT TRACKING ON` waits for the leader to report changes. Until that does, each read is invalidated at once.
+/// How long `CLIENT TRACKING ON` waits for the leader to start reporting changes. Until then, each read is invalidated immediately.
 const LEADER_WAIT_MAX: Duration = Duration::from_millis(1500);
-/// The most prefixes of a connection.
+/// The maximum number of `BCAST` prefixes of a connection.
 const PREFIXES_MAX: usize = 1_000;
-/// The longest prefix, in bytes.
 const PREFIX_BYTES_MAX: usize = 1 << 10;
 
-/// What a connection remembers while it tracks.
+/// The state of a connection with tracking enabled.
 #[derive(Debug)]
 pub(crate) struct Tracking {
     pub(crate) tracker: Tracker,
     pub(crate) options: Options,
     /// `CLIENT CACHING` has made an exception for the next command or transaction.
     has_exception: bool,
-    /// The connection that gets its invalidations has ended.
+    /// The target of `REDIRECT` has disconnected.
     pub(crate) is_redirect_broken: bool,
 }
 
@@ -46,14 +45,14 @@ pub(crate) struct Options {
 /// Which keys are tracked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Mode {
-    /// Those that the client reads.
+    /// The keys that the client reads.
     #[default]
     Reads,
-    /// Those that it reads after `CLIENT CACHING YES`.
+    /// The keys read after `CLIENT CACHING YES`.
     OptIn,
-    /// Those that it reads, except after `CLIENT CACHING NO`.
+    /// The keys read, except after `CLIENT CACHING NO`.
     OptOut,
-    /// All with certain prefixes.
+    /// All keys with the given prefixes.
     Broadcast,
 }
 
@@ -135,7 +134,7 @@ impl ClientState {
         Reply::OK
     }
 
-    /// What `CLIENT GETREDIR` says: -1 without tracking, 0 without a redirection.
+    /// `CLIENT GETREDIR`: the target's id, -1 without tracking, or 0 without a redirection.
     pub(crate) fn redirect(&self) -> i64 {
         let tracking = self.tracking.as_ref();
         tracking.map_or(-1, |it| it.options.redirect.unwrap_or(0).cast_signed())
@@ -156,7 +155,7 @@ impl ClientState {
         Reply::Map(named.into())
     }
 
-    /// Notes which keys the client caches, after it has sent the command with this name. `first_statement` is the first that it may have added.
+    /// Records the keys that the client caches because of the command `name`. Its statement, if any, has the index `first_statement`.
     pub(crate) fn track(&mut self, name: &[u8], first_statement: usize, pipeline: &mut Pipeline) {
         let is_in_transaction = self.is_in_transaction();
         let Some(tracking) = &mut self.tracking else {
@@ -225,7 +224,7 @@ fn is_read(command: &[Bytes]) -> bool {
     }
 }
 
-/// Only the leader knows whether a script reads. It does not if each of its calls names a command that is no read.
+/// Guesses from its source whether a script reads keys. False only if each `redis.call` literally names a command that is not a read.
 fn may_read(script: &[u8]) -> bool {
     let script = String::from_utf8_lossy(script);
     script.split("call").skip(1).any(|call| {
@@ -236,7 +235,7 @@ fn may_read(script: &[u8]) -> bool {
     })
 }
 
-/// Reads the options and the prefixes. Their combination matters only if tracking is turned on.
+/// Parses the options and the prefixes. Their combination is checked only if tracking is turned on.
 fn parse(mut words: &[Bytes], is_on: bool) -> Result<(Options, Vec<&[u8]>), Reply> {
     let (mut options, mut prefixes, mut modes) = (Options::default(), Vec::new(), Vec::new());
     while let Some((word, rest)) = words.split_first() {
@@ -279,7 +278,7 @@ fn parse(mut words: &[Bytes], is_on: bool) -> Result<(Options, Vec<&[u8]>), Repl
     Ok((options, prefixes))
 }
 
-/// Checks a mode and new prefixes against each other, and against what the connection has.
+/// Checks a new mode and new prefixes for conflicts with each other and with the current settings.
 fn check_change(earlier: Option<&Tracking>, mode: Mode, prefixes: &[&[u8]]) -> Result<(), Reply> {
     let switched = earlier.and_then(|earlier| match (earlier.options.mode, mode) {
         (old, new) if old == new => None,

@@ -1,4 +1,4 @@
-//! Commands in the audit log. It gets their names and outcomes, and no arguments: these may be values or passwords.
+//! Writes the names and outcomes of commands to the audit log. Arguments are left out, because they may be values or passwords.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -11,7 +11,7 @@ use crate::redis::commands;
 use super::client_state::ClientState;
 use super::reply::encoded;
 
-/// Commands that change more than some keys. They are always logged.
+/// Administrative commands, which are always logged.
 const CHANGES: [&str; 5] = [
     "CLIENT KILL",
     "CONFIG SET",
@@ -19,18 +19,18 @@ const CHANGES: [&str; 5] = [
     "FLUSHDB",
     "SCRIPT FLUSH",
 ];
-/// The first words of errors that refuse access.
+/// The error codes that deny access.
 const REFUSALS: [&str; 3] = ["NOAUTH", "NOPERM", "WRONGPASS"];
 
 /// A command in the audit log.
 #[derive(Serialize)]
 struct AuditedCommand<'a> {
     command: &'a str,
-    /// `OK`, or the first word of its error.
+    /// `OK`, or the error code.
     reply: &'a str,
 }
 
-/// The name of a command for the log. What is no command may be a password.
+/// The name of a command for the log. An unknown name is hidden, because it may be a password.
 pub(super) fn name(command: &[Bytes]) -> String {
     let words = |change: &&str| {
         let mut given = command.iter();
@@ -46,7 +46,7 @@ pub(super) fn name(command: &[Bytes]) -> String {
 }
 
 impl ClientState {
-    /// Logs a command that has got this reply, if it is worth a line.
+    /// Logs a command if it is administrative or was denied, or if the log records everything.
     pub(super) fn audit<N: NodeHandle>(&self, command: &str, reply: &[u8], api: &Api<N>) {
         let Some(log) = &api.audit else {
             return;
@@ -66,7 +66,7 @@ impl ClientState {
         }
     }
 
-    /// Logs the commands of statements. Those of a transaction share its outcome.
+    /// Logs the commands of statements. All commands of a transaction get the transaction's outcome.
     pub(super) fn audit_statements<N: NodeHandle>(
         &self,
         statements: &[Statement],

@@ -1,4 +1,4 @@
-//! What a connection remembers, and what it does with each command.
+//! The state of a client, and the first step for each command: refuse it, queue it, run it locally, or add it to the pipeline.
 
 use std::sync::Arc;
 
@@ -25,39 +25,37 @@ use super::parser::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
 use super::pipeline::{Next, Pipeline, Special, size};
 use super::reply::{encoded, error};
 
-/// The most keys that a client may watch.
+/// The maximum number of keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
-/// A transaction may have so many commands that the endpoint does after it. Their replies may be long.
+/// The maximum number of [`Pipeline::postponed`] commands in a transaction. Their replies may be long.
 const POSTPONED_MAX: usize = 16;
 
-/// See the module.
+/// The state that a client's commands have set up: login, database, transaction, subscriptions and tracking.
 #[derive(Debug)]
 pub(crate) struct ClientState {
     pub(crate) record: Arc<ClientRecord>,
     pub(crate) client: Client,
     pub(crate) caller: Caller,
     pub(crate) login: Login,
-    /// The version of the protocol.
+    /// The RESP version, 2 or 3.
     pub(crate) protocol: u8,
     pub(crate) database: u8,
     transaction: Option<Transaction>,
-    /// Keys that the next transaction depends on, each after the number of its database, with their versions.
+    /// The watched keys, each prefixed with its database number, and their versions.
     watched: Vec<(Bytes, u64)>,
     pub(crate) silence: Silence,
-    /// If the client has subscribed to channels.
     pub(crate) subscriber: Option<Subscriber>,
-    /// If the client caches keys.
     pub(crate) tracking: Option<Tracking>,
-    /// What its session tokens have said so far.
+    /// The causal session that `STERNA.SESSION` has accumulated.
     pub(crate) seen: Seen,
     pub(crate) slots: Slots,
-    /// Who led when the commands that have arrived together began. So either all for a slot are sent elsewhere, or none.
+    /// A snapshot of the leaders, kept until the connection is idle. So a pipeline's commands for one slot all get `MOVED`, or none does.
     pub(crate) leaders: Option<Arc<View>>,
-    /// Whether one of these commands was sent elsewhere.
+    /// Whether a command was redirected since the connection was last idle.
     pub(crate) has_moved: bool,
 }
 
-/// `CLIENT REPLY`.
+/// The mode of `CLIENT REPLY`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Silence {
     None,
@@ -69,11 +67,11 @@ pub(crate) enum Silence {
 #[derive(Debug, Default)]
 struct Transaction {
     commands: Vec<Vec<Bytes>>,
-    /// See [`Pipeline::postponed`].
+    /// Becomes [`Pipeline::postponed`].
     postponed: Vec<(usize, Vec<Bytes>)>,
     bytes: usize,
     arguments: usize,
-    /// A command was refused, so none will be done.
+    /// A command was refused, so `EXEC` will fail.
     is_broken: bool,
 }
 
@@ -98,7 +96,7 @@ impl ClientState {
         }
     }
 
-    /// As after connecting.
+    /// `RESET`: restores the state of a new connection.
     pub(crate) fn reset(&mut self) {
         *self = Self::new(
             Arc::clone(&self.record),
@@ -116,7 +114,7 @@ impl ClientState {
         self.transaction.is_some()
     }
 
-    /// Whether the client relies on getting what it has not asked for. Then its connection must end with its token.
+    /// Whether the client relies on messages or invalidations. If so, its connection must close when its token becomes invalid.
     pub(crate) fn is_listening(&self) -> bool {
         self.subscriber.is_some() || self.tracking.is_some()
     }
@@ -125,18 +123,18 @@ impl ClientState {
         self.caller.name().unwrap_or("default")
     }
 
-    /// The memory that it keeps, in bytes.
+    /// The memory used by the client's transaction and subscriptions.
     pub(crate) fn bytes(&self) -> usize {
         self.transaction_bytes() + self.subscriber.as_ref().map_or(0, Subscriber::bytes)
     }
 
-    /// Bytes of commands and keys that it keeps for a transaction.
+    /// The memory used by queued commands and watched keys.
     fn transaction_bytes(&self) -> usize {
         let queued = self.transaction.as_ref().map_or(0, |open| open.bytes);
         queued + size(self.watched.iter().map(|(key, _)| key))
     }
 
-    /// Whether this command may be added to a pipeline.
+    /// Whether a command may join this pipeline. Otherwise it must begin the next one.
     pub(crate) fn fits<N: NodeHandle>(
         &self,
         command: &[Bytes],
@@ -151,20 +149,20 @@ impl ClientState {
                 .is_ok_and(|it| it.is_strong)
         };
         let place = match commands::find(name) {
-            // Each pipeline costs a round trip between regions.
+            // In a strong keyspace, a new pipeline would cost a round trip between regions.
             _ if matches!(name, b"publish" | b"spublish") && is_strong() => Place::Any,
-            // Their messages would overtake it.
+            // A transaction or script could publish before the message that still waits in the pipeline.
             _ if (name == b"exec" || name.starts_with(b"eval")) && pipeline.has_unpublished() => {
                 return false;
             }
-            // Libraries send it before each read.
+            // Client libraries send `CLIENT CACHING` before each read.
             _ if name == b"client" && command.get(1).is_some_and(is_caching) => Place::Any,
             _ if matches!(name, b"keys" | b"dbsize" | b"info") => Place::BeforeStatements,
             _ if matches!(name, b"scan" | b"randomkey") && !self.slots.is_whole() => {
                 Place::BeforeStatements
             }
             Some(own) => own.place,
-            // What comes before it must not wait for its reply.
+            // The replies to earlier commands must not wait for a blocking command.
             None if patience(command) != BlockTimeout::None => Place::First,
             None => Place::Any,
         };
@@ -175,7 +173,7 @@ impl ClientState {
         }
     }
 
-    /// Does what needs no data, and adds the rest to the pipeline.
+    /// Handles a command: adds either its reply or a statement to the pipeline.
     pub(crate) fn take<N: NodeHandle>(
         &mut self,
         command: Vec<Bytes>,
@@ -246,7 +244,7 @@ impl ClientState {
                     _ => {
                         let began = Instant::now();
                         let reply = self.run_own(name, &command, server, api);
-                        // What was refused may have a password among its arguments.
+                        // A refused command may have a password among its arguments.
                         if !reply.starts_with(b"-") {
                             let timed = (&command[..], began.elapsed());
                             server.slow_log.on_command(timed, self, api);
@@ -279,9 +277,9 @@ impl ClientState {
         }
     }
 
-    /// The error for a command whose keys cannot be used together, or not here.
+    /// The error for a command whose keys span slots, are forbidden, or belong to another node.
     fn misdirection<N: NodeHandle>(&mut self, command: &[Bytes], api: &Api<N>) -> Option<Bytes> {
-        // A transaction cannot go on with another connection, so it is forwarded. But it must not overtake what was sent elsewhere.
+        // A transaction cannot move to another connection, so it is forwarded, unless it would overtake a redirected command.
         let may_move = self.has_moved || self.transaction.is_none() && self.watched.is_empty();
         let text = if !self.slots.allows(command, self.transaction.is_some()) {
             let lacks_value =
@@ -294,7 +292,7 @@ impl ClientState {
         } else if self.slots.count > 1
             && keys(command).any(|key| self.caller.check_key(key).is_err())
         {
-            // Only the leader of that key would refuse its share.
+            // Otherwise only that key's partition would refuse, and the others would run their fragments.
             "NOPERM this token may not use this key".into()
         } else if self.slots.port == Port::Cluster && may_move {
             let leaders = self.leaders.get_or_insert_with(|| api.node.view());
@@ -307,7 +305,7 @@ impl ClientState {
         check(command).is_ok().then_some(text)
     }
 
-    /// Before version 3 of the protocol, a subscriber may only change its subscriptions.
+    /// Whether the client is in the subscriber mode of RESP2, which allows only [`commands::WHILE_SUBSCRIBED`].
     fn refuses_all_but(&self, allowed: &[&str], name: &[u8]) -> bool {
         self.protocol < 3
             && self.subscriber.is_some()
@@ -326,7 +324,7 @@ impl ClientState {
         pipeline.reply(encoded(reply, self.protocol));
     }
 
-    /// An error instead of doing a command. It also ends an open transaction.
+    /// Replies with an error instead of running a command. An open transaction will then fail at `EXEC`.
     fn refuse(&mut self, text: Bytes, pipeline: &mut Pipeline) {
         if let Some(open) = &mut self.transaction {
             open.is_broken = true;
@@ -366,7 +364,7 @@ impl ClientState {
         self.reply(&Reply::Status("QUEUED".into()), pipeline);
     }
 
-    /// The leader gets `PING` instead, and the endpoint replaces its reply.
+    /// Queues a local command in a transaction. The leader gets `PING` as a placeholder, whose reply the endpoint replaces.
     fn postpone(&mut self, command: Vec<Bytes>, pipeline: &mut Pipeline) {
         let Some(open) = &mut self.transaction else {
             return;
@@ -416,7 +414,7 @@ impl ClientState {
         }
     }
 
-    /// `EXEC` with arguments.
+    /// Discards the transaction after an `EXEC` with arguments.
     fn abort(&mut self, pipeline: &mut Pipeline) {
         self.transaction = None;
         self.watched.clear();
@@ -446,7 +444,7 @@ impl ClientState {
         pipeline.push(self.statement(command));
     }
 
-    /// Remembers the versions of watched keys, and replaces them by what the client gets.
+    /// Stores the key versions from the leader's reply to `WATCH`, and replaces that reply by `OK`.
     pub(crate) fn on_watched(&mut self, keys: &[Bytes], reply: &mut Reply) {
         let Reply::Array(versions) = reply else {
             return;
@@ -474,7 +472,7 @@ impl ClientState {
         }
     }
 
-    /// Shows others what the connection does.
+    /// Updates what `CLIENT LIST` shows about this connection.
     pub(crate) fn show(&self, command: &'static str) {
         let mut shown = self.record.shown();
         shown.database = self.database;
@@ -491,7 +489,7 @@ impl ClientState {
     }
 }
 
-/// The database that a command selects, if it does.
+/// The database number, if the command is a valid `SELECT`.
 fn selected(command: &[Bytes]) -> Option<u8> {
     let [name, database] = command else {
         return None;
@@ -508,7 +506,7 @@ fn while_subscribed(name: &[u8]) -> Bytes {
     .into()
 }
 
-/// The name of a command in small letters. Empty if it is too long for any.
+/// The lowercase name of a command. Empty if it is longer than any known name.
 pub(crate) fn lowercase<'a>(command: &[Bytes], buffer: &'a mut [u8; 24]) -> &'a [u8] {
     let name = command.first().map_or(&[][..], |name| name);
     let Some(lower) = buffer.get_mut(..name.len()) else {

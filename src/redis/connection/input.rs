@@ -1,4 +1,4 @@
-//! What a client has sent, and the connection has not taken yet.
+//! The read buffer of a connection.
 
 use std::io;
 
@@ -10,9 +10,9 @@ use crate::api::Budget;
 
 use super::memory::Memory;
 
-/// The read buffer of an idle connection.
+/// The buffer size of an idle connection.
 const BUFFER_BYTES_IDLE: usize = 1 << 10;
-/// A client that has sent more gets its replies before more is read.
+/// One read stops growing the buffer at this size, so that the client gets replies first.
 pub(crate) const BUFFER_BYTES_FULL: usize = 1 << 20;
 
 /// The reading half of a connection.
@@ -22,7 +22,7 @@ pub(crate) struct Input<S> {
     memory: Memory,
     /// Bytes that were read, and are not in the metrics yet.
     pub(crate) uncounted_bytes: usize,
-    /// The client has closed the connection, or only its own direction: that looks the same.
+    /// The client has closed or half-closed the connection. The server cannot tell which.
     pub(crate) has_left: bool,
 }
 
@@ -37,7 +37,7 @@ impl<S: AsyncRead> Input<S> {
         }
     }
 
-    /// Waits for bytes, and reads those that have arrived. Loses none if it is cancelled.
+    /// Waits for input, and reads what has arrived. Cancel-safe.
     pub(crate) async fn read(&mut self, budget: &Budget) -> io::Result<usize> {
         if self.buffer.is_empty() {
             // An idle connection needs little memory.
@@ -51,7 +51,7 @@ impl<S: AsyncRead> Input<S> {
             && !budget.is_scarce()
         {
             self.buffer.reserve(3 * self.buffer.len());
-            // An error or the end comes again with the next read.
+            // The next read reports an error or EOF again.
             match self.stream.read_buf(&mut self.buffer).now_or_never() {
                 Some(Ok(more @ 1..)) => self.uncounted_bytes += more,
                 _ => break,
@@ -60,7 +60,7 @@ impl<S: AsyncRead> Input<S> {
         Ok(count)
     }
 
-    /// Counts the buffer, and what else the connection holds. Fails if the node has no memory for long.
+    /// Charges the buffer and `other_bytes` to the node's memory budget. Fails if the budget stays exhausted.
     pub(crate) async fn count_memory(
         &mut self,
         budget: &Budget,
@@ -71,7 +71,7 @@ impl<S: AsyncRead> Input<S> {
             .await
     }
 
-    /// Reads until the client has left, the buffer has `bytes_max`, or the node has no memory.
+    /// Reads until the client disconnects, the buffer reaches `bytes_max`, or the memory budget is exhausted.
     pub(crate) async fn read_ahead(
         &mut self,
         budget: &Budget,

@@ -1,6 +1,6 @@
-//! Tells a client, or the connection to which it redirects, which cached keys are stale.
+//! Delivers the invalidations of `CLIENT TRACKING` to the client, or to the target of its `REDIRECT`.
 //!
-//! The connection that tracks does this itself, between its pipelines. So an invalidation never overtakes the reply that it concerns.
+//! The tracking connection delivers them between its pipelines, so an invalidation never overtakes the reply that it invalidates.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::redis::commands::pubsub::{INVALIDATIONS, push};
 use super::client_state::ClientState;
 use super::{Connection, Gone};
 
-/// While a command waits, invalidations wait so long. It may have caused them, and then its reply comes first.
+/// The delay of invalidations while a command blocks. If the command caused them, its reply should come first.
 const REPLY_FIRST_FOR: Duration = Duration::from_millis(20);
 
 impl ClientState {
-    /// Waits until there are invalidations to pass on.
+    /// Waits until there are invalidations to deliver.
     pub(crate) fn invalidated(&self) -> impl Future<Output = ()> + use<> {
         let own = self.tracking.as_ref();
         let own = own.map(|tracking| Arc::clone(tracking.tracker.inbox()));
@@ -38,7 +38,7 @@ impl ClientState {
         }
     }
 
-    /// The same while a command waits.
+    /// Waits until there are invalidations to deliver, and then for [`DELAY_WHILE_BLOCKED`].
     pub(crate) fn invalidated_meanwhile(&self) -> impl Future<Output = ()> + use<> {
         let invalidated = self.invalidated();
         async move {
@@ -82,7 +82,7 @@ impl ClientState {
 }
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    /// Passes on the invalidations that wait.
+    /// Delivers the pending invalidations.
     pub(crate) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Gone> {
         let mut out = BytesMut::new();
         if let Some(tracking) = &self.state.tracking {
@@ -109,7 +109,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Box::pin(self.write(&out, api)).await
     }
 
-    /// The same while a command waits. If that fails, the connection ends.
+    /// Delivers the pending invalidations in the middle of a command. Closes the connection if that fails.
     pub(crate) async fn invalidate_meanwhile(&mut self, api: &Api<N>) {
         self.state.identify(api);
         if self.invalidate(api).await.is_err() {
@@ -117,7 +117,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    /// Waits for something, and passes on invalidations meanwhile. No reply that the client may cache must be under way.
+    /// Awaits `event` while it delivers invalidations. No cacheable reply may be in flight.
     pub(crate) async fn wait_for<T>(&mut self, event: impl Future<Output = T>, api: &Api<N>) -> T {
         tokio::pin!(event);
         loop {

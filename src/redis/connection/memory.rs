@@ -1,4 +1,4 @@
-//! The share of a connection in the bytes in flight of its node.
+//! A connection's reservation in the node's memory budget.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -8,21 +8,20 @@ use tokio::time::Instant;
 
 use crate::api::Budget;
 
-/// A connection may keep so many bytes without counting them.
+/// A connection needs no reservation up to this size.
 const BYTES_FREE: usize = 16 << 10;
-/// How long a connection waits until others need less memory.
+/// How long a connection waits for free memory.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The bytes that a connection holds, and has counted.
+/// Reserved memory, which is released on drop.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Memory {
-    /// Counts these bytes instead of those before. Waits until there is room for them, and fails if there is none for long.
+    /// Resizes the reservation to `bytes`. Fails if the budget stays exhausted for [`WAIT_MAX`].
     pub(super) async fn hold(&mut self, budget: &Budget, bytes: usize) -> Result<(), ()> {
         let bytes = if bytes > BYTES_FREE { bytes } else { 0 };
         let held = self

@@ -1,4 +1,8 @@
-//! Serves a connection: reads commands, has them done, and writes the replies.
+//! One client connection: its buffers, its state, and the loop that reads commands, runs them and writes the replies.
+//!
+//! [`parser`] takes commands from the [`input`] buffer, and [`client_state`] collects them in a [`pipeline`], whose statements go to the
+//! leaders as one batch. [`output`] writes the replies, and [`invalidations`] follow them. [`stats`] and [`audit`] record the commands.
+//! The connection reads ahead only while a command waits, or while the client reads no replies.
 
 mod audit;
 pub(crate) mod client_state;
@@ -37,31 +41,31 @@ use parser::{COMMAND_BYTES_MAX, Parser, ProtocolError};
 use pipeline::{Next, Pipeline, Special};
 use reply::{encoded, error};
 
-/// Shorter replies are not counted.
+/// Replies up to this size are not charged to the memory budget.
 const REPLY_BYTES_FREE: usize = 4 << 10;
-/// The longest pause within a command, and the time to log in.
+/// The read timeout in the middle of a command, and before authentication.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// So often a client that waits for messages in vain is identified again.
+/// How often the token of an idle subscriber or tracking client is checked again.
 pub(super) const IDENTIFY_EVERY: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// An open connection of a Redis client.
 pub(super) struct Connection<'a, N: NodeHandle, S> {
     pub(super) server: &'a RedisServer<N>,
     pub(super) input: Input<S>,
     pub(super) output: WriteHalf<S>,
     pub(super) parser: Parser,
-    /// The rest of a pipeline of which the leader has done only the first statements.
+    /// The rest of a pipeline of which the leader has answered only a prefix.
     unfinished: Option<Pipeline>,
-    /// A command that must begin the next pipeline.
+    /// A parsed command that must begin the next pipeline.
     pub(super) held: Option<Vec<Bytes>>,
     pub(super) state: ClientState,
     pub(super) dispatcher: Dispatcher,
-    /// Counts the replies that the dispatcher holds in the memory of the node.
+    /// The memory reservation for the replies that the dispatcher buffers.
     pub(super) held_replies: Option<OwnedSemaphorePermit>,
     _registration: Registration<'a>,
 }
 
-/// The connection ends at once.
+/// An error that closes the connection immediately.
 #[derive(Debug)]
 pub(super) struct Gone;
 
@@ -93,7 +97,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
     }
 
-    /// Serves it until it ends. Returns the stream if the client may still have to read replies.
+    /// Serves the connection until it ends. Returns the stream if the client may still have replies to read.
     pub(super) async fn run(mut self, close: &CancellationToken) -> Option<S> {
         let kill = self.state.record.kill.clone();
         let ended = kill.run_until_cancelled(self.serve(close)).await;
@@ -108,7 +112,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
             self.state.identify(&api);
             if self.state.is_stranger() && self.state.is_listening() {
-                // Its token was revoked, and it does not expect a reply.
+                // The token is no longer valid, and the client awaits no reply that could carry an error.
                 return Ok(());
             }
             if !self.dispatcher.holds_replies() {
@@ -141,7 +145,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             let pushes = pipeline.pushes.split().freeze();
             let replies = self.evaluate(&mut pipeline, &api, close).await;
             let replies = if pipeline.is_silent { pushes } else { replies };
-            // What is too much for the budget is written, too: the commands were done.
+            // Replies are written even if they exceed the budget, because their commands have run.
             let is_counted = replies.len() > REPLY_BYTES_FREE;
             let _counted = is_counted.then(|| api.budget.reserve(replies.len()));
             api.rates
@@ -159,7 +163,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
     }
 
-    /// Takes the commands that have arrived and can be done together.
+    /// Builds a pipeline from the buffered commands that can run together.
     fn collect(&mut self, api: &Api<N>) -> Pipeline {
         let mut pipeline = Pipeline::new(self.state.silence != Silence::None);
         let mut last = Bytes::new();
@@ -210,7 +214,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 self.state.silence = Silence::None;
                 break;
             }
-            // Its reply may be long, and the next command must wait for the rate of that.
+            // The reply to a read may be long, and must count against the rate limit before the next command runs.
             if self.state.caller.has_byte_rate()
                 && !pipeline.statements.is_empty()
                 && find(&last).is_none_or(|found| !found.is_write)
@@ -225,10 +229,10 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         pipeline
     }
 
-    /// Reads more, and writes messages of channels. `false` if nothing will come, or nothing more may be taken.
+    /// Waits for input, Pub/Sub messages or invalidations, and writes the messages. Returns `false` if the connection must close.
     async fn next(&mut self, api: &Api<N>, close: &CancellationToken) -> Result<bool, Gone> {
         if self.input.buffer.is_empty() {
-            // It gives back what a long pipeline has taken.
+            // Release the memory that a long pipeline has reserved.
             _ = self
                 .input
                 .count_memory(&api.budget, self.state.bytes())
@@ -277,14 +281,14 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         Ok(true)
     }
 
-    /// Reads while a command waits. Returns when the client has left, or has sent so much that nobody would notice that.
+    /// Reads while a command waits. Returns when the client disconnects, or when a full buffer would hide a disconnect.
     pub(super) async fn read_ahead(&mut self, api: &Api<N>) {
         self.input
             .read_ahead(&api.budget, self.state.bytes(), COMMAND_BYTES_MAX)
             .await;
     }
 
-    /// Has the first statements of a pipeline done, and takes them and their replies out of it.
+    /// Runs a prefix of a pipeline's statements, removes it from the pipeline, and returns the encoded replies.
     async fn evaluate(
         &mut self,
         pipeline: &mut Pipeline,
@@ -325,7 +329,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         };
         let mut replies = done.unwrap_or_else(|why| vec![self.error_reply(&why, api, close)]);
         if let Some(tracking) = self.state.tracking.as_ref().filter(|_| is_blocking) {
-            // Invalidations have overtaken its reply, so that must not be cached.
+            // Invalidations may have overtaken the reply to a blocking command, so the client must not cache it.
             tracking.tracker.invalidate(&pipeline.cached);
         }
         self.observe(
@@ -358,7 +362,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         pipeline.join(&replies, self.state.protocol, publish)
     }
 
-    /// Does one of [`Pipeline::postponed`].
+    /// Runs one of the [`Pipeline::postponed`] commands.
     async fn postponed(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
         let arguments = command.get(1..).unwrap_or_default();
         match command.first().and_then(|name| commands::known_name(name)) {
@@ -375,7 +379,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
     }
 
-    /// Counts and logs the first statements of a pipeline, which have got these replies in this time.
+    /// Records answered statements in the metrics, the audit log and the slow log. `time` is their total duration.
     fn observe(
         &self,
         (statements, replies): (&[Statement], &[Reply]),
@@ -394,7 +398,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         );
         let time = if waits { Duration::ZERO } else { time };
         let done = statements.get(..replies.len()).unwrap_or(statements);
-        // What was refused may have a password among its arguments.
+        // A refused command may have a password among its arguments.
         if !matches!((special, replies), (Special::Remote(_), [Reply::Error(_)])) {
             let slow_log = &self.server.slow_log;
             slow_log.on_statements((done, time), &self.state, api);

@@ -16,24 +16,24 @@ use crate::api::{Api, NodeHandle};
 use super::input::BUFFER_BYTES_FULL;
 use super::{Connection, Gone, IDENTIFY_EVERY};
 
-/// The most bytes of commands that wait for a client to read earlier replies.
+/// The limit of buffered commands while the client does not read its replies.
 const PIPELINE_BYTES_MAX: usize = 64 << 20;
-/// The reply to each of the commands that have exceeded it.
+/// The reply to each command that is refused because of [`PIPELINE_BYTES_MAX`].
 const TOO_LONG: &[u8] = b"-ERR the pipeline is too long, and this command was not done: at most 64 MiB of commands can wait for \
     the client to read its replies, and less if the node is short of memory. Connect again, and send shorter pipelines\r\n";
-/// So many of them are written together.
+/// The number of [`TOO_LONG`] errors in one write.
 const ERRORS_AT_ONCE: usize = 256;
-/// A client that takes nothing for so long may be sending, so the connection reads ahead.
+/// If a write stalls for this long, the client may still be sending, so the connection reads ahead.
 const SENDING_AFTER: Duration = Duration::from_millis(10);
-/// If it cannot read further for so long, and the client still takes nothing, both wait for each other.
+/// If the connection can neither read ahead nor write for this long, it is deadlocked with the client.
 const DEADLOCK_AFTER: Duration = Duration::from_secs(3);
-/// So often the connection looks whether a client that takes nothing may keep its memory.
+/// How often the connection checks whether a client that does not read may keep its memory.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// When the client has begun to read its errors, the rest of its pipeline arrives within this time. Then the connection ends.
+/// How long the rest of a refused pipeline may take to arrive once the client reads its errors. Then the connection closes.
 const FINISHED_AFTER: Duration = Duration::from_secs(1);
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    /// Writes replies or messages, and reads ahead while the client does not take them.
+    /// Writes replies or messages. Reads ahead while the write stalls.
     pub(super) async fn write(&mut self, mut bytes: &[u8], api: &Api<N>) -> Result<(), Gone> {
         api.metrics.redis.output_bytes.inc_by(bytes.len() as u64);
         let is_stranger = self.state.is_stranger();
@@ -83,7 +83,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 }
                 Ok(Progress::Partly) => {}
                 Ok(Progress::Done) => return Ok(()),
-                // What it has sent is done all the same.
+                // The commands that the client has already sent still run.
                 Err(why)
                     if [BrokenPipe, ConnectionReset].contains(&why.kind())
                         && state.subscriber.is_none() =>
@@ -94,14 +94,14 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 Err(_) => return Err(Gone),
             }
         }
-        // The client is still sending, and both wait for each other.
+        // Deadlock: the client is still sending, and the read buffer is full.
         if !is_stranger {
             self.refuse_pipeline(bytes, api).await?;
         }
         Err(Gone)
     }
 
-    /// Writes the last replies, and then an error for each further command. None is done, because nobody sees where the pipeline ends.
+    /// Writes the remaining replies, then an error for each further command. None runs, because the end of the pipeline is unknown.
     async fn refuse_pipeline(&mut self, last: &[u8], api: &Api<N>) -> Result<(), Gone> {
         let errors = TOO_LONG.repeat(ERRORS_AT_ONCE);
         let mut bytes = last;
@@ -152,7 +152,7 @@ enum Progress {
     Done,
 }
 
-/// Writes and removes some of the bytes, or flushes if there are none left. Loses none if it is cancelled.
+/// Writes a prefix of `bytes` and advances past it. Flushes when nothing is left. Cancel-safe.
 async fn write_some<S: AsyncWrite>(
     output: &mut WriteHalf<S>,
     bytes: &mut &[u8],

@@ -1,4 +1,4 @@
-//! Finds the commands in the bytes of a client. Arguments are slices of the read buffer, not copies.
+//! An incremental parser of RESP commands. Arguments are slices of the read buffer, not copies.
 
 use std::ops::Range;
 
@@ -6,22 +6,22 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 pub(crate) use sterna_dispatch::COMMAND_BYTES_MAX;
 use sterna_evaluator::parse_integer;
 
-/// The longest line: a length, or a command without lengths.
+/// The size limit of a length header or an inline command.
 const LINE_BYTES_MAX: usize = 64 << 10;
-/// The most arguments of a command or a transaction. Each needs 32 bytes in memory, and a message between nodes may need 16 MiB more
-/// than it is long.
+/// The maximum number of arguments in a command or a transaction. Each takes 32 bytes of memory, and decoding a message between nodes
+/// may allocate only 16 MiB more than the message's length.
 pub(crate) const ARGUMENTS_MAX: usize = 1 << 18;
-/// Between two commands, the parser keeps room for so many arguments.
+/// The capacity for arguments that the parser keeps between commands.
 const ARGUMENTS_IDLE: usize = 8;
-/// The most arguments, and the longest one, of a client that has not said who it is.
+/// The limits of the argument count and the argument size before authentication.
 const STRANGER_MAX: (i64, i64) = (10, 16 << 10);
 
 /// Why a connection must be closed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ProtocolError {
-    /// The client gets this text.
+    /// The client gets this error reply.
     Reply(String),
-    /// It speaks HTTP. Perhaps a web page has sent it here.
+    /// The client speaks HTTP, perhaps in a cross-protocol attack from a web page.
     Http,
 }
 
@@ -31,20 +31,20 @@ impl From<&str> for ProtocolError {
     }
 }
 
-/// Remembers how far a command was read, so that a long one is read only once.
+/// Keeps its position in an incomplete command, so that a long command is parsed only once.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
-    /// The bytes of the buffer that were read.
+    /// The offset of the first unparsed byte.
     at: usize,
-    /// Arguments that are missing; 0 between two commands.
+    /// The number of arguments still to come; 0 between commands.
     missing: usize,
-    /// The length of the next one, if it is known.
+    /// The length of the next argument, once its header is parsed.
     length: Option<usize>,
     arguments: Vec<Range<usize>>,
 }
 
 impl Parser {
-    /// Takes the next complete command out of the buffer. It is never empty.
+    /// Takes the next complete command out of the buffer. The command is never empty.
     pub(crate) fn next(
         &mut self,
         buffer: &mut BytesMut,
@@ -62,7 +62,7 @@ impl Parser {
                             Some(count) if is_stranger && count > STRANGER_MAX.0 => {
                                 return Err("unauthenticated multibulk length".into());
                             }
-                            // A negative number stands for nothing.
+                            // A negative count is an empty command.
                             Some(count) => self.missing = usize::try_from(count).unwrap_or(0),
                             None => return Err("invalid multibulk length".into()),
                         }
@@ -128,7 +128,7 @@ impl Parser {
         Ok(true)
     }
 
-    /// Reads the number in a line, after its first character. `None` if the line is not complete, `Some(None)` if it is no number.
+    /// Parses a header such as `$12`. `None` if the line is incomplete, `Some(None)` if it has no number.
     fn number(
         &mut self,
         buffer: &BytesMut,
@@ -162,7 +162,7 @@ impl Parser {
     }
 }
 
-/// Takes a line that a person has typed.
+/// Parses an inline command, as typed into telnet.
 fn inline(buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
     let Some(end) = buffer.iter().position(|byte| *byte == b'\n') else {
         if buffer.len() > LINE_BYTES_MAX {
@@ -183,7 +183,7 @@ fn inline(buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
     Ok(Some(words))
 }
 
-/// Splits a line into words. Those in quotes may have spaces and escapes. `None` if a quote does not end, or a word follows it directly.
+/// Splits a line into words. Quoted words may have spaces and escapes. `None` if a quote is unclosed, or is not followed by a space.
 fn split(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii();
@@ -225,7 +225,7 @@ fn split(line: &[u8]) -> Option<Vec<Bytes>> {
     Some(words)
 }
 
-/// The byte that an escape in double quotes stands for, and what follows.
+/// Decodes an escape sequence after its backslash. Returns the byte and the remaining text.
 fn escaped(text: &[u8]) -> Option<(u8, &[u8])> {
     if let [b'x', high, low, rest @ ..] = text
         && let (Some(high), Some(low)) = (hex(*high), hex(*low))

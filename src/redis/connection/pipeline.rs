@@ -1,4 +1,4 @@
-//! The commands that are done together, and their replies in order.
+//! Collects the commands that run together, and keeps their replies in order.
 
 use bytes::{Bytes, BytesMut};
 use sterna_core::evaluation::{Reply, Statement};
@@ -8,69 +8,66 @@ use sterna_wire::resp::encode;
 use crate::redis::commands::remote::Remote;
 use crate::redis::routing::all_keys::OnAllKeys;
 
-/// The most commands in a pipeline.
 const COMMANDS_MAX: usize = 1000;
-/// A pipeline of this size, in bytes, gets no further commands.
+/// A pipeline of this size takes no further commands.
 const BYTES_FULL: usize = 1 << 20;
 
-/// What follows the replies of a pipeline.
+/// What the connection does after it has written the replies of a pipeline.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Next {
     #[default]
     Pipeline,
-    /// The connection ends.
     Close,
-    /// The next command waits until the rate of its token allows it.
+    /// Delay the next command until the token's rate limit allows it.
     Throttle,
 }
 
-/// How the last statement of a pipeline differs from others.
+/// The kind of a pipeline's last statement. Every kind but `Plain` ends the pipeline.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Special {
     #[default]
     Nothing,
-    /// Its reply has the versions of these keys, which the client gets as `OK`.
+    /// `WATCH` with these keys. The leader replies with their versions, and the client gets `OK`.
     Watch(Vec<Bytes>),
-    /// It is a transaction. If that is done, this database is selected.
+    /// A transaction that selects this database if it succeeds.
     Select(u8),
-    /// It is the only statement, and may wait until there is something to take.
+    /// A blocking command. It is the only statement.
     Block,
-    /// It is the only statement, and deletes all keys page by page.
+    /// `FLUSHDB` or `FLUSHALL`. It is the only statement.
     Flush,
-    /// It is the only statement, and the endpoint does it in parts.
+    /// A command for which the endpoint pages through all keys. It is the only statement.
     OnAllKeys(OnAllKeys),
-    /// It is the only statement, and the endpoint does it with other nodes.
+    /// A command that the endpoint runs with other nodes. It is the only statement.
     Remote(Remote),
 }
 
 /// The reply to a command that needs no data.
 #[derive(Debug)]
 struct LocalReply {
-    /// The number of statements before it.
+    /// The number of statements that precede this reply.
     statements: usize,
     reply: Bytes,
-    /// A message to publish when those statements are done. Then the reply is the number of its receivers.
+    /// A message to publish after the preceding statements. The reply is then the number of receivers.
     publication: Option<Box<Publication>>,
 }
 
-/// See the module.
+/// Consecutive commands of a client: statements for the leaders, interleaved with the replies to local commands.
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
-    /// For the leader of the data.
     pub(crate) statements: Vec<Statement>,
     replies: Vec<LocalReply>,
     bytes: usize,
     pub(crate) special: Special,
-    /// If its last statement is a transaction: the commands that the endpoint does after it, such as `INFO`, with their places.
+    /// The local commands, such as `INFO`, in the transaction that ends the pipeline, with their positions. They run after the transaction.
     pub(crate) postponed: Vec<(usize, Vec<Bytes>)>,
-    /// The keys that its statements read, and that the client caches.
+    /// The keys that the statements read and the client caches.
     pub(crate) cached: Vec<Bytes>,
     pub(crate) next: Next,
-    /// One of its commands publishes a message from this node.
+    /// Whether any command publishes a message from this node.
     pub(crate) has_published: bool,
-    /// The client wants no replies.
+    /// Whether `CLIENT REPLY` suppresses the replies.
     pub(crate) is_silent: bool,
-    /// What it gets all the same: that its subscriptions have changed.
+    /// Confirmations of changed subscriptions, which are sent even if replies are suppressed.
     pub(crate) pushes: BytesMut,
 }
 
@@ -121,7 +118,7 @@ impl Pipeline {
         });
     }
 
-    /// Whether [`Pipeline::publish_later`] was called.
+    /// Whether a message from [`Pipeline::publish_later`] is still pending.
     pub(crate) fn has_unpublished(&self) -> bool {
         self.has_published && self.replies.iter().any(|it| it.publication.is_some())
     }
@@ -132,7 +129,7 @@ impl Pipeline {
         (last.statements == self.statements.len()).then_some(&last.reply)
     }
 
-    /// Puts the replies to the first statements between the others, and publishes what has waited for them. What comes after them stays.
+    /// Encodes the replies to a prefix of the statements, interleaved with local replies, and publishes the messages that are due.
     pub(crate) fn join(
         &mut self,
         evaluated: &[Reply],

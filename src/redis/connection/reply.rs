@@ -1,4 +1,4 @@
-//! The bytes of replies.
+//! Builds common replies, and translates API errors for Redis clients.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_dispatch::{Failure, FailureKind};
@@ -7,29 +7,28 @@ use sterna_wire::resp::encode;
 
 use crate::api::{Error, ErrorKind};
 
-/// The bytes of a reply.
 pub(crate) fn encoded(reply: &Reply, protocol: u8) -> Bytes {
     let mut out = BytesMut::new();
     encode(reply, protocol, &mut out);
     out.freeze()
 }
 
-/// An error: a word that command batches know, and a text.
+/// An error reply. `text` begins with an error code, such as `ERR`.
 pub(crate) fn error(text: impl Into<Bytes>) -> Reply {
     Reply::Error(text.into())
 }
 
-/// The text of an error: a word that command batches know, and what to do.
+/// The error reply for an API error.
 pub(crate) fn error_text(why: &Error) -> String {
     failure(why).text()
 }
 
-/// Whether nothing was done, and another attempt may succeed.
+/// Whether the request had no effect, and a retry may succeed.
 pub(crate) fn is_retryable(why: &Error) -> bool {
     failure(why).kind.is_retryable()
 }
 
-/// An error of the API, as Redis clients see it.
+/// Classifies an API error for the dispatcher.
 pub(crate) fn failure(why: &Error) -> Failure {
     let kind = match why.kind {
         ErrorKind::UnknownOutcome => FailureKind::Unknown,
@@ -60,7 +59,7 @@ pub(crate) fn failure(why: &Error) -> Failure {
     Failure { kind, message }
 }
 
-/// A text for people.
+/// Human-readable text: a verbatim string in RESP3, a bulk string in RESP2.
 pub(crate) fn text(text: &str, protocol: u8) -> Bytes {
     let mut out = BytesMut::new();
     let (kind, mark) = if protocol >= 3 {

@@ -1,4 +1,4 @@
-//! Counts the commands of a connection, with their errors, times, hits, misses and keys.
+//! Command metrics: calls, errors, durations, keyspace hits and misses, and hot keys.
 
 use std::time::Duration;
 
@@ -11,16 +11,15 @@ use crate::metrics::{Lookups, Metrics, RedisStats};
 
 use crate::redis::commands::OWN;
 
-/// Their reply is 0 if the key does not exist.
+/// Commands that reply 0 if the key does not exist.
 const LENGTHS: [&str; 6] = ["hlen", "llen", "scard", "strlen", "xlen", "zcard"];
 
-/// The names of all commands.
 pub(crate) fn command_names() -> impl Iterator<Item = &'static str> {
     let own = OWN.iter().map(|own| own.name);
     commands().map(|command| command.name).chain(own)
 }
 
-/// Counts a command that has arrived, by its first argument. `reply` is known if the command needed no data.
+/// Counts a received command. `reply` is set if the command was answered locally.
 pub(crate) fn on_command(stats: &RedisStats, name: &[u8], reply: Option<&Bytes>) {
     if let Some(counters) = stats.command(name) {
         counters.calls.inc_by(1);
@@ -61,7 +60,7 @@ pub(crate) fn on_replies(
             }
         }
         for (command, reply) in statement.commands.iter().zip(results) {
-            // Its client may have named a key that its token does not allow.
+            // A failed command may name a key that its token does not allow.
             if matches!(reply, Reply::Error(_)) {
                 continue;
             }

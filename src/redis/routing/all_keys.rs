@@ -1,4 +1,4 @@
-//! Commands on all keys. The leaders do them in many short steps, one partition after the other, so that other clients need not wait.
+//! `KEYS`, `SCAN`, `RANDOMKEY`, `DBSIZE` and `INFO keyspace`. They page through one partition at a time, so other clients need not wait.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,29 +22,27 @@ use crate::redis::connection::reply::{error, is_retryable};
 use super::calls::request;
 use super::cluster::shown_partitions;
 
-/// Where a leader must list keys to count them, `DBSIZE` counts so many of its database. If there are more, it estimates how many.
+/// If a leader must list keys to count them, `DBSIZE` counts this many keys of its database, and estimates the rest.
 const DBSIZE_COUNTED_MAX: u64 = 100_000;
-/// `INFO keyspace` counts so many keys of all databases, so that it does not miss a small one beside a large one.
+/// `INFO keyspace` counts this many keys across all databases, so that it does not miss a small database beside a large one.
 const INFO_COUNTED_MAX: u64 = 2_000_000;
-/// Libraries ask for all of `INFO` when they connect. It waits at most this long for its one step.
+/// How long a plain `INFO` waits for its estimate of the key count. Client libraries send it when they connect.
 const INFO_TIMEOUT: Duration = Duration::from_millis(300);
-/// The most memory for the reply to `KEYS`, in bytes.
+/// The memory limit of a reply to `KEYS`.
 const KEYS_BYTES_MAX: usize = 256 << 20;
-/// The bits in a cursor of `SCAN`. With several partitions, the number of one takes the upper ones.
+/// The width of a `SCAN` cursor. With several partitions, the upper bits hold the partition number.
 const CURSOR_BITS: u32 = 52;
-/// One `SCAN` looks at so many partitions.
+/// The maximum number of partitions that one `SCAN` visits.
 const SCANNED_PARTITIONS_MAX: usize = 64;
 
-/// A command on all keys.
+/// A command that covers all keys of the keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum OnAllKeys {
     /// `KEYS`, with its pattern.
     Keys(Bytes),
     /// `SCAN`, with its cursor and its options.
     Scan(u64, Vec<Bytes>),
-    /// `RANDOMKEY`.
     Random,
-    /// `DBSIZE`.
     Count,
     /// `INFO`, with its sections.
     Info(Vec<Bytes>),
@@ -53,7 +51,7 @@ pub(crate) enum OnAllKeys {
 type Counts = BTreeMap<u8, KeyCount>;
 
 impl OnAllKeys {
-    /// `None` if this is another command, or one for the leader to refuse. `name` is in small letters.
+    /// `None` for other commands, and for invalid ones, which the leader refuses. `name` is lowercase.
     pub(crate) fn of<N: NodeHandle>(
         name: &[u8],
         command: &[Bytes],
@@ -144,7 +142,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Ok(Reply::Verbatim(text.into()))
     }
 
-    /// A page of the keys of a partition, with the next cursor there. Or the error for the client.
+    /// Scans one page of a partition. Returns the partition's next cursor and the keys, or an error reply.
     async fn page(
         &mut self,
         (partition, cursor): (u16, u64),
@@ -199,7 +197,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Ok(Reply::Array(keys))
     }
 
-    /// Goes on with the next partition while a page is short, so that a small keyspace takes one call.
+    /// `SCAN`. A short page continues in the next partition, so that a small keyspace takes one call.
     async fn scan(
         &mut self,
         (cursor, options): (u64, &[Bytes]),
@@ -265,7 +263,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Ok(Reply::Null)
     }
 
-    /// Counts keys until that is enough. Of the rest, it estimates each partition from a page.
+    /// Counts keys exactly until `is_enough`. From then on, it extrapolates each partition from the pages read, at least one.
     async fn count(
         &mut self,
         is_enough: impl Fn(&Counts) -> bool,
@@ -292,7 +290,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 add(&mut all, &page, |count| count);
                 let Some(next) = next else { break };
                 if is_enough(&all) {
-                    // Tokens are spread evenly.
+                    // Key hashes are uniformly distributed.
                     let rest =
                         |part| u128::from(part) * u128::from(!next.0) / u128::from(next.0.max(1));
                     add(&mut all, &own, |part| {

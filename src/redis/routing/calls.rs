@@ -1,4 +1,4 @@
-//! Does what the [`Dispatcher`](sterna_dispatch::Dispatcher) of a connection decides: sends attempts, pauses, and reads ahead meanwhile.
+//! Performs the I/O for a connection's [`Dispatcher`](sterna_dispatch::Dispatcher): sends attempts, and waits between retries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,7 +33,7 @@ const OPTION_NAMES: OptionNames = OptionNames {
 };
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    /// Has the first statements of the client's command batch done, and returns their replies.
+    /// Runs a client's batch. May answer only a prefix of its statements.
     pub(crate) async fn call(
         &mut self,
         batch: CommandBatch,
@@ -52,7 +52,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         self.drive(call, blocked, api, close).await
     }
 
-    /// The reply to a command of the endpoint itself. Without a partition, it is routed like that of a client.
+    /// Runs a command that the endpoint generates. Without `partition`, it is routed like a client's command.
     pub(crate) async fn ask(
         &mut self,
         partition: Option<u16>,
@@ -70,7 +70,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         replies.pop().unwrap_or(Reply::Null)
     }
 
-    /// What the client gets for a command that the endpoint could not do.
+    /// The error reply for a command that failed in the endpoint.
     pub(crate) fn error_reply(
         &self,
         why: &Error,
@@ -89,7 +89,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         close: &CancellationToken,
     ) -> Vec<Reply> {
         let scripts = &self.server.scripts;
-        // False when nobody would notice that the client leaves.
+        // Also false once reading ahead has stopped, because a disconnect would then go unnoticed.
         let mut is_there = !self.input.has_left;
         loop {
             let now = Circumstances {
@@ -138,7 +138,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    /// What is too much for the budget is kept, too: the commands were done.
+    /// Charges buffered replies to the node's memory budget. They are kept even if they exceed it, because their commands have run.
     fn count_held_replies(&mut self, api: &Api<N>) {
         self.held_replies = None;
         if let bytes @ 1.. = self.dispatcher.held_bytes() {
@@ -146,7 +146,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    /// Awaits the attempt of a blocking command. Meanwhile it passes on invalidations, and looks whether the client is still there.
+    /// Awaits the attempt of a blocking command, while it delivers invalidations and watches for a disconnect.
     async fn block_on<T>(
         &mut self,
         sent: impl Future<Output = T>,
@@ -160,7 +160,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 biased;
                 () = self.read_ahead(api) => {
                     *is_there = false;
-                    // It may have taken something.
+                    // The attempt may have popped an element, so its result is still needed.
                     return sent.await;
                 }
                 results = &mut sent => return results,
@@ -169,7 +169,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    /// Reads ahead between two attempts. Returns whether the client is known to be there.
+    /// Waits for the retry delay, and reads ahead. Returns whether the client is known to be connected.
     pub(crate) async fn pause(&mut self, api: &Api<N>) -> bool {
         let end = Instant::now() + PAUSE;
         let is_there = timeout_at(end, self.read_ahead(api)).await.is_err();
@@ -178,7 +178,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 }
 
-/// Sends attempts at the same time, and returns their results by partition.
+/// Sends attempts concurrently, and returns their results by partition.
 async fn send_all<N: NodeHandle>(
     mut attempts: Vec<Attempt>,
     caller: &Caller,
@@ -197,7 +197,7 @@ async fn send_all<N: NodeHandle>(
     }
 }
 
-/// The request for a command batch that may wait for so long.
+/// Builds the context of a request that may block for `wait`.
 pub(crate) fn request<'a, N: NodeHandle>(
     api: &'a Api<N>,
     caller: &'a Caller,
@@ -216,7 +216,7 @@ pub(crate) fn request<'a, N: NodeHandle>(
     api.request(caller, Need::Known, keyspace, options)
 }
 
-/// Counts and shows a client that waits, until it is dropped.
+/// Marks a client as blocked in `INFO` and `CLIENT LIST`, until dropped.
 struct Blocked<'a>(&'a AtomicUsize, Arc<ClientRecord>);
 
 impl<'a> Blocked<'a> {
@@ -226,7 +226,7 @@ impl<'a> Blocked<'a> {
         Self(count, Arc::clone(record))
     }
 
-    /// The reply that ends the wait, if another client has unblocked this one, or it is no longer there.
+    /// The reply that ends the blocking command, after `CLIENT UNBLOCK` or a disconnect.
     fn reply(&self, is_there: bool) -> Option<Reply> {
         match self.1.shown().blocking {
             Blocking::Ended(Unblock::Error) => {

@@ -1,4 +1,4 @@
-//! What clients of Redis Cluster need: `CLUSTER`, and `MOVED`. To them, each node of the region is a master without replicas.
+//! The slot map for cluster clients: `CLUSTER` and `MOVED`. They see each node of the region as a master without replicas.
 
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
@@ -22,12 +22,11 @@ struct Master<'a> {
     host: &'a str,
     port: u16,
     is_alive: bool,
-    /// The numbers of its partitions.
     partitions: Vec<u16>,
 }
 
 impl Master<'_> {
-    /// Its slots, of a keyspace with `count` partitions.
+    /// The master's slot ranges, in a keyspace with `count` partitions.
     fn ranges(&self, count: u16) -> impl Iterator<Item = RangeInclusive<u16>> {
         let each = SLOTS / count;
         let runs = self.partitions.chunk_by(|one, next| one + 1 == *next);
@@ -35,7 +34,7 @@ impl Master<'_> {
     }
 }
 
-/// The id of a node in the form of Redis: 40 hexadecimal digits. Tools show only the first few.
+/// A node id in the format of Redis: 40 hexadecimal digits. Tools show only the first few.
 pub(crate) fn redis_id(NodeId(id): NodeId) -> String {
     format!("{id:08x}{:032x}", xxh3_128(&id.to_be_bytes()))
 }
@@ -47,7 +46,7 @@ fn address<N: NodeHandle>(node: NodeId, api: &Api<N>) -> Option<(&str, u16)> {
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
 
-/// Each partition belongs to its leader. If clients cannot reach that, it belongs to any other node, which forwards their commands.
+/// Assigns each partition to its leader. If clients cannot reach the leader, another node gets the partition and forwards commands.
 fn masters<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<Master<'_>> {
     let view = api.node.view();
     let region = api.topology.region(api.own_region).into_iter();
@@ -74,7 +73,7 @@ fn masters<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<Master<'_>> {
     masters
 }
 
-/// Whether this node is cut off from its region, and reaches no leader for some slots. Cluster clients must then ask another.
+/// Whether this node is isolated from its region, and reaches no leader for some slots. Cluster clients must then use another node.
 pub(crate) fn is_down(slots: Slots, view: &View) -> bool {
     let has_leader = |number| {
         let leader = slots.partition(number).and_then(|it| view.leaders.get(&it));
@@ -83,7 +82,7 @@ pub(crate) fn is_down(slots: Slots, view: &View) -> bool {
     view.is_isolated && !(0..slots.count).all(has_leader)
 }
 
-/// The partitions whose keys a connection lists and counts, in order. Cluster clients ask each master, and add up.
+/// The partitions whose keys a connection lists and counts, in order. Cluster clients query each master, and combine the results.
 pub(crate) fn shown_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<u16> {
     if slots.port == Port::Ordinary {
         return (0..slots.count).collect();
@@ -94,7 +93,7 @@ pub(crate) fn shown_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec
     own.map(|own| own.partitions).unwrap_or_default()
 }
 
-/// The error that sends a command to another node: if that certainly leads its keys, or this one is down.
+/// Redirects a command: `MOVED` if another node is the stable leader of its slot, or `CLUSTERDOWN` if this node is isolated.
 pub(crate) fn moved<N: NodeHandle>(
     command: &[Bytes],
     slots: Slots,
@@ -112,7 +111,7 @@ pub(crate) fn moved<N: NodeHandle>(
     Some(format!("MOVED {} {host}:{port}", slot.0).into())
 }
 
-/// `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`. `name` is in small letters.
+/// `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`. `name` is lowercase.
 pub(crate) fn command<N: NodeHandle>(
     name: &[u8],
     arguments: &[Bytes],
@@ -131,7 +130,7 @@ pub(crate) fn command<N: NodeHandle>(
         return error("ERR This instance has cluster support disabled");
     }
     let (b"cluster", Some((subcommand, rest))) = (name, arguments.split_first()) else {
-        // Only leaders answer, and slots move with their leaders.
+        // The other three commands are no-ops: only leaders answer, and slots move with their leaders.
         return Reply::OK;
     };
     let me = api.node.node();

@@ -1,4 +1,7 @@
-//! Sends commands to the leaders of partitions and to other nodes. `sterna_dispatch` decides what is sent where, and what is retried.
+//! Decides which node handles a request, and sends it there.
+//!
+//! [`calls`] sends command batches to partition leaders, as `sterna_dispatch` decides. [`cluster`] directs cluster clients to those
+//! leaders. [`peers`] has the requests between the endpoints of a region.
 
 pub(crate) mod all_keys;
 pub(crate) mod calls;

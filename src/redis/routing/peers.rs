@@ -1,6 +1,6 @@
-//! What the endpoints of a region ask each other, so that together they look like one server.
+//! Requests between the Redis endpoints of a region, which make them look like one server.
 //!
-//! The asking node has checked the rights of its client. A question arrives at most once.
+//! The sender has checked its client's permissions. A request is delivered at most once.
 
 use std::time::Duration;
 
@@ -17,17 +17,17 @@ use crate::redis::commands::regions::RegionReport;
 /// How long a node of the same region may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A question, with the type of its answer.
+/// A request to another endpoint, sent as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
-    /// Lists these connections, after this id: [`Page`](crate::redis::clients::Page).
+    /// Lists the matching connections after this id. Returns a [`Page`](crate::redis::clients::Page).
     List(Selection, u64),
-    /// Ends these connections: their number.
+    /// Closes the matching connections. Returns their number.
     Kill(Selection),
-    /// Ends the blocking commands of these connections: their number.
+    /// Unblocks the matching connections. Returns how many were blocked.
     Unblock(Selection, Unblock),
-    /// What the leaders on the node know about other regions: a list of [`RegionReport`].
+    /// Returns a [`RegionReport`] for each other region.
     Regions,
 }
 
@@ -39,13 +39,13 @@ pub(crate) fn region_nodes<N: NodeHandle>(api: &Api<N>) -> Vec<NodeId> {
     nodes.filter(|node| *node != me).chain([me]).collect()
 }
 
-/// The node of this region that gives out this id of a connection.
+/// The node of this region that assigned a client id.
 pub(crate) fn node_of<N: NodeHandle>(client: u64, api: &Api<N>) -> Option<NodeId> {
     let mut nodes = region_nodes(api).into_iter().rev();
     nodes.find(|node| first_id(*node) >> 32 == client >> 32)
 }
 
-/// Asks a node, which may be this one. `None` if it does not answer.
+/// Sends a request to a node, which may be this one. `None` if the node does not answer.
 pub(crate) async fn ask<N: NodeHandle, T: DeserializeOwned>(
     node: NodeId,
     question: &Question,
@@ -62,7 +62,7 @@ pub(crate) async fn ask<N: NodeHandle, T: DeserializeOwned>(
     serde_json::from_slice(&answer).ok()
 }
 
-/// Answers the questions of other nodes for as long as it is polled.
+/// Answers the requests of other nodes until the future is dropped.
 pub(crate) async fn answer_all<N: NodeHandle>(clients: &Clients, node: &N) {
     while let Some(question) = node.next_redis_question().await {
         node.answer(&question, answer(&question.body, clients, node));

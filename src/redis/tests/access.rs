@@ -138,7 +138,7 @@ async fn each_command_counts_for_the_rate() {
         for _ in 0..150 {
             assert!(!client.reply().await.starts_with('-'));
         }
-        // Those of the first second are done at once.
+        // The first second's quota is available as a burst.
         assert!(began.elapsed().as_millis() >= 450, "{words}");
     }
 }

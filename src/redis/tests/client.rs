@@ -64,7 +64,7 @@ impl Server {
         }
     }
 
-    /// Lets calls wait from now on, until [`Self::release`].
+    /// Blocks all calls to the node until [`Self::release`].
     pub(super) fn hold(&self) {
         self.fake.is_blocked.store(true, Ordering::SeqCst);
     }
@@ -101,7 +101,7 @@ pub(super) fn command(words: &str) -> String {
     format!("*{}\r\n{}", words.len(), arguments.collect::<String>())
 }
 
-/// The bytes of commands, between which stands `|`.
+/// Encodes commands that are separated by `|`.
 pub(super) fn pipeline(commands: &str) -> String {
     commands.split('|').map(command).collect()
 }

@@ -6,7 +6,7 @@ use crate::redis::connection::stats::command_names;
 
 const MANUAL: &str = include_str!("../../../docs/redis.md");
 
-/// Its tables have cells that consist of names of commands.
+/// The manual lists the commands in table cells.
 #[test]
 fn the_manual_names_all_commands() {
     let known: BTreeSet<String> = command_names().map(str::to_ascii_uppercase).collect();

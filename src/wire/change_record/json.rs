@@ -1,4 +1,4 @@
-//! A line as JSON. Only this file knows which fields belong together.
+//! The JSON form of a change record. Only this file knows which fields belong together.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{Blob, Utc};
 
-/// The fields of a [`ChangeRecord`], which may not make sense together. Read this to report a wrong line by its key.
+/// The unvalidated fields of a [`ChangeRecord`]. Deserialize this type to report an invalid record by its key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ChangeRecordJson {
     /// The key.
@@ -201,7 +201,7 @@ impl ChangeRecordJson {
         }
     }
 
-    /// Sets the fields that name a part. Returns what a line says that deletes it.
+    /// Sets the fields that identify an element. Returns the value of `deleted` for a record that deletes the element.
     fn set_part(&mut self, part: Deletion) -> Deleted {
         match part {
             Deletion::Value => Deleted::Value,

@@ -1,4 +1,4 @@
-//! The form in which data leaves a cluster and comes back: exports, backups and the change feed have it.
+//! Change records: the data format of exports, backups and the change feed.
 
 mod json;
 mod renewals;
@@ -10,7 +10,7 @@ use sterna_core::Wall;
 pub use json::ChangeRecordJson;
 pub use renewals::Renewals;
 
-/// What one part of a key has now. Lines that are written in their order, once or several times, lead to the same data.
+/// The current state of one element of a key. Applying a sequence of records in order is idempotent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "ChangeRecordJson", into = "ChangeRecordJson")]
 pub struct ChangeRecord {
@@ -18,29 +18,29 @@ pub struct ChangeRecord {
     pub key: Bytes,
     /// The database of Redis clients; 0 in other keyspaces.
     pub database: u8,
-    /// What the line says about the key.
+    /// The change to the key.
     pub change: Change,
 }
 
 /// What a [`ChangeRecord`] says about its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// It has this part.
+    /// Sets an element.
     Put {
-        /// The part.
+        /// The element.
         content: Content,
-        /// When the part expires; for Redis clients, the whole key.
+        /// When the element expires; in a Redis keyspace, when the whole key does.
         expires: Option<Wall>,
-        /// Only for readers: a line that is written gets a new version.
+        /// Informational: applying the record assigns a new version.
         version: Option<Version>,
     },
-    /// This key of Redis clients expires at another time.
+    /// Changes the expiry time of a Redis key.
     Expire(Wall),
-    /// It no longer has this.
+    /// Deletes the key or a part of it.
     Delete(Deletion),
 }
 
-/// A part of a key, with its data.
+/// An element of a key, with its data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Content {
     /// The value.
@@ -59,9 +59,9 @@ pub enum Content {
     Score(Bytes, String),
     /// The position and the value of an item in a list. Positions sort like their items.
     Item(String, Bytes),
-    /// An entry of a stream, its names and values, and how many entries the stream had got with it.
+    /// An entry of a stream, its names and values, and the stream's `entries-added` after it.
     Entry(EntryId, Vec<Bytes>, Option<u64>),
-    /// A part of a stream's group of consumers, with the names and values of its state.
+    /// A part of a consumer group, with the names and values of its state.
     Group(GroupPart, Vec<Bytes>),
 }
 
@@ -82,15 +82,15 @@ pub enum Deletion {
     Item(String),
     /// An entry of a stream.
     Entry(EntryId),
-    /// A part of a stream's group of consumers.
+    /// A part of a consumer group.
     Group(GroupPart),
     /// The time at which the key would have expired.
     Expiry,
-    /// All members of the set. Those that are still there follow.
+    /// All members of the set. Records for the surviving members follow.
     Set,
-    /// All fields of the map. Those that are still there follow.
+    /// All fields of the map. Records for the surviving fields follow.
     Map,
-    /// Everything that the key has. What is still there follows.
+    /// The whole key. Records for the surviving elements follow.
     Key,
 }
 
@@ -103,12 +103,12 @@ pub struct EntryId {
     pub origin: Option<u32>,
 }
 
-/// Names a part of a group of consumers.
+/// Names a part of a consumer group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupPart {
     /// The name of the group.
     pub group: Bytes,
-    /// Where it starts, how far a region has read, a consumer, or a pending entry.
+    /// Identifies the group's start, a region's read position, a consumer, or a pending entry.
     pub part: Bytes,
 }
 
@@ -122,7 +122,7 @@ pub struct Version {
 }
 
 impl ChangeRecord {
-    /// The part that the key has, if the line says that.
+    /// The element that the record sets, if any.
     pub fn content(&self) -> Option<&Content> {
         match &self.change {
             Change::Put { content, .. } => Some(content),
@@ -132,7 +132,7 @@ impl ChangeRecord {
 }
 
 impl Content {
-    /// The length of its field or member.
+    /// The length of the field name or member.
     pub fn name_bytes(&self) -> usize {
         match self {
             Self::Field(name, _)
@@ -148,7 +148,7 @@ impl Content {
         }
     }
 
-    /// The length of its longest value.
+    /// The length of the longest value.
     pub fn value_bytes(&self) -> usize {
         match self {
             Self::Value(value) | Self::Field(_, value) | Self::Item(_, value) => value.len(),
@@ -159,7 +159,7 @@ impl Content {
         }
     }
 
-    /// What deletes just this part.
+    /// The deletion of exactly this element.
     pub fn deletion(&self) -> Deletion {
         match self {
             Self::Value(_) | Self::Siblings(_) => Deletion::Value,
@@ -177,18 +177,18 @@ impl Content {
 /// Why a [`ChangeRecord`] cannot be read or written.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeRecordError {
-    /// It has too little, or parts that do not belong together.
+    /// Fields are missing, or do not belong together.
     #[error(
         "the change record does not say what its key has: it needs a value, siblings, a counter, a member, or what is deleted"
     )]
     Unclear,
-    /// `expires` has this text.
+    /// `expires` has this invalid text.
     #[error("`{0}` is no time: write it like 2026-12-24T10:00:00.000Z")]
     Time(String),
     /// There is no such database.
     #[error("databases have numbers up to 15")]
     Database,
-    /// Only keyspaces for Redis clients have what it says.
+    /// The record can only be applied to a Redis keyspace.
     #[error(
         "this change record is from a keyspace for Redis clients: write it to one with merge = \"redis\""
     )]
@@ -202,9 +202,9 @@ pub struct Changes {
     pub items: Vec<ChangeRecord>,
     /// The position after this page.
     pub next: String,
-    /// Whether there is nothing more at present.
+    /// Whether the reader has caught up.
     pub is_current: bool,
-    /// Whether there are more changes than the page had room for.
+    /// Whether there are more changes than fit into the page.
     #[serde(default)]
     pub is_behind: bool,
 }

@@ -1,4 +1,4 @@
-//! Looks ahead for keys of Redis clients that get more time to live.
+//! Looks ahead in change records for Redis keys whose expiry time changes later.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,17 @@ use bytes::Bytes;
 
 use super::{Change, ChangeRecord, Deletion};
 
-/// The lines that only say when a key of Redis clients expires. Whoever writes old lines must know of them in advance: a line whose
-/// time has passed deletes its key, although a later line may give the key more time.
+/// An index of the records that only change the expiry of a Redis key. A restore must know them in advance: a record with a past
+/// expiry time would delete its key, although a later record may extend the time to live.
 #[derive(Debug, Default)]
 pub struct Renewals {
     lines: u64,
-    /// For each key with its database, the number of the last such line.
+    /// The number of the last expiry change, by database and key.
     last: BTreeMap<(u8, Bytes), u64>,
 }
 
 impl Renewals {
-    /// Takes the next line.
+    /// Indexes the next record.
     pub fn add(&mut self, line: &ChangeRecord) {
         self.lines += 1;
         if let Change::Expire(_) | Change::Delete(Deletion::Expiry) = line.change {
@@ -25,7 +25,7 @@ impl Renewals {
         }
     }
 
-    /// What to write of the line with this number, after all were added. Numbers begin with 1.
+    /// Removes a superseded expiry time from the record with this number, counted from 1. All records must have been added.
     pub fn renewed(&self, number: u64, mut line: ChangeRecord) -> Option<ChangeRecord> {
         let last = self.last.get(&(line.database, line.key.clone()));
         if last.is_some_and(|last| number < *last) {

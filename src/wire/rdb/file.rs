@@ -10,23 +10,23 @@ use super::value::{Dialect, module_name, read_value, skip_module_data};
 use super::write::{DATABASE, EXPIRES, FILE_END, split_payload};
 use super::{Element, Omitted, Problem, ReadError, Result, parse, proceed};
 
-/// The strings of a payload may have so many bytes together, once they are decompressed.
+/// The limit of the total decompressed size of a payload's strings.
 const PAYLOAD_BYTES_MAX: u64 = 32 << 20;
 /// The first version that only Valkey writes.
 const VALKEY_VERSION: u16 = 80;
 /// Earlier versions have no checksum.
 const CHECKSUM_VERSION: u16 = 5;
 
-/// What a snapshot has next.
+/// An item of a snapshot, in file order.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Event {
     /// A key begins.
     Key(Key),
-    /// A piece of its value.
+    /// An element of the current key.
     Element(Element),
     /// The key is complete.
     KeyEnd,
-    /// Something that is no key, and that Sterna has no place for.
+    /// Unsupported data outside any key.
     Omitted(Omitted),
     /// The writes that a server sends after this snapshot begin in this database.
     Selected(u64),
@@ -35,11 +35,11 @@ pub enum Event {
 /// A key of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Key {
-    /// The number of its database.
+    /// The database number.
     pub database: u64,
-    /// Its name.
+    /// The key name.
     pub name: Bytes,
-    /// When it expires, in milliseconds since 1970.
+    /// The expiry time, in milliseconds since 1970.
     pub expires: Option<u64>,
 }
 
@@ -48,10 +48,10 @@ pub fn is_snapshot(start: &[u8]) -> bool {
     start.first_chunk().and_then(header).is_some()
 }
 
-/// Passes on everything in a snapshot.
+/// Reads a snapshot, and passes each event to `receiver`.
 ///
 /// # Errors
-/// The snapshot is damaged, or the receiver has stopped. The checksum comes last, so what was passed on before may be wrong.
+/// The snapshot is damaged, or the receiver has stopped. The checksum comes last, so earlier events may have been wrong.
 pub fn read_file(
     source: &mut dyn Read,
     receiver: &mut dyn FnMut(Event) -> ControlFlow<()>,
@@ -69,7 +69,7 @@ pub fn read_file(
     })
 }
 
-/// Passes on the elements in a payload of `DUMP`.
+/// Reads a `DUMP` payload, and passes each element to `receiver`.
 ///
 /// # Errors
 /// The payload is damaged, or the receiver has stopped.
@@ -97,9 +97,9 @@ fn header(bytes: &[u8; 9]) -> Option<(Dialect, u16)> {
 struct FileReader<'a, 'b> {
     input: Input<'a>,
     receiver: &'b mut dyn FnMut(Event) -> ControlFlow<()>,
-    /// What is known of the next key.
+    /// The database and expiry time of the next key.
     next: Key,
-    /// The last key that has begun.
+    /// The most recent key, for error messages.
     last: Option<Bytes>,
 }
 
@@ -132,7 +132,7 @@ impl FileReader<'_, '_> {
         match code {
             DATABASE => self.next.database = input.length()?,
             EXPIRES => self.next.expires = Some(input.time()?),
-            // The same in seconds.
+            // An expiry time in seconds.
             253 => self.next.expires = Some(u64::from(u32::from_le_bytes(input.array()?)) * 1000),
             // The sizes of a database and of a slot, and how often and when a key was used.
             251 => input.skip_lengths(2)?,
@@ -179,7 +179,7 @@ impl FileReader<'_, '_> {
     }
 }
 
-/// What a property of the snapshot means to a reader, if anything.
+/// The event for an auxiliary field of the snapshot, if the field matters.
 fn property(name: &[u8], value: &[u8]) -> Option<Event> {
     match name {
         b"repl-stream-db" => parse(value).map(Event::Selected),

@@ -1,4 +1,4 @@
-//! The lengths and strings of which everything else consists.
+//! Reads the primitives of RDB: lengths and strings.
 
 use std::io::{self, Read};
 
@@ -7,12 +7,12 @@ use crc::{Digest, Table};
 
 use super::{CHECKSUM, Problem, Result, lzf, text};
 
-/// A longer string is skipped. It is more than a value may have, because a string may pack several.
+/// A longer string is skipped. The limit exceeds that of a value, because a string may pack several values.
 const STRING_BYTES_MAX: u64 = 64 << 20;
-/// The memory for a string grows by at most so much before its bytes are there.
+/// The most memory that is allocated for a string ahead of its bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Counts what it reads, and computes the checksum.
+/// A reader that tracks its offset and checksum.
 pub(super) struct Input<'a> {
     source: &'a mut dyn Read,
     pub(super) offset: u64,
@@ -23,7 +23,7 @@ pub(super) struct Input<'a> {
     pub(super) too_long: Option<u64>,
 }
 
-/// What stands before a string.
+/// The header of a string.
 enum Prefix {
     Length(u64),
     Encoding(u8),

@@ -44,16 +44,16 @@ pub enum Element {
     Field(Bytes, Bytes),
     /// The next entry of a stream, with its names and values.
     Entry(StreamId, Vec<Bytes>),
-    /// Follows the entries of a stream.
+    /// The metadata of a stream, after its entries.
     History(History),
-    /// Follows the history of a stream.
+    /// A consumer group, after the stream's metadata.
     Group(Group),
-    /// Something that Sterna has no place for.
+    /// Data that Sterna does not support.
     Omitted(Omitted),
 }
 
 impl Group {
-    /// The length of its name or that of a consumer, whichever is the greatest.
+    /// The greatest length among the names of the group and its consumers.
     pub fn longest_name(&self) -> usize {
         let consumers = self.consumers.iter().map(|it| it.name.len());
         consumers.fold(self.name.len(), usize::max)
@@ -89,7 +89,7 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// What a stream remembers of entries that may be gone.
+/// The metadata of a stream, which also covers deleted entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct History {
     /// The greatest id so far.
@@ -100,7 +100,7 @@ pub struct History {
     pub added: u64,
 }
 
-/// A group of consumers.
+/// A consumer group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
     name: Bytes,
@@ -123,7 +123,7 @@ struct Pending {
     deliveries: u64,
 }
 
-/// What the input has, and Sterna does not.
+/// Data in the input that Sterna does not support.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Omitted {
     /// The value has this type of a module.
@@ -132,13 +132,13 @@ pub enum Omitted {
     /// The value is an array of Redis 8.8.
     #[error("it is an array, and Sterna has no arrays")]
     Array,
-    /// The value has a string of so many bytes, which was not read.
+    /// The value has a string of this length, which was skipped.
     #[error("it has a string of {0} bytes, which is too long")]
     TooLong(u64),
     /// Fields of the hash expire.
     #[error("its fields have times of expiry, and in Sterna only keys expire")]
     FieldExpiry,
-    /// The stream remembers what its producers have sent.
+    /// The stream has the state of idempotent producers.
     #[error("the ids by which XADD IDMP finds duplicates are left out")]
     Producers,
     /// A library of functions, with the first line of its code.
@@ -157,24 +157,24 @@ pub enum Omitted {
 /// Why the input cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    /// It has no header.
+    /// The RDB header is missing.
     #[error("it is no RDB file: make one with BGSAVE or `redis-cli --rdb`")]
     Header,
-    /// It ends too early.
+    /// The input is truncated.
     #[error("it is cut off")]
     Cut,
-    /// This part of it makes no sense.
+    /// The named structure is malformed.
     #[error("{0} is damaged")]
     Invalid(&'static str),
-    /// It has a type or an operation with this number.
+    /// This type or opcode is unknown.
     #[error(
         "the type {0} is unknown: it is damaged, or from a later server than Redis 8.8 and Valkey 9.1"
     )]
     Unknown(u8),
-    /// Its checksum is wrong.
+    /// The checksum is wrong.
     #[error("the checksum is wrong, so something before it is damaged")]
     Checksum,
-    /// More follows its end.
+    /// Data follows the end of the snapshot.
     #[error(
         "more follows the snapshot, as in an append-only file: make a snapshot with BGSAVE or `redis-cli --rdb`"
     )]
@@ -187,19 +187,19 @@ pub enum Problem {
     Source(io::Error),
 }
 
-/// A [`Problem`] and its place.
+/// A [`Problem`] and its position in the file.
 #[derive(Debug, thiserror::Error)]
 #[error("at byte {offset}{}: {problem}", key.as_ref().map_or_else(String::new, |key| format!(", in or after the key {}", quoted(key))))]
 pub struct ReadError {
     /// The number of bytes that were read.
     pub offset: u64,
-    /// The last key that has begun.
+    /// The most recent key.
     pub key: Option<Bytes>,
     /// What is wrong.
     pub problem: Problem,
 }
 
-/// A key for a message: in quotes, with escapes, and at most 200 bytes of it.
+/// Formats a key for a message: quoted, escaped, and truncated to 200 bytes.
 pub fn quoted(key: &[u8]) -> String {
     let shown = key.get(..200).unwrap_or(key);
     let more = if shown.len() < key.len() { "…" } else { "" };

@@ -1,4 +1,4 @@
-//! Strings that pack the elements of a small collection.
+//! The compact encodings of small collections: ziplist, listpack and intset.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
@@ -9,7 +9,6 @@ const END: u8 = 0xff;
 const SUFFIX_BOUNDS: [usize; 4] = [128, 16_383, 2_097_151, 268_435_455];
 const DAMAGED: Problem = Problem::Invalid("a packed collection");
 
-/// How elements are packed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Packing {
     /// Up to Redis 6.
@@ -123,7 +122,7 @@ fn listpack_element(rest: &mut Bytes) -> Option<Bytes> {
         0xf4 => integer(rest, 8)?,
         _ => return None,
     };
-    // Where the servers differ, the wider form begins with 0.
+    // At the lengths where Redis versions differ, the wider suffix begins with 0.
     let length = before - rest.len();
     let is_narrow = SUFFIX_BOUNDS.contains(&length) && rest.first() == Some(&0x7f);
     let width = suffix_width(length) - usize::from(is_narrow);
@@ -131,7 +130,7 @@ fn listpack_element(rest: &mut Bytes) -> Option<Bytes> {
     Some(element)
 }
 
-/// An element of a listpack ends with its length, in so many bytes.
+/// The size of the length suffix (backlen) of a listpack element.
 fn suffix_width(length: usize) -> usize {
     1 + SUFFIX_BOUNDS.iter().filter(|it| length >= **it).count()
 }
@@ -174,7 +173,7 @@ impl Listpack {
         let total = self.body.len() + rest.body.len() + 7;
         let mut out = Vec::with_capacity(total);
         out.put_u32_le(u32::try_from(total).unwrap_or(u32::MAX));
-        // The greatest number means that the reader must count.
+        // `u16::MAX` means that the reader must count the elements.
         out.put_u16_le(u16::try_from(self.count + rest.count).unwrap_or(u16::MAX));
         out.put_slice(&self.body);
         out.put_slice(&rest.body);

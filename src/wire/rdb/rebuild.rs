@@ -4,18 +4,18 @@ use bytes::Bytes;
 
 use super::{Element, Group, History, StreamId, text};
 
-/// A command gets at most so many arguments, and so many bytes unless a single element has more.
+/// A command ends at this many arguments, or at `BYTES_FULL` unless a single element is larger.
 const ARGUMENTS_FULL: usize = 2_000;
 const BYTES_FULL: usize = 256 << 10;
 
-/// Builds a key that does not exist. A string may also replace another value.
+/// Generates the commands that create a key. The key must not exist, unless the new value is a string.
 #[derive(Debug)]
 pub struct Rebuild {
     key: Bytes,
     /// The command that takes the next elements.
     open: Vec<Bytes>,
     open_bytes: usize,
-    /// The entries of a stream, in their order.
+    /// The ids of a stream's entries, in order.
     ids: Vec<StreamId>,
     history: History,
 }
@@ -32,7 +32,7 @@ impl Rebuild {
         }
     }
 
-    /// Takes the next element, and passes on the commands that are complete.
+    /// Adds the next element, and emits the commands that are complete.
     pub fn add(&mut self, element: Element, out: &mut dyn FnMut(Vec<Bytes>)) {
         match element {
             Element::Text(value) => out(self.command("SET", [value])),
@@ -58,7 +58,7 @@ impl Rebuild {
         }
     }
 
-    /// Passes on the command that is not complete yet.
+    /// Emits the partly filled command, if there is one.
     pub fn flush(&mut self, out: &mut dyn FnMut(Vec<Bytes>)) {
         if !self.open.is_empty() {
             out(std::mem::take(&mut self.open));

@@ -1,4 +1,4 @@
-//! Reads a stream: blocks of entries, its history, and its groups of consumers.
+//! Reads a stream: blocks of entries, metadata, and consumer groups.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ const FIELDS_MAX: usize = 1 << 19;
 const DAMAGED: Problem = Problem::Invalid("a stream");
 
 impl ValueReader<'_, '_> {
-    /// Redis 5 writes version 1. The next ones are those of 7.0, 7.2, 8.6 and 8.8.
+    /// Reads a stream. The versions 1 to 5 are those of Redis 5, 7.0, 7.2, 8.6 and 8.8.
     pub(super) fn stream(&mut self, version: u8) -> Result<()> {
         let (mut count, mut last) = (0, StreamId::default());
         for _ in 0..self.input.length()? {
@@ -51,7 +51,7 @@ impl ValueReader<'_, '_> {
         Ok(())
     }
 
-    /// Passes on the entries of a block, and returns their number. Their ids are relative to `base`, and must follow `last`.
+    /// Emits the entries of a block, and returns their number. Their ids are relative to `base`, and must follow `last`.
     fn block(&mut self, base: StreamId, mut block: Packed, last: &mut StreamId) -> Result<u64> {
         let (_live, _deleted) = (block.string()?, block.string()?);
         let names = (0..field_count(&mut block)?).map(|_| block.string());
@@ -151,7 +151,7 @@ fn group(input: &mut Input<'_>, version: u8) -> Result<Group> {
     unowned.is_empty().then_some(group).ok_or(DAMAGED)
 }
 
-/// Skips what a stream remembers of idempotent producers. Returns their number.
+/// Skips the state of idempotent producers, and returns their number.
 fn skip_producers(input: &mut Input<'_>) -> Result<u64> {
     input.skip_lengths(2)?;
     let producers = input.length()?;

@@ -14,7 +14,7 @@ use super::{Consumer, Pending, StreamId, parse};
 const BLOCK_ENTRIES_FULL: usize = 100;
 const BLOCK_BYTES_FULL: usize = 4096;
 
-/// Writes what follows the number of blocks. Its methods return `None` if a reply has another form than it should.
+/// Writes a stream, except for its leading block count. The methods return `None` if a reply is malformed.
 #[derive(Debug, Default)]
 pub struct StreamWriter {
     block: Option<Block>,
@@ -25,12 +25,12 @@ pub struct StreamWriter {
     moved: Moved,
 }
 
-/// The entries that have got other ids: the old and the new one of each, in order.
+/// The old and the new id of each renumbered entry, in order.
 #[derive(Debug, Default)]
 struct Moved(Vec<(StreamId, StreamId)>);
 
 impl Moved {
-    /// The ids of all entries that had this one. Nobody knows which of them is pending.
+    /// The new ids of all entries that had the id `old`. It is unknown which of them is pending.
     fn ids(&self, old: StreamId) -> impl Iterator<Item = StreamId> {
         let is_taken = self.0.binary_search_by_key(&old, |(_, new)| *new).is_ok();
         let from = self.0.iter().skip(self.0.partition_point(|it| it.0 < old));
@@ -38,7 +38,7 @@ impl Moved {
         (!is_taken).then_some(old).into_iter().chain(moved)
     }
 
-    /// The greatest id of the entries that had one up to this.
+    /// The greatest new id of the entries with ids up to `old`.
     fn last(&self, old: StreamId) -> StreamId {
         let moved = self.0.iter().take_while(|it| it.0 <= old);
         moved.map(|it| it.1).fold(old, Ord::max)
@@ -55,7 +55,7 @@ struct Block {
 }
 
 impl StreamWriter {
-    /// Takes the next entries. Two regions can give entries the same id, which Redis does not allow: the second gets the next one.
+    /// Appends entries. Two regions can give entries the same id, which Redis forbids, so a duplicate gets the next free id.
     pub fn put_entries(&mut self, entries: &[Reply], out: &mut Vec<u8>) -> Option<()> {
         for entry in entries {
             let [own, fields] = array(entry)? else {
@@ -87,7 +87,7 @@ impl StreamWriter {
         Some(())
     }
 
-    /// Appends the rest, and returns the number of blocks. `info` must have all pending entries.
+    /// Appends the last block, the metadata and the groups. Returns the number of blocks. `info` must have all pending entries.
     pub fn finish(mut self, info: &Reply, out: &mut Vec<u8>) -> Option<u64> {
         self.put_block(out);
         put_length(self.length, out);

@@ -13,7 +13,7 @@ pub(super) enum Dialect {
     Valkey,
 }
 
-/// Passes on the elements of one value.
+/// Reads one value, and passes its elements to a receiver.
 pub(super) struct ValueReader<'a, 'b> {
     pub(super) input: &'a mut Input<'b>,
     receiver: &'a mut dyn FnMut(Element) -> ControlFlow<()>,
@@ -108,7 +108,7 @@ impl ValueReader<'_, '_> {
         }
     }
 
-    /// Passes on nothing after a string was skipped.
+    /// Passes an element to the receiver, unless a string of this value was skipped.
     pub(super) fn emit(&mut self, element: Element) -> Result<()> {
         if matches!(element, Element::Scored(_, score) if score.is_nan()) {
             return Err(Problem::Invalid("a score"));
@@ -179,7 +179,7 @@ pub(super) fn module_name(id: u64) -> String {
     letters.collect()
 }
 
-/// Each item that a module has written follows a number for its type.
+/// Skips the data of a module: a sequence of items, each after an opcode for its type.
 pub(super) fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
     loop {
         match input.length()? {

@@ -1,4 +1,4 @@
-//! Writes values, from the replies of the commands that read them, and what stands around them in a file or payload.
+//! Encodes values from the replies of the commands that read them, and writes the framing of files and `DUMP` payloads.
 
 use std::io::{self, BufRead};
 
@@ -13,7 +13,7 @@ pub const FILE_START: &[u8] = b"REDIS0010";
 pub const FILE_END: u8 = 255;
 pub(super) const DATABASE: u8 = 254;
 pub(super) const EXPIRES: u8 = 252;
-/// That of Redis 7.0, as in [`FILE_START`].
+/// The RDB version of Redis 7.0, as in [`FILE_START`].
 const VERSION: u16 = 10;
 /// No server writes a later version.
 const VERSION_MAX: u16 = 99;
@@ -31,7 +31,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// From a reply to `TYPE`. `None` if the key does not exist.
+    /// Parses a reply to `TYPE`. `None` if the key does not exist.
     pub fn of(reply: &Reply) -> Option<Self> {
         Some(match string(reply)?.as_ref() {
             b"string" => Self::String,
@@ -44,8 +44,8 @@ impl Kind {
         })
     }
 
-    /// Appends the elements in a reply, and returns their number, which stands before those of a collection. A stream needs a
-    /// [`StreamWriter`](super::StreamWriter). `None` if the reply has something else.
+    /// Appends the elements in a reply, and returns their count, which the caller writes before a collection. A stream needs a
+    /// [`StreamWriter`](super::StreamWriter). `None` if the reply is malformed.
     pub fn put_elements(self, reply: &Reply, out: &mut Vec<u8>) -> Option<u64> {
         let mut leaves = Vec::new();
         flatten(reply, &mut leaves);
@@ -63,7 +63,7 @@ impl Kind {
     }
 }
 
-/// The reply to `DUMP`, for a value with so many elements or blocks.
+/// Builds the reply to `DUMP`, for a value with `count` elements or blocks.
 pub fn payload(kind: Kind, count: u64, elements: &[u8]) -> Bytes {
     let mut out = vec![kind as u8];
     if kind != Kind::String {
@@ -75,7 +75,7 @@ pub fn payload(kind: Kind, count: u64, elements: &[u8]) -> Bytes {
     out.into()
 }
 
-/// The number of the type, the value and the version in a payload. `None` if its version or checksum is wrong.
+/// Splits a payload into type number, value and version. `None` if its version or checksum is wrong.
 pub fn split_payload(payload: &[u8]) -> Option<(u8, &[u8], u16)> {
     let (checked, checksum) = payload.split_last_chunk()?;
     let (typed, version) = checked.split_last_chunk()?;
@@ -84,13 +84,13 @@ pub fn split_payload(payload: &[u8]) -> Option<(u8, &[u8], u16)> {
     is_valid.then_some((*kind, value, version))
 }
 
-/// Appends what stands before the keys of a database.
+/// Appends the opcode that selects a database.
 pub fn put_database(database: u64, out: &mut Vec<u8>) {
     out.put_u8(DATABASE);
     put_length(database, out);
 }
 
-/// Appends what stands before a value whose type has this number.
+/// Appends the header of a value: expiry time, type number and key.
 pub fn put_key(kind: u8, name: &[u8], expires: Option<u64>, out: &mut Vec<u8>) {
     if let Some(expires) = expires {
         out.put_u8(EXPIRES);
@@ -100,7 +100,7 @@ pub fn put_key(kind: u8, name: &[u8], expires: Option<u64>, out: &mut Vec<u8>) {
     put_string(name, out);
 }
 
-/// The bytes that end a file with this content.
+/// The checksum that ends a file with this content.
 ///
 /// # Errors
 /// The content cannot be read.
@@ -114,7 +114,7 @@ pub fn file_checksum(content: &mut dyn BufRead) -> io::Result<[u8; 8]> {
     Ok(digest.finalize().to_le_bytes())
 }
 
-/// A length in the form that has room for any other, so that it can be overwritten.
+/// Encodes a length in the widest form, so that any other length can overwrite it.
 pub fn long_length(length: u64) -> [u8; 9] {
     let [a, b, c, d, e, f, g, h] = length.to_be_bytes();
     [0x81, a, b, c, d, e, f, g, h]
@@ -134,7 +134,7 @@ pub(super) fn put_string(value: &[u8], out: &mut Vec<u8>) {
     out.put_slice(value);
 }
 
-/// The value with this name in a reply that is a map, in either version of the protocol.
+/// Looks up a field in a map reply of RESP2 or RESP3.
 pub fn field<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
     let is_name = |key: &Reply| string(key).is_some_and(|key| key == name);
     if let Reply::Map(pairs) = reply {

@@ -1,4 +1,4 @@
-//! What the clients of connections send.
+//! The random workload of Redis connections.
 
 use std::fmt;
 
@@ -9,13 +9,13 @@ use crate::layout::{QUEUES, partition_count};
 use crate::simulation::Simulation;
 use crate::tasks;
 
-/// Trims a list to one item, and notes that.
+/// Trims a list to one item, and stores the new length.
 const TRIM: &str =
     "redis.call('RPUSH',KEYS[1],'x');redis.call('LTRIM',KEYS[1],-1,-1);redis.call('SET',KEYS[2],1)";
 /// Does what [`TRIM`] does, but removes each item by itself.
 const REMOVE: &str = "redis.call('LREM',KEYS[1],redis.call('RPUSH',KEYS[1],'x','x')-1,'x');redis.call('SET',KEYS[2],1)";
 
-/// A command or transaction, and how its reply is judged.
+/// A command or transaction, and its meaning for the checker.
 pub(super) struct Command {
     pub(super) statement: Statement,
     pub(super) meaning: Meaning,
@@ -32,7 +32,7 @@ pub(super) enum Meaning {
     Pop(String),
     /// Reads the key that clients cache in a partition.
     Cache(u16),
-    /// It may be too large a change.
+    /// Trims a list. May be refused as too large.
     Trim,
     /// Only the store is checked.
     Other,
@@ -51,7 +51,7 @@ impl fmt::Debug for Command {
 }
 
 impl Command {
-    /// Several commands, between which stands `|`, are a transaction.
+    /// Parses a command, or a transaction whose commands are separated by `|`.
     pub(super) fn new(text: &str, meaning: Meaning) -> Self {
         let words = |line: &str| {
             line.split(' ')
@@ -70,13 +70,13 @@ impl Command {
         Self::new(text, Meaning::Other)
     }
 
-    /// The same in the database of a connection.
+    /// Moves the command to the private database of a connection.
     pub(super) fn private(mut self, connection: usize) -> Self {
         self.statement.database = u8::try_from(connection + 1).unwrap_or(u8::MAX);
         self
     }
 
-    /// Whether it may get this error from a healthy cluster.
+    /// Whether a healthy cluster may answer the command with this error.
     pub(super) fn may_be_refused(&self, error: &[u8]) -> bool {
         matches!(self.meaning, Meaning::Trim)
             && String::from_utf8_lossy(error).contains("too much at once")
@@ -88,7 +88,7 @@ pub(super) fn key(partition: u16, count: u16, name: &str) -> String {
     format!("{{{}}}{name}", tasks::tag(partition, count))
 }
 
-/// The keys of a connection that it trims: a list, its length, and a sorted set.
+/// The keys that a connection trims: a list, its length, and a sorted set.
 pub(super) fn trimmed_keys(partition: u16, count: u16, connection: usize) -> [String; 3] {
     ["list", "length", "scores"].map(|name| key(partition, count, &format!("{name}:{connection}")))
 }
@@ -102,7 +102,7 @@ impl Simulation {
             .get(connection)
             .and_then(|it| it.last_reply.as_ref());
         if last.is_some_and(|reply| reply.is_error("UNKNOWN")) {
-            // As the manual advises.
+            // Read after an unknown outcome, as the manual advises.
             let get = |it| {
                 Command::new(
                     &format!("GET {}", key(it, count, "register")),
@@ -135,7 +135,7 @@ impl Simulation {
                 vec![Command::new(&text, Meaning::Trim)]
             }
             9 => {
-                // Members with the score 2 are stored as two parts. The last one keeps the key.
+                // A member with the score 2 is stored as two elements. The member `last` keeps the key from becoming empty.
                 let members = [(); 3].map(|()| self.connections.next_number());
                 let [plain, raised @ ..] = members;
                 let added = members.map(|member| format!("1 {member}")).join(" ");
@@ -159,7 +159,7 @@ impl Simulation {
         }
     }
 
-    /// Only one Raft group takes from a queue.
+    /// The key of a consumer's queue. Only one Raft group pops from each queue.
     fn queue(&self, consumer: usize, partition: u16) -> String {
         let name = format!("jobs:{}", self.group_of_connection(consumer).0);
         key(partition, partition_count(&self.layout, QUEUES), &name)

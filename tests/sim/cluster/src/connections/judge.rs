@@ -1,4 +1,4 @@
-//! Judges what connections are told by the rules for replies in `docs/reliability.md`.
+//! Checks the replies that connections get against the rules in `docs/reliability.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,10 @@ struct Queue {
     unknown_pops: usize,
 }
 
-/// What follows from all replies so far.
+/// A model of the states that are consistent with all replies so far.
 #[derive(Default)]
 pub(super) struct Judge {
-    /// The values that each register may have, by connection and partition. A read leaves one: after it, nothing earlier may take effect.
+    /// The possible values of each register, by connection and partition. After a read, no earlier write may take effect.
     registers: BTreeMap<(usize, u16), BTreeSet<Option<i64>>>,
     queues: BTreeMap<String, Queue>,
     /// The members of sorted sets that a disk has shown with their second score.
@@ -40,14 +40,14 @@ pub(super) fn number(reply: &Reply) -> Option<i64> {
 }
 
 impl Judge {
-    /// An item may be delivered before its push is acknowledged.
+    /// Records a push when it is sent, because the item may be delivered before the push is acknowledged.
     pub(super) fn on_sent(&mut self, command: &Command) {
         if let Meaning::Push(queue, item) = &command.meaning {
             self.queue(queue).items.insert(*item, false);
         }
     }
 
-    /// Returns how to count the reply.
+    /// Checks a reply, and returns the name of the counter to increment.
     pub(super) fn on_reply(
         &mut self,
         connection: usize,
@@ -121,7 +121,7 @@ impl Judge {
         self.queues.keys().cloned().collect()
     }
 
-    /// In the end, a queue has these items. Each other one was delivered, or taken with an unknown outcome.
+    /// Checks the final content of a queue. Every other item must have been delivered, or popped with an unknown outcome.
     pub(super) fn check_queue(&mut self, key: &str, left: &[Reply]) -> SimResult {
         for item in left.iter().filter_map(number) {
             self.take(key, item)?;
@@ -139,7 +139,7 @@ impl Judge {
         Ok(())
     }
 
-    /// A disk has these members with the scores 1 and 2. No command lowers a score.
+    /// Checks the members that a disk has with the scores 1 and 2. No command lowers a score.
     pub(super) fn check_scores(&mut self, low: &[Reply], high: &[Reply]) -> SimResult {
         self.raised.extend(high.iter().filter_map(number));
         match low

@@ -1,4 +1,4 @@
-//! Redis connections. Their pipelines take the server's way: through a [`Dispatcher`] to their node, and on to the evaluator.
+//! Simulated Redis connections. As in the server, their pipelines pass through a [`Dispatcher`] and their node to the evaluator.
 
 mod commands;
 mod judge;
@@ -23,12 +23,12 @@ use crate::simulation::{MILLISECOND, Simulation};
 use commands::{Command, Meaning};
 use judge::Judge;
 
-/// So many connections send random commands.
+/// The number of connections that send random commands.
 const RANDOM_COUNT: usize = 5;
 /// The requests of other clients have lower numbers.
 const FIRST_REQUEST: u64 = 1 << 40;
 
-/// A client's connection. Its number is also that of a database which only it uses. After a restart of its node, it connects again.
+/// A client's connection, with a private database. It reconnects after a restart of its node.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Connection {
@@ -41,7 +41,7 @@ struct Connection {
     must_succeed: bool,
     is_random: bool,
     has_left: bool,
-    /// Nobody sends or answers anything for it any more, as after `CLIENT KILL`.
+    /// The connection is no longer driven, as after `CLIENT KILL`.
     is_killed: bool,
     in_flight: usize,
     /// Whether any of its attempts has ended.
@@ -50,8 +50,8 @@ struct Connection {
     pipelines: usize,
     attempts: usize,
     last_reply: Option<Reply>,
-    /// For each partition, the numbers of three events at its node: the last attempt was sent; the last invalidation of the cached key
-    /// has arrived; and the last one that was passed on to the client had.
+    /// Event numbers by partition: of the last attempt, of the last invalidation of the cached key that reached the node, and of the last
+    /// invalidation that was delivered to the client.
     asked: BTreeMap<u16, u64>,
     invalidated: BTreeMap<u16, u64>,
     told: BTreeMap<u16, u64>,
@@ -64,7 +64,7 @@ pub(crate) struct Connections {
     all: Vec<Connection>,
     /// The connection and the partition of each attempt that is under way.
     attempts: BTreeMap<RequestId, (usize, u16)>,
-    /// Numbers requests, events and values.
+    /// The counter for request ids, event numbers and unique values.
     last_number: u64,
     scripts: Scripts,
     judge: Judge,
@@ -72,9 +72,9 @@ pub(crate) struct Connections {
     inspector: Evaluator,
     is_calm: bool,
     is_paused: bool,
-    /// A scene is played, whose times count.
+    /// A scripted scenario is running, which depends on timing.
     pub(crate) is_in_scene: bool,
-    /// What the next round with a blocking command takes, and what each other round does, in microseconds.
+    /// The extra evaluation time of the next round with a blocking command, and of every other round, in microseconds.
     slow_script: u64,
     slow_rounds: u64,
 }
@@ -104,7 +104,7 @@ impl Connections {
         self.is_calm = true;
     }
 
-    /// Random connections send nothing new, or do so again.
+    /// Pauses or resumes the random workload.
     pub(crate) fn pause(&mut self, is_paused: bool) {
         self.is_paused = is_paused;
     }
@@ -127,7 +127,7 @@ impl Simulation {
         }
     }
 
-    /// A node has started.
+    /// Starts the random connections of a node that has started.
     pub(crate) fn connect(&mut self, node: NodeId) -> SimResult {
         let all = self.connections.all.iter().enumerate();
         let own = all.filter(|(_, it)| it.node == node.0 && it.is_random);
@@ -141,7 +141,7 @@ impl Simulation {
         self.input(node, Input::Tracked([QUEUES].into()))
     }
 
-    /// A process has ended, so nobody knows what became of the commands of its clients.
+    /// Resets the connections of a node whose process has ended. Their unanswered commands have unknown outcomes.
     pub(crate) fn end_connections(&mut self, node: NodeId) -> SimResult {
         for number in 0..self.connections.all.len() {
             let connection = self.connections.get(number)?;
@@ -178,7 +178,6 @@ impl Simulation {
         self.group_of(self.region_of(NodeId(node)))
     }
 
-    /// A client sends a pipeline.
     fn send_pipeline(&mut self, number: usize, commands: Vec<Command>) -> SimResult {
         let node = NodeId(self.connections.get(number)?.node);
         let is_steady = !self.regions.is_changing(self.region_of(node));
@@ -307,7 +306,7 @@ impl Simulation {
         )
     }
 
-    /// A node has answered an attempt.
+    /// Passes the outcome of an attempt to its dispatcher.
     pub(crate) fn on_attempt_ended(&mut self, node: NodeId, id: RequestId, outcome: Outcome) {
         self.trace(|| format!("{} answers {id:?}: {outcome:?}", node.0));
         let Connections {
@@ -338,7 +337,7 @@ impl Simulation {
         }
     }
 
-    /// The client gets the replies to the first commands of its pipeline.
+    /// Checks the replies to a prefix of a connection's pipeline.
     fn on_replies(&mut self, node: NodeId, number: usize, replies: Vec<Reply>) -> SimResult {
         self.trace(|| format!("connection {number} gets {replies:?}"));
         for reply in replies {
@@ -373,7 +372,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Keys have changed that the clients of a node may cache.
+    /// Records an invalidation for all connections of a node.
     pub(crate) fn on_invalidation(&mut self, node: NodeId, invalidation: &Invalidation) {
         let Invalidation::Changed(Changed::Keys(keys, _)) = invalidation else {
             return;

@@ -1,4 +1,4 @@
-//! What connections do in a healthy cluster, after the faults: these coincidences are too rare to wait for.
+//! Scripted scenarios in a healthy cluster, after the faults. They cover races that random commands reach too rarely.
 
 use sterna_core::evaluation::{EvalRound, Reply, Task};
 use sterna_core::{NodeId, PartitionId};
@@ -19,7 +19,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Plays one of the scenes. Their times hold for a region, not for a strong keyspace.
+    /// Runs a random scenario. The time limits hold within a region, so strong keyspaces are skipped.
     pub(crate) fn play_scene(&mut self) -> SimResult {
         self.connections.is_in_scene = true;
         let nodes = self.nodes();
@@ -66,7 +66,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// A transaction waits at the leader for a key, and its node gives it up. It must not follow the client's next write.
+    /// A transaction waits at the leader for a key, and its node abandons it. It must not be applied after the client's next write.
     fn overtaken_write(&mut self, node: NodeId) -> SimResult {
         let leaders = self.view_of(node).unwrap_or_default().leaders;
         let partitions = partitions_of(&self.layout, QUEUES);

@@ -30,7 +30,7 @@ impl Simulation {
                 *partition,
                 first + entries.len() as u64 - 1,
             );
-            // Another replica may have been there before. A new region merges transactions key by key.
+            // Skip entries that another replica has already applied. A new region merges transactions key by key.
             let is_known = self
                 .states
                 .range(last..)
