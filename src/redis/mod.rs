@@ -10,8 +10,6 @@
 mod clients;
 mod commands;
 mod connection;
-#[cfg(test)]
-mod fuzz;
 mod routing;
 #[cfg(test)]
 mod tests;

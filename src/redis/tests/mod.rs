@@ -3,6 +3,7 @@
 mod access;
 mod all_keys;
 mod client;
+mod fuzz;
 mod leaving;
 mod limits;
 mod manual;

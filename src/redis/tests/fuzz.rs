@@ -17,7 +17,7 @@ use sterna_evaluator::Evaluator;
 use sterna_wire::resp::encode_all;
 use tokio::time::Instant;
 
-use super::connection::parser::Parser;
+use crate::redis::connection::parser::Parser;
 
 /// Long enough that quadratic time shows.
 const INPUT_BYTES_MAX: usize = 128 << 10;
