@@ -10,6 +10,7 @@
 mod clients;
 mod commands;
 mod connection;
+mod reply;
 mod routing;
 #[cfg(test)]
 mod tests;

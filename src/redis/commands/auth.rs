@@ -6,7 +6,7 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, NodeHandle};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::connection::reply::error;
+use crate::redis::reply::error;
 
 use super::{REDIS_VERSION, unauthorized, wrong_count};
 

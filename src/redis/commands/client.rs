@@ -6,7 +6,7 @@ use sterna_evaluator::Reply;
 use crate::api::{Api, NodeHandle};
 use crate::redis::address;
 use crate::redis::connection::client_state::{ClientState, Silence};
-use crate::redis::connection::reply::{encoded, error, text};
+use crate::redis::reply::{encoded, error, text};
 
 use super::auth::{BAD_NAME, is_name, wrong_client_count};
 use super::unknown_subcommand;

@@ -9,7 +9,7 @@ use sterna_evaluator::{Blocks, CommandInfo, Reply, Routing, check, commands, fin
 use super::command_docs::{self, Doc};
 use super::{OWN, unknown_subcommand, wrong_count};
 use crate::redis::commands;
-use crate::redis::connection::reply::error;
+use crate::redis::reply::error;
 
 /// The evaluator's commands and the local ones, sorted by name.
 fn all() -> Vec<CommandInfo> {

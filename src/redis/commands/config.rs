@@ -9,7 +9,7 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, Need, NodeHandle};
 use crate::redis::RedisServer;
-use crate::redis::connection::reply::{error, error_text};
+use crate::redis::reply::{error, error_text};
 
 use super::{unknown_subcommand, wrong_count};
 

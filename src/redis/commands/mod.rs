@@ -27,7 +27,7 @@ use crate::placement::{Keyspace, Topology};
 
 use super::RedisServer;
 use super::connection::client_state::ClientState;
-use super::connection::reply::{encoded, error, text};
+use super::reply::{encoded, error, text};
 use super::routing::cluster;
 
 /// The Redis version that the endpoint reports. Clients use it to detect features.

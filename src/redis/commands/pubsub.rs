@@ -8,7 +8,7 @@ use sterna_evaluator::Reply;
 use crate::api::{Api, Error, Need, NodeHandle};
 use crate::node::{Delivery, Subscriber};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::connection::reply::{encoded, error, error_text};
+use crate::redis::reply::{encoded, error, error_text};
 
 use super::{unknown_subcommand, wrong_count};
 

@@ -10,7 +10,7 @@ use crate::api::{Api, Need, NodeHandle};
 use crate::redis::RedisServer;
 use crate::redis::clients::{ClientKind, Page, Selection, Unblock};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::connection::reply::error;
+use crate::redis::reply::error;
 use crate::redis::routing::peers::{Question, ask, node_of, region_nodes};
 
 impl ClientState {

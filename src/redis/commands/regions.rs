@@ -21,7 +21,7 @@ use crate::api::{
 use crate::placement::Keyspace;
 use crate::redis::RedisServer;
 use crate::redis::connection::Connection;
-use crate::redis::connection::reply::{error, error_text, is_retryable};
+use crate::redis::reply::{error, error_text, is_retryable};
 use crate::redis::routing::calls::request;
 use crate::redis::routing::peers::{Question, ask, region_nodes};
 

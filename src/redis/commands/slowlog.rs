@@ -12,7 +12,7 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::connection::reply::error;
+use crate::redis::reply::error;
 
 use super::{known_name, seconds, unknown_subcommand, wrong_count};
 

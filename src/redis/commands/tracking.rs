@@ -13,7 +13,7 @@ use crate::node::{Stale, Tracker};
 use crate::redis::RedisServer;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::pipeline::Pipeline;
-use crate::redis::connection::reply::{error, error_text};
+use crate::redis::reply::{error, error_text};
 
 /// How long `CLIENT TRACKING ON` waits for the leader to start reporting changes. Until then, each read is invalidated immediately.
 const LEADER_WAIT_MAX: Duration = Duration::from_millis(1500);

@@ -9,7 +9,7 @@ use crate::api::{Api, Entry, NodeHandle};
 use crate::redis::commands;
 
 use super::client_state::ClientState;
-use super::reply::encoded;
+use crate::redis::reply::encoded;
 
 /// Administrative commands, which are always logged.
 const CHANGES: [&str; 5] = [

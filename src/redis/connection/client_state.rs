@@ -23,7 +23,7 @@ use crate::redis::{Port, RedisServer};
 
 use super::parser::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
 use super::pipeline::{Next, Pipeline, Special, size};
-use super::reply::{encoded, error};
+use crate::redis::reply::{encoded, error};
 
 /// The maximum number of keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;

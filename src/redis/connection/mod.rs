@@ -12,7 +12,6 @@ mod memory;
 mod output;
 pub(crate) mod parser;
 pub(crate) mod pipeline;
-pub(crate) mod reply;
 pub(crate) mod stats;
 
 use std::future::pending;
@@ -34,12 +33,12 @@ use crate::node::Subscriber;
 
 use super::clients::Registration;
 use super::commands::remote::Remote;
+use super::reply::{encoded, error};
 use super::{Port, RedisServer, commands};
 use client_state::{ClientState, Silence};
 use input::Input;
 use parser::{COMMAND_BYTES_MAX, Parser, ProtocolError};
 use pipeline::{Next, Pipeline, Special};
-use reply::{encoded, error};
 
 /// Replies up to this size are not charged to the memory budget.
 const REPLY_BYTES_FREE: usize = 4 << 10;

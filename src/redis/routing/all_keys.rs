@@ -17,7 +17,7 @@ use crate::api::{Api, Error, NodeHandle};
 use crate::redis::commands::info;
 use crate::redis::connection::Connection;
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::connection::reply::{error, is_retryable};
+use crate::redis::reply::{error, is_retryable};
 
 use super::calls::request;
 use super::cluster::shown_partitions;

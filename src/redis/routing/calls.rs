@@ -20,7 +20,7 @@ use crate::api::{
 use crate::redis::Port;
 use crate::redis::clients::{Blocking, ClientRecord, Unblock};
 use crate::redis::connection::Connection;
-use crate::redis::connection::reply::{error, failure};
+use crate::redis::reply::{error, failure};
 
 use super::cluster;
 

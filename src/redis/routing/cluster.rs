@@ -14,7 +14,7 @@ use crate::api::{Api, NodeHandle};
 
 use crate::redis::Port;
 use crate::redis::commands::wrong_count;
-use crate::redis::connection::reply::error;
+use crate::redis::reply::error;
 
 /// A node of this region with a port for cluster clients.
 struct Master<'a> {
