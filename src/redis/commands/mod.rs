@@ -3,6 +3,7 @@
 //! To add one, list it in [`LOCAL_COMMANDS`] and `command_docs.txt`, and run it in [`ClientState::run_local`], or in [`remote`] if it
 //! must wait for other nodes. Commands on the data of a key belong to `sterna_evaluator`.
 
+pub(crate) mod all_keys;
 pub(crate) mod auth;
 mod client;
 mod command_docs;

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use crate::api::{Api, Caller, Client, NodeHandle};
 use crate::node::Subscriber;
 use crate::redis::clients::ClientRecord;
+use crate::redis::commands::all_keys::OnAllKeys;
 use crate::redis::commands::auth::Login;
 use crate::redis::commands::remote::Remote;
 use crate::redis::commands::tracking::Tracking;
 use crate::redis::commands::{self, Place};
-use crate::redis::routing::all_keys::OnAllKeys;
 use crate::redis::routing::cluster;
 use crate::redis::{Port, RedisServer};
 

@@ -5,8 +5,8 @@ use sterna_core::evaluation::{Reply, Statement};
 use sterna_core::node::Publication;
 use sterna_wire::resp::encode;
 
+use crate::redis::commands::all_keys::OnAllKeys;
 use crate::redis::commands::remote::Remote;
-use crate::redis::routing::all_keys::OnAllKeys;
 
 const COMMANDS_MAX: usize = 1000;
 /// A pipeline of this size takes no further commands.

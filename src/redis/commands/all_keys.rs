@@ -19,8 +19,8 @@ use crate::redis::connection::Connection;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{error, is_retryable};
 
-use super::calls::request;
-use super::cluster::shown_partitions;
+use crate::redis::routing::calls::request;
+use crate::redis::routing::cluster::shown_partitions;
 
 /// If a leader must list keys to count them, `DBSIZE` counts this many keys of its database, and estimates the rest.
 const DBSIZE_COUNTED_MAX: u64 = 100_000;
