@@ -1,4 +1,4 @@
-//! The subcommands of `CLIENT` that concern only the calling connection. [`super::remote`] dispatches the others.
+//! The subcommands of `CLIENT` that concern only the calling connection. [`super::distributed`] dispatches the others.
 
 use bytes::Bytes;
 use sterna_evaluator::Reply;

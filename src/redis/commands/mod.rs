@@ -1,6 +1,6 @@
 //! The commands that the endpoint runs itself, because they concern the connection, the node or the cluster, or span all partitions.
 //!
-//! To add one, list it in [`LOCAL_COMMANDS`] and `command_docs.txt`, and run it in [`ClientState::run_local`], or in [`remote`] if it
+//! To add one, list it in [`LOCAL_COMMANDS`] and `command_docs.txt`, and run it in [`ClientState::run_local`], or in [`distributed`] if it
 //! must wait for other nodes. Commands on the data of a key belong to `sterna_evaluator`.
 
 pub(crate) mod all_keys;
@@ -9,11 +9,11 @@ mod client;
 mod command_docs;
 mod command_info;
 pub(crate) mod config;
+pub(crate) mod distributed;
 pub(crate) mod info;
 pub(crate) mod pubsub;
 mod region_clients;
 pub(crate) mod regions;
-pub(crate) mod remote;
 pub(crate) mod slowlog;
 pub(crate) mod tracking;
 

@@ -15,7 +15,7 @@ use crate::node::Subscriber;
 use crate::redis::clients::ClientRecord;
 use crate::redis::commands::all_keys::OnAllKeys;
 use crate::redis::commands::auth::Login;
-use crate::redis::commands::remote::Remote;
+use crate::redis::commands::distributed::Remote;
 use crate::redis::commands::tracking::Tracking;
 use crate::redis::commands::{self, Place};
 use crate::redis::routing::cluster;

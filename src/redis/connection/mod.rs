@@ -32,7 +32,7 @@ use crate::api::{Api, Client, NodeHandle};
 use crate::node::Subscriber;
 
 use super::clients::Registration;
-use super::commands::remote::Remote;
+use super::commands::distributed::Remote;
 use super::reply::{encoded, error};
 use super::{Port, RedisServer, commands};
 use client_state::{ClientState, Silence};

@@ -6,7 +6,7 @@ use sterna_core::node::Publication;
 use sterna_wire::resp::encode;
 
 use crate::redis::commands::all_keys::OnAllKeys;
-use crate::redis::commands::remote::Remote;
+use crate::redis::commands::distributed::Remote;
 
 const COMMANDS_MAX: usize = 1000;
 /// A pipeline of this size takes no further commands.
