@@ -8,7 +8,7 @@ use sterna_core::evaluation::{CommandBatch, Reply, Statement};
 use sterna_core::{Feature, Time, Wall};
 use sterna_evaluator::{Blocks, find};
 
-use crate::circumstances::Circumstances;
+use crate::context::Circumstances;
 
 /// The longest time that one attempt blocks at the leader. Between attempts, the connection notices that its client has disconnected.
 const WAIT_MAX: Duration = Duration::from_secs(2);

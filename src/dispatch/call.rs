@@ -6,7 +6,7 @@ use sterna_core::{Duration, Feature, Operation, Time};
 use sterna_evaluator::{Blocks, find, is_allowed};
 
 use crate::blocking::{BlockTimeout, Blocked, Share, patience};
-use crate::circumstances::Circumstances;
+use crate::context::Circumstances;
 use crate::failure::Failure;
 use crate::scripts::{Added, Scripts};
 use crate::slots::Slots;

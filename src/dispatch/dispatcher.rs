@@ -8,7 +8,7 @@ use sterna_core::{Duration, Operation, Time};
 
 use crate::blocking::{Next, Share};
 use crate::call::{Attempt, Call, Kind, Sent, may_write};
-use crate::circumstances::Circumstances;
+use crate::context::Circumstances;
 use crate::failure::{Failure, FailureKind};
 use crate::scatter_gather::ScatterGather;
 use crate::scripts::Scripts;

@@ -6,7 +6,7 @@
 
 mod blocking;
 mod call;
-mod circumstances;
+mod context;
 mod dispatcher;
 mod failure;
 mod scatter_gather;
@@ -15,7 +15,7 @@ mod slots;
 
 pub use blocking::{BlockTimeout, patience};
 pub use call::{Attempt, Call, TIMEOUT};
-pub use circumstances::Circumstances;
+pub use context::Circumstances;
 pub use dispatcher::{Action, Dispatcher, PAUSE, UNSERVED_MAX};
 pub use failure::{Failure, FailureKind, replies_of};
 pub use scripts::Scripts;
