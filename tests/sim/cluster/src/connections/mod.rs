@@ -1,7 +1,7 @@
 //! Simulated Redis connections. As in the server, their pipelines pass through a [`Dispatcher`] and their node to the evaluator.
 
+mod checker;
 mod commands;
-mod judge;
 mod scenes;
 mod store;
 
@@ -20,8 +20,8 @@ use sterna_test_support::history::SimResult;
 use crate::layout::{QUEUES, partition_count, partitions_of};
 use crate::simulation::{MILLISECOND, Simulation};
 
+use checker::Checker;
 use commands::{Command, Meaning};
-use judge::Judge;
 
 /// The number of connections that send random commands.
 const RANDOM_COUNT: usize = 5;
@@ -67,7 +67,7 @@ pub(crate) struct Connections {
     /// The counter for request ids, event numbers and unique values.
     last_number: u64,
     scripts: Scripts,
-    judge: Judge,
+    checker: Checker,
     /// Reads disks as a new leader would.
     inspector: Evaluator,
     is_calm: bool,
@@ -156,7 +156,7 @@ impl Simulation {
             let unknown = Reply::Error("UNKNOWN the connection has ended".into());
             for command in std::mem::replace(connection, new).pipeline {
                 self.connections
-                    .judge
+                    .checker
                     .on_reply(number, &command, &unknown)?;
             }
             let attempts = &mut self.connections.attempts;
@@ -184,7 +184,7 @@ impl Simulation {
         let must_succeed = self.connections.is_calm && is_steady;
         self.trace(|| format!("connection {number} at {} sends {commands:?}", node.0));
         for command in &commands {
-            self.connections.judge.on_sent(command);
+            self.connections.checker.on_sent(command);
         }
         let connection = self.connections.get(number)?;
         (connection.pipeline, connection.must_succeed) = (commands.into(), must_succeed);
@@ -359,7 +359,10 @@ impl Simulation {
                 return Err("a client caches a value after its invalidation".to_owned());
             }
             connection.last_reply = Some(reply.clone());
-            let what = self.connections.judge.on_reply(number, &command, &reply)?;
+            let what = self
+                .connections
+                .checker
+                .on_reply(number, &command, &reply)?;
             self.count(what);
         }
         let connection = self.connections.get(number)?;

@@ -13,8 +13,8 @@ use sterna_test_support::history::SimResult;
 use crate::layout::{QUEUES, partitions_of};
 use crate::simulation::Simulation;
 
+use super::checker::number;
 use super::commands::{Command, trimmed_keys};
-use super::judge::number;
 
 impl Simulation {
     /// The connections of a node's group whose trimmed keys these log entries change, with the partitions.
@@ -80,12 +80,12 @@ impl Simulation {
             ));
         }
         self.count("inspected transactions");
-        self.connections.judge.check_scores(low, high)
+        self.connections.checker.check_scores(low, high)
     }
 
     /// Checks what is left in the queues when all regions are equal.
     pub(crate) fn check_queues(&mut self) -> SimResult {
-        for key in self.connections.judge.queues() {
+        for key in self.connections.checker.queues() {
             let all = partitions_of(&self.layout, QUEUES);
             let count = u16::try_from(all.len()).unwrap_or(1);
             let partition = all.get(usize::from(Slot::of(key.as_bytes()).partition(count)));
@@ -99,7 +99,7 @@ impl Simulation {
             let Some(Reply::Array(left)) = found.first() else {
                 return Err(format!("{key} has {found:?}"));
             };
-            self.connections.judge.check_queue(&key, left)?;
+            self.connections.checker.check_queue(&key, left)?;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ struct Queue {
 
 /// A model of the states that are consistent with all replies so far.
 #[derive(Default)]
-pub(super) struct Judge {
+pub(super) struct Checker {
     /// The possible values of each register, by connection and partition. After a read, no earlier write may take effect.
     registers: BTreeMap<(usize, u16), BTreeSet<Option<i64>>>,
     queues: BTreeMap<String, Queue>,
@@ -39,7 +39,7 @@ pub(super) fn number(reply: &Reply) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-impl Judge {
+impl Checker {
     /// Records a push when it is sent, because the item may be delivered before the push is acknowledged.
     pub(super) fn on_sent(&mut self, command: &Command) {
         if let Meaning::Push(queue, item) = &command.meaning {
