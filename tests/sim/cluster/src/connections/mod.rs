@@ -2,7 +2,7 @@
 
 mod checker;
 mod commands;
-mod scenes;
+mod scenarios;
 mod store;
 
 use std::collections::{BTreeMap, VecDeque};
