@@ -204,7 +204,7 @@ impl Dispatcher {
     fn settle_failures(&mut self, call: &mut Call, sent_at: Time, now: &Circumstances) {
         let failures = std::mem::take(&mut call.failures);
         let retries = match failures.iter().find(|(_, why)| why.kind.is_retryable()) {
-            Some((_, why)) => self.retries(call, (why.kind, sent_at), now),
+            Some((_, why)) => self.retries(call, why.kind, sent_at, now),
             None => {
                 self.unserved_since = None;
                 false
@@ -229,7 +229,8 @@ impl Dispatcher {
     fn retries(
         &mut self,
         call: &Call,
-        (kind, sent_at): (FailureKind, Time),
+        kind: FailureKind,
+        sent_at: Time,
         now: &Circumstances,
     ) -> bool {
         if now.is_cluster_down {

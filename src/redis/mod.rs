@@ -21,10 +21,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
-
-use connection::stats;
-use routing::peers;
-pub(crate) use sterna_dispatch::Port;
 use sterna_dispatch::Scripts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -40,6 +36,9 @@ use clients::Clients;
 use commands::config::Settings;
 use commands::slowlog::SlowLog;
 use connection::Connection;
+use routing::peers;
+
+pub(crate) use sterna_dispatch::Port;
 
 /// Settings of the endpoint.
 #[derive(Debug, Default)]
@@ -60,7 +59,7 @@ pub(crate) async fn serve<N: NodeHandle>(
     stop: CancellationToken,
 ) {
     let metrics = Arc::clone(&api.metrics);
-    api.metrics.redis.set_commands(stats::command_names());
+    api.metrics.redis.set_commands(commands::command_names());
     let (node, clients) = (api.node.clone(), Arc::new(Clients::new(api.node.node())));
     let server = Arc::new(RedisServer {
         current: ArcSwap::from_pointee(api),
@@ -138,9 +137,8 @@ impl<N: NodeHandle> Protocol for Endpoint<N> {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        Connection::new(&self.server, stream, (client, self.port))
-            .run(close)
-            .await
+        let connection = Connection::new(&self.server, stream, client, self.port, close);
+        connection.run().await
     }
 
     fn reject(&self, why: Rejection) -> Vec<u8> {

@@ -47,7 +47,7 @@ impl FromStr for Utc {
             let is_fraction = fraction.len() <= 9 && fraction.bytes().all(|it| it.is_ascii_digit());
             let micros: u64 = format!("{fraction:0<6}").get(..6)?.parse().ok()?;
             let days =
-                days((year, month, day)).filter(|days| self::date(*days) == (year, month, day))?;
+                days(year, month, day).filter(|days| self::date(*days) == (year, month, day))?;
             if hour > 23 || minute > 59 || second > 59 || !is_fraction {
                 return None;
             }
@@ -107,7 +107,7 @@ fn date(days: u64) -> (u64, u64, u64) {
 }
 
 /// The inverse of [`date`], for years from 1970 on.
-fn days((year, month, day): (u64, u64, u64)) -> Option<u64> {
+fn days(year: u64, month: u64, day: u64) -> Option<u64> {
     let year = year.checked_sub(u64::from(month <= 2))?;
     let from_march = (month + 9) % 12;
     let of_year = (153 * from_march + 2) / 5 + day.checked_sub(1)?;

@@ -11,16 +11,15 @@ use sterna_dispatch::UNSERVED_MAX;
 use sterna_evaluator::{is_allowed, parse_integer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, Error, NodeHandle};
-use crate::redis::commands::info;
 use crate::redis::connection::Connection;
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::reply::{error, is_retryable};
-
+use crate::redis::reply::{bulk, error, is_retryable, verbatim};
 use crate::redis::routing::calls::request;
 use crate::redis::routing::cluster::shown_partitions;
+
+use super::info;
 
 /// If a leader must list keys to count them, `DBSIZE` counts this many keys of its database, and estimates the rest.
 const DBSIZE_COUNTED_MAX: u64 = 100_000;
@@ -88,12 +87,11 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         &mut self,
         command: &OnAllKeys,
         api: &Api<N>,
-        close: &CancellationToken,
     ) -> Result<Reply, Error> {
         match command {
-            OnAllKeys::Keys(pattern) => self.keys(pattern, api, close).await,
-            OnAllKeys::Scan(cursor, options) => self.scan((*cursor, options), api, close).await,
-            OnAllKeys::Random => self.random_key(api, close).await,
+            OnAllKeys::Keys(pattern) => self.keys(pattern, api).await,
+            OnAllKeys::Scan(cursor, options) => self.scan(*cursor, options, api).await,
+            OnAllKeys::Random => self.random_key(api).await,
             OnAllKeys::Count => {
                 let database = self.state.database;
                 let own = |counts: &Counts| counts.get(&database).map_or(0, |count| count.keys);
@@ -124,34 +122,26 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             String::new()
         };
         // The keyspace is the last section.
-        let mut text = format!(
-            "txt:{}",
-            self.server.info(
-                sections,
-                &regions,
-                (&self.state.caller, self.state.slots.port),
-                api
-            )
-        );
+        let mut text = self.server.info(sections, &regions, &self.state, api);
         for (database, KeyCount { keys, expiring }) in counts {
             _ = write!(
                 text,
                 "db{database}:keys={keys},expires={expiring},avg_ttl=0\r\n"
             );
         }
-        Ok(Reply::Verbatim(text.into()))
+        Ok(verbatim(&text))
     }
 
     /// Scans one page of a partition. Returns the partition's next cursor and the keys, or an error reply.
     async fn page(
         &mut self,
-        (partition, cursor): (u16, u64),
+        partition: u16,
+        cursor: u64,
         options: &[Bytes],
         api: &Api<N>,
-        close: &CancellationToken,
     ) -> Result<Result<(u64, Vec<Reply>), Reply>, Error> {
         let command = [&["SCAN".into(), cursor.to_string().into()], options].concat();
-        let reply = self.ask(Some(partition), command, api, close).await;
+        let reply = self.ask(Some(partition), command, api).await;
         let Reply::Array(page) = reply else {
             return Ok(Err(reply));
         };
@@ -162,12 +152,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Ok(Ok((next.cast_unsigned(), found)))
     }
 
-    async fn keys(
-        &mut self,
-        pattern: &Bytes,
-        api: &Api<N>,
-        close: &CancellationToken,
-    ) -> Result<Reply, Error> {
+    async fn keys(&mut self, pattern: &Bytes, api: &Api<N>) -> Result<Reply, Error> {
         let options = [
             "MATCH".into(),
             pattern.clone(),
@@ -178,8 +163,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         for partition in shown_partitions(self.state.slots, api) {
             let mut cursor = Some(0);
             while let Some(from) = cursor {
-                let (next, found) = match self.page((partition, from), &options, api, close).await?
-                {
+                let (next, found) = match self.page(partition, from, &options, api).await? {
                     Ok(page) => page,
                     Err(error) => return Ok(error),
                 };
@@ -198,12 +182,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// `SCAN`. A short page continues in the next partition, so that a small keyspace takes one call.
-    async fn scan(
-        &mut self,
-        (cursor, options): (u64, &[Bytes]),
-        api: &Api<N>,
-        close: &CancellationToken,
-    ) -> Result<Reply, Error> {
+    async fn scan(&mut self, cursor: u64, options: &[Bytes], api: &Api<N>) -> Result<Reply, Error> {
         let partition_bits = self.state.slots.count.ilog2();
         let inner_bits = CURSOR_BITS - partition_bits;
         let start = |partition: u16| u64::from(partition) << inner_bits;
@@ -211,12 +190,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         let count = pairs.rfind(|[name, _]| name.eq_ignore_ascii_case(b"count"));
         let count = count.and_then(|[_, count]| usize::try_from(parse_integer(count)?).ok());
         let mut keys = Vec::new();
-        let reply = |cursor: u64, keys| {
-            Reply::Array(vec![
-                Reply::Bulk(cursor.to_string().into()),
-                Reply::Array(keys),
-            ])
-        };
+        let reply =
+            |cursor: u64, keys| Reply::Array(vec![bulk(cursor.to_string()), Reply::Array(keys)]);
         let partitions = shown_partitions(self.state.slots, api).into_iter();
         let left = partitions.filter(|partition| u64::from(*partition) >= cursor >> inner_bits);
         for (scanned, partition) in left.enumerate() {
@@ -227,7 +202,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             let first = cursor.saturating_sub(start(partition));
             let mut from = first << partition_bits;
             loop {
-                let (next, found) = match self.page((partition, from), options, api, close).await? {
+                let (next, found) = match self.page(partition, from, options, api).await? {
                     Ok(page) => page,
                     Err(error) => return Ok(error),
                 };
@@ -245,16 +220,12 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Ok(reply(0, keys))
     }
 
-    async fn random_key(
-        &mut self,
-        api: &Api<N>,
-        close: &CancellationToken,
-    ) -> Result<Reply, Error> {
+    async fn random_key(&mut self, api: &Api<N>) -> Result<Reply, Error> {
         let mut partitions = shown_partitions(self.state.slots, api);
         fastrand::Rng::with_seed(api.node.now().0).shuffle(&mut partitions);
         for partition in partitions {
             let reply = self
-                .ask(Some(partition), vec!["RANDOMKEY".into()], api, close)
+                .ask(Some(partition), vec!["RANDOMKEY".into()], api)
                 .await;
             if reply != Reply::Null {
                 return Ok(reply);

@@ -1,14 +1,16 @@
 //! `AUTH` and `HELLO`: the password is an access token. Without access control, the user may be a keyspace.
 
 use bytes::Bytes;
+use sterna_core::KeyspaceId;
 use sterna_dispatch::Slots;
 use sterna_evaluator::{Reply, parse_integer};
 
-use crate::api::{Api, Caller, NodeHandle};
+use crate::api::{Api, Caller, Error, ErrorKind, Need, NodeHandle};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::reply::error;
+use crate::redis::reply::{api_error, error};
 
-use super::{REDIS_VERSION, unauthorized, wrong_count};
+use super::REDIS_VERSION;
+use super::client::{BAD_NAME, is_name};
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// Every token is longer than this.
@@ -96,7 +98,10 @@ impl ClientState {
             (Login::Keyspace(name), _) => Ok(Caller::in_keyspace(name)),
             (Login::None, _) if !api.is_controlled => Ok(Caller::Anybody),
             (Login::None, Some(certificate)) => api.administrator(certificate),
-            (Login::None | Login::Failed, _) => Err(unauthorized()),
+            (Login::None | Login::Failed, _) => Err(Error::new(
+                ErrorKind::Unauthorized,
+                "this node needs a token: send it with AUTH",
+            )),
         };
         self.caller = found.unwrap_or_else(|why| Caller::Unauthenticated(Box::new(why)));
         let keyspace = api.redis_keyspace(&self.caller);
@@ -107,15 +112,25 @@ impl ClientState {
         }
     }
 
+    /// The client's keyspace, if the client has this permission in it.
+    pub(super) fn keyspace_for<N: NodeHandle>(
+        &self,
+        need: Need,
+        api: &Api<N>,
+    ) -> Result<KeyspaceId, Reply> {
+        let refusal = |why| api_error(&why);
+        let keyspace = api.keyspace_for_commands(&self.caller).map_err(refusal)?;
+        let checked = self.caller.check(need, Some(&keyspace.name));
+        checked.map(|()| keyspace.id).map_err(refusal)
+    }
+
     pub(crate) fn hello<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let mut protocol = self.protocol;
         let mut rest = arguments;
         if let Some((version, options)) = rest.split_first() {
             rest = options;
             protocol = match parse_integer(version) {
-                None => {
-                    return error("ERR Protocol version is not an integer or out of range");
-                }
+                None => return error("ERR Protocol version is not an integer or out of range"),
                 Some(2) => 2,
                 Some(3) => 3,
                 Some(_) => return error("NOPROTO unsupported protocol version"),
@@ -182,27 +197,10 @@ fn check_token<N: NodeHandle>(user: &[u8], token: &[u8], api: &Api<N>) -> Result
     let text = String::from_utf8_lossy(token);
     let is_user =
         |holder: &Caller| user == b"default" || holder.name().map(str::as_bytes) == Some(user);
-    let holder = api
-        .token_holder(&text)
-        .ok()
-        .filter(is_user)
-        .ok_or(WRONG_PASSWORD)?;
+    let holder = api.token_holder(&text).ok();
+    let holder = holder.filter(is_user).ok_or(WRONG_PASSWORD)?;
     match api.keyspace_for_commands(&holder) {
         Ok(_) => Ok(text.into_owned()),
         Err(why) => Err(format!("NOPERM {}", why.message).into()),
     }
-}
-
-pub(crate) const BAD_NAME: &str =
-    "ERR Client names cannot contain spaces, newlines or special characters.";
-
-/// Whether a client name is valid. `CLIENT LIST` separates its fields with spaces.
-pub(crate) fn is_name(name: &[u8]) -> bool {
-    name.iter().all(|byte| (b'!'..=b'~').contains(byte))
-}
-
-/// The error for a subcommand of `CLIENT` with too few or too many arguments.
-pub(crate) fn wrong_client_count(subcommand: &[u8]) -> Reply {
-    let name = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
-    error(wrong_count(&format!("client|{name}")))
 }

@@ -6,10 +6,10 @@ use sterna_evaluator::Reply;
 use crate::api::{Api, NodeHandle};
 use crate::redis::address;
 use crate::redis::connection::client_state::{ClientState, Silence};
-use crate::redis::reply::{encoded, error, text};
+use crate::redis::reply::{encoded, error, unknown_subcommand, verbatim, wrong_count};
 
-use super::auth::{BAD_NAME, is_name, wrong_client_count};
-use super::unknown_subcommand;
+pub(crate) const BAD_NAME: &str =
+    "ERR Client names cannot contain spaces, newlines or special characters.";
 
 impl ClientState {
     pub(super) fn client_command<N: NodeHandle>(
@@ -32,10 +32,7 @@ impl ClientState {
             }
             (b"setname", [_]) => error(BAD_NAME),
             (b"setinfo", [what, value]) => self.set_info(what, value),
-            (b"info", []) => {
-                let line = self.record.line(address(api));
-                return text(&format!("{line}\n"), self.protocol);
-            }
+            (b"info", []) => verbatim(&format!("{}\n", self.record.line(address(api)))),
             (b"reply", [mode]) => return self.set_silence(mode),
             (b"no-evict" | b"no-touch", [mode]) if is_switch(mode) => Reply::OK,
             (b"unpause", []) => Reply::OK,
@@ -77,23 +74,30 @@ impl ClientState {
     }
 
     fn set_silence(&mut self, mode: &Bytes) -> Bytes {
-        self.silence = if mode.eq_ignore_ascii_case(b"on") {
-            Silence::None
-        } else if mode.eq_ignore_ascii_case(b"off") {
-            Silence::All
-        } else if mode.eq_ignore_ascii_case(b"skip") {
-            Silence::Once
-        } else {
-            return encoded(&error("ERR syntax error"), self.protocol);
+        self.silence = match mode.to_ascii_lowercase().as_slice() {
+            b"on" => Silence::None,
+            b"off" => Silence::All,
+            b"skip" => Silence::Once,
+            _ => return encoded(&error("ERR syntax error"), self.protocol),
         };
-        if self.silence == Silence::None {
-            encoded(&Reply::OK, self.protocol)
-        } else {
-            Bytes::new()
+        match self.silence {
+            Silence::None => encoded(&Reply::OK, self.protocol),
+            Silence::Once | Silence::All => Bytes::new(),
         }
     }
 }
 
 fn is_switch(mode: &[u8]) -> bool {
     mode.eq_ignore_ascii_case(b"on") || mode.eq_ignore_ascii_case(b"off")
+}
+
+/// Whether a client name is valid. `CLIENT LIST` separates its fields with spaces.
+pub(crate) fn is_name(name: &[u8]) -> bool {
+    name.iter().all(|byte| (b'!'..=b'~').contains(byte))
+}
+
+/// The error for a subcommand of `CLIENT` with too few or too many arguments.
+pub(crate) fn wrong_client_count(subcommand: &[u8]) -> Reply {
+    let name = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
+    error(wrong_count(&format!("client|{name}")))
 }

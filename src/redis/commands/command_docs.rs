@@ -8,6 +8,8 @@ use std::sync::LazyLock;
 
 use sterna_evaluator::Reply;
 
+use crate::redis::reply::bulk;
+
 /// The description of a command.
 #[derive(Debug)]
 pub(super) struct Doc {
@@ -65,8 +67,8 @@ impl Doc {
     /// The command's entry in the reply to `COMMAND DOCS`.
     pub(super) fn reply(&self) -> (Reply, Reply) {
         let mut fields = vec![
-            (text("summary"), text(self.summary)),
-            (text("group"), text(self.group)),
+            (bulk("summary"), bulk(self.summary)),
+            (bulk("group"), bulk(self.group)),
         ];
         if !self.arguments.is_empty() {
             let marks = ["[", "]", "(", ")", "|", "..."].into_iter();
@@ -74,13 +76,13 @@ impl Doc {
                 all.replace(mark, &format!(" {mark} "))
             });
             let arguments = sequence(&mut spaced.split_whitespace().peekable());
-            fields.push((text("arguments"), Argument::replies(arguments)));
+            fields.push((bulk("arguments"), Argument::replies(arguments)));
         }
         let subcommands: Vec<_> = self.subcommands().map(Self::reply).collect();
         if !subcommands.is_empty() {
-            fields.push((text("subcommands"), Reply::Map(subcommands)));
+            fields.push((bulk("subcommands"), Reply::Map(subcommands)));
         }
-        (text(self.name), Reply::Map(fields))
+        (bulk(self.name), Reply::Map(fields))
     }
 }
 
@@ -126,18 +128,18 @@ impl Argument {
 
     fn reply(self) -> Reply {
         let mut fields = vec![
-            (text("name"), text(&self.word.to_ascii_lowercase())),
-            (text("type"), text(self.kind)),
+            (bulk("name"), bulk(self.word.to_ascii_lowercase())),
+            (bulk("type"), bulk(self.kind)),
         ];
         if self.kind == "pure-token" {
-            fields.push((text("token"), text(&self.word)));
+            fields.push((bulk("token"), bulk(self.word)));
         }
         if !self.flags.is_empty() {
             let flags = self.flags.into_iter().map(|it| Reply::Status(it.into()));
-            fields.push((text("flags"), Reply::Set(flags.collect())));
+            fields.push((bulk("flags"), Reply::Set(flags.collect())));
         }
         if !self.parts.is_empty() {
-            fields.push((text("arguments"), Self::replies(self.parts)));
+            fields.push((bulk("arguments"), Self::replies(self.parts)));
         }
         Reply::Map(fields)
     }
@@ -164,14 +166,10 @@ fn sequence<'a>(words: &mut Peekable<impl Iterator<Item = &'a str>>) -> Vec<Argu
     arguments
 }
 
-fn text(text: &str) -> Reply {
-    Reply::Bulk(text.to_owned().into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::redis::connection::stats::command_names;
+    use crate::redis::commands::command_names;
 
     #[test]
     fn exactly_the_commands_that_exist_are_described() {

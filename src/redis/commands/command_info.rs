@@ -6,10 +6,10 @@ use bytes::Bytes;
 use sterna_core::glob;
 use sterna_evaluator::{Blocks, CommandInfo, Reply, Routing, check, commands, find, keys};
 
+use crate::redis::reply::{error, unknown_subcommand, wrong_count};
+
 use super::command_docs::{self, Doc};
-use super::{OWN, unknown_subcommand, wrong_count};
-use crate::redis::commands;
-use crate::redis::reply::error;
+use super::{OWN, known_name};
 
 /// The evaluator's commands and the local ones, sorted by name.
 fn all() -> Vec<CommandInfo> {
@@ -105,22 +105,14 @@ fn is_in_category(command: &CommandInfo, doc: Option<&Doc>, wanted: &[u8]) -> bo
 fn docs<'a>(names: impl Iterator<Item = &'a [u8]>) -> Reply {
     let mut seen = BTreeSet::new();
     let found = names.filter_map(command_docs::find);
-    Reply::Map(
-        found
-            .filter(|it| seen.insert(it.name))
-            .map(Doc::reply)
-            .collect(),
-    )
+    let distinct = found.filter(|it| seen.insert(it.name));
+    Reply::Map(distinct.map(Doc::reply).collect())
 }
 
 fn info(command: &CommandInfo) -> Reply {
     let [flags, categories] = command.flags().map(|words| {
-        Reply::Set(
-            words
-                .into_iter()
-                .map(|word| Reply::Status(word.into()))
-                .collect(),
-        )
+        let words = words.into_iter().map(|word| Reply::Status(word.into()));
+        Reply::Set(words.collect())
     });
     let (first, last, step) = command.keys;
     let integer = |number: i32| Reply::Integer(i64::from(number));
@@ -140,7 +132,7 @@ fn info(command: &CommandInfo) -> Reply {
 
 /// `COMMAND GETKEYS`.
 fn get_keys(name: &[u8], command: &[Bytes]) -> Reply {
-    let Some(name) = commands::known_name(name) else {
+    let Some(name) = known_name(name) else {
         return error("ERR Invalid command specified");
     };
     // Scripts may name no key.

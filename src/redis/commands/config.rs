@@ -9,9 +9,7 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, Need, NodeHandle};
 use crate::redis::RedisServer;
-use crate::redis::reply::{error, error_text};
-
-use super::{unknown_subcommand, wrong_count};
+use crate::redis::reply::{api_error, error, unknown_subcommand, wrong_count};
 
 /// The parameter that the leader keeps for a whole keyspace.
 pub(crate) const NOTIFICATIONS: &str = "notify-keyspace-events";
@@ -168,7 +166,7 @@ pub(crate) fn changes<N: NodeHandle>(
 ) -> Result<Vec<(&'static str, Bytes)>, Reply> {
     let needs = |need| {
         let checked = caller.check(need, None);
-        checked.map_err(|why| error(error_text(&why)))
+        checked.map_err(|why| api_error(&why))
     };
     needs(Need::Write)?;
     let (pairs @ [_, ..], []) = arguments.get(1..).unwrap_or_default().as_chunks() else {

@@ -4,12 +4,11 @@ use bytes::Bytes;
 use sterna_core::Feature;
 use sterna_core::evaluation::{Reply, Statement};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_util::sync::CancellationToken;
 
-use crate::api::{Api, Error, NodeHandle};
+use crate::api::{Api, NodeHandle};
 use crate::redis::connection::Connection;
 
-use super::auth::wrong_client_count;
+use super::client::wrong_client_count;
 use super::config::{self, NOTIFICATIONS};
 
 /// A command that the endpoint runs with other nodes.
@@ -47,21 +46,19 @@ impl Remote {
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     pub(crate) async fn remote(
         &mut self,
-        (kind, statements): (Remote, &[Statement]),
+        kind: Remote,
+        statements: &[Statement],
         api: &Api<N>,
-        close: &CancellationToken,
-    ) -> Result<Reply, Error> {
-        let command = statements
-            .first()
-            .and_then(|statement| statement.commands.first());
+    ) -> Reply {
+        let command = statements.first().and_then(|it| it.commands.first());
         let arguments = command.and_then(|all| all.get(1..)).unwrap_or_default();
         let reply = match kind {
-            Remote::Wait => self.wait_for_regions(arguments, api, close).await,
-            Remote::Session => self.session_command(arguments, api, close).await,
+            Remote::Wait => self.wait_for_regions(arguments, api).await,
+            Remote::Session => self.session_command(arguments, api).await,
             Remote::Client => self.remote_client(arguments, api).await,
-            Remote::Config => return self.remote_config(arguments, api, close).await,
+            Remote::Config => return self.remote_config(arguments, api).await,
         };
-        Ok(reply.unwrap_or_else(|error| error))
+        reply.unwrap_or_else(|error| error)
     }
 
     async fn remote_client(&mut self, arguments: &[Bytes], api: &Api<N>) -> Result<Reply, Reply> {
@@ -72,11 +69,10 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             (b"list", options) => state.list_clients(options, server, api).await,
             (b"kill", options @ [_, ..]) => state.kill_clients(options, server, api).await,
             (b"unblock", [id, reason @ ..]) if reason.len() <= 1 => {
-                let arguments = (id, reason.first());
-                state.unblock_client(arguments, server, api).await
+                state.unblock_client(id, reason.first(), server, api).await
             }
             (b"tracking", [switch, options @ ..]) => {
-                state.set_tracking((switch, options), server, api).await?;
+                state.set_tracking(switch, options, server, api).await?;
                 state.show("client");
                 Ok(Reply::OK)
             }
@@ -85,23 +81,18 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// `CONFIG` with `notify-keyspace-events`, which the partitions store. This node keeps all other parameters.
-    async fn remote_config(
-        &mut self,
-        arguments: &[Bytes],
-        api: &Api<N>,
-        close: &CancellationToken,
-    ) -> Result<Reply, Error> {
+    async fn remote_config(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let flags = config::new_value(NOTIFICATIONS, arguments);
         if flags.is_some()
             && let Err(reply) = config::changes(arguments, &self.state.caller, api)
         {
-            return Ok(reply);
+            return reply;
         }
         let command = ["STERNA.NOTIFY".into()].into_iter().chain(flags.cloned());
         // Monitoring tools read all parameters, so `CONFIG GET` must succeed even without a leader.
-        let stored = self.ask(None, command.collect(), api, close).await;
+        let stored = self.ask(None, command.collect(), api).await;
         if flags.is_some() && matches!(stored, Reply::Error(_)) {
-            return Ok(stored);
+            return stored;
         }
         let mut reply = self.server.config(arguments, &self.state.caller, api);
         if let Reply::Map(pairs) = &mut reply {
@@ -113,6 +104,6 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 *value = stored;
             }
         }
-        Ok(reply)
+        reply
     }
 }

@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use crate::api::{Api, Caller, NodeHandle};
+use crate::api::{Api, NodeHandle};
 use crate::metrics::{CacheStats, float, processor_time, resident_bytes};
+use crate::redis::connection::client_state::ClientState;
+use crate::redis::routing::cluster::redis_id;
 use crate::redis::{Port, RedisServer, address};
 
 use super::REDIS_VERSION;
@@ -43,27 +45,27 @@ impl<N: NodeHandle> RedisServer<N> {
         &self,
         wanted: &[Bytes],
         regions: &str,
-        (caller, port): (&Caller, Port),
+        state: &ClientState,
         api: &Api<N>,
     ) -> String {
         let sections = SECTIONS.iter().filter(|section| is_wanted(section, wanted));
         let texts = sections.map(|section| {
-            self.section(section, (caller, port), api)
-                + if *section == "regions" { regions } else { "" }
+            self.section(section, state, api) + if *section == "regions" { regions } else { "" }
         });
         texts.collect::<Vec<_>>().join("\r\n")
     }
 
-    fn section(&self, section: &str, (caller, port): (&Caller, Port), api: &Api<N>) -> String {
+    fn section(&self, section: &str, state: &ClientState, api: &Api<N>) -> String {
         let name = section.get(..1).unwrap_or_default().to_ascii_uppercase();
         let mut text = format!("# {name}{}\r\n", section.get(1..).unwrap_or_default());
         let mut add = |name: &str, value: &dyn std::fmt::Display| {
             // Writing to a string does not fail.
             _ = write!(text, "{name}:{value}\r\n");
         };
+        let port = state.slots.port;
         let redis = &api.metrics.redis;
         let stored = |name| api.node.stats().value(name).unwrap_or(0);
-        let keyspace = api.keyspace_for_commands(caller).ok();
+        let keyspace = api.keyspace_for_commands(&state.caller).ok();
         let cache = || CacheStats::of(keyspace?, (api.node.node(), &api.node.view()), redis);
         match section {
             "server" => {
@@ -83,10 +85,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("os", &std::env::consts::OS);
                 add("arch_bits", &usize::BITS);
                 add("process_id", &std::process::id());
-                add(
-                    "run_id",
-                    &crate::redis::routing::cluster::redis_id(api.node.node()),
-                );
+                add("run_id", &redis_id(api.node.node()));
                 add("tcp_port", &tcp_port);
                 add("server_time_usec", &api.node.now().0);
                 add("uptime_in_seconds", &uptime);
@@ -169,10 +168,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("role", &"master");
                 add("connected_slaves", &0);
                 add("master_failover_state", &"no-failover");
-                add(
-                    "master_replid",
-                    &crate::redis::routing::cluster::redis_id(api.node.node()),
-                );
+                add("master_replid", &redis_id(api.node.node()));
                 add("master_repl_offset", &0);
             }
             "cpu" => {

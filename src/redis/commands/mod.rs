@@ -23,12 +23,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_evaluator::{ByName, Reply, parse_integer};
 
-use crate::api::{Api, Error, ErrorKind, NodeHandle};
+use crate::api::{Api, NodeHandle};
 use crate::placement::{Keyspace, Topology};
 
 use super::RedisServer;
 use super::connection::client_state::ClientState;
-use super::reply::{encoded, error, text};
+use super::reply::{bulk, encoded, error, unknown_subcommand, verbatim, wrong_count};
 use super::routing::cluster;
 
 /// The Redis version that the endpoint reports. Clients use it to detect features.
@@ -172,32 +172,18 @@ pub(super) fn known_name(name: &[u8]) -> Option<&'static str> {
     found.or_else(|| Some(find(name)?.name))
 }
 
+/// The names of all local and evaluator commands.
+pub(super) fn command_names() -> impl Iterator<Item = &'static str> {
+    let local = OWN.iter().map(|it| it.name);
+    sterna_evaluator::commands().map(|it| it.name).chain(local)
+}
+
 impl LocalCommand {
     /// Checks the arity. `count` includes the name.
     pub(super) fn accepts(&self, count: usize) -> bool {
         let count = i32::try_from(count).unwrap_or(i32::MAX);
         count == self.arity || self.arity < 0 && count >= -self.arity
     }
-
-    pub(super) fn wrong_count(&self) -> Bytes {
-        wrong_count(self.name)
-    }
-}
-
-pub(super) fn wrong_count(name: &str) -> Bytes {
-    format!("ERR wrong number of arguments for '{name}' command").into()
-}
-
-pub(super) fn no_auth() -> Bytes {
-    Bytes::from_static(b"NOAUTH Authentication required.")
-}
-
-/// The error for a client that has not authenticated.
-pub(super) fn unauthorized() -> Error {
-    Error::new(
-        ErrorKind::Unauthorized,
-        "this node needs a token: send it with AUTH",
-    )
 }
 
 /// What to use instead of a command that is deliberately unsupported.
@@ -248,12 +234,7 @@ impl ClientState {
             b"echo" => first.map_or(Reply::Null, |echo| Reply::Bulk(echo.clone())),
             b"function" => function(arguments),
             b"hello" => self.hello(arguments, api),
-            b"info" => {
-                return text(
-                    &server.info(arguments, "", (&self.caller, self.slots.port), api),
-                    self.protocol,
-                );
-            }
+            b"info" => verbatim(&server.info(arguments, "", self, api)),
             b"lastsave" => Reply::Integer(seconds(api)),
             b"latency" => latency(arguments),
             b"memory" => memory(arguments),
@@ -274,11 +255,7 @@ impl ClientState {
                 self.identify(api);
                 Reply::Status("RESET".into())
             }
-            b"role" => Reply::Array(vec![
-                Reply::Bulk("master".into()),
-                Reply::ZERO,
-                Reply::Array(Vec::new()),
-            ]),
+            b"role" => Reply::Array(vec![bulk("master"), Reply::ZERO, Reply::Array(Vec::new())]),
             b"select" => first.map_or(Reply::Null, |database| self.select(database)),
             b"slowlog" => server.slow_log.command(arguments, self, api),
             b"subscribe" | b"psubscribe" | b"ssubscribe" => {
@@ -316,9 +293,7 @@ impl ClientState {
 
     fn acl(&self, arguments: &[Bytes]) -> Reply {
         match arguments {
-            [what] if what.eq_ignore_ascii_case(b"whoami") => {
-                Reply::Bulk(self.user().to_owned().into())
-            }
+            [what] if what.eq_ignore_ascii_case(b"whoami") => bulk(self.user()),
             _ => error("ERR ACL has only WHOAMI here: manage access with `sterna token`"),
         }
     }
@@ -368,13 +343,6 @@ pub(super) fn seconds<N: NodeHandle>(api: &Api<N>) -> i64 {
     i64::try_from(now).unwrap_or(i64::MAX)
 }
 
-pub(super) fn unknown_subcommand(command: &str, subcommand: &Bytes) -> Reply {
-    let subcommand = String::from_utf8_lossy(subcommand);
-    error(format!(
-        "ERR unknown subcommand '{subcommand}'. Try {command} HELP."
-    ))
-}
-
 fn memory(arguments: &[Bytes]) -> Reply {
     match arguments {
         [what] if what.eq_ignore_ascii_case(b"doctor") => {
@@ -396,20 +364,13 @@ fn function(arguments: &[Bytes]) -> Reply {
 }
 
 fn latency(arguments: &[Bytes]) -> Reply {
-    let is = |name: &str| {
-        let first = arguments.first();
-        first.is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    if is("latest") || is("history") {
-        Reply::Array(Vec::new())
-    } else if is("histogram") {
-        Reply::Map(Vec::new())
-    } else if is("reset") {
-        Reply::ZERO
-    } else if is("doctor") {
-        Reply::Bulk("The latencies are in the metrics of the node: see GET /metrics.".into())
-    } else {
-        unknown_subcommand("LATENCY", arguments.first().unwrap_or(&Bytes::new()))
+    let subcommand = arguments.first().cloned().unwrap_or_default();
+    match subcommand.to_ascii_lowercase().as_slice() {
+        b"latest" | b"history" => Reply::Array(Vec::new()),
+        b"histogram" => Reply::Map(Vec::new()),
+        b"reset" => Reply::ZERO,
+        b"doctor" => bulk("The latencies are in the metrics of the node: see GET /metrics."),
+        _ => unknown_subcommand("LATENCY", &subcommand),
     }
 }
 

@@ -8,9 +8,7 @@ use sterna_evaluator::Reply;
 use crate::api::{Api, Error, Need, NodeHandle};
 use crate::node::{Delivery, Subscriber};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::reply::{encoded, error, error_text};
-
-use super::{unknown_subcommand, wrong_count};
+use crate::redis::reply::{api_error, encoded, error, push, unknown_subcommand, wrong_count};
 
 /// The channel on which RESP2 subscribers get invalidations.
 pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
@@ -29,17 +27,6 @@ fn kind(name: &[u8]) -> (TopicKind, &'static str) {
     }
 }
 
-/// Appends an out-of-band message: a push in RESP3, an array in RESP2.
-pub(crate) fn push(items: Vec<Reply>, protocol: u8, out: &mut BytesMut) {
-    let start = out.len();
-    sterna_wire::resp::encode(&Reply::Array(items), protocol, out);
-    if protocol >= 3
-        && let Some(kind) = out.get_mut(start)
-    {
-        *kind = b'>';
-    }
-}
-
 /// The subscription count in a confirmation. Shard channels are counted separately.
 fn count(subscriber: Option<&Subscriber>, kind: TopicKind) -> Reply {
     let count = |kind| subscriber.map_or(0, |open| open.count(kind));
@@ -55,11 +42,8 @@ impl ClientState {
     /// Encodes the messages that the client may see.
     pub(crate) fn messages(&self, deliveries: Vec<Delivery>) -> Bytes {
         let mut out = BytesMut::new();
-        for Delivery {
-            pattern,
-            publication,
-        } in deliveries
-        {
+        for delivery in deliveries {
+            let (pattern, publication) = (delivery.pattern, delivery.publication);
             let about = publication.notified_key().unwrap_or(&publication.channel);
             if self.caller.check_key(about).is_err() {
                 continue;
@@ -193,9 +177,7 @@ impl ClientState {
             Err(reply) => return reply,
         };
         let names = |kind, pattern: Option<&Bytes>| {
-            let mut names = api
-                .node
-                .topics(keyspace, kind, pattern.map(|pattern| &pattern[..]));
+            let mut names = api.node.topics(keyspace, kind, pattern.map(|it| &it[..]));
             names.retain(|name| self.check_topic(kind, name).is_ok());
             names
         };
@@ -252,20 +234,16 @@ impl ClientState {
         need: Need,
         api: &Api<N>,
     ) -> Result<KeyspaceId, Reply> {
-        let checked = api
-            .keyspace_for_commands(&self.caller)
-            .and_then(|keyspace| {
-                self.caller.check(need, Some(&keyspace.name))?;
-                // On these channels, each message is checked by the key that it is about.
-                let is_about_keys =
-                    |topic: &Bytes| topic.starts_with(NOTIFICATIONS) || topic == INVALIDATIONS;
-                topics
-                    .into_iter()
-                    .filter(|topic| need != Need::Read || !is_about_keys(topic))
-                    .try_for_each(|topic| self.check_topic(kind, topic))?;
-                Ok(keyspace.id)
-            });
-        checked.map_err(|why| error(error_text(&why)))
+        let keyspace = self.keyspace_for(need, api)?;
+        // On these channels, each message is checked by the key that it is about.
+        let is_about_keys =
+            |topic: &Bytes| topic.starts_with(NOTIFICATIONS) || topic == INVALIDATIONS;
+        topics
+            .into_iter()
+            .filter(|topic| need != Need::Read || !is_about_keys(topic))
+            .try_for_each(|topic| self.check_topic(kind, topic))
+            .map_err(|why| api_error(&why))?;
+        Ok(keyspace)
     }
 
     /// A token's key prefix also restricts channels. A pattern is allowed if it matches only channels with that prefix.

@@ -6,11 +6,10 @@ use sterna_core::NodeId;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
-
 use crate::redis::RedisServer;
 use crate::redis::clients::{ClientKind, Page, Selection, Unblock};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::reply::error;
+use crate::redis::reply::{error, verbatim};
 use crate::redis::routing::peers::{Question, ask, node_of, region_nodes};
 
 impl ClientState {
@@ -36,7 +35,7 @@ impl ClientState {
         }
         let nodes = region_nodes(api).into_iter().rev();
         let lists = join_all(nodes.map(|node| list(node, &selection, server, api))).await;
-        Ok(Reply::Verbatim(format!("txt:{}", lists.concat()).into()))
+        Ok(verbatim(&lists.concat()))
     }
 
     /// `CLIENT KILL`.
@@ -63,7 +62,8 @@ impl ClientState {
     /// `CLIENT UNBLOCK`.
     pub(super) async fn unblock_client<N: NodeHandle>(
         &self,
-        (id, reason): (&Bytes, Option<&Bytes>),
+        id: &Bytes,
+        reason: Option<&Bytes>,
         server: &RedisServer<N>,
         api: &Api<N>,
     ) -> Result<Reply, Reply> {

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
-use sterna_core::node::View;
-use sterna_core::{Feature, RegionId, Session as Seen};
+use sterna_core::{Feature, RegionId, Session};
 use sterna_dispatch::PAUSE;
 use sterna_evaluator::{Reply, parse_integer};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -21,36 +19,12 @@ use crate::api::{
 use crate::placement::Keyspace;
 use crate::redis::RedisServer;
 use crate::redis::connection::Connection;
-use crate::redis::reply::{error, error_text, is_retryable};
+use crate::redis::reply::{api_error, error, is_retryable, wrong_count};
 use crate::redis::routing::calls::request;
-use crate::redis::routing::peers::{Question, ask, region_nodes};
-
-use super::wrong_count;
+use crate::redis::routing::peers::{Question, RegionReport, ask, region_nodes};
 
 /// The default timeout of `STERNA.SESSION`.
 const SESSION_WAIT: Duration = Duration::from_secs(5);
-
-/// The state of replication with another region, as the leaders on one node see it.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RegionReport {
-    region: RegionId,
-    is_reachable: bool,
-    lag_ms: Option<u64>,
-    backlog: u64,
-}
-
-impl RegionReport {
-    pub(crate) fn all(view: &View) -> Vec<Self> {
-        let millis = |lag: Duration| u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
-        let reports = view.regions.iter().map(|(region, seen)| Self {
-            region: *region,
-            is_reachable: seen.is_reachable,
-            lag_ms: seen.lag.map(millis),
-            backlog: seen.backlog,
-        });
-        reports.collect()
-    }
-}
 
 impl<N: NodeHandle> RedisServer<N> {
     /// The lines of `INFO regions`.
@@ -97,25 +71,25 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         &mut self,
         arguments: &[Bytes],
         api: &Api<N>,
-        close: &CancellationToken,
     ) -> Result<Reply, Reply> {
         let [timeout, names @ ..] = arguments else {
             return Err(error(wrong_count("sterna.wait")));
         };
         let deadline = Instant::now() + parse_timeout(timeout)?;
         let keyspace = api.keyspace_for_commands(&self.state.caller);
-        let keyspace = keyspace.map_err(|why| error(error_text(&why)))?;
+        let keyspace = keyspace.map_err(|why| api_error(&why))?;
         let regions = named_regions(names, keyspace, api)?;
+        let shutdown = self.shutdown;
         let waits = regions.into_iter().map(|region| async move {
             let attempt = |left| api.wait_for_region(keyspace, region, left);
-            repeat_until(deadline, attempt, close).await
+            repeat_until(deadline, attempt, shutdown).await
         });
         let mut count = 0;
         for waited in self.wait_for(join_all(waits), api).await {
             match waited {
                 Ok(()) => count += 1,
                 Err(why) if is_retryable(&why) => {}
-                Err(why) => return Err(error(error_text(&why))),
+                Err(why) => return Err(api_error(&why)),
             }
         }
         Ok(Reply::count(count))
@@ -126,7 +100,6 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         &mut self,
         arguments: &[Bytes],
         api: &Api<N>,
-        close: &CancellationToken,
     ) -> Result<Reply, Reply> {
         if !Feature::Tasks.is_in(api.node.revision().cluster_version) {
             return Err(error(
@@ -140,7 +113,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             _ => return Err(error(wrong_count("sterna.session"))),
         };
         let tokens = SessionTokens::new(&api.topology.cluster);
-        let mut needed = Seen::default();
+        let mut needed = Session::default();
         if token.is_some_and(|token| tokens.join(token, &mut needed).is_none()) {
             return Err(error(
                 "ERR the session token is damaged or from another cluster: go on without it",
@@ -148,14 +121,14 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
         let caller = self.state.caller.clone();
         let attempt = |left| catch_up(&needed, left, &caller, api);
-        let waiting = repeat_until(Instant::now() + timeout, attempt, close);
+        let waiting = repeat_until(Instant::now() + timeout, attempt, self.shutdown);
         let seen = self.wait_for(waiting, api).await.map_err(|why| {
             // After `LOADING` or `TRYAGAIN`, client libraries would retry a whole pipeline.
-            error(match token {
-                Some(_) if is_retryable(&why) => format!("NOTYET {}", why.message),
-                None if is_retryable(&why) => format!("ERR {}", why.message),
-                Some(_) | None => error_text(&why),
-            })
+            match token {
+                Some(_) if is_retryable(&why) => error(format!("NOTYET {}", why.message)),
+                None if is_retryable(&why) => error(format!("ERR {}", why.message)),
+                Some(_) | None => api_error(&why),
+            }
         })?;
         for (region, seen) in seen.0 {
             self.state.seen.see(seen.at, [(region, seen.timestamp)]);
@@ -171,13 +144,13 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
 
 /// Waits until this region has caught up with a session. Returns the session, advanced to the region's current state.
 async fn catch_up<N: NodeHandle>(
-    state: &Seen,
+    session: &Session,
     wait: Duration,
     caller: &Caller,
     api: &Api<N>,
-) -> Result<Seen, Error> {
+) -> Result<Session, Error> {
     let mut request = request(api, caller, wait)?;
-    request.session = state.clone();
+    request.session = session.clone();
     api.catch_up(request).await
 }
 
@@ -185,11 +158,11 @@ async fn catch_up<N: NodeHandle>(
 async fn repeat_until<T, F: Future<Output = Result<T, Error>>>(
     deadline: Instant,
     attempt: impl Fn(Duration) -> F,
-    close: &CancellationToken,
+    shutdown: &CancellationToken,
 ) -> Result<T, Error> {
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        let Some(result) = close.run_until_cancelled(attempt(left)).await else {
+        let Some(result) = shutdown.run_until_cancelled(attempt(left)).await else {
             let text = "the node is stopping: use another one";
             return Err(Error::new(ErrorKind::Unavailable, text));
         };

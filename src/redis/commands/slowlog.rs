@@ -12,9 +12,9 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::reply::error;
+use crate::redis::reply::{error, unknown_subcommand, wrong_count};
 
-use super::{known_name, seconds, unknown_subcommand, wrong_count};
+use super::{known_name, seconds};
 
 /// The upper bound of `slowlog-max-len`.
 const ENTRIES_MAX: usize = 1_024;
@@ -78,7 +78,8 @@ impl SlowLog {
     /// Logs the commands of statements if they were slow. `time` is their total duration.
     pub(crate) fn on_statements<N: NodeHandle>(
         &self,
-        (statements, time): (&[Statement], Duration),
+        statements: &[Statement],
+        time: Duration,
         state: &ClientState,
         api: &Api<N>,
     ) {
@@ -92,17 +93,18 @@ impl SlowLog {
             && let Some(first) = commands.clone().next()
         {
             // It is unknown which command was slow, so the first one represents the batch.
-            return self.on_command((first, time), state, api);
+            return self.on_command(first, time, state, api);
         }
         for command in commands.skip(count.saturating_sub(ENTRIES_MAX)) {
-            self.on_command((command, each), state, api);
+            self.on_command(command, each, state, api);
         }
     }
 
     /// Logs a command if it was slow.
     pub(crate) fn on_command<N: NodeHandle>(
         &self,
-        (command, time): (&[Bytes], Duration),
+        command: &[Bytes],
+        time: Duration,
         state: &ClientState,
         api: &Api<N>,
     ) {

@@ -9,11 +9,10 @@ use tokio::time::timeout;
 
 use crate::api::{Api, Need, NodeHandle};
 use crate::node::{Stale, Tracker};
-
 use crate::redis::RedisServer;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::pipeline::Pipeline;
-use crate::redis::reply::{error, error_text};
+use crate::redis::reply::error;
 
 /// How long `CLIENT TRACKING ON` waits for the leader to start reporting changes. Until then, each read is invalidated immediately.
 const LEADER_WAIT_MAX: Duration = Duration::from_millis(1500);
@@ -60,7 +59,8 @@ impl ClientState {
     /// `CLIENT TRACKING`.
     pub(crate) async fn set_tracking<N: NodeHandle>(
         &mut self,
-        (switch, options): (&Bytes, &[Bytes]),
+        switch: &Bytes,
+        options: &[Bytes],
         server: &RedisServer<N>,
         api: &Api<N>,
     ) -> Result<(), Reply> {
@@ -81,13 +81,7 @@ impl ClientState {
                 "ERR CLIENT TRACKING is available after `sterna upgrade finish`",
             ));
         }
-        let keyspace = api
-            .keyspace_for_commands(&self.caller)
-            .and_then(|keyspace| {
-                self.caller.check(Need::Read, Some(&keyspace.name))?;
-                Ok(keyspace.id)
-            });
-        let keyspace = keyspace.map_err(|why| error(error_text(&why)))?;
+        let keyspace = self.keyspace_for(Need::Read, api)?;
         check_change(self.tracking.as_ref(), options.mode, &prefixes)?;
         if options.mode == Mode::Broadcast && prefixes.is_empty() {
             prefixes.push(&[]);

@@ -7,9 +7,9 @@ use sterna_wire::Utc;
 
 use crate::api::{Api, Entry, NodeHandle};
 use crate::redis::commands;
+use crate::redis::reply::encoded;
 
 use super::client_state::ClientState;
-use crate::redis::reply::encoded;
 
 /// Administrative commands, which are always logged.
 const CHANGES: [&str; 5] = [

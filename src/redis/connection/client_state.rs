@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sterna_core::evaluation::{CommandBatch, Statement};
 use sterna_core::node::View;
-use sterna_core::{Feature, Session as Seen};
-use sterna_dispatch::{BlockTimeout, CROSS_SLOT, Slots, patience};
+use sterna_core::{Feature, Session};
+use sterna_dispatch::{BlockTimeout, COMMAND_BYTES_MAX, CROSS_SLOT, Slots, patience};
 use sterna_evaluator::{Reply, check, keys};
 use tokio::time::Instant;
 
@@ -17,18 +17,19 @@ use crate::redis::commands::all_keys::OnAllKeys;
 use crate::redis::commands::auth::Login;
 use crate::redis::commands::distributed::Remote;
 use crate::redis::commands::tracking::Tracking;
-use crate::redis::commands::{self, Place};
+use crate::redis::commands::{self, ENDS_TRANSACTION, Place, WHILE_SUBSCRIBED};
+use crate::redis::reply::{encoded, error, wrong_count};
 use crate::redis::routing::cluster;
 use crate::redis::{Port, RedisServer};
 
-use super::parser::{ARGUMENTS_MAX, COMMAND_BYTES_MAX};
+use super::parser::ARGUMENTS_MAX;
 use super::pipeline::{Next, Pipeline, Special, size};
-use crate::redis::reply::{encoded, error};
 
 /// The maximum number of keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
 /// The maximum number of [`Pipeline::postponed`] commands in a transaction. Their replies may be long.
 const POSTPONED_MAX: usize = 16;
+const NO_AUTH: &str = "NOAUTH Authentication required.";
 
 /// The state that a client's commands have set up: login, database, transaction, subscriptions and tracking.
 #[derive(Debug)]
@@ -47,7 +48,7 @@ pub(crate) struct ClientState {
     pub(crate) subscriber: Option<Subscriber>,
     pub(crate) tracking: Option<Tracking>,
     /// The causal session that `STERNA.SESSION` has accumulated.
-    pub(crate) seen: Seen,
+    pub(crate) seen: Session,
     pub(crate) slots: Slots,
     /// A snapshot of the leaders, kept until the connection is idle. So a pipeline's commands for one slot all get `MOVED`, or none does.
     pub(crate) leaders: Option<Arc<View>>,
@@ -92,17 +93,14 @@ impl ClientState {
             silence: Silence::None,
             subscriber: None,
             tracking: None,
-            seen: Seen::default(),
+            seen: Session::default(),
         }
     }
 
     /// `RESET`: restores the state of a new connection.
     pub(crate) fn reset(&mut self) {
-        *self = Self::new(
-            Arc::clone(&self.record),
-            self.client.clone(),
-            self.slots.port,
-        );
+        let record = Arc::clone(&self.record);
+        *self = Self::new(record, self.client.clone(), self.slots.port);
         self.record.shown().name = Bytes::new();
     }
 
@@ -191,7 +189,7 @@ impl ClientState {
                 "ERR MOVE and SELECT are available in a transaction after `sterna upgrade finish`";
             return self.refuse(text.into(), pipeline);
         }
-        let is_served = !self.is_stranger() && !self.refuses_all_but(&[], name);
+        let is_served = !self.is_stranger() && !self.is_in_subscriber_mode();
         if is_served
             && self.transaction.is_none()
             && let Some(on_all_keys) = OnAllKeys::of(name, &command, self, api)
@@ -206,13 +204,12 @@ impl ClientState {
             if !own.accepts(command.len()) && name == b"exec" {
                 self.abort(pipeline);
             } else if !own.accepts(command.len()) {
-                self.refuse(own.wrong_count(), pipeline);
-            } else if self.refuses_all_but(&commands::WHILE_SUBSCRIBED, name) {
+                self.refuse(wrong_count(own.name), pipeline);
+            } else if self.is_in_subscriber_mode() && !WHILE_SUBSCRIBED.contains(&own.name) {
                 self.refuse(while_subscribed(name), pipeline);
             } else if self.is_stranger() && !own.is_open {
-                self.refuse(commands::no_auth(), pipeline);
-            } else if self.transaction.is_some() && !commands::ENDS_TRANSACTION.contains(&own.name)
-            {
+                self.refuse(NO_AUTH.into(), pipeline);
+            } else if self.transaction.is_some() && !ENDS_TRANSACTION.contains(&own.name) {
                 // Leaders of earlier releases do not know `SPUBLISH`.
                 if matches!(name, b"info" | b"pubsub" | b"slowlog" | b"spublish") {
                     self.postpone(command, pipeline);
@@ -246,8 +243,8 @@ impl ClientState {
                         let reply = self.run_own(name, &command, server, api);
                         // A refused command may have a password among its arguments.
                         if !reply.starts_with(b"-") {
-                            let timed = (&command[..], began.elapsed());
-                            server.slow_log.on_command(timed, self, api);
+                            let time = began.elapsed();
+                            server.slow_log.on_command(&command, time, self, api);
                         }
                         pipeline.has_published |= name.ends_with(b"publish");
                         if pipeline.is_silent && name.ends_with(b"subscribe") {
@@ -260,8 +257,8 @@ impl ClientState {
             return;
         }
         if self.is_stranger() {
-            self.refuse(commands::no_auth(), pipeline);
-        } else if self.refuses_all_but(&[], name) {
+            self.refuse(NO_AUTH.into(), pipeline);
+        } else if self.is_in_subscriber_mode() {
             self.refuse(while_subscribed(name), pipeline);
         } else if self.transaction.is_some() {
             self.queue(command, pipeline);
@@ -270,7 +267,7 @@ impl ClientState {
                 BlockTimeout::None => {}
                 BlockTimeout::Flush => pipeline.special = Special::Flush,
                 BlockTimeout::Endless | BlockTimeout::Limited(_) => {
-                    pipeline.special = Special::Block
+                    pipeline.special = Special::Block;
                 }
             }
             pipeline.push(self.statement(command));
@@ -285,7 +282,7 @@ impl ClientState {
             let lacks_value =
                 lowercase(command, &mut [0; 24]) == b"mset" && command.len().is_multiple_of(2);
             if lacks_value && self.slots.port == Port::Ordinary {
-                commands::wrong_count("mset")
+                wrong_count("mset")
             } else {
                 CROSS_SLOT.into()
             }
@@ -305,14 +302,12 @@ impl ClientState {
         check(command).is_ok().then_some(text)
     }
 
-    /// Whether the client is in the subscriber mode of RESP2, which allows only [`commands::WHILE_SUBSCRIBED`].
-    fn refuses_all_but(&self, allowed: &[&str], name: &[u8]) -> bool {
-        self.protocol < 3
-            && self.subscriber.is_some()
-            && !allowed.iter().any(|allowed| allowed.as_bytes() == name)
+    /// Whether the client is in the subscriber mode of RESP2, which allows only [`WHILE_SUBSCRIBED`].
+    fn is_in_subscriber_mode(&self) -> bool {
+        self.protocol < 3 && self.subscriber.is_some()
     }
 
-    fn statement(&self, command: Vec<Bytes>) -> Statement {
+    pub(crate) fn statement(&self, command: Vec<Bytes>) -> Statement {
         Statement {
             database: self.database,
             watched: None,
@@ -353,10 +348,8 @@ impl ClientState {
         open.arguments += command.len() + 1;
         if is_too_long || open.arguments > ARGUMENTS_MAX {
             *open = Transaction::default();
-            return self.refuse(
-                "ERR the transaction is too long: at most 16 MiB".into(),
-                pipeline,
-            );
+            let text = "ERR the transaction is too long: at most 16 MiB";
+            return self.refuse(text.into(), pipeline);
         }
         if !open.is_broken {
             open.commands.push(command);
@@ -381,37 +374,26 @@ impl ClientState {
     }
 
     fn execute(&mut self, pipeline: &mut Pipeline) {
-        let watched = std::mem::take(&mut self.watched);
-        match self.transaction.take() {
-            None => {
-                self.watched = watched;
-                self.reply(&error("ERR EXEC without MULTI"), pipeline);
-            }
-            Some(open) if open.is_broken => {
-                let text = "EXECABORT Transaction discarded because of previous errors.";
-                self.reply(&error(text), pipeline);
-            }
-            Some(open) => {
-                let statement = Statement {
-                    database: self.database,
-                    watched: Some(watched),
-                    commands: open.commands,
-                };
-                if !self.slots.allows_transaction(&statement) {
-                    return self.reply(&error(CROSS_SLOT), pipeline);
-                }
-                if let Some(database) = statement
-                    .commands
-                    .iter()
-                    .rev()
-                    .find_map(|one| selected(one))
-                {
-                    pipeline.special = Special::Select(database);
-                }
-                pipeline.postponed = open.postponed;
-                pipeline.push(statement);
-            }
+        let Some(open) = self.transaction.take() else {
+            return self.reply(&error("ERR EXEC without MULTI"), pipeline);
+        };
+        let statement = Statement {
+            database: self.database,
+            watched: Some(std::mem::take(&mut self.watched)),
+            commands: open.commands,
+        };
+        if open.is_broken {
+            let text = "EXECABORT Transaction discarded because of previous errors.";
+            return self.reply(&error(text), pipeline);
         }
+        if !self.slots.allows_transaction(&statement) {
+            return self.reply(&error(CROSS_SLOT), pipeline);
+        }
+        if let Some(database) = statement.commands.iter().rev().find_map(|it| selected(it)) {
+            pipeline.special = Special::Select(database);
+        }
+        pipeline.postponed = open.postponed;
+        pipeline.push(statement);
     }
 
     /// Discards the transaction after an `EXEC` with arguments.
@@ -507,7 +489,7 @@ fn while_subscribed(name: &[u8]) -> Bytes {
 }
 
 /// The lowercase name of a command. Empty if it is longer than any known name.
-pub(crate) fn lowercase<'a>(command: &[Bytes], buffer: &'a mut [u8; 24]) -> &'a [u8] {
+fn lowercase<'a>(command: &[Bytes], buffer: &'a mut [u8; 24]) -> &'a [u8] {
     let name = command.first().map_or(&[][..], |name| name);
     let Some(lower) = buffer.get_mut(..name.len()) else {
         return &[];

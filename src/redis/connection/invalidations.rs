@@ -13,7 +13,8 @@ use tokio::time::sleep;
 
 use crate::api::{Api, Need, NodeHandle};
 use crate::node::{Inbox, Stale};
-use crate::redis::commands::pubsub::{INVALIDATIONS, push};
+use crate::redis::commands::pubsub::INVALIDATIONS;
+use crate::redis::reply::push;
 
 use super::client_state::ClientState;
 use super::{Connection, Gone};

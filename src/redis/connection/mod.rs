@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Statement;
-use sterna_dispatch::Dispatcher;
+use sterna_dispatch::{COMMAND_BYTES_MAX, Dispatcher};
 use sterna_evaluator::{Reply, find};
 use tokio::io::{AsyncRead, AsyncWrite, WriteHalf};
 use tokio::sync::OwnedSemaphorePermit;
@@ -37,7 +37,7 @@ use super::reply::{encoded, error};
 use super::{Port, RedisServer, commands};
 use client_state::{ClientState, Silence};
 use input::Input;
-use parser::{COMMAND_BYTES_MAX, Parser, ProtocolError};
+use parser::{Parser, ProtocolError};
 use pipeline::{Next, Pipeline, Special};
 
 /// Replies up to this size are not charged to the memory budget.
@@ -45,14 +45,16 @@ const REPLY_BYTES_FREE: usize = 4 << 10;
 /// The read timeout in the middle of a command, and before authentication.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// How often the token of an idle subscriber or tracking client is checked again.
-pub(super) const IDENTIFY_EVERY: Duration = Duration::from_secs(2);
+const IDENTIFY_EVERY: Duration = Duration::from_secs(2);
 
 /// An open connection of a Redis client.
 pub(super) struct Connection<'a, N: NodeHandle, S> {
     pub(super) server: &'a RedisServer<N>,
+    /// Cancelled when the node shuts down.
+    pub(super) shutdown: &'a CancellationToken,
     pub(super) input: Input<S>,
-    pub(super) output: WriteHalf<S>,
-    pub(super) parser: Parser,
+    output: WriteHalf<S>,
+    parser: Parser,
     /// The rest of a pipeline of which the leader has answered only a prefix.
     unfinished: Option<Pipeline>,
     /// A parsed command that must begin the next pipeline.
@@ -78,12 +80,15 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     pub(super) fn new(
         server: &'a RedisServer<N>,
         stream: S,
-        (client, port): (Client, Port),
+        client: Client,
+        port: Port,
+        shutdown: &'a CancellationToken,
     ) -> Self {
         let registration = server.clients.add(client.address);
         let (input, output) = tokio::io::split(stream);
         Self {
             server,
+            shutdown,
             input: Input::new(input),
             output,
             parser: Parser::default(),
@@ -97,13 +102,13 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     }
 
     /// Serves the connection until it ends. Returns the stream if the client may still have replies to read.
-    pub(super) async fn run(mut self, close: &CancellationToken) -> Option<S> {
+    pub(super) async fn run(mut self) -> Option<S> {
         let kill = self.state.record.kill.clone();
-        let ended = kill.run_until_cancelled(self.serve(close)).await;
+        let ended = kill.run_until_cancelled(self.serve()).await;
         matches!(ended, Some(Ok(()))).then(|| self.input.stream.unsplit(self.output))
     }
 
-    async fn serve(&mut self, close: &CancellationToken) -> Result<(), Gone> {
+    async fn serve(&mut self) -> Result<(), Gone> {
         loop {
             let api = self.server.api();
             if let received @ 1.. = std::mem::take(&mut self.input.uncounted_bytes) {
@@ -125,24 +130,23 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             let mut pipeline = self.unfinished.take().unwrap_or_else(|| self.collect(&api));
             if pipeline.is_empty() && pipeline.next == Next::Throttle {
                 self.pause(&api).await;
-                if self.input.has_left || close.is_cancelled() {
+                if self.input.has_left || self.shutdown.is_cancelled() {
                     let text = "ERR the token has exceeded its rate: this command and those after it were not done";
-                    return self
-                        .write(&encoded(&error(text), self.state.protocol), &api)
-                        .await;
+                    let reply = encoded(&error(text), self.state.protocol);
+                    return self.write(&reply, &api).await;
                 }
                 continue;
             }
             if pipeline.is_empty() {
                 self.dispatcher.on_idle();
                 (self.state.leaders, self.state.has_moved) = (None, false);
-                if !self.next(&api, close).await? {
+                if !self.next(&api).await? {
                     return Ok(());
                 }
                 continue;
             }
             let pushes = pipeline.pushes.split().freeze();
-            let replies = self.evaluate(&mut pipeline, &api, close).await;
+            let replies = self.evaluate(&mut pipeline, &api).await;
             let replies = if pipeline.is_silent { pushes } else { replies };
             // Replies are written even if they exceed the budget, because their commands have run.
             let is_counted = replies.len() > REPLY_BYTES_FREE;
@@ -229,13 +233,10 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     }
 
     /// Waits for input, Pub/Sub messages or invalidations, and writes the messages. Returns `false` if the connection must close.
-    async fn next(&mut self, api: &Api<N>, close: &CancellationToken) -> Result<bool, Gone> {
+    async fn next(&mut self, api: &Api<N>) -> Result<bool, Gone> {
         if self.input.buffer.is_empty() {
             // Release the memory that a long pipeline has reserved.
-            _ = self
-                .input
-                .count_memory(&api.budget, self.state.bytes())
-                .await;
+            _ = self.count_memory(api).await;
         }
         let is_limited = !self.input.buffer.is_empty() || self.state.is_stranger();
         let subscriber = self.state.subscriber.as_ref();
@@ -258,19 +259,14 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
             () = self.state.invalidated() => return Ok(true),
             count = self.input.read(&api.budget) => count?,
-            () = close.cancelled() => return Ok(false),
+            () = self.shutdown.cancelled() => return Ok(false),
             () = async { sleep(SILENCE_MAX).await }, if is_limited => return Err(Gone),
             () = async { sleep(IDENTIFY_EVERY).await }, if may_end && !is_limited => return Ok(true),
         };
         if count == 0 {
             return Ok(false);
         }
-        if self
-            .input
-            .count_memory(&api.budget, self.state.bytes())
-            .await
-            .is_err()
-        {
+        if self.count_memory(api).await.is_err() {
             let text =
                 "ERR the node has no memory for this command: try again later, or use another node";
             let reply = encoded(&error(text), self.state.protocol);
@@ -278,6 +274,11 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             return Ok(false);
         }
         Ok(true)
+    }
+
+    async fn count_memory(&mut self, api: &Api<N>) -> Result<(), ()> {
+        let state_bytes = self.state.bytes();
+        self.input.count_memory(&api.budget, state_bytes).await
     }
 
     /// Reads while a command waits. Returns when the client disconnects, or when a full buffer would hide a disconnect.
@@ -288,12 +289,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     }
 
     /// Runs a prefix of a pipeline's statements, removes it from the pipeline, and returns the encoded replies.
-    async fn evaluate(
-        &mut self,
-        pipeline: &mut Pipeline,
-        api: &Api<N>,
-        close: &CancellationToken,
-    ) -> Bytes {
+    async fn evaluate(&mut self, pipeline: &mut Pipeline, api: &Api<N>) -> Bytes {
         let publish = |publication| api.node.publish(publication);
         if pipeline.has_published {
             self.dispatcher.on_effect();
@@ -311,49 +307,39 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             tracking.tracker.on_read(&pipeline.cached);
         }
         let began = Instant::now();
-        let done = match &pipeline.special {
+        let mut replies = match &pipeline.special {
             Special::OnAllKeys(command) => {
-                let reply = Box::pin(self.on_all_keys(command, api, close)).await;
-                reply.map(|reply| vec![reply])
+                let reply = Box::pin(self.on_all_keys(command, api)).await;
+                vec![reply.unwrap_or_else(|why| self.error_reply(&why, api))]
             }
             Special::Remote(kind) => {
-                let reply = Box::pin(self.remote((*kind, &statements), api, close)).await;
-                reply.map(|reply| vec![reply])
+                vec![Box::pin(self.remote(*kind, &statements, api)).await]
             }
             Special::Nothing
             | Special::Watch(_)
             | Special::Select(_)
             | Special::Block
-            | Special::Flush => Ok(self.call(batch, is_blocking, api, close).await),
+            | Special::Flush => self.call(batch, is_blocking, api).await,
         };
-        let mut replies = done.unwrap_or_else(|why| vec![self.error_reply(&why, api, close)]);
         if let Some(tracking) = self.state.tracking.as_ref().filter(|_| is_blocking) {
             // Invalidations may have overtaken the reply to a blocking command, so the client must not cache it.
             tracking.tracker.invalidate(&pipeline.cached);
         }
-        self.observe(
-            (&statements, &replies),
-            &pipeline.special,
-            began.elapsed(),
-            api,
-        );
+        let time = began.elapsed();
+        self.observe(&statements, &replies, &pipeline.special, time, api);
         pipeline.statements = statements.get(replies.len()..).unwrap_or_default().to_vec();
-        match (
-            &pipeline.special,
-            replies
-                .last_mut()
-                .filter(|_| pipeline.statements.is_empty()),
-        ) {
-            (Special::Watch(keys), Some(reply)) => self.state.on_watched(keys, reply),
-            (Special::Select(database), Some(Reply::Array(_))) => self.state.database = *database,
-            _ => {}
-        }
-        if let Some(Reply::Array(results)) = replies
-            .last_mut()
-            .filter(|_| pipeline.statements.is_empty())
+        if let Some(last) = replies.last_mut()
+            && pipeline.statements.is_empty()
         {
+            match (&pipeline.special, &*last) {
+                (Special::Watch(keys), _) => self.state.on_watched(keys, last),
+                (Special::Select(database), Reply::Array(_)) => self.state.database = *database,
+                _ => {}
+            }
             for (index, command) in &pipeline.postponed {
-                if let Some(result) = results.get_mut(*index) {
+                if let Reply::Array(results) = last
+                    && let Some(result) = results.get_mut(*index)
+                {
                     *result = Box::pin(self.postponed(command, api)).await;
                 }
             }
@@ -381,7 +367,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     /// Records answered statements in the metrics, the audit log and the slow log. `time` is their total duration.
     fn observe(
         &self,
-        (statements, replies): (&[Statement], &[Reply]),
+        statements: &[Statement],
+        replies: &[Reply],
         special: &Special,
         time: Duration,
         api: &Api<N>,
@@ -400,7 +387,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         // A refused command may have a password among its arguments.
         if !matches!((special, replies), (Special::Remote(_), [Reply::Error(_)])) {
             let slow_log = &self.server.slow_log;
-            slow_log.on_statements((done, time), &self.state, api);
+            slow_log.on_statements(done, time, &self.state, api);
         }
     }
 }

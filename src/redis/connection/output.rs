@@ -1,10 +1,8 @@
 //! Writes to a client that may not be reading: many libraries send a whole pipeline before they read its first reply.
 
 use std::future::pending;
-use std::io::{
-    self,
-    ErrorKind::{BrokenPipe, ConnectionReset},
-};
+use std::io;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 use std::time::Duration;
 
 use bytes::Buf as _;
@@ -108,24 +106,18 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         let mut unanswered = usize::from(self.held.take().is_some());
         let (mut is_flushed, mut end) = (false, None);
         loop {
-            while let Some(_command) = self
-                .parser
-                .next(&mut self.input.buffer, false)
-                .map_err(|_why| Gone)?
-            {
+            let buffer = &mut self.input.buffer;
+            while let Some(command) = self.parser.next(buffer, false).transpose() {
+                command.map_err(|_why| Gone)?;
                 unanswered += 1;
             }
-            self.input
-                .count_memory(&api.budget, 0)
-                .await
-                .map_err(|()| Gone)?;
+            let reserved = self.input.count_memory(&api.budget, 0).await;
+            reserved.map_err(|()| Gone)?;
             if bytes.is_empty() && unanswered > 0 {
                 let count = unanswered.min(ERRORS_AT_ONCE);
                 unanswered -= count;
-                (bytes, is_flushed) = (
-                    errors.get(..count * TOO_LONG.len()).unwrap_or_default(),
-                    false,
-                );
+                bytes = errors.get(..count * TOO_LONG.len()).unwrap_or_default();
+                is_flushed = false;
             }
             let now = Instant::now();
             let until = if is_flushed {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-pub(crate) use sterna_dispatch::COMMAND_BYTES_MAX;
+use sterna_dispatch::COMMAND_BYTES_MAX;
 use sterna_evaluator::parse_integer;
 
 /// The size limit of a length header or an inline command.
@@ -152,11 +152,8 @@ impl Parser {
     /// Takes the command out of the buffer.
     fn take(&mut self, buffer: &mut BytesMut) -> Vec<Bytes> {
         let bytes = buffer.split_to(std::mem::take(&mut self.at)).freeze();
-        let command = self
-            .arguments
-            .drain(..)
-            .map(|range| bytes.slice(range))
-            .collect();
+        let ranges = self.arguments.drain(..);
+        let command = ranges.map(|range| bytes.slice(range)).collect();
         self.arguments.shrink_to(ARGUMENTS_IDLE);
         command
     }

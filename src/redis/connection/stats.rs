@@ -5,19 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_core::KeyspaceId;
 use sterna_core::evaluation::Statement;
-use sterna_evaluator::{Reply, commands, find, keys, stored_key};
+use sterna_evaluator::{Reply, find, keys, stored_key};
 
 use crate::metrics::{Lookups, Metrics, RedisStats};
 
-use crate::redis::commands::OWN;
-
 /// Commands that reply 0 if the key does not exist.
 const LENGTHS: [&str; 6] = ["hlen", "llen", "scard", "strlen", "xlen", "zcard"];
-
-pub(crate) fn command_names() -> impl Iterator<Item = &'static str> {
-    let own = OWN.iter().map(|own| own.name);
-    commands().map(|command| command.name).chain(own)
-}
 
 /// Counts a received command. `reply` is set if the command was answered locally.
 pub(crate) fn on_command(stats: &RedisStats, name: &[u8], reply: Option<&Bytes>) {
@@ -41,10 +34,7 @@ pub(crate) fn on_replies(
     let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX) / replies.len().max(1) as u64;
     let (mut hits, mut misses) = (0, 0);
     for (statement, reply) in statements.iter().zip(replies) {
-        let first = statement
-            .commands
-            .first()
-            .and_then(|command| command.first());
+        let first = statement.commands.first().and_then(|it| it.first());
         let (name, results) = match (&statement.watched, reply) {
             (None, _) => (
                 first.map_or(&[][..], |name| name),
@@ -88,10 +78,8 @@ fn lookups(command: &[Bytes], reply: &Reply) -> (usize, usize) {
     let is_missing = match (found.name, reply) {
         ("watch", _) => return (0, 0),
         ("mget", Reply::Array(values)) => {
-            return (
-                values.iter().filter(|value| **value != Reply::Null).count(),
-                values.len(),
-            );
+            let hits = values.iter().filter(|value| **value != Reply::Null);
+            return (hits.count(), values.len());
         }
         ("exists" | "touch", Reply::Integer(count)) => {
             return (usize::try_from(*count).unwrap_or(0), command.len() - 1);

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use sterna_core::evaluation::{ClientId, CommandBatch, Statement};
-use sterna_core::{Session as Seen, Time, WhenBehind};
+use sterna_core::evaluation::{ClientId, CommandBatch};
+use sterna_core::{Session, Time, WhenBehind};
 use sterna_dispatch::{Action, Attempt, Call, Circumstances, Failure, PAUSE, TIMEOUT};
 use sterna_evaluator::Reply;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use crate::api::{
     Api, Caller, Error, Need, NodeHandle, OptionNames, RequestContext, RequestOptions,
@@ -39,7 +38,6 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         batch: CommandBatch,
         is_blocking: bool,
         api: &Api<N>,
-        close: &CancellationToken,
     ) -> Vec<Reply> {
         let tracking = self.state.tracking.as_ref();
         let is_silent = tracking.is_some_and(|it| it.options.skips_own_writes);
@@ -49,7 +47,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         });
         let call = Call::new(batch, self.state.slots, silent_client);
         let blocked = is_blocking.then(|| Blocked::new(&self.server.blocked, &self.state.record));
-        self.drive(call, blocked, api, close).await
+        self.drive(call, blocked, api).await
     }
 
     /// Runs a command that the endpoint generates. Without `partition`, it is routed like a client's command.
@@ -58,26 +56,16 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         partition: Option<u16>,
         command: Vec<Bytes>,
         api: &Api<N>,
-        close: &CancellationToken,
     ) -> Reply {
-        let batch = self.state.batch(vec![Statement {
-            database: self.state.database,
-            watched: None,
-            commands: vec![command],
-        }]);
+        let batch = self.state.batch(vec![self.state.statement(command)]);
         let call = Call::internal(batch, self.state.slots, partition);
-        let mut replies = Box::pin(self.drive(call, None, api, close)).await;
+        let mut replies = Box::pin(self.drive(call, None, api)).await;
         replies.pop().unwrap_or(Reply::Null)
     }
 
     /// The error reply for a command that failed in the endpoint.
-    pub(crate) fn error_reply(
-        &self,
-        why: &Error,
-        api: &Api<N>,
-        close: &CancellationToken,
-    ) -> Reply {
-        let now = self.circumstances(api, close);
+    pub(crate) fn error_reply(&self, why: &Error, api: &Api<N>) -> Reply {
+        let now = self.circumstances(api);
         self.dispatcher.error_reply(&failure(why), &now)
     }
 
@@ -86,7 +74,6 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         mut call: Call,
         blocked: Option<Blocked<'_>>,
         api: &Api<N>,
-        close: &CancellationToken,
     ) -> Vec<Reply> {
         let scripts = &self.server.scripts;
         // Also false once reading ahead has stopped, because a disconnect would then go unnoticed.
@@ -94,7 +81,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         loop {
             let now = Circumstances {
                 unblocked: blocked.as_ref().and_then(|it| it.reply(is_there)),
-                ..self.circumstances(api, close)
+                ..self.circumstances(api)
             };
             let action = self.dispatcher.next(&mut call, &now, scripts);
             self.count_held_replies(api);
@@ -121,7 +108,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    fn circumstances(&self, api: &Api<N>, close: &CancellationToken) -> Circumstances {
+    fn circumstances(&self, api: &Api<N>) -> Circumstances {
         Circumstances {
             now: Time(0).after(self.server.started.elapsed()),
             wall: api.node.now(),
@@ -131,7 +118,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             has_more: !self.input.buffer.is_empty()
                 || self.held.is_some()
                 || self.state.is_in_transaction(),
-            is_stopping: close.is_cancelled(),
+            is_stopping: self.shutdown.is_cancelled(),
             is_cluster_down: self.state.slots.port == Port::Cluster
                 && cluster::is_down(self.state.slots, &api.node.view()),
             unblocked: None,
@@ -206,7 +193,7 @@ pub(crate) fn request<'a, N: NodeHandle>(
     let options = RequestOptions {
         consistency: None,
         timeout: Some(TIMEOUT + wait),
-        session: Seen::default(),
+        session: Session::default(),
         staleness_max: None,
         wait: Some(wait),
         when_behind: WhenBehind::Refuse,

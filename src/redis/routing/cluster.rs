@@ -11,10 +11,8 @@ use sterna_evaluator::{Reply, keys};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::api::{Api, NodeHandle};
-
 use crate::redis::Port;
-use crate::redis::commands::wrong_count;
-use crate::redis::reply::error;
+use crate::redis::reply::{bulk, error, wrong_count};
 
 /// A node of this region with a port for cluster clients.
 struct Master<'a> {
@@ -26,6 +24,10 @@ struct Master<'a> {
 }
 
 impl Master<'_> {
+    fn has_slots(&self) -> bool {
+        !self.partitions.is_empty()
+    }
+
     /// The master's slot ranges, in a keyspace with `count` partitions.
     fn ranges(&self, count: u16) -> impl Iterator<Item = RangeInclusive<u16>> {
         let each = SLOTS / count;
@@ -158,15 +160,8 @@ pub(crate) fn command<N: NodeHandle>(
     }
 }
 
-fn bulk(text: impl Into<String>) -> Reply {
-    Reply::Bulk(text.into().into())
-}
-
 fn info(masters: &[Master<'_>]) -> Reply {
-    let size = masters
-        .iter()
-        .filter(|it| !it.partitions.is_empty())
-        .count();
+    let size = masters.iter().filter(|it| it.has_slots()).count();
     let (state, served) = if size > 0 { ("ok", SLOTS) } else { ("fail", 0) };
     let text = format!(
         "txt:cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\n\
@@ -214,15 +209,13 @@ fn shards(masters: &[Master<'_>], count: u16) -> Reply {
             (bulk("replication-offset"), Reply::ZERO),
             (bulk("health"), bulk("online")),
         ]);
+        let slots = ends.map(|slot| Reply::Integer(slot.into()));
         Reply::Map(vec![
-            (
-                bulk("slots"),
-                Reply::Array(ends.map(|slot| Reply::Integer(slot.into())).collect()),
-            ),
+            (bulk("slots"), Reply::Array(slots.collect())),
             (bulk("nodes"), Reply::Array(vec![node])),
         ])
     };
-    let with_slots = masters.iter().filter(|it| !it.partitions.is_empty());
+    let with_slots = masters.iter().filter(|it| it.has_slots());
     Reply::Array(with_slots.map(shard).collect())
 }
 

@@ -7,12 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sterna_core::NodeId;
+use sterna_core::node::View;
+use sterna_core::{NodeId, RegionId};
 
 use crate::api::{Api, NodeHandle};
-
 use crate::redis::clients::{Clients, Selection, Unblock, first_id, listen_address};
-use crate::redis::commands::regions::RegionReport;
 
 /// How long a node of the same region may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,6 +28,28 @@ pub(crate) enum Question {
     Unblock(Selection, Unblock),
     /// Returns a [`RegionReport`] for each other region.
     Regions,
+}
+
+/// The state of replication with another region, as the leaders on one node see it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RegionReport {
+    pub(crate) region: RegionId,
+    pub(crate) is_reachable: bool,
+    pub(crate) lag_ms: Option<u64>,
+    pub(crate) backlog: u64,
+}
+
+impl RegionReport {
+    fn all(view: &View) -> Vec<Self> {
+        let millis = |lag: Duration| u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
+        let reports = view.regions.iter().map(|(region, state)| Self {
+            region: *region,
+            is_reachable: state.is_reachable,
+            lag_ms: state.lag.map(millis),
+            backlog: state.backlog,
+        });
+        reports.collect()
+    }
 }
 
 /// The nodes of this region, this one last.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::redis::connection::stats::command_names;
+use crate::redis::commands::command_names;
 
 const MANUAL: &str = include_str!("../../../docs/redis.md");
 

@@ -84,7 +84,7 @@ pub fn read_payload(
         Dialect::Valkey
     };
     let mut input = Input::new(&mut value, PAYLOAD_BYTES_MAX);
-    read_value(&mut input, (dialect, kind), receiver)
+    read_value(&mut input, dialect, kind, receiver)
 }
 
 fn header(bytes: &[u8; 9]) -> Option<(Dialect, u16)> {
@@ -174,7 +174,7 @@ impl FileReader<'_, '_> {
         self.last = Some(key.name.clone());
         proceed((self.receiver)(Event::Key(key)))?;
         let mut receiver = |element| (self.receiver)(Event::Element(element));
-        read_value(&mut self.input, (dialect, kind), &mut receiver)?;
+        read_value(&mut self.input, dialect, kind, &mut receiver)?;
         proceed((self.receiver)(Event::KeyEnd))
     }
 }

@@ -23,7 +23,8 @@ pub(super) struct ValueReader<'a, 'b> {
 /// Reads a value of the type with this number.
 pub(super) fn read_value(
     input: &mut Input<'_>,
-    (dialect, kind): (Dialect, u8),
+    dialect: Dialect,
+    kind: u8,
     receiver: &mut dyn FnMut(Element) -> ControlFlow<()>,
 ) -> Result<()> {
     let mut reader = ValueReader {
