@@ -199,10 +199,7 @@ fn last_ids(batch: &CommandBatch) -> Vec<(usize, Bytes)> {
 /// Builds the batch that reads the last id of each stream.
 fn query(batch: &CommandBatch, last_ids: &[(usize, Bytes)]) -> CommandBatch {
     let statement = |(_, key): &(usize, Bytes)| Statement {
-        database: batch
-            .statements
-            .last()
-            .map_or(0, |statement| statement.database),
+        database: batch.statements.last().map_or(0, |it| it.database),
         watched: None,
         commands: vec![vec![
             "XREVRANGE".into(),
@@ -222,25 +219,21 @@ fn query(batch: &CommandBatch, last_ids: &[(usize, Bytes)]) -> CommandBatch {
 /// Replaces each `$` by the id in its reply to [`query`]. After an error the `$` stays, so that `XREAD` fails with the same error.
 fn replace(batch: &mut CommandBatch, last_ids: &[(usize, Bytes)], replies: &[Reply]) {
     let statement = Arc::make_mut(&mut batch.statements).last_mut();
-    let Some(command) = statement.and_then(|statement| statement.commands.first_mut()) else {
+    let Some(command) = statement.and_then(|it| it.commands.first_mut()) else {
         return;
     };
     for ((index, _), reply) in last_ids.iter().zip(replies) {
         if let (Reply::Array(entries), Some(argument)) = (reply, command.get_mut(*index)) {
-            *argument = entries
-                .first()
-                .and_then(id_of)
-                .unwrap_or_else(|| "0-0".into());
+            let id = entries.first().and_then(id_of);
+            *argument = id.unwrap_or_else(|| "0-0".into());
         }
     }
 }
 
 /// Rewords errors as Redis does when the stream or group of an `XREADGROUP` was deleted while the client was blocked.
 fn after_wait(batch: &CommandBatch, mut replies: Vec<Reply>) -> Vec<Reply> {
-    let name = batch
-        .statements
-        .last()
-        .and_then(|statement| statement.commands.first()?.first());
+    let last = batch.statements.last();
+    let name = last.and_then(|it| it.commands.first()?.first());
     if name.is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"))
         && let Some(Reply::Error(text)) = replies.last_mut()
     {
@@ -293,10 +286,8 @@ mod tests {
         };
         let found = last_ids(&batch);
         let query = query(&batch, &found);
-        assert_eq!(
-            (query.statements.len(), query.statements[0].database),
-            (3, 3)
-        );
+        assert_eq!(query.statements.len(), 3);
+        assert_eq!(query.statements[0].database, 3);
         assert_eq!(query.statements[2].commands[0][1], "c");
         let entries = Reply::Array(vec![Reply::bulks(["1-7".into()])]);
         let replies = [entries, Reply::Error("WRONGTYPE".into()), Reply::bulks([])];

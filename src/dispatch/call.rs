@@ -118,11 +118,7 @@ impl Call {
         now: &Circumstances,
         scripts: &Scripts,
     ) -> Attempt {
-        let Share {
-            mut batch,
-            since,
-            wait,
-        } = share;
+        let (mut batch, since) = (share.batch, share.since);
         let hints = self.cache_hints(&batch);
         self.sent.push(Sent {
             partition,
@@ -130,21 +126,19 @@ impl Call {
             added: scripts.add_statements(&mut batch),
         });
         let operation = if Feature::Tasks.is_in(now.cluster_version) {
-            Operation::Task(
-                partition,
-                Box::new(Task::Commands {
-                    batch,
-                    since,
-                    hints,
-                }),
-            )
+            let task = Task::Commands {
+                batch,
+                since,
+                hints,
+            };
+            Operation::Task(partition, Box::new(task))
         } else {
             Operation::Evaluate(Box::new(batch))
         };
         Attempt {
             partition,
             operation,
-            wait,
+            wait: share.wait,
         }
     }
 
@@ -160,19 +154,14 @@ impl Call {
         let may_flush = may_flush.filter(|statement| is_alone || statement.watched.is_some());
         TrackingHints {
             unless: self.silent_client.filter(|_| may_write(batch)),
-            is_flush: may_flush
-                .flat_map(|statement| &statement.commands)
-                .any(is_flush),
+            is_flush: may_flush.flat_map(|it| &it.commands).any(is_flush),
         }
     }
 }
 
 /// Whether any command of a batch is not known to be read-only.
 pub(crate) fn may_write(batch: &CommandBatch) -> bool {
-    let commands = batch
-        .statements
-        .iter()
-        .flat_map(|statement| &statement.commands);
+    let commands = batch.statements.iter().flat_map(|it| &it.commands);
     let mut names = commands.filter_map(|command| command.first());
     names.any(|name| find(name).is_none_or(|found| found.is_write || found.is_plain))
 }

@@ -65,11 +65,12 @@ impl Dispatcher {
             return Action::Reply(std::mem::take(&mut call.replies));
         }
         if let Some(partition) = call.partition.filter(|_| self.division.is_empty()) {
-            let Kind::Blocking(blocked) = &mut call.kind else {
-                let share = Share::of(call.batch.clone());
-                return Action::Send(vec![call.attempt(partition, share, now, scripts)]);
+            let next = if let Kind::Blocking(blocked) = &mut call.kind {
+                blocked.next(&mut call.batch, now)
+            } else {
+                Next::Send(Share::of(call.batch.clone()))
             };
-            return match blocked.next(&mut call.batch, now) {
+            return match next {
                 Next::Reply(reply) => Action::Reply(vec![reply]),
                 Next::StopWaiting(since) => Action::Send(vec![Attempt {
                     partition,

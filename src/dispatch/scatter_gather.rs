@@ -79,15 +79,15 @@ impl ScatterGather {
                 break;
             }
         }
-        let part = |statements: Vec<Statement>| Part {
-            statements: statements.into(),
-            replies: VecDeque::new(),
-        };
+        let parts = shares.into_iter().map(|(number, statements)| {
+            let part = Part {
+                statements: statements.into(),
+                replies: VecDeque::new(),
+            };
+            (number, part)
+        });
         Self {
-            parts: shares
-                .into_iter()
-                .map(|(number, statements)| (number, part(statements)))
-                .collect(),
+            parts: parts.collect(),
             joins,
             held_bytes: 0,
         }
@@ -107,14 +107,9 @@ impl ScatterGather {
             let part = self.parts.get(number);
             part.is_some_and(|part| part.replies.is_empty() && !part.statements.is_empty())
         };
-        let first = self
-            .joins
-            .front()
-            .into_iter()
-            .flat_map(|join| &join.partitions);
-        let mut numbers: Vec<u16> = first.copied().filter(is_due).collect();
-        let is_divided = self.joins.front().is_some_and(|it| it.partitions.len() > 1);
-        if self.held_bytes >= HELD_BYTES_MAX && is_divided {
+        let first = self.joins.front().map_or(&[][..], |join| &join.partitions);
+        let mut numbers: Vec<u16> = first.iter().copied().filter(is_due).collect();
+        if self.held_bytes >= HELD_BYTES_MAX && first.len() > 1 {
             let too_large =
                 error("ERR the replies would take more than 256 MiB: ask for less at once");
             for number in numbers {
@@ -130,30 +125,20 @@ impl ScatterGather {
         }
         let batch = |number| {
             let statements = &self.parts.get(&number)?.statements;
-            Some((
-                number,
-                if is_full {
-                    statements.get(..1)?.into()
-                } else {
-                    Arc::clone(statements)
-                },
-            ))
+            if is_full {
+                return Some((number, statements.get(..1)?.into()));
+            }
+            Some((number, Arc::clone(statements)))
         };
-        numbers
-            .into_iter()
-            .take(ROUND_PARTITIONS_MAX)
-            .filter_map(batch)
-            .collect()
+        numbers.truncate(ROUND_PARTITIONS_MAX);
+        numbers.into_iter().filter_map(batch).collect()
     }
 
     /// Buffers a partition's replies to a prefix of its statements.
     pub(crate) fn on_replies(&mut self, number: u16, replies: Vec<Reply>) {
         if let Some(part) = self.parts.get_mut(&number) {
-            part.statements = part
-                .statements
-                .get(replies.len()..)
-                .unwrap_or_default()
-                .into();
+            let unanswered = part.statements.get(replies.len()..);
+            part.statements = unanswered.unwrap_or_default().into();
             self.held_bytes += replies.iter().map(Reply::size).sum::<usize>();
             part.replies.extend(replies);
         }
@@ -161,35 +146,30 @@ impl ScatterGather {
 
     /// Answers all remaining statements of a partition with an error.
     pub(crate) fn on_failure(&mut self, number: u16, error: Reply) {
-        let left = self
-            .parts
-            .get(&number)
-            .map_or(0, |part| part.statements.len());
+        let part = self.parts.get(&number);
+        let left = part.map_or(0, |part| part.statements.len());
         self.on_replies(number, vec![error; left]);
     }
 
     /// Takes the joined replies up to the first statement that still lacks a reply.
     pub(crate) fn take_replies(&mut self) -> Vec<Reply> {
         let mut joined = Vec::new();
-        loop {
-            let has_reply = |number| {
-                self.parts
-                    .get(number)
-                    .is_some_and(|part| !part.replies.is_empty())
-            };
-            let is_complete = self
-                .joins
-                .front()
-                .is_some_and(|join| join.partitions.iter().all(has_reply));
-            let Some(join) = is_complete.then(|| self.joins.pop_front()).flatten() else {
-                return joined;
-            };
+        while let Some(join) = self.joins.front()
+            && join.partitions.iter().all(|it| self.has_reply(*it))
+            && let Some(join) = self.joins.pop_front()
+        {
             joined.push(join.reply(&mut |number| {
                 let reply = self.parts.get_mut(&number)?.replies.pop_front()?;
                 self.held_bytes -= reply.size();
                 Some(reply)
             }));
         }
+        joined
+    }
+
+    fn has_reply(&self, number: u16) -> bool {
+        let part = self.parts.get(&number);
+        part.is_some_and(|part| !part.replies.is_empty())
     }
 }
 
@@ -201,15 +181,12 @@ fn divide(
     mut add: impl FnMut(u16, Statement),
 ) -> Join {
     let partitions = match route {
-        Route::Anywhere => vec![slots.home()],
+        Route::Anywhere => vec![slots.home],
         Route::To(number) => vec![number],
         Route::Everywhere => (0..slots.count).collect(),
         Route::Divided => {
             let mut shares: BTreeMap<u16, Vec<Vec<Bytes>>> = BTreeMap::new();
-            let first = statement
-                .commands
-                .iter()
-                .find_map(|command| keys(command).next());
+            let first = statement.commands.iter().find_map(|it| keys(it).next());
             let home = first.map_or(0, |key| slots.number_of(key));
             let commands = statement.commands.iter();
             let mut joins: Vec<Join> = commands
@@ -222,15 +199,12 @@ fn divide(
                 how: How::Transaction(joins),
             });
             for (number, commands) in shares {
-                let (database, watched) = (statement.database, statement.watched.clone());
-                add(
-                    number,
-                    Statement {
-                        database,
-                        watched,
-                        commands,
-                    },
-                );
+                let share = Statement {
+                    database: statement.database,
+                    watched: statement.watched.clone(),
+                    commands,
+                };
+                add(number, share);
             }
             return join;
         }
@@ -277,10 +251,8 @@ fn divide_command(
         }
     } else {
         let first = keys(command).next();
-        own.insert(
-            first.map_or(home, |key| slots.number_of(key)),
-            command.to_vec(),
-        );
+        let number = first.map_or(home, |key| slots.number_of(key));
+        own.insert(number, command.to_vec());
         How::Same
     };
     let partitions = own.keys().copied().collect();
@@ -299,10 +271,8 @@ fn error(text: impl Into<Bytes>) -> Reply {
 }
 
 fn is_write(command: &[Bytes]) -> bool {
-    command
-        .first()
-        .and_then(|name| find(name))
-        .is_some_and(|found| found.is_write)
+    let found = command.first().and_then(|name| find(name));
+    found.is_some_and(|found| found.is_write)
 }
 
 impl Join {
@@ -312,11 +282,8 @@ impl Join {
         if let [number] = self.partitions[..] {
             return next(number).unwrap_or_else(wrong);
         }
-        let replies = self
-            .partitions
-            .iter()
-            .map(|number| next(*number).unwrap_or_else(wrong));
-        let mut replies: Vec<Reply> = replies.collect();
+        let replies = self.partitions.iter().map(|number| next(*number));
+        let mut replies: Vec<Reply> = replies.map(|it| it.unwrap_or_else(wrong)).collect();
         if let Some(failure) = failure(&replies, self.is_write) {
             return failure;
         }
@@ -343,22 +310,18 @@ impl Join {
                 Reply::Integer(replies.iter().map(count).sum())
             }
             How::All => {
-                let all = arrays
-                    .into_values()
-                    .map(Vec::from_iter)
-                    .reduce(|all, more| {
-                        let both = all.into_iter().zip(more);
-                        both.map(|(one, other)| if one == Reply::ONE { other } else { one })
-                            .collect()
-                    });
+                let arrays = arrays.into_values().map(Vec::from_iter);
+                let all = arrays.reduce(|all, more| {
+                    let both = all.into_iter().zip(more);
+                    both.map(|(one, other)| if one == Reply::ONE { other } else { one })
+                        .collect()
+                });
                 Reply::Array(all.unwrap_or_default())
             }
-            How::Values(order) => Reply::Array(
-                order
-                    .into_iter()
-                    .map(|it| next(it).unwrap_or_else(wrong))
-                    .collect(),
-            ),
+            How::Values(order) => {
+                let values = order.into_iter().map(|it| next(it).unwrap_or_else(wrong));
+                Reply::Array(values.collect())
+            }
             How::Transaction(joins) => {
                 Reply::Array(joins.into_iter().map(|it| it.reply(&mut next)).collect())
             }
@@ -387,20 +350,15 @@ mod tests {
     use crate::Port;
 
     /// `a` is in the second of two partitions, `b` and `c` are in the first.
-    fn division(commands: &str) -> ScatterGather {
+    fn division(commands: &'static str) -> ScatterGather {
         let first = PartitionId {
             keyspace: KeyspaceId(1),
             index: *PartitionId::indexes(KeyspaceKind::Redis, 2).start(),
         };
-        let statement = |command: &str| Statement {
+        let statement = |command: &'static str| Statement {
             database: 0,
             watched: None,
-            commands: vec![
-                command
-                    .split(' ')
-                    .map(|word| word.to_owned().into())
-                    .collect(),
-            ],
+            commands: vec![command.split(' ').map(Bytes::from).collect()],
         };
         let statements: Vec<Statement> = commands.split('|').map(statement).collect();
         ScatterGather::new(&statements, Slots::new(Some(first), Port::Ordinary, 0))

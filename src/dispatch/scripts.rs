@@ -31,10 +31,7 @@ pub(crate) struct Added {
 impl Scripts {
     /// Adds statements that load cached scripts, and that look up the others at the leader. `None` if the batch uses no scripts.
     pub(crate) fn add_statements(&self, batch: &mut CommandBatch) -> Option<Added> {
-        let commands = batch
-            .statements
-            .iter()
-            .flat_map(|statement| &statement.commands);
+        let commands = batch.statements.iter().flat_map(|it| &it.commands);
         let mut uses = commands.filter_map(|one| ScriptUse::of(one)).peekable();
         uses.peek()?;
         let mut added = Added::default();

@@ -43,7 +43,7 @@ pub struct Slots {
     pub port: Port,
     splits_transactions: bool,
     /// The partition for commands without keys.
-    home: u16,
+    pub(crate) home: u16,
 }
 
 /// Where a statement must go.
@@ -126,11 +126,8 @@ impl Slots {
 
     pub(crate) fn route(self, statement: &Statement) -> Route {
         let mut numbers = statement_keys(statement).map(|key| self.number_of(key));
-        match (
-            numbers.next(),
-            &statement.watched,
-            statement.commands.first(),
-        ) {
+        let command = statement.commands.first();
+        match (numbers.next(), &statement.watched, command) {
             (Some(first), ..) if numbers.all(|number| number == first) => Route::To(first),
             (Some(_), ..) => Route::Divided,
             (None, None, Some(command)) if routing(command) == Routing::Everywhere => {
@@ -154,10 +151,6 @@ impl Slots {
             }
         }
         Some(common.unwrap_or(self.home))
-    }
-
-    pub(crate) fn home(self) -> u16 {
-        self.home
     }
 }
 
@@ -193,11 +186,8 @@ fn routing(command: &[Bytes]) -> Routing {
 /// The keys that a statement names or has watched.
 fn statement_keys(statement: &Statement) -> impl Iterator<Item = &[u8]> {
     // A watched key is prefixed with its database number.
-    let watched = statement
-        .watched
-        .iter()
-        .flatten()
-        .filter_map(|(key, _)| key.get(1..));
+    let watched = statement.watched.iter().flatten();
+    let watched = watched.filter_map(|(key, _)| key.get(1..));
     let named = statement.commands.iter().flat_map(|command| keys(command));
     named.map(|key| &key[..]).chain(watched)
 }

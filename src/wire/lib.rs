@@ -23,3 +23,7 @@ pub fn hash_token(token: &str) -> String {
     let digits = hash.as_ref().iter().map(|byte| format!("{byte:02x}"));
     digits.collect()
 }
+
+fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}

@@ -5,6 +5,8 @@
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use sterna_core::evaluation::Reply;
 
+use crate::parse;
+
 /// Appends a reply in RESP2 or RESP3.
 pub fn encode(reply: &Reply, protocol: u8, out: &mut BytesMut) {
     let is_new = protocol >= 3;
@@ -13,20 +15,15 @@ pub fn encode(reply: &Reply, protocol: u8, out: &mut BytesMut) {
         Reply::Error(text) => {
             out.put_u8(b'-');
             // A line break would end the reply.
-            let printable = |byte: &u8| {
-                if matches!(byte, b'\r' | b'\n') {
-                    b' '
-                } else {
-                    *byte
-                }
-            };
-            out.extend(text.iter().map(printable));
+            out.extend(text.iter().map(|byte| match byte {
+                b'\r' | b'\n' => b' ',
+                other => *other,
+            }));
             out.put_slice(b"\r\n");
         }
         Reply::Integer(value) => line(b':', value.to_string().as_bytes(), out),
         Reply::Bulk(value) => bulk(value, out),
-        Reply::Null if is_new => out.put_slice(b"_\r\n"),
-        Reply::NullArray if is_new => out.put_slice(b"_\r\n"),
+        Reply::Null | Reply::NullArray if is_new => out.put_slice(b"_\r\n"),
         Reply::Null => out.put_slice(b"$-1\r\n"),
         Reply::NullArray => out.put_slice(b"*-1\r\n"),
         Reply::Array(items) => array(b'*', items, protocol, out),
@@ -146,10 +143,6 @@ fn take(bytes: &mut Bytes, depth: usize) -> Option<Reply> {
         b'=' => Reply::Verbatim(take_line(bytes, count()?)?),
         _ => return None,
     })
-}
-
-fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Takes `length` bytes, and skips the CRLF after them.

@@ -61,16 +61,9 @@ impl FromStr for Utc {
 }
 
 /// The error for a text that is not a valid [`Utc`] time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("write a time like 2026-12-24T10:00:00Z")]
 pub struct InvalidTime;
-
-impl fmt::Display for InvalidTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("write a time like 2026-12-24T10:00:00Z")
-    }
-}
-
-impl std::error::Error for InvalidTime {}
 
 /// Formats a duration for a header; at least one millisecond.
 pub fn millis(duration: Duration) -> String {
@@ -97,11 +90,7 @@ fn date(days: u64) -> (u64, u64, u64) {
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 {
-        from_march + 3
-    } else {
-        from_march - 9
-    };
+    let month = (from_march + 2) % 12 + 1;
     let year = era * 400 + year_of_era + u64::from(month <= 2);
     (year, month, day)
 }

@@ -19,6 +19,8 @@ use std::{fmt, io};
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 
+use crate::parse;
+
 pub use file::{Event, Key, is_snapshot, read_file, read_payload};
 pub use rebuild::Rebuild;
 pub use stream_writer::StreamWriter;
@@ -217,8 +219,4 @@ fn proceed(flow: ControlFlow<()>) -> Result<()> {
 
 fn text(value: impl fmt::Display) -> Bytes {
     value.to_string().into()
-}
-
-fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
-    str::from_utf8(text).ok()?.parse().ok()
 }
