@@ -1,25 +1,16 @@
 //! Access tokens.
 
-use std::collections::BTreeSet;
-
 use sterna_core::Outcome;
 use sterna_core::evaluation::TaskOutcome;
 use sterna_wire::hash_token;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
-use super::client::{Client, Server, command, pipeline};
-use crate::api::{AuditLog, Connections, NodeHandle as _};
+use super::client::{Client, SEND_AGAIN, Server, command, connect, pipeline};
+use crate::api::{AuditLog, Connections};
 use crate::node::MetadataChange;
 use crate::placement::AccessToken;
 use crate::placement::Permission::{self, Admin, Read, Write};
-
-async fn change(server: &Server, change: MetadataChange) {
-    let changed = server
-        .fake
-        .change_metadata(change, "test".to_owned(), false);
-    changed.await.unwrap();
-}
 
 fn secret(name: &str) -> String {
     format!("sterna.{name}.{}", "s".repeat(43))
@@ -37,16 +28,13 @@ fn token(name: &str, permissions: &[Permission]) -> AccessToken {
     }
 }
 
-async fn log_in(server: &Server, name: &str) -> Client {
+/// Creates a token, and returns a client that uses it.
+async fn client_with(server: &Server, name: &str, token: AccessToken) -> Client {
+    let change = MetadataChange::CreateToken(name.to_owned(), token);
+    server.change(change).await;
     let mut client = server.client().await;
     assert_eq!(client.call(&format!("AUTH {}", secret(name))).await, "+OK|");
     client
-}
-
-/// Creates a token, and returns a client that uses it.
-async fn client_with(server: &Server, name: &str, token: AccessToken) -> Client {
-    change(server, MetadataChange::CreateToken(name.to_owned(), token)).await;
-    log_in(server, name).await
 }
 
 async fn check_refused(client: &mut Client, commands: &str) {
@@ -61,39 +49,25 @@ async fn the_commands_of_the_endpoint_keep_to_the_token() {
     let server = Server::start_with(Connections::default(), true).await;
     let mut reader = client_with(&server, "r", token("r", &[Read])).await;
     let loaded = reader.call("SCRIPT LOAD return(1)").await;
-    check_refused(
-        &mut reader,
-        "PUBLISH c m|SPUBLISH c m|CONFIG SET hz 1|SCRIPT FLUSH",
-    )
-    .await;
+    let forbidden = "PUBLISH c m|SPUBLISH c m|CONFIG SET hz 1|SCRIPT FLUSH";
+    check_refused(&mut reader, forbidden).await;
     // The node has kept the script, and loads it again.
     let sha = loaded.split('|').nth(1).unwrap();
     assert_eq!(reader.call(&format!("EVALSHA {sha} 0")).await, ":1|");
     assert!(format!("{:?}", server.fake.take_call()).contains("LOAD"));
 
     let mut writer = client_with(&server, "w", token("w", &[Write])).await;
-    check_refused(
-        &mut writer,
-        "SUBSCRIBE c|PUBSUB CHANNELS|GETEX k|SET k x NX GET|BLPOP k 0",
-    )
-    .await;
+    let forbidden = "SUBSCRIBE c|PUBSUB CHANNELS|GETEX k|SET k x NX GET|BLPOP k 0";
+    check_refused(&mut writer, forbidden).await;
     assert_eq!(writer.call("INCR k").await, ":1|");
 
-    let prefix = Some("[ab]".to_owned());
-    let mut some = client_with(
-        &server,
-        "p",
-        AccessToken {
-            prefix,
-            ..token("p", &[Read, Write])
-        },
-    )
-    .await;
-    check_refused(
-        &mut some,
-        "PSUBSCRIBE [ab]*|SUBSCRIBE a|PUBLISH a m|PUBSUB NUMSUB a",
-    )
-    .await;
+    let prefixed = AccessToken {
+        prefix: Some("[ab]".to_owned()),
+        ..token("p", &[Read, Write])
+    };
+    let mut some = client_with(&server, "p", prefixed).await;
+    let forbidden = "PSUBSCRIBE [ab]*|SUBSCRIBE a|PUBLISH a m|PUBSUB NUMSUB a";
+    check_refused(&mut some, forbidden).await;
     assert_eq!(some.call("PUBLISH [ab]c m").await, ":0|");
 }
 
@@ -102,16 +76,15 @@ async fn a_command_that_waits_ends_with_its_token() {
     for words in ["BLPOP k 0", "XREAD BLOCK 0 STREAMS k 0"] {
         let server = Server::start_with(Connections::default(), true).await;
         let mut client = client_with(&server, "a", token("a", &[Read, Write])).await;
-        server
-            .fake
-            .script(Outcome::Evaluated(TaskOutcome::SendAgain));
+        server.fake.script(SEND_AGAIN);
         server
             .fake
             .script(Outcome::Evaluated(TaskOutcome::Resp("+data\r\n".into())));
         server.hold();
         client.send(command(words)).await;
         server.held().await;
-        change(&server, MetadataChange::RevokeToken("a".to_owned())).await;
+        let change = MetadataChange::RevokeToken("a".to_owned());
+        server.change(change).await;
         server.release();
         let reply = client.reply().await;
         assert!(reply.starts_with("-NOAUTH "), "{words}: {reply}");
@@ -259,8 +232,7 @@ async fn what_looks_like_a_token_must_be_one_also_without_access_control() {
 
 #[tokio::test]
 async fn command_answers_from_the_table() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     for (words, keys) in [
         ("EVAL s 2 a b c", "*2|$1|a|$1|b|"),
         ("ZUNIONSTORE a 1 b WEIGHTS 1", "*2|$1|a|$1|b|"),
@@ -282,18 +254,12 @@ async fn the_password_is_a_token() {
     let secret = "sterna.shop.secret";
     let token = AccessToken {
         hash: hash_token(secret),
-        permissions: BTreeSet::from([Read]),
         keyspace: Some("redis".to_owned()),
         prefix: Some("user:".to_owned()),
-        expires_ms: None,
-        requests_per_second: None,
-        bytes_per_second: None,
+        ..token("shop", &[Read])
     };
-    change(
-        &server,
-        MetadataChange::CreateToken("shop".to_owned(), token),
-    )
-    .await;
+    let change = MetadataChange::CreateToken("shop".to_owned(), token);
+    server.change(change).await;
     let mut client = server.client().await;
     assert_eq!(
         client.call("GET a").await,
@@ -313,7 +279,8 @@ async fn the_password_is_a_token() {
     let hello = second.call(&format!("HELLO 3 AUTH default {secret}")).await;
     assert!(hello.starts_with("%7|"), "{hello}");
 
-    change(&server, MetadataChange::RevokeToken("shop".to_owned())).await;
+    let change = MetadataChange::RevokeToken("shop".to_owned());
+    server.change(change).await;
     for client in [&mut client, &mut second] {
         let reply = client.call("GET user:1").await;
         assert_eq!(reply, "-NOAUTH Authentication required.|");

@@ -3,7 +3,6 @@
 use sterna_core::CLUSTER_VERSION;
 
 use super::client::Server;
-use crate::api::NodeHandle as _;
 use crate::node::MetadataChange;
 
 #[tokio::test]
@@ -13,11 +12,7 @@ async fn keys_are_listed_and_counted_in_steps() {
         epoch: 0,
         cluster_version: CLUSTER_VERSION,
     };
-    server
-        .fake
-        .change_metadata(raise, "ada".to_owned(), false)
-        .await
-        .unwrap();
+    server.change(raise).await;
     let mut client = server.client().await;
     let pairs: String = (0..3_500).map(|number| format!(" k{number} v")).collect();
     for command in [

@@ -5,15 +5,28 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use sterna_core::Limits;
+use sterna_core::evaluation::TaskOutcome;
+use sterna_core::{Limits, Outcome, Unavailable};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::super::{Options, Port, serve};
 use crate::api::fake::Fake;
-use crate::api::{Api, AuditLog, Connections};
+use crate::api::{Api, AuditLog, Connections, NodeHandle as _};
+use crate::node::MetadataChange;
+use crate::redis::{Options, Port, serve};
+
+pub(super) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
+pub(super) const NO_LEADER: Outcome = Outcome::Unavailable(Unavailable::NoLeader);
+pub(super) const OVERLOADED: Outcome = Outcome::Unavailable(Unavailable::Overloaded);
+
+/// Starts a server, and connects a client to it.
+pub(super) async fn connect() -> (Server, Client) {
+    let server = Server::start().await;
+    let client = server.client().await;
+    (server, client)
+}
 
 pub(super) struct Server {
     pub(super) fake: Arc<Fake>,
@@ -46,22 +59,23 @@ impl Server {
             connections,
             stop_max: Duration::from_secs(5),
         };
+        let listeners = vec![(Port::Ordinary, listener)];
         #[expect(
             clippy::disallowed_methods,
             reason = "the test waits for the server itself, by this handle"
         )]
-        let task = tokio::spawn(serve(
-            vec![(Port::Ordinary, listener)],
-            api,
-            options,
-            stop.clone(),
-        ));
+        let task = tokio::spawn(serve(listeners, api, options, stop.clone()));
         Self {
             fake,
             address,
             stop,
             task,
         }
+    }
+
+    pub(super) async fn change(&self, change: MetadataChange) {
+        let changed = self.fake.change_metadata(change, "test".to_owned(), false);
+        changed.await.unwrap();
     }
 
     /// Blocks all calls to the node until [`Self::release`].
@@ -123,14 +137,6 @@ impl Client {
             let count = self.stream.read_buf(&mut self.read).await.unwrap();
             assert_ne!(count, 0, "closed after {:?}", self.read);
         }
-    }
-
-    /// Reads what there is, with line breaks as `|`.
-    pub(super) async fn raw(&mut self) -> String {
-        let count = self.stream.read_buf(&mut self.read).await.unwrap();
-        assert_ne!(count, 0, "closed");
-        let read = std::mem::take(&mut self.read);
-        String::from_utf8(read).unwrap().replace("\r\n", "|")
     }
 
     /// Sends a command and reads its reply.

@@ -1,12 +1,8 @@
 //! Clients that leave before they have their replies.
 
-use sterna_core::evaluation::TaskOutcome;
-use sterna_core::{Outcome, Unavailable};
 use tokio::io::AsyncWriteExt as _;
 
-use super::client::{Server, command, pipeline};
-
-const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
+use super::client::{NO_LEADER, OVERLOADED, SEND_AGAIN, Server, command, connect, pipeline};
 
 /// Ends the input while the first of these commands is under way, and returns all replies.
 async fn leave(server: &Server, commands: &str) -> String {
@@ -53,8 +49,7 @@ async fn a_flush_is_finished_after_a_half_close() {
 
 #[tokio::test]
 async fn a_pipeline_is_done_although_nobody_takes_its_replies() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (server, mut client) = connect().await;
     server.hold();
     // Each flush is a pipeline, whose reply is written before the next one begins.
     client
@@ -71,9 +66,7 @@ async fn a_pipeline_is_done_although_nobody_takes_its_replies() {
 #[tokio::test]
 async fn a_command_that_waits_for_a_leader_is_not_done_after_its_client_has_left() {
     let server = Server::start().await;
-    server
-        .fake
-        .script(Outcome::Unavailable(Unavailable::NoLeader));
+    server.fake.script(NO_LEADER);
     let replies = leave(&server, "INCR a|BLPOP k 1|INCR a").await;
     assert!(replies.starts_with("-ERR nothing happened"), "{replies}");
     assert_eq!(server.client().await.call("GET a").await, "$-1|");
@@ -82,8 +75,6 @@ async fn a_command_that_waits_for_a_leader_is_not_done_after_its_client_has_left
 #[tokio::test]
 async fn commands_wait_for_a_busy_node_after_a_half_close() {
     let server = Server::start().await;
-    server
-        .fake
-        .script(Outcome::Unavailable(Unavailable::Overloaded));
+    server.fake.script(OVERLOADED);
     assert_eq!(leave(&server, "INCR a|INCR a").await, ":1|:2|");
 }

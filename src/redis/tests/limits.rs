@@ -2,7 +2,7 @@
 
 use tokio::io::AsyncWriteExt as _;
 
-use super::client::{Server, command};
+use super::client::{Server, command, connect};
 use crate::api::Connections;
 
 #[tokio::test]
@@ -16,8 +16,7 @@ async fn connections_beyond_the_limit_are_refused() {
 
 #[tokio::test]
 async fn the_commands_of_a_client_that_leaves_are_done() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     client.send(command("SET a 1") + "*2\r\n$3\r\nGE").await;
     client.stream.shutdown().await.unwrap();
     assert_eq!(client.rest().await, "+OK|");
@@ -25,17 +24,13 @@ async fn the_commands_of_a_client_that_leaves_are_done() {
 
 #[tokio::test]
 async fn a_stopping_server_answers_what_is_in_flight() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (server, mut client) = connect().await;
     assert_eq!(client.call("PING").await, "+PONG|");
-    server
-        .fake
-        .is_blocked
-        .store(true, std::sync::atomic::Ordering::SeqCst);
+    server.hold();
     client.send(command("INCR a")).await;
-    server.fake.entered.acquire().await.unwrap().forget();
+    server.held().await;
     server.stop.cancel();
-    server.fake.gate.add_permits(1);
+    server.release();
     assert_eq!(client.rest().await, ":1|");
     server.task.await.unwrap();
 }

@@ -1,14 +1,13 @@
 //! What is sent together, transactions, and commands that wait.
 
 use sterna_core::evaluation::TaskOutcome;
-use sterna_core::{Operation, Outcome, Unavailable};
+use sterna_core::{Operation, Outcome};
 
-use super::client::{Server, command};
+use super::client::{NO_LEADER, OVERLOADED, SEND_AGAIN, Server, command, connect, pipeline};
 
 #[tokio::test]
 async fn a_pipeline_costs_one_trip() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (server, mut client) = connect().await;
     let sent: String = (0..16)
         .map(|i| command(&format!("SET key{i} {i}")))
         .collect();
@@ -26,13 +25,10 @@ async fn a_pipeline_costs_one_trip() {
 
 #[tokio::test]
 async fn replies_come_in_the_order_of_the_commands() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     let words =
         "PING|SET a 1|SELECT 1|GET a|SELECT 0|ECHO x|GET a|MULTI|INCR a|GET a|EXEC|HELLO 3|GET b";
-    client
-        .send(words.split('|').map(command).collect::<String>())
-        .await;
+    client.send(pipeline(words)).await;
     for expected in [
         "+PONG|",
         "+OK|",
@@ -54,8 +50,7 @@ async fn replies_come_in_the_order_of_the_commands() {
 
 #[tokio::test]
 async fn transactions_fail_as_a_whole() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     assert_eq!(client.call("EXEC").await, "-ERR EXEC without MULTI|");
     assert_eq!(client.call("MULTI").await, "+OK|");
     assert_eq!(client.call("SET a 1").await, "+QUEUED|");
@@ -86,24 +81,16 @@ async fn a_watched_key_that_changes_stops_the_transaction() {
 
 #[tokio::test]
 async fn a_command_that_waits_is_sent_again_until_its_timeout() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
-    server
-        .fake
-        .script(Outcome::Evaluated(TaskOutcome::SendAgain));
-    server
-        .fake
-        .script(Outcome::Evaluated(TaskOutcome::SendAgain));
+    let (server, mut client) = connect().await;
+    server.fake.script(SEND_AGAIN);
+    server.fake.script(SEND_AGAIN);
     server.fake.script(Outcome::Evaluated(TaskOutcome::Resp(
         "*2\r\n$1\r\na\r\n$1\r\nb\r\n".into(),
     )));
     client.send(command("BLPOP list 0")).await;
     client.send(command("PING")).await;
-    let mut read = String::new();
-    while !read.ends_with("+PONG|") {
-        read = format!("{read}{}", client.raw().await);
-    }
-    assert_eq!(read, "*2|$1|a|$1|b|+PONG|");
+    assert_eq!(client.reply().await, "*2|$1|a|$1|b|");
+    assert_eq!(client.reply().await, "+PONG|");
     assert_eq!(server.fake.calls.lock().unwrap().len(), 3);
 }
 
@@ -112,7 +99,7 @@ async fn errors_say_whether_the_command_may_take_effect() {
     let server = Server::start().await;
     for (outcome, word) in [
         (Outcome::Unknown, "-UNKNOWN "),
-        (Outcome::Unavailable(Unavailable::NoLeader), "-LOADING "),
+        (NO_LEADER, "-LOADING "),
         (Outcome::NotYet, "-TRYAGAIN "),
     ] {
         server.fake.script(outcome);
@@ -120,16 +107,13 @@ async fn errors_say_whether_the_command_may_take_effect() {
         assert!(reply.starts_with(word), "{reply}");
     }
     // While the node has too much to do, the command waits.
-    server
-        .fake
-        .script(Outcome::Unavailable(Unavailable::Overloaded));
+    server.fake.script(OVERLOADED);
     assert_eq!(server.client().await.call("INCR a").await, ":1|");
 }
 
 #[tokio::test]
 async fn a_transaction_selects_nothing_while_the_leader_may_be_of_an_earlier_release() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     assert_eq!(client.call("MULTI").await, "+OK|");
     assert!(client.call("SELECT 3").await.contains("upgrade finish"));
     assert!(client.call("EXEC").await.starts_with("-EXECABORT"));
@@ -137,8 +121,7 @@ async fn a_transaction_selects_nothing_while_the_leader_may_be_of_an_earlier_rel
 
 #[tokio::test]
 async fn a_long_pipeline_is_answered_although_its_client_reads_only_in_the_end() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     // Both directions take more than the buffers of the sockets.
     let text = "v".repeat(10_000);
     client
@@ -151,8 +134,7 @@ async fn a_long_pipeline_is_answered_although_its_client_reads_only_in_the_end()
 
 #[tokio::test]
 async fn beyond_the_limit_of_a_pipeline_each_command_gets_an_error() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (server, mut client) = connect().await;
     let pair = command(&format!("ECHO {}", "v".repeat(100_000))) + &command("INCR a");
     client.send(pair.repeat(1500)).await;
     let replies = client.rest().await;

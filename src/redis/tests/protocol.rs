@@ -1,11 +1,10 @@
 //! Requests in all their forms, and wrong ones.
 
-use super::client::{Server, command};
+use super::client::{Server, command, connect, pipeline};
 
 #[tokio::test]
 async fn a_command_may_arrive_in_parts() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     for byte in format!("{}{}", command("SET a 12"), command("GET a")).bytes() {
         client.send([byte]).await;
     }
@@ -19,8 +18,7 @@ async fn a_command_may_arrive_in_parts() {
 
 #[tokio::test]
 async fn people_may_type_commands() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     for (line, reply) in [
         ("ping\r\n", "+PONG|"),
         ("\r\n  SET a 'b c'\n", "+OK|"),
@@ -69,13 +67,10 @@ async fn web_pages_get_no_answer() {
 
 #[tokio::test]
 async fn a_client_may_want_no_replies() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     let words =
         "CLIENT REPLY SKIP|PING|ECHO a|CLIENT REPLY OFF|ECHO b|SET a 1|CLIENT REPLY ON|GET a";
-    client
-        .send(words.split('|').map(command).collect::<String>())
-        .await;
+    client.send(pipeline(words)).await;
     for expected in ["$1|a|", "+OK|", "$1|1|"] {
         assert_eq!(client.reply().await, expected);
     }
@@ -83,8 +78,7 @@ async fn a_client_may_want_no_replies() {
 
 #[tokio::test]
 async fn quit_and_reset() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     assert!(client.call("HELLO 3 SETNAME me").await.starts_with("%7|"));
     assert_eq!(client.call("CLIENT GETNAME").await, "$2|me|");
     assert_eq!(

@@ -1,11 +1,10 @@
 //! What `INFO` counts.
 
-use super::client::{Server, command};
+use super::client::{command, connect};
 
 #[tokio::test]
 async fn info_has_commands_by_name_with_hits_misses_and_bytes() {
-    let server = Server::start().await;
-    let mut client = server.client().await;
+    let (_server, mut client) = connect().await;
     let commands = [
         "SET a text",
         "get a",

@@ -142,11 +142,8 @@ impl Checker {
     /// Checks the members that a disk has with the scores 1 and 2. No command lowers a score.
     pub(super) fn check_scores(&mut self, low: &[Reply], high: &[Reply]) -> SimResult {
         self.raised.extend(high.iter().filter_map(number));
-        match low
-            .iter()
-            .filter_map(number)
-            .find(|it| self.raised.contains(it))
-        {
+        let mut low = low.iter().filter_map(number);
+        match low.find(|it| self.raised.contains(it)) {
             Some(member) => Err(format!(
                 "half a member was removed: {member} has its old score"
             )),

@@ -40,12 +40,8 @@ pub(super) enum Meaning {
 
 impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines = self
-            .statement
-            .commands
-            .iter()
-            .map(|words| words.join(&b' '));
-        let lines: Vec<Vec<u8>> = lines.collect();
+        let commands = self.statement.commands.iter();
+        let lines: Vec<Vec<u8>> = commands.map(|words| words.join(&b' ')).collect();
         write!(f, "`{}`", String::from_utf8_lossy(&lines.join(&b'|')))
     }
 }
@@ -96,18 +92,13 @@ pub(super) fn trimmed_keys(partition: u16, count: u16, connection: usize) -> [St
 impl Simulation {
     pub(super) fn draw_pipeline(&mut self, connection: usize) -> Vec<Command> {
         let count = partition_count(&self.layout, QUEUES);
-        let last = self
-            .connections
-            .all
-            .get(connection)
-            .and_then(|it| it.last_reply.as_ref());
+        let state = self.connections.all.get(connection);
+        let last = state.and_then(|it| it.last_reply.as_ref());
         if last.is_some_and(|reply| reply.is_error("UNKNOWN")) {
             // Read after an unknown outcome, as the manual advises.
             let get = |it| {
-                Command::new(
-                    &format!("GET {}", key(it, count, "register")),
-                    Meaning::Get(it),
-                )
+                let register = key(it, count, "register");
+                Command::new(&format!("GET {register}"), Meaning::Get(it))
             };
             return (0..count).map(|it| get(it).private(connection)).collect();
         }

@@ -196,10 +196,8 @@ impl Simulation {
     /// Does what the dispatcher of a connection decides, until it has to wait.
     pub(crate) fn drive_connection(&mut self, number: usize) -> SimResult {
         let node = NodeId(self.connections.get(number)?.node);
-        let (present, cluster_version) = (
-            self.present(node),
-            self.machine(node)?.layout.cluster_version,
-        );
+        let present = self.present(node);
+        let cluster_version = self.machine(node)?.layout.cluster_version;
         let first = partitions_of(&self.layout, QUEUES).first().copied();
         let Connections {
             all,
@@ -236,15 +234,10 @@ impl Simulation {
             Call::new(batch, Slots::new(first, Port::Ordinary, 0), None)
         });
         // Some clients of random connections leave while they wait.
+        let next = connection.pipeline.front();
         connection.has_left |= connection.is_random
             && connection.attempts > 0
-            && matches!(
-                connection.pipeline.front(),
-                Some(Command {
-                    meaning: Meaning::Pop(_),
-                    ..
-                })
-            )
+            && next.is_some_and(|it| matches!(it.meaning, Meaning::Pop(_)))
             && self.rng.u8(0..4) == 0;
         let now = Circumstances {
             now: present.time,
@@ -276,10 +269,8 @@ impl Simulation {
 
     fn send_attempt(&mut self, node: NodeId, number: usize, attempt: Attempt) -> SimResult {
         let event = self.connections.next_number();
-        self.connections
-            .get(number)?
-            .asked
-            .insert(attempt.partition, event);
+        let connection = self.connections.get(number)?;
+        connection.asked.insert(attempt.partition, event);
         let id = RequestId(FIRST_REQUEST + event);
         let attempts = &mut self.connections.attempts;
         attempts.insert(id, (number, attempt.partition));
@@ -295,30 +286,23 @@ impl Simulation {
             when_behind: WhenBehind::Refuse,
         });
         let deadline = arrived.after(TIMEOUT + attempt.wait);
-        self.input(
-            node,
-            Input::Request {
-                id,
-                request,
-                arrived,
-                deadline,
-            },
-        )
+        let input = Input::Request {
+            id,
+            request,
+            arrived,
+            deadline,
+        };
+        self.input(node, input)
     }
 
     /// Passes the outcome of an attempt to its dispatcher.
     pub(crate) fn on_attempt_ended(&mut self, node: NodeId, id: RequestId, outcome: Outcome) {
         self.trace(|| format!("{} answers {id:?}: {outcome:?}", node.0));
-        let Connections {
-            all,
-            attempts,
-            scripts,
-            ..
-        } = &mut self.connections;
-        let Some((number, partition)) = attempts.remove(&id) else {
+        let connections = &mut self.connections;
+        let Some((number, partition)) = connections.attempts.remove(&id) else {
             return;
         };
-        let Some(connection) = all.get_mut(number) else {
+        let Some(connection) = connections.all.get_mut(number) else {
             return;
         };
         let result = replies_of(outcome).map_err(|outcome| Failure {
@@ -328,7 +312,7 @@ impl Simulation {
         if let Some(call) = &mut connection.call {
             connection
                 .dispatcher
-                .on_result(call, partition, result, scripts);
+                .on_result(call, partition, result, &connections.scripts);
         }
         connection.has_result = true;
         connection.in_flight -= 1;
@@ -385,12 +369,8 @@ impl Simulation {
         for partition in 0..count {
             let cached = commands::key(partition, count, "cached");
             if keys.iter().any(|key| *key == cached) {
-                for connection in self
-                    .connections
-                    .all
-                    .iter_mut()
-                    .filter(|it| it.node == node.0)
-                {
+                let all = self.connections.all.iter_mut();
+                for connection in all.filter(|it| it.node == node.0) {
                     connection.invalidated.insert(partition, event);
                 }
             }

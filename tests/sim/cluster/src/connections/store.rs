@@ -20,27 +20,20 @@ impl Simulation {
     /// The connections of a node's group whose trimmed keys these log entries change, with the partitions.
     pub(crate) fn trimmed_by(&self, node: NodeId, ops: &[StoreOp]) -> Vec<(usize, PartitionId)> {
         let mut found = Vec::new();
-        let region = self.region_of(node);
+        let group = self.group_of(self.region_of(node));
         for op in ops {
             let StoreOp::Apply(partition, first, entries) = op else {
                 continue;
             };
-            let last = (
-                self.group_of(region),
-                *partition,
-                first + entries.len() as u64 - 1,
-            );
+            let last = (group, *partition, first + entries.len() as u64 - 1);
             // Skip entries that another replica has already applied. A new region merges transactions key by key.
-            let is_known = self
-                .states
-                .range(last..)
-                .next()
-                .is_some_and(|(it, _)| (it.0, it.1) == (last.0, last.1));
+            let later = self.states.range(last..).next();
+            let is_known = later.is_some_and(|(it, _)| (it.0, it.1) == (group, *partition));
             if partition.keyspace != QUEUES || is_known || self.regions.has_added_any {
                 continue;
             }
             let (number, count) = partition.place(1);
-            let own = (0..super::RANDOM_COUNT).filter(|it| self.group_of_connection(*it) == last.0);
+            let own = (0..super::RANDOM_COUNT).filter(|it| self.group_of_connection(*it) == group);
             for connection in own {
                 let keys = trimmed_keys(number, count, connection);
                 let has_key = |payload: &Payload| {
