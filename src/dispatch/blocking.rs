@@ -8,7 +8,7 @@ use sterna_core::evaluation::{CommandBatch, Reply, Statement};
 use sterna_core::{Feature, Time, Wall};
 use sterna_evaluator::{Blocks, find};
 
-use crate::context::Circumstances;
+use crate::context::DispatchContext;
 
 /// The longest time that one attempt blocks at the leader. Between attempts, the connection notices that its client has disconnected.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -21,14 +21,14 @@ pub enum BlockTimeout {
     /// The command blocks for at most this time.
     Limited(Duration),
     /// The command blocks indefinitely.
-    Endless,
+    Unlimited,
     /// The command is a flush: it deletes page by page until no key is left.
     Flush,
 }
 
 /// The state of a blocking command across its attempts.
 #[derive(Debug)]
-pub(crate) struct Blocked {
+pub(crate) struct BlockingState {
     timeout: Option<Duration>,
     began: Option<(Time, Wall)>,
     /// The `$` arguments of an `XREAD`, from [`last_ids`]. Empty once they are resolved.
@@ -41,7 +41,7 @@ pub(crate) struct Blocked {
 }
 
 /// The statements that one attempt sends to one partition.
-pub(crate) struct Share {
+pub(crate) struct SubBatch {
     pub(crate) batch: CommandBatch,
     /// For a blocking command: when its client began to wait.
     pub(crate) since: Option<Wall>,
@@ -49,7 +49,7 @@ pub(crate) struct Share {
     pub(crate) wait: Duration,
 }
 
-impl Share {
+impl SubBatch {
     /// Wraps a non-blocking batch. Only a flush may wait, for keys that are being trimmed.
     pub(crate) fn of(batch: CommandBatch) -> Self {
         Self {
@@ -65,15 +65,15 @@ impl Share {
 }
 
 /// The next step of a blocking command.
-pub(crate) enum Next {
-    Send(Share),
+pub(crate) enum BlockingStep {
+    Send(SubBatch),
     /// Send [`Operation::StopWaiting`](sterna_core::Operation::StopWaiting), and ignore its result.
     StopWaiting(Wall),
     /// End the command with this reply. It has popped nothing.
     Reply(Reply),
 }
 
-impl Blocked {
+impl BlockingState {
     pub(crate) fn new(batch: &CommandBatch, timeout: Option<Duration>) -> Self {
         Self {
             timeout,
@@ -86,34 +86,39 @@ impl Blocked {
     }
 
     /// Whether all `$` arguments are resolved to stream ids.
-    pub(crate) fn has_last_ids(&self) -> bool {
+    pub(crate) fn are_ids_resolved(&self) -> bool {
         self.last_ids.is_empty()
     }
 
     /// Decides the next attempt. The last one, after the timeout, does not wait.
-    pub(crate) fn next(&mut self, batch: &mut CommandBatch, now: &Circumstances) -> Next {
-        let (began, since) = *self.began.get_or_insert((now.now, now.wall));
+    pub(crate) fn next(
+        &mut self,
+        batch: &mut CommandBatch,
+        context: &DispatchContext,
+    ) -> BlockingStep {
+        let (began, since) = *self.began.get_or_insert((context.now, context.wall));
         if let Some(left @ [_, ..]) = self.last_ids.get(self.found_ids.len()..) {
-            return Next::Send(Share::of(query(batch, left)));
+            return BlockingStep::Send(SubBatch::of(query(batch, left)));
         }
-        if let Some(reply) = &now.unblocked {
-            // The leader may have woken this client for an element, and must now wake another one.
-            if std::mem::take(&mut self.may_be_woken) && Feature::Fences.is_in(now.cluster_version)
+        if let Some(reply) = &context.unblock_reply {
+            // The leader may have woken this client for an element, and must context wake another one.
+            if std::mem::take(&mut self.may_be_woken)
+                && Feature::Fences.is_in(context.cluster_version)
             {
-                return Next::StopWaiting(since);
+                return BlockingStep::StopWaiting(since);
             }
-            return Next::Reply(reply.clone());
+            return BlockingStep::Reply(reply.clone());
         }
         let left = self
             .timeout
-            .map(|it| it.saturating_sub(now.now.since(began)));
+            .map(|it| it.saturating_sub(context.now.since(began)));
         let wait = match left {
-            _ if now.is_stopping => Duration::ZERO,
+            _ if context.is_stopping => Duration::ZERO,
             Some(left) => left.min(WAIT_MAX),
             None => WAIT_MAX,
         };
         batch.may_wait = !wait.is_zero();
-        Next::Send(Share {
+        BlockingStep::Send(SubBatch {
             batch: batch.clone(),
             since: Some(since),
             wait,
@@ -126,7 +131,7 @@ impl Blocked {
         batch: &mut CommandBatch,
         replies: Vec<Reply>,
     ) -> Vec<Reply> {
-        if !self.has_last_ids() {
+        if !self.are_ids_resolved() {
             self.found_ids.extend(replies);
             if self.found_ids.len() >= self.last_ids.len() {
                 let last_ids = std::mem::take(&mut self.last_ids);
@@ -145,7 +150,7 @@ impl Blocked {
 }
 
 /// Parses how long a command may block.
-pub fn patience(command: &[Bytes]) -> BlockTimeout {
+pub fn block_timeout(command: &[Bytes]) -> BlockTimeout {
     let found = command.first().and_then(|name| find(name));
     let (timeout, unit) = match found.map_or(Blocks::Never, |found| found.blocks) {
         Blocks::ForLastArgument => (command.last(), 1.0),
@@ -157,7 +162,7 @@ pub fn patience(command: &[Bytes]) -> BlockTimeout {
     let timeout = timeout.and_then(|text| std::str::from_utf8(text).ok()?.parse::<f64>().ok());
     match timeout.and_then(|count| Duration::try_from_secs_f64(count * unit).ok()) {
         None => BlockTimeout::None,
-        Some(Duration::ZERO) => BlockTimeout::Endless,
+        Some(Duration::ZERO) => BlockTimeout::Unlimited,
         Some(timeout) => BlockTimeout::Limited(timeout),
     }
 }
@@ -267,7 +272,7 @@ mod tests {
         let command = "XREADGROUP GROUP streams block BLOCK 2000 STREAMS k >";
         let command: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
         let expected = BlockTimeout::Limited(Duration::from_secs(2));
-        assert_eq!(patience(&command), expected);
+        assert_eq!(block_timeout(&command), expected);
     }
 
     #[test]

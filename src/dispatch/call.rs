@@ -5,10 +5,10 @@ use sterna_core::evaluation::{ClientId, CommandBatch, Reply, Task, TrackingHints
 use sterna_core::{Duration, Feature, Operation, Time};
 use sterna_evaluator::{Blocks, find, is_allowed};
 
-use crate::blocking::{BlockTimeout, Blocked, Share, patience};
-use crate::context::Circumstances;
+use crate::blocking::{BlockTimeout, BlockingState, SubBatch, block_timeout};
+use crate::context::DispatchContext;
 use crate::failure::Failure;
-use crate::scripts::{Added, Scripts};
+use crate::scripts::{ScriptStatements, Scripts};
 use crate::slots::Slots;
 
 /// How long an attempt waits for a leader. Jedis has the shortest client timeout, two seconds, and closes the connection unless it gets
@@ -19,15 +19,15 @@ pub const TIMEOUT: Duration = Duration::from_millis(1900);
 #[derive(Debug)]
 pub struct Call {
     pub(crate) batch: CommandBatch,
-    pub(crate) kind: Kind,
+    pub(crate) kind: CallKind,
     pub(crate) slots: Slots,
     /// `None` if the statements span several partitions.
     pub(crate) partition: Option<u16>,
     /// The client, if it uses `CLIENT TRACKING` with `NOLOOP`.
-    silent_client: Option<ClientId>,
+    noloop_client: Option<ClientId>,
     /// When the latest attempts were sent.
     pub(crate) sent_at: Option<Time>,
-    pub(crate) sent: Vec<Sent>,
+    pub(crate) in_flight: Vec<InFlightAttempt>,
     /// The failures of the latest attempts, by partition.
     pub(crate) failures: Vec<(u16, Failure)>,
     /// Whether the retry delay after `failures` has passed.
@@ -38,17 +38,17 @@ pub struct Call {
 
 /// An attempt that awaits its result.
 #[derive(Debug)]
-pub(crate) struct Sent {
+pub(crate) struct InFlightAttempt {
     pub(crate) partition: u16,
     /// The client's statements.
     pub(crate) batch: CommandBatch,
     /// The `SCRIPT` statements that were sent with `batch`.
-    pub(crate) added: Option<Added>,
+    pub(crate) added: Option<ScriptStatements>,
 }
 
 /// How a call is sent.
 #[derive(Debug)]
-pub(crate) enum Kind {
+pub(crate) enum CallKind {
     /// Non-blocking commands of the client.
     Pipeline,
     /// A command that the endpoint generates. No client library retries it.
@@ -58,7 +58,7 @@ pub(crate) enum Kind {
         /// Whether any page is deleted.
         has_begun: bool,
     },
-    Blocking(Blocked),
+    Blocking(BlockingState),
 }
 
 /// A request to the leader of a partition.
@@ -74,26 +74,28 @@ pub struct Attempt {
 
 impl Call {
     /// Creates a call for a client's commands. A blocking command or a flush must be the only statement.
-    pub fn new(mut batch: CommandBatch, slots: Slots, silent_client: Option<ClientId>) -> Self {
+    pub fn new(mut batch: CommandBatch, slots: Slots, noloop_client: Option<ClientId>) -> Self {
         let only = match &*batch.statements {
             [statement] if statement.watched.is_none() => statement.commands.first(),
             _ => None,
         };
-        let kind = match only.map_or(BlockTimeout::None, |command| patience(command)) {
-            BlockTimeout::None => Kind::Pipeline,
-            BlockTimeout::Flush => Kind::Flush { has_begun: false },
-            BlockTimeout::Endless => Kind::Blocking(Blocked::new(&batch, None)),
-            BlockTimeout::Limited(timeout) => Kind::Blocking(Blocked::new(&batch, Some(timeout))),
+        let kind = match only.map_or(BlockTimeout::None, |command| block_timeout(command)) {
+            BlockTimeout::None => CallKind::Pipeline,
+            BlockTimeout::Flush => CallKind::Flush { has_begun: false },
+            BlockTimeout::Unlimited => CallKind::Blocking(BlockingState::new(&batch, None)),
+            BlockTimeout::Limited(timeout) => {
+                CallKind::Blocking(BlockingState::new(&batch, Some(timeout)))
+            }
         };
-        batch.may_wait = matches!(kind, Kind::Flush { .. });
+        batch.may_wait = matches!(kind, CallKind::Flush { .. });
         Self {
             partition: slots.common_partition(&batch.statements),
             batch,
             kind,
             slots,
-            silent_client,
+            noloop_client,
             sent_at: None,
-            sent: Vec::new(),
+            in_flight: Vec::new(),
             failures: Vec::new(),
             has_paused: false,
             replies: Vec::new(),
@@ -104,7 +106,7 @@ impl Call {
     pub fn internal(batch: CommandBatch, slots: Slots, partition: Option<u16>) -> Self {
         let call = Self::new(batch, slots, None);
         Self {
-            kind: Kind::Internal,
+            kind: CallKind::Internal,
             partition: partition.or(call.partition),
             ..call
         }
@@ -114,18 +116,18 @@ impl Call {
     pub(crate) fn attempt(
         &mut self,
         partition: u16,
-        share: Share,
-        now: &Circumstances,
+        sub_batch: SubBatch,
+        context: &DispatchContext,
         scripts: &Scripts,
     ) -> Attempt {
-        let (mut batch, since) = (share.batch, share.since);
-        let hints = self.cache_hints(&batch);
-        self.sent.push(Sent {
+        let (mut batch, since) = (sub_batch.batch, sub_batch.since);
+        let hints = self.tracking_hints(&batch);
+        self.in_flight.push(InFlightAttempt {
             partition,
             batch: batch.clone(),
             added: scripts.add_statements(&mut batch),
         });
-        let operation = if Feature::Tasks.is_in(now.cluster_version) {
+        let operation = if Feature::Tasks.is_in(context.cluster_version) {
             let task = Task::Commands {
                 batch,
                 since,
@@ -138,22 +140,22 @@ impl Call {
         Attempt {
             partition,
             operation,
-            wait: share.wait,
+            wait: sub_batch.wait,
         }
     }
 
     /// Tells the leader how a batch affects client-side caches.
-    fn cache_hints(&self, batch: &CommandBatch) -> TrackingHints {
+    fn tracking_hints(&self, batch: &CommandBatch) -> TrackingHints {
         let is_flush = |command: &Vec<Bytes>| {
             let found = command.first().and_then(|name| find(name));
             found.is_some_and(|found| found.blocks == Blocks::UntilFinished)
                 && is_allowed(&batch.access, command)
         };
-        let is_alone = matches!(self.kind, Kind::Flush { .. });
+        let is_flush_call = matches!(self.kind, CallKind::Flush { .. });
         let may_flush = batch.statements.iter();
-        let may_flush = may_flush.filter(|statement| is_alone || statement.watched.is_some());
+        let may_flush = may_flush.filter(|statement| is_flush_call || statement.watched.is_some());
         TrackingHints {
-            unless: self.silent_client.filter(|_| may_write(batch)),
+            unless: self.noloop_client.filter(|_| may_write(batch)),
             is_flush: may_flush.flat_map(|it| &it.commands).any(is_flush),
         }
     }

@@ -6,7 +6,7 @@ use sterna_core::{Time, Wall};
 /// A snapshot of the state of a connection and its node.
 #[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub struct Circumstances {
+pub struct DispatchContext {
     /// Monotonic time, for timeouts.
     pub now: Time,
     /// Wall-clock time.
@@ -16,13 +16,13 @@ pub struct Circumstances {
     /// The memory that the node has left for replies, in bytes.
     pub free_bytes: usize,
     /// The client has closed the connection.
-    pub has_left: bool,
+    pub is_disconnected: bool,
     /// The client has sent more commands after this call, or has an open transaction.
-    pub has_more: bool,
+    pub has_more_input: bool,
     /// The node is shutting down.
     pub is_stopping: bool,
     /// The client uses Redis Cluster, and must switch to another node because this one is isolated.
     pub is_cluster_down: bool,
     /// If set, a blocking command stops waiting and gets this reply.
-    pub unblocked: Option<Reply>,
+    pub unblock_reply: Option<Reply>,
 }

@@ -6,20 +6,20 @@
 use sterna_core::evaluation::{CommandBatch, Reply};
 use sterna_core::{Duration, Operation, Time};
 
-use crate::blocking::{Next, Share};
-use crate::call::{Attempt, Call, Kind, Sent, may_write};
-use crate::context::Circumstances;
+use crate::blocking::{BlockingStep, SubBatch};
+use crate::call::{Attempt, Call, CallKind, InFlightAttempt, may_write};
+use crate::context::DispatchContext;
 use crate::failure::{Failure, FailureKind};
 use crate::scatter_gather::ScatterGather;
 use crate::scripts::Scripts;
 use crate::slots::{CLUSTER_DOWN, Port};
 
 /// The delay before a retry. It also gives the rest of a pipeline time to arrive.
-pub const PAUSE: Duration = Duration::from_millis(20);
+pub const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a call is retried if its client cannot safely retry it.
-pub const UNSERVED_MAX: Duration = Duration::from_secs(30);
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long other calls are retried while the node is overloaded.
-const OVERLOADED_MAX: Duration = Duration::from_secs(10);
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The dispatch state of one connection, which outlives its calls.
 #[derive(Debug, Default)]
@@ -27,11 +27,11 @@ pub struct Dispatcher {
     /// Whether a command of this connection may have had an effect.
     has_written: bool,
     /// For a cluster client: whether a command may have had an effect since the connection was last idle.
-    has_just_written: bool,
+    wrote_since_idle: bool,
     /// When the current series of retryable failures began.
-    unserved_since: Option<Time>,
+    retrying_since: Option<Time>,
     /// The oldest unanswered statements, if they span several partitions. Answering them may take several calls.
-    division: ScatterGather,
+    scatter_gather: ScatterGather,
 }
 
 /// What the connection must do before it calls [`Dispatcher::next`] again.
@@ -47,9 +47,14 @@ pub enum Action {
 
 impl Dispatcher {
     /// Decides the next action for a call.
-    pub fn next(&mut self, call: &mut Call, now: &Circumstances, scripts: &Scripts) -> Action {
+    pub fn next(
+        &mut self,
+        call: &mut Call,
+        context: &DispatchContext,
+        scripts: &Scripts,
+    ) -> Action {
         assert!(
-            call.sent.is_empty(),
+            call.in_flight.is_empty(),
             "all attempts have ended before the next ones"
         );
         let mut failures = call.failures.iter();
@@ -57,49 +62,49 @@ impl Dispatcher {
             call.has_paused = true;
             return Action::Pause;
         }
-        if let Some(sent_at) = call.sent_at.replace(now.now) {
-            self.settle_failures(call, sent_at, now);
+        if let Some(sent_at) = call.sent_at.replace(context.now) {
+            self.handle_failures(call, sent_at, context);
         }
         call.has_paused = false;
         if !call.replies.is_empty() {
             return Action::Reply(std::mem::take(&mut call.replies));
         }
-        if let Some(partition) = call.partition.filter(|_| self.division.is_empty()) {
-            let next = if let Kind::Blocking(blocked) = &mut call.kind {
-                blocked.next(&mut call.batch, now)
+        if let Some(partition) = call.partition.filter(|_| self.scatter_gather.is_empty()) {
+            let next = if let CallKind::Blocking(blocked) = &mut call.kind {
+                blocked.next(&mut call.batch, context)
             } else {
-                Next::Send(Share::of(call.batch.clone()))
+                BlockingStep::Send(SubBatch::of(call.batch.clone()))
             };
             return match next {
-                Next::Reply(reply) => Action::Reply(vec![reply]),
-                Next::StopWaiting(since) => Action::Send(vec![Attempt {
+                BlockingStep::Reply(reply) => Action::Reply(vec![reply]),
+                BlockingStep::StopWaiting(since) => Action::Send(vec![Attempt {
                     partition,
                     operation: Operation::StopWaiting(partition, since),
                     wait: Duration::ZERO,
                 }]),
-                Next::Send(share) => {
-                    Action::Send(vec![call.attempt(partition, share, now, scripts)])
+                BlockingStep::Send(sub_batch) => {
+                    Action::Send(vec![call.attempt(partition, sub_batch, context, scripts)])
                 }
             };
         }
         call.partition = None;
-        if self.division.is_empty() {
-            self.division = ScatterGather::new(&call.batch.statements, call.slots);
+        if self.scatter_gather.is_empty() {
+            self.scatter_gather = ScatterGather::new(&call.batch.statements, call.slots);
             // Whichever partition fails, another one may write.
             self.note_effect(call);
         }
-        let round = self.division.next_round(now.free_bytes);
+        let round = self.scatter_gather.next_round(context.free_bytes);
         if round.is_empty() {
-            return Action::Reply(self.division.take_replies());
+            return Action::Reply(self.scatter_gather.take_replies());
         }
-        let shares = round.into_iter().map(|(partition, statements)| {
-            let share = Share::of(CommandBatch {
+        let attempts = round.into_iter().map(|(partition, statements)| {
+            let sub_batch = SubBatch::of(CommandBatch {
                 statements,
                 ..call.batch.clone()
             });
-            call.attempt(partition, share, now, scripts)
+            call.attempt(partition, sub_batch, context, scripts)
         });
-        Action::Send(shares.collect())
+        Action::Send(attempts.collect())
     }
 
     /// Handles the result of the attempt for a partition. `result` comes from [`replies_of`](crate::replies_of).
@@ -110,10 +115,14 @@ impl Dispatcher {
         result: Result<Vec<Reply>, Failure>,
         scripts: &Scripts,
     ) {
-        let Some(place) = call.sent.iter().position(|it| it.partition == partition) else {
+        let Some(index) = call
+            .in_flight
+            .iter()
+            .position(|it| it.partition == partition)
+        else {
             return;
         };
-        let Sent { batch, added, .. } = call.sent.swap_remove(place);
+        let InFlightAttempt { batch, added, .. } = call.in_flight.swap_remove(index);
         let replies = match (result, added) {
             (Ok(replies), Some(added)) => scripts.take_replies(added, replies),
             (Ok(replies), None) => replies,
@@ -130,19 +139,19 @@ impl Dispatcher {
             }
         };
         let replies = match &mut call.kind {
-            Kind::Blocking(blocked) => blocked.on_replies(&mut call.batch, replies),
-            Kind::Flush { has_begun } => {
+            CallKind::Blocking(blocked) => blocked.on_replies(&mut call.batch, replies),
+            CallKind::Flush { has_begun } => {
                 *has_begun = true;
                 replies
             }
-            Kind::Pipeline | Kind::Internal => replies,
+            CallKind::Pipeline | CallKind::Internal => replies,
         };
-        if !replies.is_empty() || matches!(call.kind, Kind::Flush { .. }) {
+        if !replies.is_empty() || matches!(call.kind, CallKind::Flush { .. }) {
             self.note_effect(call);
         }
         match call.partition {
             Some(_) => call.replies = replies,
-            None => self.division.on_replies(partition, replies),
+            None => self.scatter_gather.on_replies(partition, replies),
         }
     }
 
@@ -153,31 +162,31 @@ impl Dispatcher {
 
     /// Records that all received commands are answered.
     pub fn on_idle(&mut self) {
-        self.has_just_written = false;
-        self.unserved_since = None;
+        self.wrote_since_idle = false;
+        self.retrying_since = None;
     }
 
     /// Whether the latest attempt failed with a retryable error, for example because there was no leader.
-    pub fn is_unserved(&self) -> bool {
-        self.unserved_since.is_some()
+    pub fn is_retrying(&self) -> bool {
+        self.retrying_since.is_some()
     }
 
     /// Whether replies may be buffered behind unanswered statements. Then invalidations must wait, or a client would cache a stale value.
-    pub fn holds_replies(&self) -> bool {
-        !self.division.is_empty()
+    pub fn buffers_replies(&self) -> bool {
+        !self.scatter_gather.is_empty()
     }
 
     /// The size of the replies that are buffered behind unanswered statements.
-    pub fn held_bytes(&self) -> usize {
-        self.division.held_bytes()
+    pub fn buffered_bytes(&self) -> usize {
+        self.scatter_gather.buffered_bytes()
     }
 
     /// The error reply for a failed statement. Some client libraries also retry a whole pipeline after `CLUSTERDOWN`.
-    pub fn error_reply(&self, why: &Failure, now: &Circumstances) -> Reply {
+    pub fn error_reply(&self, why: &Failure, context: &DispatchContext) -> Reply {
         Reply::Error(
-            if why.kind.is_retryable() && now.is_cluster_down && !self.has_just_written {
+            if why.kind.is_retryable() && context.is_cluster_down && !self.wrote_since_idle {
                 CLUSTER_DOWN.into()
-            } else if why.kind.is_retryable() && !self.may_repeat(now) {
+            } else if why.kind.is_retryable() && !self.client_may_retry(context) {
                 format!("ERR {}", why.message).into()
             } else {
                 why.text().into()
@@ -187,75 +196,75 @@ impl Dispatcher {
 
     /// Whether it is safe to send an error after which client libraries retry a whole pipeline. The server cannot see where a pipeline
     /// begins, so no earlier command may have had an effect, and no later command may follow.
-    fn may_repeat(&self, now: &Circumstances) -> bool {
-        !self.has_written && !now.has_more
+    fn client_may_retry(&self, context: &DispatchContext) -> bool {
+        !self.has_written && !context.has_more_input
     }
 
     /// Records that a call may have changed data.
     fn note_effect(&mut self, call: &Call) {
-        let is_internal = matches!(call.kind, Kind::Internal);
-        let is_news =
-            !self.has_written || call.slots.port == Port::Cluster && !self.has_just_written;
-        if is_news && !is_internal && may_write(&call.batch) {
-            (self.has_written, self.has_just_written) = (true, true);
+        let is_internal = matches!(call.kind, CallKind::Internal);
+        let is_first_write =
+            !self.has_written || call.slots.port == Port::Cluster && !self.wrote_since_idle;
+        if is_first_write && !is_internal && may_write(&call.batch) {
+            (self.has_written, self.wrote_since_idle) = (true, true);
         }
     }
 
     /// Turns the failures of the latest attempts into error replies, unless they are retried.
-    fn settle_failures(&mut self, call: &mut Call, sent_at: Time, now: &Circumstances) {
+    fn handle_failures(&mut self, call: &mut Call, sent_at: Time, context: &DispatchContext) {
         let failures = std::mem::take(&mut call.failures);
-        let retries = match failures.iter().find(|(_, why)| why.kind.is_retryable()) {
-            Some((_, why)) => self.retries(call, why.kind, sent_at, now),
+        let should_retry = match failures.iter().find(|(_, why)| why.kind.is_retryable()) {
+            Some((_, why)) => self.should_retry(call, why.kind, sent_at, context),
             None => {
-                self.unserved_since = None;
+                self.retrying_since = None;
                 false
             }
         };
         for (partition, mut why) in failures {
-            if why.kind.is_retryable() && retries {
+            if why.kind.is_retryable() && should_retry {
                 continue;
             }
-            if let Kind::Flush { has_begun: true } = call.kind {
+            if let CallKind::Flush { has_begun: true } = call.kind {
                 why.kind = FailureKind::Unknown;
             }
-            let error = self.error_reply(&why, now);
+            let error = self.error_reply(&why, context);
             match call.partition {
                 Some(_) => call.replies = vec![error; call.batch.statements.len()],
-                None => self.division.on_failure(partition, error),
+                None => self.scatter_gather.on_failure(partition, error),
             }
         }
     }
 
     /// Whether to retry an attempt that had no effect.
-    fn retries(
+    fn should_retry(
         &mut self,
         call: &Call,
         kind: FailureKind,
         sent_at: Time,
-        now: &Circumstances,
+        context: &DispatchContext,
     ) -> bool {
-        if now.is_cluster_down {
+        if context.is_cluster_down {
             return false;
         }
-        if let Kind::Blocking(blocked) = &call.kind
-            && blocked.has_last_ids()
+        if let CallKind::Blocking(blocked) = &call.kind
+            && blocked.are_ids_resolved()
         {
             // A blocking command waits for a leader for as long as it would wait for data.
             return call.batch.may_wait;
         }
         let is_overloaded = kind == FailureKind::Overloaded;
-        let is_flush = matches!(call.kind, Kind::Flush { .. });
+        let is_flush = matches!(call.kind, CallKind::Flush { .. });
         // A client that disconnects for lack of a leader may resend its commands elsewhere. A flush is retried even then.
-        let patience = if now.has_left && !is_flush && !is_overloaded {
+        let timeout = if context.is_disconnected && !is_flush && !is_overloaded {
             Duration::ZERO
-        } else if !self.may_repeat(now) {
-            UNSERVED_MAX
+        } else if !self.client_may_retry(context) {
+            RETRY_TIMEOUT
         } else if is_overloaded {
-            OVERLOADED_MAX
+            OVERLOAD_TIMEOUT
         } else {
             Duration::ZERO
         };
-        let since = *self.unserved_since.get_or_insert(sent_at);
-        now.now.since(since) < patience && !now.is_stopping
+        let since = *self.retrying_since.get_or_insert(sent_at);
+        context.now.since(since) < timeout && !context.is_stopping
     }
 }

@@ -13,10 +13,10 @@ mod scatter_gather;
 mod scripts;
 mod slots;
 
-pub use blocking::{BlockTimeout, patience};
+pub use blocking::{BlockTimeout, block_timeout};
 pub use call::{Attempt, Call, TIMEOUT};
-pub use context::Circumstances;
-pub use dispatcher::{Action, Dispatcher, PAUSE, UNSERVED_MAX};
+pub use context::DispatchContext;
+pub use dispatcher::{Action, Dispatcher, RETRY_DELAY, RETRY_TIMEOUT};
 pub use failure::{Failure, FailureKind, replies_of};
 pub use scripts::Scripts;
 pub use slots::{CLUSTER_DOWN, CROSS_SLOT, Port, Slots};

@@ -7,28 +7,28 @@ use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Statement};
 use sterna_evaluator::{Joined, ScriptUse, find, keys};
 
-use crate::slots::{Divisible, Route, Slots};
+use crate::slots::{MultiKeyCommand, Route, Slots};
 
 /// The maximum number of concurrent attempts.
 const ROUND_PARTITIONS_MAX: usize = 32;
 /// If buffered replies reach this size, or the node has less free memory, only the oldest statement is sent.
-const HELD_BYTES_FULL: usize = 32 << 20;
+const BUFFERED_BYTES_FULL: usize = 32 << 20;
 /// If buffered replies reach this size, the oldest statement fails if it spans several partitions.
-const HELD_BYTES_MAX: usize = 256 << 20;
+const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
 /// Tracks a prefix of a batch's statements until all their replies are taken.
 #[derive(Debug, Default)]
 pub(crate) struct ScatterGather {
-    parts: BTreeMap<u16, Part>,
+    queues: BTreeMap<u16, PartitionQueue>,
     /// One for each statement, in order.
     joins: VecDeque<Join>,
     /// The size of the replies in `queues`.
-    held_bytes: usize,
+    buffered_bytes: usize,
 }
 
 /// The unanswered statements and the buffered replies of one partition.
 #[derive(Debug, Default)]
-struct Part {
+struct PartitionQueue {
     statements: Arc<[Statement]>,
     replies: VecDeque<Reply>,
 }
@@ -38,17 +38,17 @@ struct Part {
 struct Join {
     /// Each of these partitions contributes one reply.
     partitions: Vec<u16>,
-    how: How,
+    aggregation: Aggregation,
     is_write: bool,
 }
 
 #[derive(Debug)]
-enum How {
+enum Aggregation {
     /// Use the first reply.
-    Same,
+    First,
     Sum,
     /// The element-wise AND of arrays of 0 and 1, for `SCRIPT EXISTS`.
-    All,
+    And,
     /// Interleave arrays of values, for `MGET`. Holds the partition of each key, in order.
     Values(Vec<u16>),
     /// Combine the replies to `EXEC`. Holds a join for each queued command.
@@ -58,38 +58,38 @@ enum How {
 impl ScatterGather {
     /// Splits the longest prefix of `statements` whose order across partitions does not matter.
     pub(crate) fn new(statements: &[Statement], slots: Slots) -> Self {
-        let mut shares: BTreeMap<u16, Vec<Statement>> = BTreeMap::new();
+        let mut fragments: BTreeMap<u16, Vec<Statement>> = BTreeMap::new();
         let (mut joins, mut has_new_script) = (VecDeque::new(), false);
         for statement in statements {
             let route = slots.route(statement);
             let uses = || statement.commands.iter().filter_map(|it| ScriptUse::of(it));
-            let is_alone = matches!(route, Route::Anywhere | Route::Everywhere);
+            let is_barrier = matches!(route, Route::Anywhere | Route::Everywhere);
             // This node must cache the new script first, because another partition may lack it.
             let may_need_script =
                 has_new_script && uses().any(|it| matches!(it, ScriptUse::Run(_)));
-            if !joins.is_empty() && (is_alone || may_need_script) {
+            if !joins.is_empty() && (is_barrier || may_need_script) {
                 break;
             }
             has_new_script |=
                 uses().any(|it| matches!(it, ScriptUse::Eval(_) | ScriptUse::Load(_)));
-            joins.push_back(divide(statement, route, slots, |number, share| {
-                shares.entry(number).or_default().push(share);
+            joins.push_back(split(statement, route, slots, |number, fragment| {
+                fragments.entry(number).or_default().push(fragment);
             }));
-            if is_alone {
+            if is_barrier {
                 break;
             }
         }
-        let parts = shares.into_iter().map(|(number, statements)| {
-            let part = Part {
+        let queues = fragments.into_iter().map(|(number, statements)| {
+            let queue = PartitionQueue {
                 statements: statements.into(),
                 replies: VecDeque::new(),
             };
-            (number, part)
+            (number, queue)
         });
         Self {
-            parts: parts.collect(),
+            queues: queues.collect(),
             joins,
-            held_bytes: 0,
+            buffered_bytes: 0,
         }
     }
 
@@ -97,19 +97,19 @@ impl ScatterGather {
         self.joins.is_empty()
     }
 
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.held_bytes
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes
     }
 
     /// The statements to send next, by partition. Empty if the oldest statement has all its replies.
     pub(crate) fn next_round(&mut self, free_bytes: usize) -> Vec<(u16, Arc<[Statement]>)> {
         let is_due = |number: &u16| {
-            let part = self.parts.get(number);
-            part.is_some_and(|part| part.replies.is_empty() && !part.statements.is_empty())
+            let queue = self.queues.get(number);
+            queue.is_some_and(|queue| queue.replies.is_empty() && !queue.statements.is_empty())
         };
         let first = self.joins.front().map_or(&[][..], |join| &join.partitions);
         let mut numbers: Vec<u16> = first.iter().copied().filter(is_due).collect();
-        if self.held_bytes >= HELD_BYTES_MAX && first.len() > 1 {
+        if self.buffered_bytes >= BUFFERED_BYTES_MAX && first.len() > 1 {
             let too_large =
                 error("ERR the replies would take more than 256 MiB: ask for less at once");
             for number in numbers {
@@ -117,14 +117,15 @@ impl ScatterGather {
             }
             return Vec::new();
         }
-        let is_full = self.held_bytes >= HELD_BYTES_FULL || free_bytes < HELD_BYTES_FULL;
+        let is_full =
+            self.buffered_bytes >= BUFFERED_BYTES_FULL || free_bytes < BUFFERED_BYTES_FULL;
         if !numbers.is_empty() && !is_full {
             let mut chosen: BTreeSet<u16> = numbers.iter().copied().collect();
             let later = self.joins.iter().flat_map(|join| &join.partitions).copied();
             numbers.extend(later.filter(|number| chosen.insert(*number) && is_due(number)));
         }
         let batch = |number| {
-            let statements = &self.parts.get(&number)?.statements;
+            let statements = &self.queues.get(&number)?.statements;
             if is_full {
                 return Some((number, statements.get(..1)?.into()));
             }
@@ -136,18 +137,18 @@ impl ScatterGather {
 
     /// Buffers a partition's replies to a prefix of its statements.
     pub(crate) fn on_replies(&mut self, number: u16, replies: Vec<Reply>) {
-        if let Some(part) = self.parts.get_mut(&number) {
-            let unanswered = part.statements.get(replies.len()..);
-            part.statements = unanswered.unwrap_or_default().into();
-            self.held_bytes += replies.iter().map(Reply::size).sum::<usize>();
-            part.replies.extend(replies);
+        if let Some(queue) = self.queues.get_mut(&number) {
+            let unanswered = queue.statements.get(replies.len()..);
+            queue.statements = unanswered.unwrap_or_default().into();
+            self.buffered_bytes += replies.iter().map(Reply::size).sum::<usize>();
+            queue.replies.extend(replies);
         }
     }
 
     /// Answers all remaining statements of a partition with an error.
     pub(crate) fn on_failure(&mut self, number: u16, error: Reply) {
-        let part = self.parts.get(&number);
-        let left = part.map_or(0, |part| part.statements.len());
+        let queue = self.queues.get(&number);
+        let left = queue.map_or(0, |queue| queue.statements.len());
         self.on_replies(number, vec![error; left]);
     }
 
@@ -159,8 +160,8 @@ impl ScatterGather {
             && let Some(join) = self.joins.pop_front()
         {
             joined.push(join.reply(&mut |number| {
-                let reply = self.parts.get_mut(&number)?.replies.pop_front()?;
-                self.held_bytes -= reply.size();
+                let reply = self.queues.get_mut(&number)?.replies.pop_front()?;
+                self.buffered_bytes -= reply.size();
                 Some(reply)
             }));
         }
@@ -168,43 +169,43 @@ impl ScatterGather {
     }
 
     fn has_reply(&self, number: u16) -> bool {
-        let part = self.parts.get(&number);
-        part.is_some_and(|part| !part.replies.is_empty())
+        let queue = self.queues.get(&number);
+        queue.is_some_and(|queue| !queue.replies.is_empty())
     }
 }
 
 /// Splits a statement, and calls `add` with each partition and its fragment.
-fn divide(
+fn split(
     statement: &Statement,
     route: Route,
     slots: Slots,
     mut add: impl FnMut(u16, Statement),
 ) -> Join {
     let partitions = match route {
-        Route::Anywhere => vec![slots.home],
+        Route::Anywhere => vec![slots.default_partition],
         Route::To(number) => vec![number],
         Route::Everywhere => (0..slots.count).collect(),
-        Route::Divided => {
-            let mut shares: BTreeMap<u16, Vec<Vec<Bytes>>> = BTreeMap::new();
+        Route::Split => {
+            let mut fragments: BTreeMap<u16, Vec<Vec<Bytes>>> = BTreeMap::new();
             let first = statement.commands.iter().find_map(|it| keys(it).next());
-            let home = first.map_or(0, |key| slots.number_of(key));
+            let default_partition = first.map_or(0, |key| slots.partition_of(key));
             let commands = statement.commands.iter();
             let mut joins: Vec<Join> = commands
-                .map(|it| divide_command(it, home, slots, &mut shares))
+                .map(|it| split_command(it, default_partition, slots, &mut fragments))
                 .collect();
             let single = statement.watched.is_none().then(|| joins.pop()).flatten();
             let join = single.unwrap_or_else(|| Join {
-                partitions: shares.keys().copied().collect(),
+                partitions: fragments.keys().copied().collect(),
                 is_write: joins.iter().any(|join| join.is_write),
-                how: How::Transaction(joins),
+                aggregation: Aggregation::Transaction(joins),
             });
-            for (number, commands) in shares {
-                let share = Statement {
+            for (number, commands) in fragments {
+                let fragment = Statement {
                     database: statement.database,
                     watched: statement.watched.clone(),
                     commands,
                 };
-                add(number, share);
+                add(number, fragment);
             }
             return join;
         }
@@ -214,54 +215,58 @@ fn divide(
         .for_each(|number| add(*number, statement.clone()));
     let command = statement.commands.first().map_or(&[][..], Vec::as_slice);
     let is_everywhere = route == Route::Everywhere;
-    let asks_for_scripts =
+    let is_script_exists =
         is_everywhere && matches!(ScriptUse::of(command), Some(ScriptUse::Exists(_)));
     Join {
         partitions,
-        how: if asks_for_scripts {
-            How::All
+        aggregation: if is_script_exists {
+            Aggregation::And
         } else {
-            How::Same
+            Aggregation::First
         },
         is_write: is_everywhere && is_write(command),
     }
 }
 
 /// Splits a command, and appends its fragments to `fragments`. A command without keys goes to `default_partition`.
-fn divide_command(
+fn split_command(
     command: &[Bytes],
-    home: u16,
+    default_partition: u16,
     slots: Slots,
-    shares: &mut BTreeMap<u16, Vec<Vec<Bytes>>>,
+    fragments: &mut BTreeMap<u16, Vec<Vec<Bytes>>>,
 ) -> Join {
-    let mut own: BTreeMap<u16, Vec<Bytes>> = BTreeMap::new();
-    let how = if let (Some(kind), [name, arguments @ ..]) = (Divisible::of(command), command) {
-        let mut order = Vec::new();
-        for some in arguments.chunks(kind.arguments) {
-            let number = some.first().map_or(home, |key| slots.number_of(key));
-            own.entry(number)
-                .or_insert_with(|| vec![name.clone()])
-                .extend_from_slice(some);
-            order.push(number);
-        }
-        match kind.joined {
-            Joined::Values => How::Values(order),
-            Joined::First => How::Same,
-            Joined::Sum => How::Sum,
-        }
-    } else {
-        let first = keys(command).next();
-        let number = first.map_or(home, |key| slots.number_of(key));
-        own.insert(number, command.to_vec());
-        How::Same
-    };
-    let partitions = own.keys().copied().collect();
-    for (number, share) in own {
-        shares.entry(number).or_default().push(share);
+    let mut by_partition: BTreeMap<u16, Vec<Bytes>> = BTreeMap::new();
+    let aggregation =
+        if let (Some(kind), [name, arguments @ ..]) = (MultiKeyCommand::of(command), command) {
+            let mut order = Vec::new();
+            for chunk in arguments.chunks(kind.arguments) {
+                let number = chunk
+                    .first()
+                    .map_or(default_partition, |key| slots.partition_of(key));
+                by_partition
+                    .entry(number)
+                    .or_insert_with(|| vec![name.clone()])
+                    .extend_from_slice(chunk);
+                order.push(number);
+            }
+            match kind.joined {
+                Joined::Values => Aggregation::Values(order),
+                Joined::First => Aggregation::First,
+                Joined::Sum => Aggregation::Sum,
+            }
+        } else {
+            let first = keys(command).next();
+            let number = first.map_or(default_partition, |key| slots.partition_of(key));
+            by_partition.insert(number, command.to_vec());
+            Aggregation::First
+        };
+    let partitions = by_partition.keys().copied().collect();
+    for (number, fragment) in by_partition {
+        fragments.entry(number).or_default().push(fragment);
     }
     Join {
         partitions,
-        how,
+        aggregation,
         is_write: is_write(command),
     }
 }
@@ -278,28 +283,28 @@ fn is_write(command: &[Bytes]) -> bool {
 impl Join {
     /// Builds the joined reply. `next` takes the next reply of a partition.
     fn reply(self, next: &mut dyn FnMut(u16) -> Option<Reply>) -> Reply {
-        let wrong = || error("ERR a leader has sent a reply that does not fit the command");
+        let malformed = || error("ERR a leader has sent a reply that does not fit the command");
         if let [number] = self.partitions[..] {
-            return next(number).unwrap_or_else(wrong);
+            return next(number).unwrap_or_else(malformed);
         }
         let replies = self.partitions.iter().map(|number| next(*number));
-        let mut replies: Vec<Reply> = replies.map(|it| it.unwrap_or_else(wrong)).collect();
+        let mut replies: Vec<Reply> = replies.map(|it| it.unwrap_or_else(malformed)).collect();
         if let Some(failure) = failure(&replies, self.is_write) {
             return failure;
         }
         let mut arrays: BTreeMap<u16, std::vec::IntoIter<Reply>> = BTreeMap::new();
-        if !matches!(self.how, How::Same | How::Sum) {
+        if !matches!(self.aggregation, Aggregation::First | Aggregation::Sum) {
             for (number, reply) in self.partitions.into_iter().zip(replies.drain(..)) {
                 let Reply::Array(items) = reply else {
-                    return wrong();
+                    return malformed();
                 };
                 arrays.insert(number, items.into_iter());
             }
         }
         let mut next = |number| arrays.get_mut(&number)?.next();
-        match self.how {
-            How::Same => replies.into_iter().next().unwrap_or_else(wrong),
-            How::Sum => {
+        match self.aggregation {
+            Aggregation::First => replies.into_iter().next().unwrap_or_else(malformed),
+            Aggregation::Sum => {
                 let count = |reply: &Reply| {
                     if let Reply::Integer(count) = reply {
                         *count
@@ -309,7 +314,7 @@ impl Join {
                 };
                 Reply::Integer(replies.iter().map(count).sum())
             }
-            How::All => {
+            Aggregation::And => {
                 let arrays = arrays.into_values().map(Vec::from_iter);
                 let all = arrays.reduce(|all, more| {
                     let both = all.into_iter().zip(more);
@@ -318,11 +323,13 @@ impl Join {
                 });
                 Reply::Array(all.unwrap_or_default())
             }
-            How::Values(order) => {
-                let values = order.into_iter().map(|it| next(it).unwrap_or_else(wrong));
+            Aggregation::Values(order) => {
+                let values = order
+                    .into_iter()
+                    .map(|it| next(it).unwrap_or_else(malformed));
                 Reply::Array(values.collect())
             }
-            How::Transaction(joins) => {
+            Aggregation::Transaction(joins) => {
                 Reply::Array(joins.into_iter().map(|it| it.reply(&mut next)).collect())
             }
         }
@@ -350,7 +357,7 @@ mod tests {
     use crate::Port;
 
     /// `a` is in the second of two partitions, `b` and `c` are in the first.
-    fn division(commands: &'static str) -> ScatterGather {
+    fn scatter(commands: &'static str) -> ScatterGather {
         let first = PartitionId {
             keyspace: KeyspaceId(1),
             index: *PartitionId::indexes(KeyspaceKind::Redis, 2).start(),
@@ -364,8 +371,8 @@ mod tests {
         ScatterGather::new(&statements, Slots::new(Some(first), Port::Ordinary, 0))
     }
 
-    fn round(division: &mut ScatterGather) -> Vec<(u16, usize)> {
-        let round = division.next_round(1 << 30).into_iter();
+    fn round(gather: &mut ScatterGather) -> Vec<(u16, usize)> {
+        let round = gather.next_round(1 << 30).into_iter();
         round
             .map(|(number, statements)| (number, statements.len()))
             .collect()
@@ -373,18 +380,18 @@ mod tests {
 
     #[test]
     fn a_partition_that_is_ahead_waits_until_its_replies_are_taken() {
-        let mut division = division("GET a|GET b|GET c|GET a");
-        assert_eq!(round(&mut division), [(1, 2), (0, 2)]);
-        division.on_replies(0, vec![Reply::ONE]);
-        assert_eq!(division.take_replies(), []);
-        assert_eq!(round(&mut division), [(1, 2)]);
-        division.on_replies(1, vec![Reply::ZERO, Reply::Null]);
-        assert_eq!(round(&mut division), []);
-        assert_eq!(division.take_replies(), [Reply::ZERO, Reply::ONE]);
-        assert_eq!(round(&mut division), [(0, 1)]);
-        division.on_replies(0, vec![Reply::OK]);
-        assert_eq!(division.take_replies(), [Reply::OK, Reply::Null]);
-        assert!(division.is_empty() && division.held_bytes == 0);
+        let mut gather = scatter("GET a|GET b|GET c|GET a");
+        assert_eq!(round(&mut gather), [(1, 2), (0, 2)]);
+        gather.on_replies(0, vec![Reply::ONE]);
+        assert_eq!(gather.take_replies(), []);
+        assert_eq!(round(&mut gather), [(1, 2)]);
+        gather.on_replies(1, vec![Reply::ZERO, Reply::Null]);
+        assert_eq!(round(&mut gather), []);
+        assert_eq!(gather.take_replies(), [Reply::ZERO, Reply::ONE]);
+        assert_eq!(round(&mut gather), [(0, 1)]);
+        gather.on_replies(0, vec![Reply::OK]);
+        assert_eq!(gather.take_replies(), [Reply::OK, Reply::Null]);
+        assert!(gather.is_empty() && gather.buffered_bytes == 0);
     }
 
     #[test]
@@ -396,25 +403,25 @@ mod tests {
             ("DEL a b", error("LOADING no leader"), "LOADING"),
             ("EXISTS a b", Reply::ONE, "LOADING"),
         ] {
-            let mut division = division(command);
-            division.on_replies(0, vec![first]);
-            division.on_failure(1, error("LOADING no leader"));
-            assert!(division.take_replies()[0].is_error(expected), "{command}");
+            let mut gather = scatter(command);
+            gather.on_replies(0, vec![first]);
+            gather.on_failure(1, error("LOADING no leader"));
+            assert!(gather.take_replies()[0].is_error(expected), "{command}");
         }
     }
 
     #[test]
     fn replies_that_wait_have_a_limit() {
         let large = |bytes| vec![Reply::Bulk(vec![0; bytes].into())];
-        let mut full = division("GET a|GET a|GET b");
-        full.on_replies(0, large(HELD_BYTES_FULL));
+        let mut full = scatter("GET a|GET a|GET b");
+        full.on_replies(0, large(BUFFERED_BYTES_FULL));
         assert_eq!(round(&mut full), [(1, 1)]);
-        let mut pipeline = division("GET a|GET a|GET b");
+        let mut pipeline = scatter("GET a|GET a|GET b");
         pipeline.on_replies(0, large(1 << 19));
         assert_eq!(pipeline.next_round(1 << 19)[0].1.len(), 1);
-        assert!(pipeline.held_bytes() >= 1 << 19);
-        let mut over = division("MGET a b");
-        over.on_replies(0, large(HELD_BYTES_MAX));
+        assert!(pipeline.buffered_bytes() >= 1 << 19);
+        let mut over = scatter("MGET a b");
+        over.on_replies(0, large(BUFFERED_BYTES_MAX));
         assert_eq!(round(&mut over), []);
         assert!(over.take_replies()[0].is_error("ERR"));
     }

@@ -18,25 +18,25 @@ pub struct Scripts(Mutex<ScriptTexts>);
 
 /// Describes the `SCRIPT` statements that were added to a batch.
 #[derive(Debug, Default)]
-pub(crate) struct Added {
+pub(crate) struct ScriptStatements {
     /// The number of `SCRIPT LOAD` statements before the client's.
     loads: usize,
     /// The number of the client's statements.
     statements: usize,
     /// One for each lookup after the client's statements: the script's source, if the client sent it.
-    questions: Vec<Option<Bytes>>,
+    lookups: Vec<Option<Bytes>>,
     has_flush: bool,
 }
 
 impl Scripts {
     /// Adds statements that load cached scripts, and that look up the others at the leader. `None` if the batch uses no scripts.
-    pub(crate) fn add_statements(&self, batch: &mut CommandBatch) -> Option<Added> {
+    pub(crate) fn add_statements(&self, batch: &mut CommandBatch) -> Option<ScriptStatements> {
         let commands = batch.statements.iter().flat_map(|it| &it.commands);
         let mut uses = commands.filter_map(|one| ScriptUse::of(one)).peekable();
         uses.peek()?;
-        let mut added = Added::default();
+        let mut added = ScriptStatements::default();
         let mut texts = self.texts();
-        let mut room = COMMAND_BYTES_MAX.saturating_sub(batch.size());
+        let mut free_bytes = COMMAND_BYTES_MAX.saturating_sub(batch.size());
         let (mut before, mut after, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
         for used in uses {
             let computed;
@@ -63,15 +63,15 @@ impl Scripts {
                     continue;
                 }
                 match texts.text(sha).filter(|_| !added.has_flush) {
-                    Some(text) if sent.is_none() && text.len() <= room => {
-                        room -= text.len();
+                    Some(text) if sent.is_none() && text.len() <= free_bytes => {
+                        free_bytes -= text.len();
                         before.push(statement("LOAD", text));
                     }
                     Some(_) => {}
                     // Leaders of earlier releases answer `SHOW` with an error.
                     None => {
                         after.push(statement(sent.map_or("SHOW", |_| "EXISTS"), sha.clone()));
-                        added.questions.push(sent.cloned());
+                        added.lookups.push(sent.cloned());
                     }
                 }
             }
@@ -87,17 +87,21 @@ impl Scripts {
     }
 
     /// Updates the cache from the replies to the added statements, and returns the replies to the client's statements.
-    pub(crate) fn take_replies(&self, added: Added, mut replies: Vec<Reply>) -> Vec<Reply> {
+    pub(crate) fn take_replies(
+        &self,
+        added: ScriptStatements,
+        mut replies: Vec<Reply>,
+    ) -> Vec<Reply> {
         if added.has_flush {
             *self.texts() = ScriptTexts::default();
         }
         replies.drain(..added.loads.min(replies.len()));
-        if added.questions.is_empty() {
+        if added.lookups.is_empty() {
             return replies;
         }
         let answers = replies.split_off(added.statements.min(replies.len()));
-        for question in added.questions.into_iter().zip(answers) {
-            match question {
+        for lookup in added.lookups.into_iter().zip(answers) {
+            match lookup {
                 (Some(text), Reply::Array(exists)) if exists == [Reply::ONE] => {
                     self.texts().add(&text);
                 }

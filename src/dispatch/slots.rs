@@ -43,7 +43,7 @@ pub struct Slots {
     pub port: Port,
     splits_transactions: bool,
     /// The partition for commands without keys.
-    pub(crate) home: u16,
+    pub(crate) default_partition: u16,
 }
 
 /// Where a statement must go.
@@ -54,7 +54,7 @@ pub(crate) enum Route {
     /// All keys are in the partition with this number.
     To(u16),
     /// The keys span several partitions.
-    Divided,
+    Split,
     /// Every partition must run the statement.
     Everywhere,
 }
@@ -69,7 +69,7 @@ impl Slots {
             count,
             port,
             splits_transactions: false,
-            home: u16::try_from(connection % u64::from(count)).unwrap_or(0),
+            default_partition: u16::try_from(connection % u64::from(count)).unwrap_or(0),
         }
     }
 
@@ -83,7 +83,7 @@ impl Slots {
     }
 
     /// Whether the connection sees a standalone server with a single partition.
-    pub fn is_whole(self) -> bool {
+    pub fn is_unsharded(self) -> bool {
         self.count == 1 && self.port == Port::Ordinary
     }
 
@@ -96,19 +96,19 @@ impl Slots {
     }
 
     /// The number of the partition that has a key.
-    pub(crate) fn number_of(self, key: &[u8]) -> u16 {
+    pub(crate) fn partition_of(self, key: &[u8]) -> u16 {
         Slot::of(key).partition(self.count)
     }
 
     /// Whether a command passes the cross-slot check. `is_queued` is true inside `MULTI`.
     pub fn allows(self, command: &[Bytes], is_queued: bool) -> bool {
-        let may_divide = if is_queued {
+        let may_split = if is_queued {
             self.splits_transactions
         } else {
             self.port == Port::Ordinary
         };
         self.count == 1
-            || may_divide && Divisible::of(command).is_some()
+            || may_split && MultiKeyCommand::of(command).is_some()
             || have_one_slot(keys(command).map(|key| &key[..]))
     }
 
@@ -116,20 +116,20 @@ impl Slots {
     pub fn allows_transaction(self, statement: &Statement) -> bool {
         let is_joint =
             |command: &Vec<Bytes>| matches!(routing(command), Routing::Joint | Routing::Everywhere);
-        let may_divide = || {
+        let may_split = || {
             self.splits_transactions
                 && statement.watched.iter().all(Vec::is_empty)
                 && !statement.commands.iter().any(is_joint)
         };
-        self.count == 1 || may_divide() || have_one_slot(statement_keys(statement))
+        self.count == 1 || may_split() || have_one_slot(statement_keys(statement))
     }
 
     pub(crate) fn route(self, statement: &Statement) -> Route {
-        let mut numbers = statement_keys(statement).map(|key| self.number_of(key));
+        let mut numbers = statement_keys(statement).map(|key| self.partition_of(key));
         let command = statement.commands.first();
         match (numbers.next(), &statement.watched, command) {
             (Some(first), ..) if numbers.all(|number| number == first) => Route::To(first),
-            (Some(_), ..) => Route::Divided,
+            (Some(_), ..) => Route::Split,
             (None, None, Some(command)) if routing(command) == Routing::Everywhere => {
                 Route::Everywhere
             }
@@ -147,22 +147,22 @@ impl Slots {
             match self.route(statement) {
                 Route::Anywhere => {}
                 Route::To(number) if *common.get_or_insert(number) == number => {}
-                Route::To(_) | Route::Divided | Route::Everywhere => return None,
+                Route::To(_) | Route::Split | Route::Everywhere => return None,
             }
         }
-        Some(common.unwrap_or(self.home))
+        Some(common.unwrap_or(self.default_partition))
     }
 }
 
 /// A command that treats each key independently, such as `MGET` or `DEL`, and so can be split among partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Divisible {
+pub(crate) struct MultiKeyCommand {
     pub(crate) joined: Joined,
     /// How many arguments belong to each key.
     pub(crate) arguments: usize,
 }
 
-impl Divisible {
+impl MultiKeyCommand {
     /// `None` if the command cannot be split, or if a key lacks its value.
     pub(crate) fn of(command: &[Bytes]) -> Option<Self> {
         let (name, rest) = command.split_first()?;

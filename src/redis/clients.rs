@@ -22,8 +22,8 @@ const PAGE_BYTES_FULL: usize = 256 << 10;
 pub(super) struct ClientRecord {
     pub(super) id: u64,
     pub(super) address: SocketAddr,
-    began: Instant,
-    shown: Mutex<Shown>,
+    connected_at: Instant,
+    info: Mutex<ClientInfo>,
     /// Ends the connection.
     pub(super) kill: CancellationToken,
     /// The invalidations that other connections redirect to this one.
@@ -32,7 +32,7 @@ pub(super) struct ClientRecord {
 
 /// The mutable fields of `CLIENT INFO`.
 #[derive(Clone, Debug)]
-pub(super) struct Shown {
+pub(super) struct ClientInfo {
     pub(super) name: Bytes,
     pub(super) lib_name: Bytes,
     pub(super) lib_version: Bytes,
@@ -46,7 +46,7 @@ pub(super) struct Shown {
     /// The numbers of subscribed channels, patterns and shard channels.
     pub(super) subscriptions: [usize; 3],
     pub(super) command: &'static str,
-    pub(super) used: Instant,
+    pub(super) last_active: Instant,
     /// The reply to `CLIENT GETREDIR`.
     pub(super) redirect: i64,
     pub(super) blocking: Blocking,
@@ -58,7 +58,7 @@ pub(super) enum Blocking {
     No,
     Yes,
     /// `CLIENT UNBLOCK` has told the command to stop waiting.
-    Ended(Unblock),
+    Unblocked(Unblock),
 }
 
 /// How `CLIENT UNBLOCK` ends a command.
@@ -70,7 +70,7 @@ pub(super) enum Unblock {
 
 /// Matches the connections that meet all of the given conditions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Selection {
+pub(super) struct ClientFilter {
     /// Restricts the caller to the connections of this token.
     pub(super) owner: Option<String>,
     pub(super) ids: Option<BTreeSet<u64>>,
@@ -98,10 +98,10 @@ pub(super) struct Page {
     pub(super) next: Option<u64>,
 }
 
-impl Selection {
-    fn has(&self, client: &ClientRecord, listen: &str) -> bool {
-        let shown = client.shown();
-        let kind = if shown.is_subscribed() {
+impl ClientFilter {
+    fn matches(&self, client: &ClientRecord, listen: &str) -> bool {
+        let info = client.info();
+        let kind = if info.is_subscribed() {
             ClientKind::Subscriber
         } else {
             ClientKind::Normal
@@ -110,47 +110,47 @@ impl Selection {
         self.ids.iter().all(|ids| ids.contains(&client.id))
             && self.except != Some(client.id)
             && self.kind.is_none_or(|wanted| wanted == kind)
-            && allows(&self.owner, &shown.user)
-            && allows(&self.user, &shown.user)
+            && allows(&self.owner, &info.user)
+            && allows(&self.user, &info.user)
             && allows(&self.listen_address, listen)
             && (self.address.iter()).all(|it| *it == client.address.to_string())
     }
 }
 
-impl Shown {
+impl ClientInfo {
     pub(super) fn is_subscribed(&self) -> bool {
         self.subscriptions != [0; 3]
     }
 }
 
 impl ClientRecord {
-    pub(super) fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn info(&self) -> MutexGuard<'_, ClientInfo> {
+        self.info.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ends the client's blocking command. Returns whether the client was blocked.
-    pub(super) fn unblock(&self, how: Unblock) -> bool {
-        let blocking = &mut self.shown().blocking;
+    pub(super) fn unblock(&self, reason: Unblock) -> bool {
+        let blocking = &mut self.info().blocking;
         let is_blocked = *blocking == Blocking::Yes;
         if is_blocked {
-            *blocking = Blocking::Ended(how);
+            *blocking = Blocking::Unblocked(reason);
         }
         is_blocked
     }
 
     /// The client's line in `CLIENT LIST`, without a line break.
     pub(super) fn line(&self, listen: &str) -> String {
-        let shown = self.shown().clone();
+        let info = self.info().clone();
         let flags = [
-            shown.is_subscribed().then_some('P'),
-            shown.queued.map(|_| 'x'),
-            (shown.blocking == Blocking::Yes).then_some('b'),
-            (shown.redirect >= 0).then_some('t'),
+            info.is_subscribed().then_some('P'),
+            info.queued.map(|_| 'x'),
+            (info.blocking == Blocking::Yes).then_some('b'),
+            (info.redirect >= 0).then_some('t'),
         ];
         let flags: String = flags.into_iter().flatten().collect();
         let flags = if flags.is_empty() { "N" } else { &flags };
-        let [sub, psub, ssub] = shown.subscriptions;
-        let queued = shown
+        let [sub, psub, ssub] = info.subscriptions;
+        let queued = info
             .queued
             .map_or(-1, |count| i64::try_from(count).unwrap_or(i64::MAX));
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -160,17 +160,17 @@ impl ClientRecord {
              user={} redir={} resp={} lib-name={} lib-ver={}",
             self.id,
             self.address,
-            text(&shown.name),
-            self.began.elapsed().as_secs(),
-            shown.used.elapsed().as_secs(),
-            shown.database,
-            shown.watched,
-            shown.command,
-            shown.user,
-            shown.redirect,
-            shown.protocol,
-            text(&shown.lib_name),
-            text(&shown.lib_version),
+            text(&info.name),
+            self.connected_at.elapsed().as_secs(),
+            info.last_active.elapsed().as_secs(),
+            info.database,
+            info.watched,
+            info.command,
+            info.user,
+            info.redirect,
+            info.protocol,
+            text(&info.lib_name),
+            text(&info.lib_version),
         )
     }
 }
@@ -190,10 +190,10 @@ impl Drop for Registration<'_> {
 
 /// All open connections.
 #[derive(Debug)]
-pub(super) struct Clients(Mutex<Numbered>);
+pub(super) struct Clients(Mutex<Registry>);
 
 #[derive(Debug)]
-struct Numbered {
+struct Registry {
     first_id: u64,
     total: u64,
     open: BTreeMap<u64, Arc<ClientRecord>>,
@@ -201,7 +201,7 @@ struct Numbered {
 
 impl Clients {
     pub(super) fn new(node: NodeId) -> Self {
-        Self(Mutex::new(Numbered {
+        Self(Mutex::new(Registry {
             // Clients may still know ids from before a restart.
             first_id: first_id(node) + fastrand::u64(..1 << 31),
             total: 0,
@@ -209,7 +209,7 @@ impl Clients {
         }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Numbered> {
+    fn lock(&self) -> MutexGuard<'_, Registry> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -222,8 +222,8 @@ impl Clients {
         let record = Arc::new(ClientRecord {
             id,
             address,
-            began: now,
-            shown: Mutex::new(Shown {
+            connected_at: now,
+            info: Mutex::new(ClientInfo {
                 name: Bytes::new(),
                 lib_name: Bytes::new(),
                 lib_version: Bytes::new(),
@@ -234,7 +234,7 @@ impl Clients {
                 watched: 0,
                 subscriptions: [0; 3],
                 command: "NULL",
-                used: now,
+                last_active: now,
                 redirect: -1,
                 blocking: Blocking::No,
             }),
@@ -258,16 +258,16 @@ impl Clients {
     }
 
     /// The matching connections, ordered by id. `listen` is the address of this endpoint.
-    pub(super) fn select(&self, selection: &Selection, listen: &str) -> Vec<Arc<ClientRecord>> {
+    pub(super) fn select(&self, filter: &ClientFilter, listen: &str) -> Vec<Arc<ClientRecord>> {
         let mut all: Vec<_> = self.lock().open.values().cloned().collect();
-        all.retain(|client| selection.has(client, listen));
+        all.retain(|client| filter.matches(client, listen));
         all
     }
 
     /// The page of matching connections that begins after the id `after`.
-    pub(super) fn page(&self, selection: &Selection, after: u64, listen: &str) -> Page {
+    pub(super) fn page(&self, filter: &ClientFilter, after: u64, listen: &str) -> Page {
         let mut page = Page::default();
-        let selected = self.select(selection, listen);
+        let selected = self.select(filter, listen);
         for client in selected.iter().filter(|client| client.id > after) {
             // Writing to a string does not fail.
             _ = writeln!(page.lines, "{}", client.line(listen));

@@ -71,7 +71,7 @@ pub(crate) async fn serve<N: NodeHandle>(
         blocked: AtomicUsize::new(0),
     });
     server.apply_settings(&node);
-    let for_nodes = stop.run_until_cancelled(peers::answer_all(&clients, &node));
+    let for_nodes = stop.run_until_cancelled(peers::serve(&clients, &node));
     let for_clients = listeners.into_iter().map(|(port, listener)| {
         let listen = ListenOptions {
             tls: options.tls.clone(),
@@ -88,7 +88,7 @@ pub(crate) async fn serve<N: NodeHandle>(
 /// For a node without a Redis port: answers the other endpoints of its region until `stop`.
 pub(crate) async fn serve_nodes<N: NodeHandle>(node: N, stop: CancellationToken) {
     let clients = Clients::new(node.node());
-    stop.run_until_cancelled(peers::answer_all(&clients, &node))
+    stop.run_until_cancelled(peers::serve(&clients, &node))
         .await;
 }
 

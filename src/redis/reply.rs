@@ -68,7 +68,7 @@ pub(super) fn bulk(text: impl Into<String>) -> Reply {
     Reply::Bulk(text.into().into())
 }
 
-pub(super) fn wrong_count(name: &str) -> Bytes {
+pub(super) fn wrong_arity(name: &str) -> Bytes {
     format!("ERR wrong number of arguments for '{name}' command").into()
 }
 

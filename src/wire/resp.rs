@@ -9,7 +9,7 @@ use crate::parse;
 
 /// Appends a reply in RESP2 or RESP3.
 pub fn encode(reply: &Reply, protocol: u8, out: &mut BytesMut) {
-    let is_new = protocol >= 3;
+    let is_resp3 = protocol >= 3;
     match reply {
         Reply::Status(text) => line(b'+', text, out),
         Reply::Error(text) => {
@@ -23,13 +23,13 @@ pub fn encode(reply: &Reply, protocol: u8, out: &mut BytesMut) {
         }
         Reply::Integer(value) => line(b':', value.to_string().as_bytes(), out),
         Reply::Bulk(value) => bulk(value, out),
-        Reply::Null | Reply::NullArray if is_new => out.put_slice(b"_\r\n"),
+        Reply::Null | Reply::NullArray if is_resp3 => out.put_slice(b"_\r\n"),
         Reply::Null => out.put_slice(b"$-1\r\n"),
         Reply::NullArray => out.put_slice(b"*-1\r\n"),
         Reply::Array(items) => array(b'*', items, protocol, out),
-        Reply::Set(items) => array(if is_new { b'~' } else { b'*' }, items, protocol, out),
+        Reply::Set(items) => array(if is_resp3 { b'~' } else { b'*' }, items, protocol, out),
         Reply::Map(pairs) => {
-            let (kind, count) = if is_new {
+            let (kind, count) = if is_resp3 {
                 (b'%', pairs.len())
             } else {
                 (b'*', pairs.len() * 2)
@@ -40,13 +40,13 @@ pub fn encode(reply: &Reply, protocol: u8, out: &mut BytesMut) {
                 encode(value, protocol, out);
             }
         }
-        Reply::Double(value) if is_new => line(b',', format_float(*value).as_bytes(), out),
+        Reply::Double(value) if is_resp3 => line(b',', format_float(*value).as_bytes(), out),
         Reply::Double(value) => bulk(format_float(*value).as_bytes(), out),
-        Reply::Boolean(value) if is_new => line(b'#', if *value { b"t" } else { b"f" }, out),
+        Reply::Boolean(value) if is_resp3 => line(b'#', if *value { b"t" } else { b"f" }, out),
         Reply::Boolean(value) => line(b':', if *value { b"1" } else { b"0" }, out),
-        Reply::BigNumber(digits) if is_new => line(b'(', digits, out),
+        Reply::BigNumber(digits) if is_resp3 => line(b'(', digits, out),
         Reply::BigNumber(digits) => bulk(digits, out),
-        Reply::Verbatim(text) if is_new => {
+        Reply::Verbatim(text) if is_resp3 => {
             line(b'=', text.len().to_string().as_bytes(), out);
             out.put_slice(text);
             out.put_slice(b"\r\n");

@@ -49,9 +49,9 @@ impl StageTotals {
 
     fn combine(&mut self, other: &Self, combine: fn(u64, u64) -> u64) {
         for (name, other) in &other.0 {
-            let own = self.0.entry(name.clone()).or_default();
-            own.count = combine(own.count, other.count);
-            own.micros = combine(own.micros, other.micros);
+            let total = self.0.entry(name.clone()).or_default();
+            total.count = combine(total.count, other.count);
+            total.micros = combine(total.micros, other.micros);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_core::evaluation::{KeyCount, Reply};
 use sterna_core::{Consistency, Feature, Token};
-use sterna_dispatch::UNSERVED_MAX;
+use sterna_dispatch::RETRY_TIMEOUT;
 use sterna_evaluator::{is_allowed, parse_integer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
@@ -16,8 +16,8 @@ use crate::api::{Api, Error, NodeHandle};
 use crate::redis::connection::Connection;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{bulk, error, is_retryable, verbatim};
-use crate::redis::routing::calls::request;
-use crate::redis::routing::cluster::shown_partitions;
+use crate::redis::routing::calls::request_context;
+use crate::redis::routing::cluster::visible_partitions;
 
 use super::info;
 
@@ -36,20 +36,20 @@ const SCANNED_PARTITIONS_MAX: usize = 64;
 
 /// A command that covers all keys of the keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum OnAllKeys {
+pub(crate) enum AllKeysCommand {
     /// `KEYS`, with its pattern.
     Keys(Bytes),
     /// `SCAN`, with its cursor and its options.
     Scan(u64, Vec<Bytes>),
-    Random,
-    Count,
+    RandomKey,
+    DbSize,
     /// `INFO`, with its sections.
     Info(Vec<Bytes>),
 }
 
 type Counts = BTreeMap<u8, KeyCount>;
 
-impl OnAllKeys {
+impl AllKeysCommand {
     /// `None` for other commands, and for invalid ones, which the leader refuses. `name` is lowercase.
     pub(crate) fn of<N: NodeHandle>(
         name: &[u8],
@@ -60,12 +60,14 @@ impl OnAllKeys {
         let may = |command: &[Bytes]| is_allowed(&state.caller.command_access(), command);
         match (name, command.get(1..)?) {
             (b"keys", [pattern]) if may(command) => Some(Self::Keys(pattern.clone())),
-            (b"scan", [cursor, options @ ..]) if !state.slots.is_whole() && may(command) => {
+            (b"scan", [cursor, options @ ..]) if !state.slots.is_unsharded() && may(command) => {
                 let cursor = std::str::from_utf8(cursor).ok()?.parse().ok()?;
                 Some(Self::Scan(cursor, options.to_vec()))
             }
-            (b"randomkey", []) if !state.slots.is_whole() && may(command) => Some(Self::Random),
-            (b"dbsize", []) if can_count(state, api) => Some(Self::Count),
+            (b"randomkey", []) if !state.slots.is_unsharded() && may(command) => {
+                Some(Self::RandomKey)
+            }
+            (b"dbsize", []) if can_count(state, api) => Some(Self::DbSize),
             (b"info", sections)
                 if info::is_wanted("regions", sections)
                     || info::is_wanted("keyspace", sections) && can_count(state, api) =>
@@ -83,23 +85,23 @@ fn can_count<N: NodeHandle>(state: &ClientState, api: &Api<N>) -> bool {
 }
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    pub(crate) async fn on_all_keys(
+    pub(crate) async fn run_on_all_keys(
         &mut self,
-        command: &OnAllKeys,
+        command: &AllKeysCommand,
         api: &Api<N>,
     ) -> Result<Reply, Error> {
         match command {
-            OnAllKeys::Keys(pattern) => self.keys(pattern, api).await,
-            OnAllKeys::Scan(cursor, options) => self.scan(*cursor, options, api).await,
-            OnAllKeys::Random => self.random_key(api).await,
-            OnAllKeys::Count => {
+            AllKeysCommand::Keys(pattern) => self.keys(pattern, api).await,
+            AllKeysCommand::Scan(cursor, options) => self.scan(*cursor, options, api).await,
+            AllKeysCommand::RandomKey => self.random_key(api).await,
+            AllKeysCommand::DbSize => {
                 let database = self.state.database;
-                let own = |counts: &Counts| counts.get(&database).map_or(0, |count| count.keys);
-                let is_enough = |counts: &Counts| own(counts) >= DBSIZE_COUNTED_MAX;
+                let keys = |counts: &Counts| counts.get(&database).map_or(0, |count| count.keys);
+                let is_enough = |counts: &Counts| keys(counts) >= DBSIZE_COUNTED_MAX;
                 let counts = self.count(is_enough, api).await?;
-                Ok(Reply::Integer(own(&counts).try_into().unwrap_or(i64::MAX)))
+                Ok(Reply::Integer(keys(&counts).try_into().unwrap_or(i64::MAX)))
             }
-            OnAllKeys::Info(sections) => self.info(sections, api).await,
+            AllKeysCommand::Info(sections) => self.info(sections, api).await,
         }
     }
 
@@ -141,7 +143,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
     ) -> Result<Result<(u64, Vec<Reply>), Reply>, Error> {
         let command = [&["SCAN".into(), cursor.to_string().into()], options].concat();
-        let reply = self.ask(Some(partition), command, api).await;
+        let reply = self.call_internal(Some(partition), command, api).await;
         let Reply::Array(page) = reply else {
             return Ok(Err(reply));
         };
@@ -160,7 +162,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             "1000".into(),
         ];
         let (mut keys, mut bytes) = (Vec::new(), 0);
-        for partition in shown_partitions(self.state.slots, api) {
+        for partition in visible_partitions(self.state.slots, api) {
             let mut cursor = Some(0);
             while let Some(from) = cursor {
                 let (next, found) = match self.page(partition, from, &options, api).await? {
@@ -192,7 +194,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         let mut keys = Vec::new();
         let reply =
             |cursor: u64, keys| Reply::Array(vec![bulk(cursor.to_string()), Reply::Array(keys)]);
-        let partitions = shown_partitions(self.state.slots, api).into_iter();
+        let partitions = visible_partitions(self.state.slots, api).into_iter();
         let left = partitions.filter(|partition| u64::from(*partition) >= cursor >> inner_bits);
         for (scanned, partition) in left.enumerate() {
             if scanned == SCANNED_PARTITIONS_MAX || scanned > 0 && keys.len() >= count.unwrap_or(10)
@@ -221,11 +223,11 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     async fn random_key(&mut self, api: &Api<N>) -> Result<Reply, Error> {
-        let mut partitions = shown_partitions(self.state.slots, api);
+        let mut partitions = visible_partitions(self.state.slots, api);
         fastrand::Rng::with_seed(api.node.now().0).shuffle(&mut partitions);
         for partition in partitions {
             let reply = self
-                .ask(Some(partition), vec!["RANDOMKEY".into()], api)
+                .call_internal(Some(partition), vec!["RANDOMKEY".into()], api)
                 .await;
             if reply != Reply::Null {
                 return Ok(reply);
@@ -241,14 +243,14 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
     ) -> Result<Counts, Error> {
         let (caller, mut served_at) = (self.state.caller.clone(), Instant::now());
-        let mut request = request(api, &caller, Duration::ZERO)?;
+        let mut request = request_context(api, &caller, Duration::ZERO)?;
         request.consistency = Some(Consistency::Regional);
         let mut all = Counts::new();
-        for partition in shown_partitions(self.state.slots, api) {
-            let (mut own, mut from) = (Counts::new(), Token(0));
+        for partition in visible_partitions(self.state.slots, api) {
+            let (mut in_partition, mut from) = (Counts::new(), Token(0));
             loop {
                 let (page, next) = match api.count_keys((partition, from), &request).await {
-                    Err(why) if is_retryable(&why) && served_at.elapsed() < UNSERVED_MAX => {
+                    Err(why) if is_retryable(&why) && served_at.elapsed() < RETRY_TIMEOUT => {
                         if self.pause(api).await {
                             continue;
                         }
@@ -257,15 +259,15 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                     page => page?,
                 };
                 served_at = Instant::now();
-                add(&mut own, &page, |count| count);
+                add(&mut in_partition, &page, |count| count);
                 add(&mut all, &page, |count| count);
                 let Some(next) = next else { break };
                 if is_enough(&all) {
                     // Key hashes are uniformly distributed.
                     let rest =
-                        |part| u128::from(part) * u128::from(!next.0) / u128::from(next.0.max(1));
-                    add(&mut all, &own, |part| {
-                        rest(part).try_into().unwrap_or(u64::MAX)
+                        |count| u128::from(count) * u128::from(!next.0) / u128::from(next.0.max(1));
+                    add(&mut all, &in_partition, |count| {
+                        rest(count).try_into().unwrap_or(u64::MAX)
                     });
                     break;
                 }

@@ -10,7 +10,7 @@ use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{api_error, error};
 
 use super::REDIS_VERSION;
-use super::client::{BAD_NAME, is_name};
+use super::client::{BAD_NAME, is_valid_name};
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// Every token is longer than this.
@@ -32,7 +32,7 @@ impl ClientState {
     pub(crate) fn auth<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let logged_in = match arguments {
             // Without access control, a token only selects its keyspace.
-            [token] if !is_checked(token, api) => {
+            [token] if !must_be_token(token, api) => {
                 return error(
                     "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
                      configuration is correct?",
@@ -52,7 +52,7 @@ impl ClientState {
         password: &[u8],
         api: &Api<N>,
     ) -> Result<(), Bytes> {
-        if !is_checked(password, api) {
+        if !must_be_token(password, api) {
             return self.choose_keyspace(user, api);
         }
         let checked = check_token(user, password, api);
@@ -64,7 +64,7 @@ impl ClientState {
             }
             Err(_) => {}
         }
-        self.identify(api);
+        self.authenticate(api);
         checked.map(drop)
     }
 
@@ -77,22 +77,22 @@ impl ClientState {
                 // After a mistyped name, a lock meant for a strong keyspace must not be taken in an eventually consistent one.
                 if api.topology.keyspaces.iter().any(|it| it.is_strong) {
                     self.login = Login::Failed;
-                    self.identify(api);
+                    self.authenticate(api);
                 }
                 return Err(WRONG_PASSWORD.into());
             };
             self.login = Login::Keyspace(keyspace.name.clone());
-        } else if self.is_stranger() {
+        } else if self.needs_auth() {
             return Err(WRONG_PASSWORD.into());
         } else if matches!(self.login, Login::Keyspace(_)) {
             self.login = Login::None;
         }
-        self.identify(api);
+        self.authenticate(api);
         Ok(())
     }
 
     /// Checks the client's credentials again, because tokens and certificates can expire or be revoked.
-    pub(crate) fn identify<N: NodeHandle>(&mut self, api: &Api<N>) {
+    pub(crate) fn authenticate<N: NodeHandle>(&mut self, api: &Api<N>) {
         let found = match (&self.login, &self.client.admin) {
             (Login::Token(token), _) => api.token_holder(token),
             (Login::Keyspace(name), _) => Ok(Caller::in_keyspace(name)),
@@ -146,7 +146,7 @@ impl ClientState {
                     rest = after;
                 }
                 [value, after @ ..] if option.eq_ignore_ascii_case(b"setname") => {
-                    if !is_name(value) {
+                    if !is_valid_name(value) {
                         return error(BAD_NAME);
                     }
                     name = Some(value);
@@ -158,14 +158,14 @@ impl ClientState {
                 }
             }
         }
-        if self.is_stranger() {
+        if self.needs_auth() {
             return error(
                 "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> \
                  option can be used to authenticate the client and select the RESP protocol version at the same time",
             );
         }
         if let Some(name) = name {
-            self.record.shown().name = Bytes::copy_from_slice(name);
+            self.record.info().name = Bytes::copy_from_slice(name);
         }
         self.protocol = protocol;
         let text = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));
@@ -183,7 +183,7 @@ impl ClientState {
 }
 
 /// Whether a password must be a valid token. Without access control it is ignored, unless it looks like a token, even a mistyped one.
-fn is_checked<N: NodeHandle>(password: &[u8], api: &Api<N>) -> bool {
+fn must_be_token<N: NodeHandle>(password: &[u8], api: &Api<N>) -> bool {
     let text = String::from_utf8_lossy(password);
     let has_name =
         |name: &String| text.contains(&format!("{name}.")) && text.len() > TOKEN_BYTES_MIN;

@@ -5,8 +5,8 @@ use sterna_evaluator::Reply;
 
 use crate::api::{Api, NodeHandle};
 use crate::redis::address;
-use crate::redis::connection::client_state::{ClientState, Silence};
-use crate::redis::reply::{encoded, error, unknown_subcommand, verbatim, wrong_count};
+use crate::redis::connection::client_state::{ClientState, ReplyMode};
+use crate::redis::reply::{encoded, error, unknown_subcommand, verbatim, wrong_arity};
 
 pub(crate) const BAD_NAME: &str =
     "ERR Client names cannot contain spaces, newlines or special characters.";
@@ -23,17 +23,17 @@ impl ClientState {
         let reply = match (subcommand.to_ascii_lowercase().as_slice(), rest) {
             (b"id", []) => Reply::Integer(i64::try_from(self.record.id).unwrap_or(i64::MAX)),
             (b"getname", []) => {
-                let name = self.record.shown().name.clone();
+                let name = self.record.info().name.clone();
                 Reply::bulk_or_null(Some(name).filter(|name| !name.is_empty()))
             }
-            (b"setname", [name]) if is_name(name) => {
-                self.record.shown().name = Bytes::copy_from_slice(name);
+            (b"setname", [name]) if is_valid_name(name) => {
+                self.record.info().name = Bytes::copy_from_slice(name);
                 Reply::OK
             }
             (b"setname", [_]) => error(BAD_NAME),
             (b"setinfo", [what, value]) => self.set_info(what, value),
             (b"info", []) => verbatim(&format!("{}\n", self.record.line(address(api)))),
-            (b"reply", [mode]) => return self.set_silence(mode),
+            (b"reply", [mode]) => return self.set_reply_mode(mode),
             (b"no-evict" | b"no-touch", [mode]) if is_switch(mode) => Reply::OK,
             (b"unpause", []) => Reply::OK,
             (b"getredir", []) => Reply::Integer(self.redirect()),
@@ -46,7 +46,7 @@ impl ClientState {
                 b"id" | b"getname" | b"setname" | b"setinfo" | b"info" | b"reply" | b"caching"
                 | b"trackinginfo" | b"unpause" | b"getredir",
                 _,
-            ) => wrong_client_count(subcommand),
+            ) => wrong_client_arity(subcommand),
             (b"no-evict" | b"no-touch", _) => error("ERR syntax error"),
             _ => unknown_subcommand("CLIENT", subcommand),
         };
@@ -54,16 +54,16 @@ impl ClientState {
     }
 
     fn set_info(&self, what: &Bytes, value: &Bytes) -> Reply {
-        let mut shown = self.record.shown();
+        let mut info = self.record.info();
         let field = if what.eq_ignore_ascii_case(b"lib-name") {
-            &mut shown.lib_name
+            &mut info.lib_name
         } else if what.eq_ignore_ascii_case(b"lib-ver") {
-            &mut shown.lib_version
+            &mut info.lib_version
         } else {
             let what = String::from_utf8_lossy(what);
             return error(format!("ERR Unrecognized option '{what}'"));
         };
-        if !is_name(value) {
+        if !is_valid_name(value) {
             let what = String::from_utf8_lossy(what).to_ascii_lowercase();
             return error(format!(
                 "ERR {what} cannot contain spaces, newlines or special characters."
@@ -73,16 +73,16 @@ impl ClientState {
         Reply::OK
     }
 
-    fn set_silence(&mut self, mode: &Bytes) -> Bytes {
-        self.silence = match mode.to_ascii_lowercase().as_slice() {
-            b"on" => Silence::None,
-            b"off" => Silence::All,
-            b"skip" => Silence::Once,
+    fn set_reply_mode(&mut self, mode: &Bytes) -> Bytes {
+        self.reply_mode = match mode.to_ascii_lowercase().as_slice() {
+            b"on" => ReplyMode::On,
+            b"off" => ReplyMode::Off,
+            b"skip" => ReplyMode::Skip,
             _ => return encoded(&error("ERR syntax error"), self.protocol),
         };
-        match self.silence {
-            Silence::None => encoded(&Reply::OK, self.protocol),
-            Silence::Once | Silence::All => Bytes::new(),
+        match self.reply_mode {
+            ReplyMode::On => encoded(&Reply::OK, self.protocol),
+            ReplyMode::Skip | ReplyMode::Off => Bytes::new(),
         }
     }
 }
@@ -92,12 +92,12 @@ fn is_switch(mode: &[u8]) -> bool {
 }
 
 /// Whether a client name is valid. `CLIENT LIST` separates its fields with spaces.
-pub(crate) fn is_name(name: &[u8]) -> bool {
+pub(crate) fn is_valid_name(name: &[u8]) -> bool {
     name.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
 /// The error for a subcommand of `CLIENT` with too few or too many arguments.
-pub(crate) fn wrong_client_count(subcommand: &[u8]) -> Reply {
+pub(crate) fn wrong_client_arity(subcommand: &[u8]) -> Reply {
     let name = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
-    error(wrong_count(&format!("client|{name}")))
+    error(wrong_arity(&format!("client|{name}")))
 }

@@ -6,24 +6,26 @@ use bytes::Bytes;
 use sterna_core::glob;
 use sterna_evaluator::{Blocks, CommandInfo, Reply, Routing, check, commands, find, keys};
 
-use crate::redis::reply::{error, unknown_subcommand, wrong_count};
+use crate::redis::reply::{error, unknown_subcommand, wrong_arity};
 
 use super::command_docs::{self, Doc};
-use super::{OWN, known_name};
+use super::{LOCAL_COMMANDS, known_name};
 
 /// The evaluator's commands and the local ones, sorted by name.
 fn all() -> Vec<CommandInfo> {
-    let own = OWN.iter().filter(|own| find(own.name.as_bytes()).is_none());
-    let own = own.map(|own| CommandInfo {
-        name: own.name,
-        arity: own.arity,
+    let local = LOCAL_COMMANDS
+        .iter()
+        .filter(|local| find(local.name.as_bytes()).is_none());
+    let local = local.map(|local| CommandInfo {
+        name: local.name,
+        arity: local.arity,
         is_write: false,
         is_plain: true,
         keys: (0, 0, 0),
         blocks: Blocks::Never,
         routing: Routing::Slot,
     });
-    let mut all: Vec<CommandInfo> = commands().chain(own).collect();
+    let mut all: Vec<CommandInfo> = commands().chain(local).collect();
     all.sort_by_key(|command| command.name);
     all
 }
@@ -50,7 +52,7 @@ pub(super) fn command(arguments: &[Bytes]) -> Reply {
         (b"docs", []) => docs(all().iter().map(|found| found.name.as_bytes())),
         (b"docs", names) => docs(names.iter().map(|name| &name[..])),
         (b"getkeys", [name, ..]) => get_keys(name, rest),
-        (b"getkeys", []) => error(wrong_count("command|getkeys")),
+        (b"getkeys", []) => error(wrong_arity("command|getkeys")),
         _ => unknown_subcommand("COMMAND", subcommand),
     }
 }

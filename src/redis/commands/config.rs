@@ -9,7 +9,7 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, Need, NodeHandle};
 use crate::redis::RedisServer;
-use crate::redis::reply::{api_error, error, unknown_subcommand, wrong_count};
+use crate::redis::reply::{api_error, error, unknown_subcommand, wrong_arity};
 
 /// The parameter that the leader keeps for a whole keyspace.
 pub(crate) const NOTIFICATIONS: &str = "notify-keyspace-events";
@@ -63,7 +63,7 @@ const PARAMETERS: [(&str, &str); 40] = [
     ("zset-max-listpack-value", "64"),
 ];
 /// Deprecated parameter names, with their replacements.
-const OLD_NAMES: [(&str, &str); 6] = [
+const ALIASES: [(&str, &str); 6] = [
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
     ("hash-max-ziplist-value", "hash-max-listpack-value"),
     ("list-max-ziplist-size", "list-max-listpack-size"),
@@ -81,7 +81,7 @@ impl<N: NodeHandle> RedisServer<N> {
     /// `CONFIG`, as far as it concerns this node.
     pub(crate) fn config(&self, arguments: &[Bytes], caller: &Caller, api: &Api<N>) -> Reply {
         let Some((subcommand, rest)) = arguments.split_first() else {
-            return error(wrong_count("config"));
+            return error(wrong_arity("config"));
         };
         match (subcommand.to_ascii_lowercase().as_slice(), rest) {
             (b"get", patterns) if !patterns.is_empty() => {
@@ -97,7 +97,7 @@ impl<N: NodeHandle> RedisServer<N> {
             },
             (b"resetstat", []) => Reply::OK,
             (b"rewrite", []) => error("ERR The server is running without a config file"),
-            (b"get", _) => error(wrong_count("config|get")),
+            (b"get", _) => error(wrong_arity("config|get")),
             _ => unknown_subcommand("CONFIG", subcommand),
         }
     }
@@ -121,20 +121,20 @@ impl Settings {
     /// The numeric value of a parameter, or its default if the value is not a number.
     fn number(&self, name: &str) -> i64 {
         let set = self.lock().get(name).and_then(|value| parse_integer(value));
-        let first = || PARAMETERS.iter().find(|it| it.0 == name)?.1.parse().ok();
-        set.or_else(first).unwrap_or(0)
+        let default = || PARAMETERS.iter().find(|it| it.0 == name)?.1.parse().ok();
+        set.or_else(default).unwrap_or(0)
     }
 
     fn get(&self, patterns: &[Bytes], capacity: Capacity) -> Reply {
         let set = self.lock();
         let found = parameters().filter(|(name, _)| matches_any(patterns, name));
-        let pairs = found.map(|(name, (parameter, first))| {
+        let pairs = found.map(|(name, (parameter, default))| {
             let value = match parameter {
                 "maxmemory" => Some(capacity.bytes_max.to_string().into()),
                 "maxmemory-policy" => Some(capacity.eviction.to_string().into()),
                 _ => set.get(parameter).cloned(),
             };
-            let value = value.unwrap_or(Bytes::from_static(first.as_bytes()));
+            let value = value.unwrap_or(Bytes::from_static(default.as_bytes()));
             let name = Bytes::from_static(name.as_bytes());
             (Reply::Bulk(name), Reply::Bulk(value))
         });
@@ -170,7 +170,7 @@ pub(crate) fn changes<N: NodeHandle>(
     };
     needs(Need::Write)?;
     let (pairs @ [_, ..], []) = arguments.get(1..).unwrap_or_default().as_chunks() else {
-        return Err(error(wrong_count("config|set")));
+        return Err(error(wrong_arity("config|set")));
     };
     let mut changes = Vec::new();
     for [name, value] in pairs {
@@ -212,7 +212,7 @@ fn matches_any(patterns: &[Bytes], name: &str) -> bool {
 /// All names, including deprecated ones, each with its entry in [`PARAMETERS`].
 fn parameters() -> impl Iterator<Item = (&'static str, (&'static str, &'static str))> {
     PARAMETERS.into_iter().flat_map(|parameter| {
-        let old = OLD_NAMES.into_iter();
+        let old = ALIASES.into_iter();
         let old = old.filter_map(move |(old, name)| (name == parameter.0).then_some(old));
         let names = [parameter.0].into_iter().chain(old);
         names.map(move |name| (name, parameter))

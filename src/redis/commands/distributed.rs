@@ -8,12 +8,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::api::{Api, NodeHandle};
 use crate::redis::connection::Connection;
 
-use super::client::wrong_client_count;
+use super::client::wrong_client_arity;
 use super::config::{self, NOTIFICATIONS};
 
 /// A command that the endpoint runs with other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Remote {
+pub(crate) enum DistributedCommand {
     /// `STERNA.WAIT`.
     Wait,
     /// `STERNA.SESSION`.
@@ -24,7 +24,7 @@ pub(crate) enum Remote {
     Config,
 }
 
-impl Remote {
+impl DistributedCommand {
     /// `None` for any other command. `name` is lowercase.
     pub(crate) fn of<N: NodeHandle>(name: &[u8], command: &[Bytes], api: &Api<N>) -> Option<Self> {
         match name {
@@ -44,24 +44,28 @@ impl Remote {
 }
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
-    pub(crate) async fn remote(
+    pub(crate) async fn run_distributed(
         &mut self,
-        kind: Remote,
+        kind: DistributedCommand,
         statements: &[Statement],
         api: &Api<N>,
     ) -> Reply {
         let command = statements.first().and_then(|it| it.commands.first());
         let arguments = command.and_then(|all| all.get(1..)).unwrap_or_default();
         let reply = match kind {
-            Remote::Wait => self.wait_for_regions(arguments, api).await,
-            Remote::Session => self.session_command(arguments, api).await,
-            Remote::Client => self.remote_client(arguments, api).await,
-            Remote::Config => return self.remote_config(arguments, api).await,
+            DistributedCommand::Wait => self.wait_for_regions(arguments, api).await,
+            DistributedCommand::Session => self.session_command(arguments, api).await,
+            DistributedCommand::Client => self.distributed_client(arguments, api).await,
+            DistributedCommand::Config => return self.distributed_config(arguments, api).await,
         };
         reply.unwrap_or_else(|error| error)
     }
 
-    async fn remote_client(&mut self, arguments: &[Bytes], api: &Api<N>) -> Result<Reply, Reply> {
+    async fn distributed_client(
+        &mut self,
+        arguments: &[Bytes],
+        api: &Api<N>,
+    ) -> Result<Reply, Reply> {
         let (state, server) = (&mut self.state, self.server);
         let name = arguments.first().map(|name| name.to_ascii_lowercase());
         let name = name.unwrap_or_default();
@@ -73,15 +77,15 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             }
             (b"tracking", [switch, options @ ..]) => {
                 state.set_tracking(switch, options, server, api).await?;
-                state.show("client");
+                state.update_info("client");
                 Ok(Reply::OK)
             }
-            _ => Err(wrong_client_count(&name)),
+            _ => Err(wrong_client_arity(&name)),
         }
     }
 
     /// `CONFIG` with `notify-keyspace-events`, which the partitions store. This node keeps all other parameters.
-    async fn remote_config(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
+    async fn distributed_config(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let flags = config::new_value(NOTIFICATIONS, arguments);
         if flags.is_some()
             && let Err(reply) = config::changes(arguments, &self.state.caller, api)
@@ -90,7 +94,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
         let command = ["STERNA.NOTIFY".into()].into_iter().chain(flags.cloned());
         // Monitoring tools read all parameters, so `CONFIG GET` must succeed even without a leader.
-        let stored = self.ask(None, command.collect(), api).await;
+        let stored = self.call_internal(None, command.collect(), api).await;
         if flags.is_some() && matches!(stored, Reply::Error(_)) {
             return stored;
         }

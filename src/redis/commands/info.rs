@@ -70,8 +70,8 @@ impl<N: NodeHandle> RedisServer<N> {
         match section {
             "server" => {
                 let uptime = self.started.elapsed().as_secs();
-                let own = api.topology.node(api.node.node());
-                let cluster = own.and_then(|own| own.redis_cluster.as_deref());
+                let node = api.topology.node(api.node.node());
+                let cluster = node.and_then(|node| node.redis_cluster.as_deref());
                 let address = cluster
                     .filter(|_| port == Port::Cluster)
                     .unwrap_or(address(api));
@@ -108,16 +108,16 @@ impl<N: NodeHandle> RedisServer<N> {
                 let limit = capacity.map_or(0, |capacity| capacity.bytes_max);
                 let policy = capacity.map(|it| it.eviction).unwrap_or_default();
                 add("used_memory", &used);
-                add("used_memory_human", &human(used));
+                add("used_memory_human", &human_size(used));
                 add("used_memory_rss", &resident);
-                add("used_memory_rss_human", &human(resident));
+                add("used_memory_rss_human", &human_size(resident));
                 add("used_memory_peak", &used);
-                add("used_memory_peak_human", &human(used));
+                add("used_memory_peak_human", &human_size(used));
                 if let Some(live) = live {
                     add("used_memory_dataset", &live);
                 }
                 add("maxmemory", &limit);
-                add("maxmemory_human", &human(limit));
+                add("maxmemory_human", &human_size(limit));
                 add("maxmemory_policy", &policy);
                 add("mem_fragmentation_ratio", &"1.00");
                 add("mem_allocator", &"mimalloc");
@@ -196,7 +196,7 @@ impl<N: NodeHandle> RedisServer<N> {
 }
 
 /// Formats a size like `1.50M`.
-fn human(bytes: u64) -> String {
+fn human_size(bytes: u64) -> String {
     let (mut whole, mut rest, mut unit) = (bytes, 0, "B");
     for next in ["K", "M", "G", "T"] {
         if whole < 1024 {

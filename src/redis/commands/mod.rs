@@ -28,7 +28,7 @@ use crate::placement::{Keyspace, Topology};
 
 use super::RedisServer;
 use super::connection::client_state::ClientState;
-use super::reply::{bulk, encoded, error, unknown_subcommand, verbatim, wrong_count};
+use super::reply::{bulk, encoded, error, unknown_subcommand, verbatim, wrong_arity};
 use super::routing::cluster;
 
 /// The Redis version that the endpoint reports. Clients use it to detect features.
@@ -36,7 +36,7 @@ pub(super) const REDIS_VERSION: &str = "7.0.15";
 
 /// Where in a pipeline a command may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Place {
+pub(super) enum PipelinePosition {
     Any,
     /// Before all commands on data, because the command changes how they run, or has an immediately visible effect.
     BeforeStatements,
@@ -51,58 +51,58 @@ pub(super) struct LocalCommand {
     pub(super) name: &'static str,
     /// The number of arguments, including the name. `-n` means at least `n`.
     pub(super) arity: i32,
-    pub(super) place: Place,
+    pub(super) position: PipelinePosition,
     /// Whether the command is allowed before authentication.
-    pub(super) is_open: bool,
+    pub(super) is_no_auth: bool,
 }
 
 const fn any(name: &'static str, arity: i32) -> LocalCommand {
     LocalCommand {
         name,
         arity,
-        place: Place::Any,
-        is_open: false,
+        position: PipelinePosition::Any,
+        is_no_auth: false,
     }
 }
 
-const fn before(name: &'static str, arity: i32) -> LocalCommand {
+const fn before_data(name: &'static str, arity: i32) -> LocalCommand {
     LocalCommand {
-        place: Place::BeforeStatements,
+        position: PipelinePosition::BeforeStatements,
         ..any(name, arity)
     }
 }
 
 const fn first(name: &'static str, arity: i32) -> LocalCommand {
     LocalCommand {
-        place: Place::First,
+        position: PipelinePosition::First,
         ..any(name, arity)
     }
 }
 
-const fn open(name: &'static str, arity: i32) -> LocalCommand {
+const fn no_auth(name: &'static str, arity: i32) -> LocalCommand {
     LocalCommand {
-        is_open: true,
-        ..before(name, arity)
+        is_no_auth: true,
+        ..before_data(name, arity)
     }
 }
 
-pub(super) const OWN: &[LocalCommand] = &[
+pub(super) const LOCAL_COMMANDS: &[LocalCommand] = &[
     any("acl", -2),
     any("asking", 1),
-    open("auth", -2),
+    no_auth("auth", -2),
     any("bgrewriteaof", 1),
     any("bgsave", -1),
     first("client", -2),
     any("cluster", -2),
     any("command", -1),
-    before("config", -2),
+    before_data("config", -2),
     any("debug", -2),
     any("discard", 1),
     any("echo", 2),
     any("exec", 1),
     any("failover", -1),
     any("function", -2),
-    open("hello", -1),
+    no_auth("hello", -1),
     any("info", -1),
     any("lastsave", 1),
     any("latency", -2),
@@ -112,39 +112,38 @@ pub(super) const OWN: &[LocalCommand] = &[
     any("monitor", 1),
     any("multi", 1),
     any("ping", -1),
-    before("psubscribe", -2),
+    before_data("psubscribe", -2),
     any("psync", -3),
-    before("publish", 3),
+    before_data("publish", 3),
     any("pubsub", -2),
-    before("punsubscribe", -1),
-    open("quit", -1),
+    before_data("punsubscribe", -1),
+    no_auth("quit", -1),
     any("readonly", 1),
     any("readwrite", 1),
     any("replicaof", 3),
-    open("reset", 1),
+    no_auth("reset", 1),
     any("role", 1),
     any("save", 1),
     any("select", 2),
     any("shutdown", -1),
     any("slaveof", 3),
-    before("slowlog", -2),
-    before("spublish", 3),
-    before("ssubscribe", -2),
+    before_data("slowlog", -2),
+    before_data("spublish", 3),
+    before_data("ssubscribe", -2),
     first("sterna.session", -1),
     first("sterna.wait", -2),
-    before("subscribe", -2),
-    before("sunsubscribe", -1),
+    before_data("subscribe", -2),
+    before_data("sunsubscribe", -1),
     any("swapdb", 3),
     any("sync", 1),
-    before("unsubscribe", -1),
+    before_data("unsubscribe", -1),
     any("unwatch", 1),
     any("wait", 3),
-    before("watch", -2),
+    before_data("watch", -2),
 ];
 
 /// The commands that run immediately inside `MULTI`.
-pub(super) const ENDS_TRANSACTION: [&str; 6] =
-    ["discard", "exec", "multi", "quit", "reset", "watch"];
+pub(super) const NOT_QUEUED: [&str; 6] = ["discard", "exec", "multi", "quit", "reset", "watch"];
 
 /// The commands that a RESP2 subscriber may use.
 pub(super) const WHILE_SUBSCRIBED: [&str; 9] = [
@@ -161,8 +160,12 @@ pub(super) const WHILE_SUBSCRIBED: [&str; 9] = [
 
 /// Looks up a local command, ignoring case.
 pub(super) fn find(name: &[u8]) -> Option<&'static LocalCommand> {
-    static BY_NAME: LazyLock<ByName<&LocalCommand>> =
-        LazyLock::new(|| OWN.iter().map(|own| (own.name, own)).collect());
+    static BY_NAME: LazyLock<ByName<&LocalCommand>> = LazyLock::new(|| {
+        LOCAL_COMMANDS
+            .iter()
+            .map(|local| (local.name, local))
+            .collect()
+    });
     BY_NAME.get(name).copied()
 }
 
@@ -174,7 +177,7 @@ pub(super) fn known_name(name: &[u8]) -> Option<&'static str> {
 
 /// The names of all local and evaluator commands.
 pub(super) fn command_names() -> impl Iterator<Item = &'static str> {
-    let local = OWN.iter().map(|it| it.name);
+    let local = LOCAL_COMMANDS.iter().map(|it| it.name);
     sterna_evaluator::commands().map(|it| it.name).chain(local)
 }
 
@@ -187,7 +190,7 @@ impl LocalCommand {
 }
 
 /// What to use instead of a command that is deliberately unsupported.
-fn advice(name: &[u8]) -> Option<&'static str> {
+fn alternative(name: &[u8]) -> Option<&'static str> {
     Some(match name {
         b"debug" => "it is for tests of Redis itself",
         b"shutdown" => "stop the node with SIGTERM",
@@ -204,7 +207,7 @@ fn advice(name: &[u8]) -> Option<&'static str> {
 
 impl ClientState {
     /// Runs a local command, and returns the encoded reply.
-    pub(super) fn run_own<N: NodeHandle>(
+    pub(super) fn run_local<N: NodeHandle>(
         &mut self,
         name: &[u8],
         command: &[Bytes],
@@ -213,9 +216,9 @@ impl ClientState {
     ) -> Bytes {
         let arguments = command.get(1..).unwrap_or_default();
         let first = arguments.first();
-        if let Some(advice) = advice(name) {
+        if let Some(alternative) = alternative(name) {
             let name = String::from_utf8_lossy(name).to_ascii_uppercase();
-            let text = format!("ERR {name} is not available: {advice}");
+            let text = format!("ERR {name} is not available: {alternative}");
             return encoded(&error(text), self.protocol);
         }
         if let Some(help) = help(name, arguments) {
@@ -235,7 +238,7 @@ impl ClientState {
             b"function" => function(arguments),
             b"hello" => self.hello(arguments, api),
             b"info" => verbatim(&server.info(arguments, "", self, api)),
-            b"lastsave" => Reply::Integer(seconds(api)),
+            b"lastsave" => Reply::Integer(unix_seconds(api)),
             b"latency" => latency(arguments),
             b"memory" => memory(arguments),
             b"module" => module(arguments),
@@ -246,13 +249,13 @@ impl ClientState {
             b"ping" => match arguments {
                 [] => Reply::Status("PONG".into()),
                 [echo] => Reply::Bulk(echo.clone()),
-                _ => error(wrong_count("ping")),
+                _ => error(wrong_arity("ping")),
             },
             b"publish" | b"spublish" => self.publish(name, arguments, api),
             b"pubsub" => self.pubsub(arguments, api),
             b"reset" => {
                 self.reset();
-                self.identify(api);
+                self.authenticate(api);
                 Reply::Status("RESET".into())
             }
             b"role" => Reply::Array(vec![bulk("master"), Reply::ZERO, Reply::Array(Vec::new())]),
@@ -276,7 +279,9 @@ impl ClientState {
             if earlier_user != self.user() {
                 self.restart_tracking(api);
             }
-            return [reply, self.end_foreign_subscriptions(api)].concat().into();
+            return [reply, self.end_forbidden_subscriptions(api)]
+                .concat()
+                .into();
         }
         reply
     }
@@ -334,11 +339,11 @@ fn help(name: &[u8], arguments: &[Bytes]) -> Option<Reply> {
     let help = doc.help()?;
     Some(match rest {
         [] => help,
-        _ => error(wrong_count(&format!("{}|help", doc.name))),
+        _ => error(wrong_arity(&format!("{}|help", doc.name))),
     })
 }
 
-pub(super) fn seconds<N: NodeHandle>(api: &Api<N>) -> i64 {
+pub(super) fn unix_seconds<N: NodeHandle>(api: &Api<N>) -> i64 {
     let now = Duration::from_micros(api.node.now().0).as_secs();
     i64::try_from(now).unwrap_or(i64::MAX)
 }
@@ -377,7 +382,7 @@ fn latency(arguments: &[Bytes]) -> Reply {
 fn module(arguments: &[Bytes]) -> Reply {
     match arguments {
         [what] if what.eq_ignore_ascii_case(b"list") => Reply::Array(Vec::new()),
-        [what, ..] if what.eq_ignore_ascii_case(b"list") => error(wrong_count("module|list")),
+        [what, ..] if what.eq_ignore_ascii_case(b"list") => error(wrong_arity("module|list")),
         _ => error("ERR MODULE is not available: there are no modules"),
     }
 }

@@ -8,7 +8,7 @@ use sterna_evaluator::Reply;
 use crate::api::{Api, Error, Need, NodeHandle};
 use crate::node::{Delivery, Subscriber};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::reply::{api_error, encoded, error, push, unknown_subcommand, wrong_count};
+use crate::redis::reply::{api_error, encoded, error, push, unknown_subcommand, wrong_arity};
 
 /// The channel on which RESP2 subscribers get invalidations.
 pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
@@ -151,7 +151,7 @@ impl ClientState {
         api: &Api<N>,
     ) -> Result<Publication, Reply> {
         let [channel, message] = arguments else {
-            return Err(error(wrong_count("publish")));
+            return Err(error(wrong_arity("publish")));
         };
         Ok(Publication {
             keyspace: self.may_use(TopicKind::Channel, [channel], Need::Write, api)?,
@@ -164,7 +164,7 @@ impl ClientState {
     /// `PUBSUB`.
     pub(crate) fn pubsub<N: NodeHandle>(&self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let Some((subcommand, rest)) = arguments.split_first() else {
-            return error(wrong_count("pubsub"));
+            return error(wrong_arity("pubsub"));
         };
         let name = subcommand.to_ascii_lowercase();
         let (need, counted) = if name.ends_with(b"numsub") {
@@ -206,7 +206,7 @@ impl ClientState {
     }
 
     /// After a login: ends all subscriptions unless the new token allows each of them. Returns the encoded confirmations.
-    pub(crate) fn end_foreign_subscriptions<N: NodeHandle>(&mut self, api: &Api<N>) -> Bytes {
+    pub(crate) fn end_forbidden_subscriptions<N: NodeHandle>(&mut self, api: &Api<N>) -> Bytes {
         let Some(subscriber) = &self.subscriber else {
             return Bytes::new();
         };
@@ -249,14 +249,14 @@ impl ClientState {
     /// A token's key prefix also restricts channels. A pattern is allowed if it matches only channels with that prefix.
     fn check_topic(&self, kind: TopicKind, name: &[u8]) -> Result<(), Error> {
         match kind {
-            TopicKind::Pattern => self.caller.check_key(&literal_start(name)),
+            TopicKind::Pattern => self.caller.check_key(&literal_prefix(name)),
             TopicKind::Channel | TopicKind::ShardChannel => self.caller.check_key(name),
         }
     }
 }
 
 /// The literal prefix of a glob pattern.
-fn literal_start(mut pattern: &[u8]) -> Vec<u8> {
+fn literal_prefix(mut pattern: &[u8]) -> Vec<u8> {
     let mut start = Vec::new();
     loop {
         match pattern {

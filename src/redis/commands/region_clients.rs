@@ -7,10 +7,10 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
 use crate::redis::RedisServer;
-use crate::redis::clients::{ClientKind, Page, Selection, Unblock};
+use crate::redis::clients::{ClientFilter, ClientKind, Page, Unblock};
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{error, verbatim};
-use crate::redis::routing::peers::{Question, ask, node_of, region_nodes};
+use crate::redis::routing::peers::{PeerRequest, call_peer, node_of, region_nodes};
 
 impl ClientState {
     /// `CLIENT LIST`. It leaves out the nodes that do not answer.
@@ -20,21 +20,21 @@ impl ClientState {
         server: &RedisServer<N>,
         api: &Api<N>,
     ) -> Result<Reply, Reply> {
-        let mut selection = self.visible();
+        let mut filter = self.visible_clients();
         match options {
             [] => {}
             [word, kind] if word.eq_ignore_ascii_case(b"type") => {
-                selection.kind = Some(client_kind(kind)?);
+                filter.kind = Some(client_kind(kind)?);
             }
             [word, ids @ ..] if word.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
                 let ids = ids.iter().map(|id| u64::try_from(parse_integer(id)?).ok());
                 let ids = ids.collect::<Option<_>>();
-                selection.ids = Some(ids.ok_or_else(|| error("ERR Invalid client ID"))?);
+                filter.ids = Some(ids.ok_or_else(|| error("ERR Invalid client ID"))?);
             }
             _ => return Err(error("ERR syntax error")),
         }
         let nodes = region_nodes(api).into_iter().rev();
-        let lists = join_all(nodes.map(|node| list(node, &selection, server, api))).await;
+        let lists = join_all(nodes.map(|node| list(node, &filter, server, api))).await;
         Ok(verbatim(&lists.concat()))
     }
 
@@ -45,11 +45,11 @@ impl ClientState {
         server: &RedisServer<N>,
         api: &Api<N>,
     ) -> Result<Reply, Reply> {
-        let question = Question::Kill(self.to_kill(options)?);
+        let request = PeerRequest::Kill(self.kill_filter(options)?);
         let mut count = 0;
         // This node comes last, because the client may kill itself.
         for node in region_nodes(api) {
-            let killed: Option<usize> = ask(node, &question, &server.clients, api).await;
+            let killed: Option<usize> = call_peer(node, &request, &server.clients, api).await;
             count += killed.unwrap_or(0);
         }
         match (options, count) {
@@ -67,7 +67,7 @@ impl ClientState {
         server: &RedisServer<N>,
         api: &Api<N>,
     ) -> Result<Reply, Reply> {
-        let how = match reason.map(|word| word.to_ascii_lowercase()).as_deref() {
+        let reason = match reason.map(|word| word.to_ascii_lowercase()).as_deref() {
             None | Some(b"timeout") => Unblock::Timeout,
             Some(b"error") => Unblock::Error,
             Some(_) => {
@@ -81,8 +81,8 @@ impl ClientState {
         let Some(node) = node_of(id, api) else {
             return Ok(Reply::ZERO);
         };
-        let question = Question::Unblock(self.visible_one(id), how);
-        let count = ask(node, &question, &server.clients, api).await;
+        let request = PeerRequest::Unblock(self.visible_client(id), reason);
+        let count = call_peer(node, &request, &server.clients, api).await;
         Ok(Reply::count(count.unwrap_or(0)))
     }
 
@@ -93,7 +93,11 @@ impl ClientState {
         server: &RedisServer<N>,
         api: &Api<N>,
     ) -> Result<(), Reply> {
-        if !server.clients.select(&self.visible_one(id), "").is_empty() {
+        if !server
+            .clients
+            .select(&self.visible_client(id), "")
+            .is_empty()
+        {
             return Ok(());
         }
         Err(error(
@@ -106,63 +110,63 @@ impl ClientState {
     }
 
     /// The connections that the client may list and kill: all for an administrator, otherwise those of its token.
-    fn visible(&self) -> Selection {
+    fn visible_clients(&self) -> ClientFilter {
         let is_admin = self.caller.check(Need::Admin, None).is_ok();
-        Selection {
+        ClientFilter {
             owner: (!is_admin).then(|| self.user().to_owned()),
-            ..Selection::default()
+            ..ClientFilter::default()
         }
     }
 
-    fn visible_one(&self, id: u64) -> Selection {
-        Selection {
+    fn visible_client(&self, id: u64) -> ClientFilter {
+        ClientFilter {
             ids: Some([id].into()),
-            ..self.visible()
+            ..self.visible_clients()
         }
     }
 
     /// Parses the options of `CLIENT KILL`.
-    fn to_kill(&self, options: &[Bytes]) -> Result<Selection, Reply> {
+    fn kill_filter(&self, options: &[Bytes]) -> Result<ClientFilter, Reply> {
         let text = |value: &Bytes| Some(String::from_utf8_lossy(value).into_owned());
-        let mut selection = self.visible();
+        let mut filter = self.visible_clients();
         if let [address] = options {
-            selection.address = text(address);
-            return Ok(selection);
+            filter.address = text(address);
+            return Ok(filter);
         }
-        selection.except = Some(self.record.id);
+        filter.except = Some(self.record.id);
         for option in options.chunks(2) {
             let [name, value] = option else {
                 return Err(error("ERR syntax error"));
             };
             match name.to_ascii_lowercase().as_slice() {
                 b"id" => match parse_integer(value).and_then(|id| u64::try_from(id).ok()) {
-                    Some(id) if id > 0 => selection.ids = Some([id].into()),
+                    Some(id) if id > 0 => filter.ids = Some([id].into()),
                     _ => return Err(error("ERR client-id should be greater than 0")),
                 },
-                b"addr" => selection.address = text(value),
-                b"laddr" => selection.listen_address = text(value),
-                b"user" => selection.user = text(value),
-                b"type" => selection.kind = Some(client_kind(value)?),
-                b"skipme" if value.eq_ignore_ascii_case(b"no") => selection.except = None,
+                b"addr" => filter.address = text(value),
+                b"laddr" => filter.listen_address = text(value),
+                b"user" => filter.user = text(value),
+                b"type" => filter.kind = Some(client_kind(value)?),
+                b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.except = None,
                 b"skipme" if value.eq_ignore_ascii_case(b"yes") => {}
                 _ => return Err(error("ERR syntax error")),
             }
         }
-        Ok(selection)
+        Ok(filter)
     }
 }
 
 /// Fetches all pages of `CLIENT LIST` from one node.
 async fn list<N: NodeHandle>(
     node: NodeId,
-    selection: &Selection,
+    filter: &ClientFilter,
     server: &RedisServer<N>,
     api: &Api<N>,
 ) -> String {
     let (mut lines, mut after) = (String::new(), Some(0));
     while let Some(last) = after {
-        let question = Question::List(selection.clone(), last);
-        let page: Option<Page> = ask(node, &question, &server.clients, api).await;
+        let request = PeerRequest::List(filter.clone(), last);
+        let page: Option<Page> = call_peer(node, &request, &server.clients, api).await;
         let page = page.unwrap_or_default();
         lines.push_str(&page.lines);
         after = page.next;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sterna_core::{Feature, RegionId, Session};
-use sterna_dispatch::PAUSE;
+use sterna_dispatch::RETRY_DELAY;
 use sterna_evaluator::{Reply, parse_integer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
@@ -19,9 +19,9 @@ use crate::api::{
 use crate::placement::Keyspace;
 use crate::redis::RedisServer;
 use crate::redis::connection::Connection;
-use crate::redis::reply::{api_error, error, is_retryable, wrong_count};
-use crate::redis::routing::calls::request;
-use crate::redis::routing::peers::{Question, RegionReport, ask, region_nodes};
+use crate::redis::reply::{api_error, error, is_retryable, wrong_arity};
+use crate::redis::routing::calls::request_context;
+use crate::redis::routing::peers::{PeerRequest, RegionReport, call_peer, region_nodes};
 
 /// The default timeout of `STERNA.SESSION`.
 const SESSION_WAIT: Duration = Duration::from_secs(5);
@@ -30,8 +30,8 @@ impl<N: NodeHandle> RedisServer<N> {
     /// The lines of `INFO regions`.
     pub(crate) async fn regions_info(&self, api: &Api<N>) -> String {
         let nodes = region_nodes(api).into_iter();
-        let asked = nodes.map(|node| ask(node, &Question::Regions, &self.clients, api));
-        let answers: Vec<Option<Vec<RegionReport>>> = join_all(asked).await;
+        let requests = nodes.map(|node| call_peer(node, &PeerRequest::Regions, &self.clients, api));
+        let answers: Vec<Option<Vec<RegionReport>>> = join_all(requests).await;
         let node = api.topology.node(api.node.node());
         let regions = api.topology.regions.iter();
         let others = regions.filter(|region| region.id != api.own_region);
@@ -73,7 +73,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
     ) -> Result<Reply, Reply> {
         let [timeout, names @ ..] = arguments else {
-            return Err(error(wrong_count("sterna.wait")));
+            return Err(error(wrong_arity("sterna.wait")));
         };
         let deadline = Instant::now() + parse_timeout(timeout)?;
         let keyspace = api.keyspace_for_commands(&self.state.caller);
@@ -82,7 +82,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         let shutdown = self.shutdown;
         let waits = regions.into_iter().map(|region| async move {
             let attempt = |left| api.wait_for_region(keyspace, region, left);
-            repeat_until(deadline, attempt, shutdown).await
+            retry_until(deadline, attempt, shutdown).await
         });
         let mut count = 0;
         for waited in self.wait_for(join_all(waits), api).await {
@@ -110,7 +110,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             [] => (None, SESSION_WAIT),
             [token] => (Some(token), SESSION_WAIT),
             [token, timeout] => (Some(token), parse_timeout(timeout)?),
-            _ => return Err(error(wrong_count("sterna.session"))),
+            _ => return Err(error(wrong_arity("sterna.session"))),
         };
         let tokens = SessionTokens::new(&api.topology.cluster);
         let mut needed = Session::default();
@@ -121,8 +121,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
         let caller = self.state.caller.clone();
         let attempt = |left| catch_up(&needed, left, &caller, api);
-        let waiting = repeat_until(Instant::now() + timeout, attempt, self.shutdown);
-        let seen = self.wait_for(waiting, api).await.map_err(|why| {
+        let waiting = retry_until(Instant::now() + timeout, attempt, self.shutdown);
+        let session = self.wait_for(waiting, api).await.map_err(|why| {
             // After `LOADING` or `TRYAGAIN`, client libraries would retry a whole pipeline.
             match token {
                 Some(_) if is_retryable(&why) => error(format!("NOTYET {}", why.message)),
@@ -130,15 +130,17 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 Some(_) | None => api_error(&why),
             }
         })?;
-        for (region, seen) in seen.0 {
-            self.state.seen.see(seen.at, [(region, seen.timestamp)]);
+        for (region, entry) in session.0 {
+            self.state
+                .session
+                .see(entry.at, [(region, entry.timestamp)]);
         }
         if token.is_some() {
             // After the reply, the client must not find older values in its cache.
-            self.invalidate_meanwhile(api).await;
+            self.invalidate_or_close(api).await;
             return Ok(Reply::OK);
         }
-        Ok(Reply::bulk_or_null(tokens.encode(&self.state.seen)))
+        Ok(Reply::bulk_or_null(tokens.encode(&self.state.session)))
     }
 }
 
@@ -149,13 +151,13 @@ async fn catch_up<N: NodeHandle>(
     caller: &Caller,
     api: &Api<N>,
 ) -> Result<Session, Error> {
-    let mut request = request(api, caller, wait)?;
+    let mut request = request_context(api, caller, wait)?;
     request.session = session.clone();
     api.catch_up(request).await
 }
 
 /// Retries `attempt`, passing it the remaining time, until it succeeds, fails permanently, or reaches the deadline.
-async fn repeat_until<T, F: Future<Output = Result<T, Error>>>(
+async fn retry_until<T, F: Future<Output = Result<T, Error>>>(
     deadline: Instant,
     attempt: impl Fn(Duration) -> F,
     shutdown: &CancellationToken,
@@ -166,10 +168,10 @@ async fn repeat_until<T, F: Future<Output = Result<T, Error>>>(
             let text = "the node is stopping: use another one";
             return Err(Error::new(ErrorKind::Unavailable, text));
         };
-        if !result.as_ref().is_err_and(is_retryable) || Instant::now() + PAUSE >= deadline {
+        if !result.as_ref().is_err_and(is_retryable) || Instant::now() + RETRY_DELAY >= deadline {
             return result;
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 

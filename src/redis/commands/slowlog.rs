@@ -12,9 +12,9 @@ use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Need, NodeHandle};
 use crate::redis::connection::client_state::ClientState;
-use crate::redis::reply::{error, unknown_subcommand, wrong_count};
+use crate::redis::reply::{error, unknown_subcommand, wrong_arity};
 
-use super::{known_name, seconds};
+use super::{known_name, unix_seconds};
 
 /// The upper bound of `slowlog-max-len`.
 const ENTRIES_MAX: usize = 1_024;
@@ -43,19 +43,19 @@ struct Log {
 
 #[derive(Debug)]
 struct Entry {
-    author: Author,
+    issuer: Issuer,
     reply: Reply,
 }
 
 /// The user who sent a command, and the keys that this user could access.
 #[derive(Debug)]
-struct Author {
+struct Issuer {
     user: String,
     keyspace: Option<KeyspaceId>,
     prefix: Bytes,
 }
 
-impl Author {
+impl Issuer {
     fn of<N: NodeHandle>(state: &ClientState, api: &Api<N>) -> Self {
         let keyspace = api.keyspace_for_commands(&state.caller).ok();
         Self {
@@ -115,18 +115,18 @@ impl SlowLog {
         let Some(name) = command.first().and_then(|name| known_name(name)) else {
             return;
         };
-        let author = Author::of(state, api);
+        let issuer = Issuer::of(state, api);
         let mut log = self.lock();
         let reply = Reply::Array(vec![
             Reply::Integer(log.next_id),
-            Reply::Integer(seconds(api)),
+            Reply::Integer(unix_seconds(api)),
             Reply::Integer(micros(time)),
-            Reply::bulks(shortened(command, SECRET.contains(&name))),
+            Reply::bulks(truncated(command, SECRET.contains(&name))),
             Reply::Bulk(state.record.address.to_string().into()),
-            Reply::Bulk(state.record.shown().name.clone()),
+            Reply::Bulk(state.record.info().name.clone()),
         ]);
         log.next_id += 1;
-        log.entries.push_front(Entry { author, reply });
+        log.entries.push_front(Entry { issuer, reply });
         log.entries
             .truncate(self.entries_max.load(Ordering::Relaxed));
     }
@@ -139,16 +139,16 @@ impl SlowLog {
         api: &Api<N>,
     ) -> Reply {
         let Some((subcommand, rest)) = arguments.split_first() else {
-            return error(wrong_count("slowlog"));
+            return error(wrong_arity("slowlog"));
         };
-        let (reader, caller) = (Author::of(state, api), &state.caller);
+        let (reader, caller) = (Issuer::of(state, api), &state.caller);
         let may = |need| caller.check(need, None).is_ok();
         let (may_read, is_admin) = (may(Need::Read), may(Need::Admin));
-        let is_visible = |Entry { author, .. }: &Entry| {
+        let is_visible = |Entry { issuer, .. }: &Entry| {
             may_read
-                && (is_admin || author.user == reader.user)
-                && author.keyspace == reader.keyspace
-                && author.prefix.starts_with(&reader.prefix)
+                && (is_admin || issuer.user == reader.user)
+                && issuer.keyspace == reader.keyspace
+                && issuer.prefix.starts_with(&reader.prefix)
         };
         let entries = &mut self.lock().entries;
         match (subcommand.to_ascii_lowercase().as_slice(), rest) {
@@ -166,8 +166,8 @@ impl SlowLog {
                 entries.retain(|entry| !is_visible(entry));
                 Reply::OK
             }
-            (b"len", _) => error(wrong_count("slowlog|len")),
-            (b"reset", _) => error(wrong_count("slowlog|reset")),
+            (b"len", _) => error(wrong_arity("slowlog|len")),
+            (b"reset", _) => error(wrong_arity("slowlog|reset")),
             _ => unknown_subcommand("SLOWLOG", subcommand),
         }
     }
@@ -186,7 +186,7 @@ fn micros(time: Duration) -> i64 {
 }
 
 /// A truncated copy of a command. Secret arguments are redacted.
-fn shortened(command: &[Bytes], is_secret: bool) -> Vec<Bytes> {
+fn truncated(command: &[Bytes], is_secret: bool) -> Vec<Bytes> {
     let kept = if command.len() > ARGUMENTS_MAX {
         ARGUMENTS_MAX - 1
     } else {

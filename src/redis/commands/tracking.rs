@@ -36,7 +36,7 @@ pub(crate) struct Tracking {
 pub(crate) struct Options {
     mode: Mode,
     /// `NOLOOP`.
-    pub(crate) skips_own_writes: bool,
+    pub(crate) is_noloop: bool,
     /// The connection that gets the invalidations.
     pub(crate) redirect: Option<u64>,
 }
@@ -199,7 +199,7 @@ impl Tracking {
             Some("on"),
             mode,
             exception.filter(|_| self.has_exception),
-            self.options.skips_own_writes.then_some("noloop"),
+            self.options.is_noloop.then_some("noloop"),
             self.is_redirect_broken.then_some("broken_redirect"),
         ];
         flags.into_iter().flatten().collect()
@@ -238,7 +238,7 @@ fn parse(mut words: &[Bytes], is_on: bool) -> Result<(Options, Vec<&[u8]>), Repl
             (b"bcast", _) => modes.push(Mode::Broadcast),
             (b"optin", _) => modes.push(Mode::OptIn),
             (b"optout", _) => modes.push(Mode::OptOut),
-            (b"noloop", _) => options.skips_own_writes = true,
+            (b"noloop", _) => options.is_noloop = true,
             (b"prefix", [prefix, after @ ..]) => {
                 prefixes.push(&prefix[..]);
                 words = after;

@@ -12,7 +12,7 @@ use crate::redis::reply::encoded;
 use super::client_state::ClientState;
 
 /// Administrative commands, which are always logged.
-const CHANGES: [&str; 5] = [
+const ADMIN_COMMANDS: [&str; 5] = [
     "CLIENT KILL",
     "CONFIG SET",
     "FLUSHALL",
@@ -20,7 +20,7 @@ const CHANGES: [&str; 5] = [
     "SCRIPT FLUSH",
 ];
 /// The error codes that deny access.
-const REFUSALS: [&str; 3] = ["NOAUTH", "NOPERM", "WRONGPASS"];
+const ACCESS_ERRORS: [&str; 3] = ["NOAUTH", "NOPERM", "WRONGPASS"];
 
 /// A command in the audit log.
 #[derive(Serialize)]
@@ -32,16 +32,16 @@ struct AuditedCommand<'a> {
 
 /// The name of a command for the log. An unknown name is hidden, because it may be a password.
 pub(super) fn name(command: &[Bytes]) -> String {
-    let words = |change: &&str| {
+    let words = |admin: &&str| {
         let mut given = command.iter();
-        change.split(' ').all(|word| {
+        admin.split(' ').all(|word| {
             given
                 .next()
                 .is_some_and(|given| given.eq_ignore_ascii_case(word.as_bytes()))
         })
     };
-    let change = CHANGES.into_iter().find(words);
-    let known = change.or_else(|| commands::known_name(command.first()?));
+    let admin = ADMIN_COMMANDS.into_iter().find(words);
+    let known = admin.or_else(|| commands::known_name(command.first()?));
     known.unwrap_or("unknown").to_ascii_uppercase()
 }
 
@@ -54,8 +54,8 @@ impl ClientState {
         let error = String::from_utf8_lossy(reply.strip_prefix(b"-").unwrap_or(b"OK"));
         let mut words = error.split_whitespace();
         // `EXECABORT` names its reason.
-        let refusal = words.clone().find(|word| REFUSALS.contains(word));
-        if log.has_all || refusal.is_some() || CHANGES.contains(&command) {
+        let refusal = words.clone().find(|word| ACCESS_ERRORS.contains(word));
+        if log.has_all || refusal.is_some() || ADMIN_COMMANDS.contains(&command) {
             let reply = refusal.or_else(|| words.next()).unwrap_or("ERR");
             log.add(&Entry {
                 at: Utc(api.node.now()).to_string(),

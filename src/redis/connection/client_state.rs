@@ -6,24 +6,24 @@ use bytes::Bytes;
 use sterna_core::evaluation::{CommandBatch, Statement};
 use sterna_core::node::View;
 use sterna_core::{Feature, Session};
-use sterna_dispatch::{BlockTimeout, COMMAND_BYTES_MAX, CROSS_SLOT, Slots, patience};
+use sterna_dispatch::{BlockTimeout, COMMAND_BYTES_MAX, CROSS_SLOT, Slots, block_timeout};
 use sterna_evaluator::{Reply, check, keys};
 use tokio::time::Instant;
 
 use crate::api::{Api, Caller, Client, NodeHandle};
 use crate::node::Subscriber;
 use crate::redis::clients::ClientRecord;
-use crate::redis::commands::all_keys::OnAllKeys;
+use crate::redis::commands::all_keys::AllKeysCommand;
 use crate::redis::commands::auth::Login;
-use crate::redis::commands::distributed::Remote;
+use crate::redis::commands::distributed::DistributedCommand;
 use crate::redis::commands::tracking::Tracking;
-use crate::redis::commands::{self, ENDS_TRANSACTION, Place, WHILE_SUBSCRIBED};
-use crate::redis::reply::{encoded, error, wrong_count};
+use crate::redis::commands::{self, NOT_QUEUED, PipelinePosition, WHILE_SUBSCRIBED};
+use crate::redis::reply::{encoded, error, wrong_arity};
 use crate::redis::routing::cluster;
 use crate::redis::{Port, RedisServer};
 
 use super::parser::ARGUMENTS_MAX;
-use super::pipeline::{Next, Pipeline, Special, size};
+use super::pipeline::{NextAction, Pipeline, StatementKind, size};
 
 /// The maximum number of keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
@@ -44,25 +44,25 @@ pub(crate) struct ClientState {
     transaction: Option<Transaction>,
     /// The watched keys, each prefixed with its database number, and their versions.
     watched: Vec<(Bytes, u64)>,
-    pub(crate) silence: Silence,
+    pub(crate) reply_mode: ReplyMode,
     pub(crate) subscriber: Option<Subscriber>,
     pub(crate) tracking: Option<Tracking>,
     /// The causal session that `STERNA.SESSION` has accumulated.
-    pub(crate) seen: Session,
+    pub(crate) session: Session,
     pub(crate) slots: Slots,
     /// A snapshot of the leaders, kept until the connection is idle. So a pipeline's commands for one slot all get `MOVED`, or none does.
     pub(crate) leaders: Option<Arc<View>>,
     /// Whether a command was redirected since the connection was last idle.
-    pub(crate) has_moved: bool,
+    pub(crate) has_redirected: bool,
 }
 
 /// The mode of `CLIENT REPLY`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Silence {
-    None,
+pub(crate) enum ReplyMode {
+    On,
     /// The next command gets no reply.
-    Once,
-    All,
+    Skip,
+    Off,
 }
 
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ struct Transaction {
     bytes: usize,
     arguments: usize,
     /// A command was refused, so `EXEC` will fail.
-    is_broken: bool,
+    is_aborted: bool,
 }
 
 impl ClientState {
@@ -81,7 +81,7 @@ impl ClientState {
         Self {
             slots: Slots::new(None, port, record.id),
             leaders: None,
-            has_moved: false,
+            has_redirected: false,
             record,
             client,
             caller: Caller::Anybody,
@@ -90,10 +90,10 @@ impl ClientState {
             database: 0,
             transaction: None,
             watched: Vec::new(),
-            silence: Silence::None,
+            reply_mode: ReplyMode::On,
             subscriber: None,
             tracking: None,
-            seen: Session::default(),
+            session: Session::default(),
         }
     }
 
@@ -101,10 +101,10 @@ impl ClientState {
     pub(crate) fn reset(&mut self) {
         let record = Arc::clone(&self.record);
         *self = Self::new(record, self.client.clone(), self.slots.port);
-        self.record.shown().name = Bytes::new();
+        self.record.info().name = Bytes::new();
     }
 
-    pub(crate) fn is_stranger(&self) -> bool {
+    pub(crate) fn needs_auth(&self) -> bool {
         matches!(self.caller, Caller::Unauthenticated(_))
     }
 
@@ -113,7 +113,7 @@ impl ClientState {
     }
 
     /// Whether the client relies on messages or invalidations. If so, its connection must close when its token becomes invalid.
-    pub(crate) fn is_listening(&self) -> bool {
+    pub(crate) fn expects_pushes(&self) -> bool {
         self.subscriber.is_some() || self.tracking.is_some()
     }
 
@@ -146,33 +146,39 @@ impl ClientState {
             api.keyspace_for_commands(&self.caller)
                 .is_ok_and(|it| it.is_strong)
         };
-        let place = match commands::find(name) {
+        let position = match commands::find(name) {
             // In a strong keyspace, a new pipeline would cost a round trip between regions.
-            _ if matches!(name, b"publish" | b"spublish") && is_strong() => Place::Any,
+            _ if matches!(name, b"publish" | b"spublish") && is_strong() => PipelinePosition::Any,
             // A transaction or script could publish before the message that still waits in the pipeline.
             _ if (name == b"exec" || name.starts_with(b"eval")) && pipeline.has_unpublished() => {
                 return false;
             }
             // Client libraries send `CLIENT CACHING` before each read.
-            _ if name == b"client" && command.get(1).is_some_and(is_caching) => Place::Any,
-            _ if matches!(name, b"keys" | b"dbsize" | b"info") => Place::BeforeStatements,
-            _ if matches!(name, b"scan" | b"randomkey") && !self.slots.is_whole() => {
-                Place::BeforeStatements
+            _ if name == b"client" && command.get(1).is_some_and(is_caching) => {
+                PipelinePosition::Any
             }
-            Some(own) => own.place,
+            _ if matches!(name, b"keys" | b"dbsize" | b"info") => {
+                PipelinePosition::BeforeStatements
+            }
+            _ if matches!(name, b"scan" | b"randomkey") && !self.slots.is_unsharded() => {
+                PipelinePosition::BeforeStatements
+            }
+            Some(local) => local.position,
             // The replies to earlier commands must not wait for a blocking command.
-            None if patience(command) != BlockTimeout::None => Place::First,
-            None => Place::Any,
+            None if block_timeout(command) != BlockTimeout::None => PipelinePosition::First,
+            None => PipelinePosition::Any,
         };
-        match place {
-            Place::Any => true,
-            Place::BeforeStatements => pipeline.statements.is_empty() || self.transaction.is_some(),
-            Place::First => pipeline.is_empty() || self.transaction.is_some(),
+        match position {
+            PipelinePosition::Any => true,
+            PipelinePosition::BeforeStatements => {
+                pipeline.statements.is_empty() || self.transaction.is_some()
+            }
+            PipelinePosition::First => pipeline.is_empty() || self.transaction.is_some(),
         }
     }
 
     /// Handles a command: adds either its reply or a statement to the pipeline.
-    pub(crate) fn take<N: NodeHandle>(
+    pub(crate) fn on_command<N: NodeHandle>(
         &mut self,
         command: Vec<Bytes>,
         pipeline: &mut Pipeline,
@@ -183,49 +189,51 @@ impl ClientState {
         let name = lowercase(&command, &mut buffer);
         let is_usage = |what: &Bytes| what.eq_ignore_ascii_case(b"usage");
         let needs_data = name == b"memory" && command.get(1).is_some_and(is_usage);
-        let is_new = matches!(name, b"move" | b"select") && self.transaction.is_some();
-        if is_new && !Feature::SelectInTransaction.is_in(api.node.revision().cluster_version) {
+        let changes_database = matches!(name, b"move" | b"select") && self.transaction.is_some();
+        if changes_database
+            && !Feature::SelectInTransaction.is_in(api.node.revision().cluster_version)
+        {
             let text =
                 "ERR MOVE and SELECT are available in a transaction after `sterna upgrade finish`";
             return self.refuse(text.into(), pipeline);
         }
-        let is_served = !self.is_stranger() && !self.is_in_subscriber_mode();
-        if is_served
+        let may_use_data = !self.needs_auth() && !self.is_in_subscriber_mode();
+        if may_use_data
             && self.transaction.is_none()
-            && let Some(on_all_keys) = OnAllKeys::of(name, &command, self, api)
+            && let Some(all_keys) = AllKeysCommand::of(name, &command, self, api)
         {
-            pipeline.special = Special::OnAllKeys(on_all_keys);
+            pipeline.last_kind = StatementKind::AllKeys(all_keys);
             return pipeline.push(self.statement(command));
         }
-        if is_served && let Some(text) = self.misdirection(&command, api) {
+        if may_use_data && let Some(text) = self.routing_error(&command, api) {
             return self.refuse(text, pipeline);
         }
-        if let Some(own) = commands::find(name).filter(|_| !needs_data) {
-            if !own.accepts(command.len()) && name == b"exec" {
+        if let Some(local) = commands::find(name).filter(|_| !needs_data) {
+            if !local.accepts(command.len()) && name == b"exec" {
                 self.abort(pipeline);
-            } else if !own.accepts(command.len()) {
-                self.refuse(wrong_count(own.name), pipeline);
-            } else if self.is_in_subscriber_mode() && !WHILE_SUBSCRIBED.contains(&own.name) {
+            } else if !local.accepts(command.len()) {
+                self.refuse(wrong_arity(local.name), pipeline);
+            } else if self.is_in_subscriber_mode() && !WHILE_SUBSCRIBED.contains(&local.name) {
                 self.refuse(while_subscribed(name), pipeline);
-            } else if self.is_stranger() && !own.is_open {
+            } else if self.needs_auth() && !local.is_no_auth {
                 self.refuse(NO_AUTH.into(), pipeline);
-            } else if self.transaction.is_some() && !ENDS_TRANSACTION.contains(&own.name) {
+            } else if self.transaction.is_some() && !NOT_QUEUED.contains(&local.name) {
                 // Leaders of earlier releases do not know `SPUBLISH`.
                 if matches!(name, b"info" | b"pubsub" | b"slowlog" | b"spublish") {
                     self.postpone(command, pipeline);
                 } else if sterna_evaluator::find(name).is_some() {
                     self.queue(command, pipeline);
                 } else {
-                    let text = format!("ERR '{}' is not available in a transaction", own.name);
+                    let text = format!("ERR '{}' is not available in a transaction", local.name);
                     self.refuse(text.into(), pipeline);
                 }
-            } else if let Some(remote) = Remote::of(name, &command, api) {
-                pipeline.special = Special::Remote(remote);
+            } else if let Some(distributed) = DistributedCommand::of(name, &command, api) {
+                pipeline.last_kind = StatementKind::Distributed(distributed);
                 pipeline.push(self.statement(command));
             } else {
                 match name {
-                    b"multi" => self.begin(pipeline),
-                    b"exec" => self.execute(pipeline),
+                    b"multi" => self.multi(pipeline),
+                    b"exec" => self.exec(pipeline),
                     b"discard" => self.discard(pipeline),
                     b"watch" => self.watch(command, pipeline),
                     b"publish" | b"spublish" if !pipeline.statements.is_empty() => {
@@ -236,18 +244,18 @@ impl ClientState {
                     }
                     b"quit" => {
                         self.reply(&Reply::OK, pipeline);
-                        pipeline.next = Next::Close;
+                        pipeline.next = NextAction::Close;
                     }
                     _ => {
                         let began = Instant::now();
-                        let reply = self.run_own(name, &command, server, api);
+                        let reply = self.run_local(name, &command, server, api);
                         // A refused command may have a password among its arguments.
                         if !reply.starts_with(b"-") {
                             let time = began.elapsed();
                             server.slow_log.on_command(&command, time, self, api);
                         }
                         pipeline.has_published |= name.ends_with(b"publish");
-                        if pipeline.is_silent && name.ends_with(b"subscribe") {
+                        if pipeline.suppresses_replies && name.ends_with(b"subscribe") {
                             pipeline.pushes.extend_from_slice(&reply);
                         }
                         pipeline.reply(reply);
@@ -256,18 +264,18 @@ impl ClientState {
             }
             return;
         }
-        if self.is_stranger() {
+        if self.needs_auth() {
             self.refuse(NO_AUTH.into(), pipeline);
         } else if self.is_in_subscriber_mode() {
             self.refuse(while_subscribed(name), pipeline);
         } else if self.transaction.is_some() {
             self.queue(command, pipeline);
         } else {
-            match patience(&command) {
+            match block_timeout(&command) {
                 BlockTimeout::None => {}
-                BlockTimeout::Flush => pipeline.special = Special::Flush,
-                BlockTimeout::Endless | BlockTimeout::Limited(_) => {
-                    pipeline.special = Special::Block;
+                BlockTimeout::Flush => pipeline.last_kind = StatementKind::Flush,
+                BlockTimeout::Unlimited | BlockTimeout::Limited(_) => {
+                    pipeline.last_kind = StatementKind::Blocking;
                 }
             }
             pipeline.push(self.statement(command));
@@ -275,14 +283,15 @@ impl ClientState {
     }
 
     /// The error for a command whose keys span slots, are forbidden, or belong to another node.
-    fn misdirection<N: NodeHandle>(&mut self, command: &[Bytes], api: &Api<N>) -> Option<Bytes> {
+    fn routing_error<N: NodeHandle>(&mut self, command: &[Bytes], api: &Api<N>) -> Option<Bytes> {
         // A transaction cannot move to another connection, so it is forwarded, unless it would overtake a redirected command.
-        let may_move = self.has_moved || self.transaction.is_none() && self.watched.is_empty();
+        let may_redirect =
+            self.has_redirected || self.transaction.is_none() && self.watched.is_empty();
         let text = if !self.slots.allows(command, self.transaction.is_some()) {
             let lacks_value =
                 lowercase(command, &mut [0; 24]) == b"mset" && command.len().is_multiple_of(2);
             if lacks_value && self.slots.port == Port::Ordinary {
-                wrong_count("mset")
+                wrong_arity("mset")
             } else {
                 CROSS_SLOT.into()
             }
@@ -291,10 +300,10 @@ impl ClientState {
         {
             // Otherwise only that key's partition would refuse, and the others would run their fragments.
             "NOPERM this token may not use this key".into()
-        } else if self.slots.port == Port::Cluster && may_move {
+        } else if self.slots.port == Port::Cluster && may_redirect {
             let leaders = self.leaders.get_or_insert_with(|| api.node.view());
             let text = cluster::moved(command, self.slots, leaders, api)?;
-            self.has_moved = true;
+            self.has_redirected = true;
             text
         } else {
             return None;
@@ -322,12 +331,12 @@ impl ClientState {
     /// Replies with an error instead of running a command. An open transaction will then fail at `EXEC`.
     fn refuse(&mut self, text: Bytes, pipeline: &mut Pipeline) {
         if let Some(open) = &mut self.transaction {
-            open.is_broken = true;
+            open.is_aborted = true;
         }
         self.reply(&error(text), pipeline);
     }
 
-    fn begin(&mut self, pipeline: &mut Pipeline) {
+    fn multi(&mut self, pipeline: &mut Pipeline) {
         if self.transaction.is_some() {
             self.reply(&error("ERR MULTI calls can not be nested"), pipeline);
         } else {
@@ -351,7 +360,7 @@ impl ClientState {
             let text = "ERR the transaction is too long: at most 16 MiB";
             return self.refuse(text.into(), pipeline);
         }
-        if !open.is_broken {
+        if !open.is_aborted {
             open.commands.push(command);
         }
         self.reply(&Reply::Status("QUEUED".into()), pipeline);
@@ -373,7 +382,7 @@ impl ClientState {
         self.queue(vec!["PING".into()], pipeline);
     }
 
-    fn execute(&mut self, pipeline: &mut Pipeline) {
+    fn exec(&mut self, pipeline: &mut Pipeline) {
         let Some(open) = self.transaction.take() else {
             return self.reply(&error("ERR EXEC without MULTI"), pipeline);
         };
@@ -382,15 +391,20 @@ impl ClientState {
             watched: Some(std::mem::take(&mut self.watched)),
             commands: open.commands,
         };
-        if open.is_broken {
+        if open.is_aborted {
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return self.reply(&error(text), pipeline);
         }
         if !self.slots.allows_transaction(&statement) {
             return self.reply(&error(CROSS_SLOT), pipeline);
         }
-        if let Some(database) = statement.commands.iter().rev().find_map(|it| selected(it)) {
-            pipeline.special = Special::Select(database);
+        if let Some(database) = statement
+            .commands
+            .iter()
+            .rev()
+            .find_map(|it| selected_database(it))
+        {
+            pipeline.last_kind = StatementKind::Select(database);
         }
         pipeline.postponed = open.postponed;
         pipeline.push(statement);
@@ -422,7 +436,7 @@ impl ClientState {
         {
             return self.reply(&error("ERR the client watches too many keys"), pipeline);
         }
-        pipeline.special = Special::Watch(keys);
+        pipeline.last_kind = StatementKind::Watch(keys);
         pipeline.push(self.statement(command));
     }
 
@@ -455,24 +469,24 @@ impl ClientState {
     }
 
     /// Updates what `CLIENT LIST` shows about this connection.
-    pub(crate) fn show(&self, command: &'static str) {
-        let mut shown = self.record.shown();
-        shown.database = self.database;
-        shown.protocol = self.protocol;
-        shown.queued = self.transaction.as_ref().map(|open| open.commands.len());
-        shown.watched = self.watched.len();
-        shown.subscriptions = self.subscriptions();
-        shown.redirect = self.redirect();
-        shown.command = command;
-        shown.used = Instant::now();
-        if shown.user != self.user() {
-            self.user().clone_into(&mut shown.user);
+    pub(crate) fn update_info(&self, command: &'static str) {
+        let mut info = self.record.info();
+        info.database = self.database;
+        info.protocol = self.protocol;
+        info.queued = self.transaction.as_ref().map(|open| open.commands.len());
+        info.watched = self.watched.len();
+        info.subscriptions = self.subscriptions();
+        info.redirect = self.redirect();
+        info.command = command;
+        info.last_active = Instant::now();
+        if info.user != self.user() {
+            self.user().clone_into(&mut info.user);
         }
     }
 }
 
 /// The database number, if the command is a valid `SELECT`.
-fn selected(command: &[Bytes]) -> Option<u8> {
+fn selected_database(command: &[Bytes]) -> Option<u8> {
     let [name, database] = command else {
         return None;
     };

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, ReadHalf};
 
 use crate::api::Budget;
 
-use super::memory::Memory;
+use super::memory::Reservation;
 
 /// The buffer size of an idle connection.
 const BUFFER_BYTES_IDLE: usize = 1 << 10;
@@ -19,11 +19,11 @@ pub(crate) const BUFFER_BYTES_FULL: usize = 1 << 20;
 pub(crate) struct Input<S> {
     pub(crate) stream: ReadHalf<S>,
     pub(crate) buffer: BytesMut,
-    memory: Memory,
+    memory: Reservation,
     /// Bytes that were read, and are not in the metrics yet.
     pub(crate) uncounted_bytes: usize,
     /// The client has closed or half-closed the connection. The server cannot tell which.
-    pub(crate) has_left: bool,
+    pub(crate) is_disconnected: bool,
 }
 
 impl<S: AsyncRead> Input<S> {
@@ -31,9 +31,9 @@ impl<S: AsyncRead> Input<S> {
         Self {
             stream,
             buffer: BytesMut::new(),
-            memory: Memory::default(),
+            memory: Reservation::default(),
             uncounted_bytes: 0,
-            has_left: false,
+            is_disconnected: false,
         }
     }
 
@@ -61,13 +61,13 @@ impl<S: AsyncRead> Input<S> {
     }
 
     /// Charges the buffer and `other_bytes` to the node's memory budget. Fails if the budget stays exhausted.
-    pub(crate) async fn count_memory(
+    pub(crate) async fn reserve_memory(
         &mut self,
         budget: &Budget,
         other_bytes: usize,
     ) -> Result<(), ()> {
         self.memory
-            .hold(budget, self.buffer.len() + other_bytes)
+            .resize(budget, self.buffer.len() + other_bytes)
             .await
     }
 
@@ -78,11 +78,11 @@ impl<S: AsyncRead> Input<S> {
         other_bytes: usize,
         bytes_max: usize,
     ) {
-        while !self.has_left
+        while !self.is_disconnected
             && self.buffer.len() < bytes_max
-            && self.count_memory(budget, other_bytes).await.is_ok()
+            && self.reserve_memory(budget, other_bytes).await.is_ok()
         {
-            self.has_left = !matches!(self.read(budget).await, Ok(1..));
+            self.is_disconnected = !matches!(self.read(budget).await, Ok(1..));
         }
     }
 }

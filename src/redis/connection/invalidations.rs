@@ -17,38 +17,38 @@ use crate::redis::commands::pubsub::INVALIDATIONS;
 use crate::redis::reply::push;
 
 use super::client_state::ClientState;
-use super::{Connection, Gone};
+use super::{Connection, Disconnect};
 
 /// The delay of invalidations while a command blocks. If the command caused them, its reply should come first.
-const REPLY_FIRST_FOR: Duration = Duration::from_millis(20);
+const DELAY_WHILE_BLOCKED: Duration = Duration::from_millis(20);
 
 impl ClientState {
     /// Waits until there are invalidations to deliver.
-    pub(crate) fn invalidated(&self) -> impl Future<Output = ()> + use<> {
-        let own = self.tracking.as_ref();
-        let own = own.map(|tracking| Arc::clone(tracking.tracker.inbox()));
+    pub(crate) fn wait_for_invalidations(&self) -> impl Future<Output = ()> + use<> {
+        let tracking = self.tracking.as_ref();
+        let inbox = tracking.map(|tracking| Arc::clone(tracking.tracker.inbox()));
         let redirected = self
-            .takes_pushes()
+            .accepts_pushes()
             .then(|| Arc::clone(&self.record.redirected));
         async move {
             tokio::select! {
                 biased;
-                () = filled(own) => {}
+                () = filled(inbox) => {}
                 () = filled(redirected) => {}
             }
         }
     }
 
     /// Waits until there are invalidations to deliver, and then for [`DELAY_WHILE_BLOCKED`].
-    pub(crate) fn invalidated_meanwhile(&self) -> impl Future<Output = ()> + use<> {
-        let invalidated = self.invalidated();
+    pub(crate) fn delayed_invalidations(&self) -> impl Future<Output = ()> + use<> {
+        let wait_for_invalidations = self.wait_for_invalidations();
         async move {
-            invalidated.await;
-            sleep(REPLY_FIRST_FOR).await;
+            wait_for_invalidations.await;
+            sleep(DELAY_WHILE_BLOCKED).await;
         }
     }
 
-    fn takes_pushes(&self) -> bool {
+    fn accepts_pushes(&self) -> bool {
         self.protocol >= 3 || self.subscriber.is_some()
     }
 
@@ -84,23 +84,24 @@ impl ClientState {
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     /// Delivers the pending invalidations.
-    pub(crate) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Gone> {
+    pub(crate) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Disconnect> {
         let mut out = BytesMut::new();
         if let Some(tracking) = &self.state.tracking {
-            let (mut own, redirect) = (tracking.tracker.inbox().take(), tracking.options.redirect);
-            self.state.keep_readable(&mut own, api);
+            let (mut stale, redirect) =
+                (tracking.tracker.inbox().take(), tracking.options.redirect);
+            self.state.keep_readable(&mut stale, api);
             match redirect {
-                Some(target) if !own.is_empty() => {
-                    if !self.server.clients.invalidate(target, own) {
+                Some(target) if !stale.is_empty() => {
+                    if !self.server.clients.invalidate(target, stale) {
                         self.on_redirect_broken(target, &mut out);
                     }
                 }
-                None if self.state.protocol >= 3 => self.state.encode_stale(own, &mut out),
+                None if self.state.protocol >= 3 => self.state.encode_stale(stale, &mut out),
                 Some(_) | None => {}
             }
         }
         let mut redirected = self.state.record.redirected.take();
-        if self.state.takes_pushes() {
+        if self.state.accepts_pushes() {
             self.state.keep_readable(&mut redirected, api);
             self.state.encode_stale(redirected, &mut out);
         }
@@ -111,8 +112,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// Delivers the pending invalidations in the middle of a command. Closes the connection if that fails.
-    pub(crate) async fn invalidate_meanwhile(&mut self, api: &Api<N>) {
-        self.state.identify(api);
+    pub(crate) async fn invalidate_or_close(&mut self, api: &Api<N>) {
+        self.state.authenticate(api);
         if self.invalidate(api).await.is_err() {
             self.state.record.kill.cancel();
         }
@@ -125,7 +126,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             tokio::select! {
                 biased;
                 done = &mut event => return done,
-                () = self.state.invalidated_meanwhile() => self.invalidate_meanwhile(api).await,
+                () = self.state.delayed_invalidations() => self.invalidate_or_close(api).await,
             }
         }
     }

@@ -9,39 +9,39 @@ use tokio::time::Instant;
 use crate::api::Budget;
 
 /// A connection needs no reservation up to this size.
-const BYTES_FREE: usize = 16 << 10;
+const UNRESERVED_BYTES: usize = 16 << 10;
 /// How long a connection waits for free memory.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Reserved memory, which is released on drop.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct Reservation {
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Memory {
+impl Reservation {
     /// Resizes the reservation to `bytes`. Fails if the budget stays exhausted for [`WAIT_MAX`].
-    pub(super) async fn hold(&mut self, budget: &Budget, bytes: usize) -> Result<(), ()> {
-        let bytes = if bytes > BYTES_FREE { bytes } else { 0 };
-        let held = self
+    pub(super) async fn resize(&mut self, budget: &Budget, bytes: usize) -> Result<(), ()> {
+        let bytes = if bytes > UNRESERVED_BYTES { bytes } else { 0 };
+        let reserved = self
             .permit
             .as_ref()
             .map_or(0, OwnedSemaphorePermit::num_permits);
-        match bytes.cmp(&held) {
+        match bytes.cmp(&reserved) {
             Ordering::Equal => {}
             Ordering::Less if bytes == 0 => self.permit = None,
             Ordering::Less => {
                 let permit = self.permit.as_mut();
-                drop(permit.and_then(|permit| permit.split(held - bytes)));
+                drop(permit.and_then(|permit| permit.split(reserved - bytes)));
             }
             Ordering::Greater => {
                 let began = Instant::now();
                 let more = loop {
-                    match budget.reserve(bytes - held) {
+                    match budget.reserve(bytes - reserved) {
                         Ok(more) => break more,
                         Err(_) if began.elapsed() > WAIT_MAX => return Err(()),
-                        Err(_) => tokio::time::sleep(PAUSE).await,
+                        Err(_) => tokio::time::sleep(RETRY_DELAY).await,
                     }
                 };
                 match &mut self.permit {

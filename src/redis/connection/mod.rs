@@ -32,20 +32,20 @@ use crate::api::{Api, Client, NodeHandle};
 use crate::node::Subscriber;
 
 use super::clients::Registration;
-use super::commands::distributed::Remote;
+use super::commands::distributed::DistributedCommand;
 use super::reply::{encoded, error};
 use super::{Port, RedisServer, commands};
-use client_state::{ClientState, Silence};
+use client_state::{ClientState, ReplyMode};
 use input::Input;
 use parser::{Parser, ProtocolError};
-use pipeline::{Next, Pipeline, Special};
+use pipeline::{NextAction, Pipeline, StatementKind};
 
 /// Replies up to this size are not charged to the memory budget.
-const REPLY_BYTES_FREE: usize = 4 << 10;
+const UNRESERVED_REPLY_BYTES: usize = 4 << 10;
 /// The read timeout in the middle of a command, and before authentication.
-const SILENCE_MAX: Duration = Duration::from_mins(1);
+const READ_TIMEOUT: Duration = Duration::from_mins(1);
 /// How often the token of an idle subscriber or tracking client is checked again.
-const IDENTIFY_EVERY: Duration = Duration::from_secs(2);
+const REAUTH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An open connection of a Redis client.
 pub(super) struct Connection<'a, N: NodeHandle, S> {
@@ -58,19 +58,19 @@ pub(super) struct Connection<'a, N: NodeHandle, S> {
     /// The rest of a pipeline of which the leader has answered only a prefix.
     unfinished: Option<Pipeline>,
     /// A parsed command that must begin the next pipeline.
-    pub(super) held: Option<Vec<Bytes>>,
+    pub(super) next_command: Option<Vec<Bytes>>,
     pub(super) state: ClientState,
     pub(super) dispatcher: Dispatcher,
     /// The memory reservation for the replies that the dispatcher buffers.
-    pub(super) held_replies: Option<OwnedSemaphorePermit>,
+    pub(super) reply_reservation: Option<OwnedSemaphorePermit>,
     _registration: Registration<'a>,
 }
 
 /// An error that closes the connection immediately.
 #[derive(Debug)]
-pub(super) struct Gone;
+pub(super) struct Disconnect;
 
-impl From<io::Error> for Gone {
+impl From<io::Error> for Disconnect {
     fn from(_: io::Error) -> Self {
         Self
     }
@@ -93,10 +93,10 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             output,
             parser: Parser::default(),
             unfinished: None,
-            held: None,
+            next_command: None,
             state: ClientState::new(Arc::clone(&registration.record), client, port),
             dispatcher: Dispatcher::default(),
-            held_replies: None,
+            reply_reservation: None,
             _registration: registration,
         }
     }
@@ -108,18 +108,18 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         matches!(ended, Some(Ok(()))).then(|| self.input.stream.unsplit(self.output))
     }
 
-    async fn serve(&mut self) -> Result<(), Gone> {
+    async fn serve(&mut self) -> Result<(), Disconnect> {
         loop {
             let api = self.server.api();
             if let received @ 1.. = std::mem::take(&mut self.input.uncounted_bytes) {
                 api.metrics.redis.input_bytes.inc_by(received as u64);
             }
-            self.state.identify(&api);
-            if self.state.is_stranger() && self.state.is_listening() {
+            self.state.authenticate(&api);
+            if self.state.needs_auth() && self.state.expects_pushes() {
                 // The token is no longer valid, and the client awaits no reply that could carry an error.
                 return Ok(());
             }
-            if !self.dispatcher.holds_replies() {
+            if !self.dispatcher.buffers_replies() {
                 self.invalidate(&api).await?;
             }
             // Commands that were read ahead do not overtake earlier messages.
@@ -127,10 +127,13 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 self.write(&self.state.messages(waiting), &api).await?;
                 continue;
             }
-            let mut pipeline = self.unfinished.take().unwrap_or_else(|| self.collect(&api));
-            if pipeline.is_empty() && pipeline.next == Next::Throttle {
+            let mut pipeline = self
+                .unfinished
+                .take()
+                .unwrap_or_else(|| self.next_pipeline(&api));
+            if pipeline.is_empty() && pipeline.next == NextAction::Throttle {
                 self.pause(&api).await;
-                if self.input.has_left || self.shutdown.is_cancelled() {
+                if self.input.is_disconnected || self.shutdown.is_cancelled() {
                     let text = "ERR the token has exceeded its rate: this command and those after it were not done";
                     let reply = encoded(&error(text), self.state.protocol);
                     return self.write(&reply, &api).await;
@@ -139,17 +142,21 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
             if pipeline.is_empty() {
                 self.dispatcher.on_idle();
-                (self.state.leaders, self.state.has_moved) = (None, false);
-                if !self.next(&api).await? {
+                (self.state.leaders, self.state.has_redirected) = (None, false);
+                if !self.wait_for_input(&api).await? {
                     return Ok(());
                 }
                 continue;
             }
             let pushes = pipeline.pushes.split().freeze();
             let replies = self.evaluate(&mut pipeline, &api).await;
-            let replies = if pipeline.is_silent { pushes } else { replies };
+            let replies = if pipeline.suppresses_replies {
+                pushes
+            } else {
+                replies
+            };
             // Replies are written even if they exceed the budget, because their commands have run.
-            let is_counted = replies.len() > REPLY_BYTES_FREE;
+            let is_counted = replies.len() > UNRESERVED_REPLY_BYTES;
             let _counted = is_counted.then(|| api.budget.reserve(replies.len()));
             api.rates
                 .count_bytes(&self.state.caller, replies.len() as u64);
@@ -159,7 +166,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 continue;
             }
             // A client that has given up waiting for a leader may have sent its commands elsewhere.
-            if pipeline.next == Next::Close || self.input.has_left && self.dispatcher.is_unserved()
+            if pipeline.next == NextAction::Close
+                || self.input.is_disconnected && self.dispatcher.is_retrying()
             {
                 return Ok(());
             }
@@ -167,14 +175,14 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     }
 
     /// Builds a pipeline from the buffered commands that can run together.
-    fn collect(&mut self, api: &Api<N>) -> Pipeline {
-        let mut pipeline = Pipeline::new(self.state.silence != Silence::None);
+    fn next_pipeline(&mut self, api: &Api<N>) -> Pipeline {
+        let mut pipeline = Pipeline::new(self.state.reply_mode != ReplyMode::On);
         let mut last = Bytes::new();
         while !pipeline.is_full() {
-            let is_stranger = self.state.is_stranger();
-            let next = match self.held.take() {
+            let needs_auth = self.state.needs_auth();
+            let next = match self.next_command.take() {
                 Some(command) => Ok(Some(command)),
-                None => self.parser.next(&mut self.input.buffer, is_stranger),
+                None => self.parser.next(&mut self.input.buffer, needs_auth),
             };
             let command = match next {
                 Ok(None) => break,
@@ -183,25 +191,26 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                     if let ProtocolError::Reply(text) = why {
                         pipeline.reply(encoded(&error(text), self.state.protocol));
                     }
-                    pipeline.next = Next::Close;
+                    pipeline.next = NextAction::Close;
                     break;
                 }
             };
             if !self.state.fits(&command, &pipeline, api) {
-                self.held = Some(command);
+                self.next_command = Some(command);
                 break;
             }
             if api.rates.count_request(&self.state.caller).is_err() {
-                (self.held, pipeline.next) = (Some(command), Next::Throttle);
+                (self.next_command, pipeline.next) = (Some(command), NextAction::Throttle);
                 break;
             }
             let bytes = command.iter().map(|argument| argument.len() as u64);
             api.rates.count_bytes(&self.state.caller, bytes.sum());
             last = command.first().cloned().unwrap_or_default();
-            let silence = self.state.silence;
+            let reply_mode = self.state.reply_mode;
             let audited = api.audit.as_ref().map(|_log| audit::name(&command));
             let first_statement = pipeline.statements.len();
-            self.state.take(command, &mut pipeline, self.server, api);
+            self.state
+                .on_command(command, &mut pipeline, self.server, api);
             self.state.track(&last, first_statement, &mut pipeline);
             stats::on_command(&api.metrics.redis, &last, pipeline.last_reply());
             if let (Some(name), Some(reply)) = (audited, pipeline.last_reply())
@@ -209,12 +218,12 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             {
                 self.state.audit(&name, reply, api);
             }
-            if self.state.silence != silence {
-                pipeline.is_silent = self.state.silence != Silence::None;
+            if self.state.reply_mode != reply_mode {
+                pipeline.suppresses_replies = self.state.reply_mode != ReplyMode::On;
                 break;
             }
-            if silence == Silence::Once {
-                self.state.silence = Silence::None;
+            if reply_mode == ReplyMode::Skip {
+                self.state.reply_mode = ReplyMode::On;
                 break;
             }
             // The reply to a read may be long, and must count against the rate limit before the next command runs.
@@ -227,18 +236,18 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
         if !last.is_empty() {
             self.state
-                .show(commands::known_name(&last).unwrap_or("unknown"));
+                .update_info(commands::known_name(&last).unwrap_or("unknown"));
         }
         pipeline
     }
 
     /// Waits for input, Pub/Sub messages or invalidations, and writes the messages. Returns `false` if the connection must close.
-    async fn next(&mut self, api: &Api<N>) -> Result<bool, Gone> {
+    async fn wait_for_input(&mut self, api: &Api<N>) -> Result<bool, Disconnect> {
         if self.input.buffer.is_empty() {
             // Release the memory that a long pipeline has reserved.
-            _ = self.count_memory(api).await;
+            _ = self.reserve_memory(api).await;
         }
-        let is_limited = !self.input.buffer.is_empty() || self.state.is_stranger();
+        let has_timeout = !self.input.buffer.is_empty() || self.state.needs_auth();
         let subscriber = self.state.subscriber.as_ref();
         let received = async {
             match subscriber {
@@ -246,27 +255,27 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 None => pending().await,
             }
         };
-        let may_end = self.state.is_listening() && self.state.caller.name().is_some();
+        let must_reauthenticate = self.state.expects_pushes() && self.state.caller.name().is_some();
         let count = tokio::select! {
             biased;
             received = received => {
-                let received = received.map_err(|_too_slow| Gone)?;
-                self.state.identify(api);
-                if !self.state.is_stranger() {
+                let received = received.map_err(|_too_slow| Disconnect)?;
+                self.state.authenticate(api);
+                if !self.state.needs_auth() {
                     self.write(&self.state.messages(received), api).await?;
                 }
                 return Ok(true);
             }
-            () = self.state.invalidated() => return Ok(true),
+            () = self.state.wait_for_invalidations() => return Ok(true),
             count = self.input.read(&api.budget) => count?,
             () = self.shutdown.cancelled() => return Ok(false),
-            () = async { sleep(SILENCE_MAX).await }, if is_limited => return Err(Gone),
-            () = async { sleep(IDENTIFY_EVERY).await }, if may_end && !is_limited => return Ok(true),
+            () = async { sleep(READ_TIMEOUT).await }, if has_timeout => return Err(Disconnect),
+            () = async { sleep(REAUTH_INTERVAL).await }, if must_reauthenticate && !has_timeout => return Ok(true),
         };
         if count == 0 {
             return Ok(false);
         }
-        if self.count_memory(api).await.is_err() {
+        if self.reserve_memory(api).await.is_err() {
             let text =
                 "ERR the node has no memory for this command: try again later, or use another node";
             let reply = encoded(&error(text), self.state.protocol);
@@ -276,9 +285,9 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         Ok(true)
     }
 
-    async fn count_memory(&mut self, api: &Api<N>) -> Result<(), ()> {
+    async fn reserve_memory(&mut self, api: &Api<N>) -> Result<(), ()> {
         let state_bytes = self.state.bytes();
-        self.input.count_memory(&api.budget, state_bytes).await
+        self.input.reserve_memory(&api.budget, state_bytes).await
     }
 
     /// Reads while a command waits. Returns when the client disconnects, or when a full buffer would hide a disconnect.
@@ -299,48 +308,50 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         }
         let batch = self.state.batch(std::mem::take(&mut pipeline.statements));
         let statements = Arc::clone(&batch.statements);
-        let is_blocking = matches!(pipeline.special, Special::Block);
+        let is_blocking = matches!(pipeline.last_kind, StatementKind::Blocking);
         if let Some(tracking) = &self.state.tracking
             && !is_blocking
-            && !matches!(pipeline.special, Special::Remote(_))
+            && !matches!(pipeline.last_kind, StatementKind::Distributed(_))
         {
             tracking.tracker.on_read(&pipeline.cached);
         }
         let began = Instant::now();
-        let mut replies = match &pipeline.special {
-            Special::OnAllKeys(command) => {
-                let reply = Box::pin(self.on_all_keys(command, api)).await;
+        let mut replies = match &pipeline.last_kind {
+            StatementKind::AllKeys(command) => {
+                let reply = Box::pin(self.run_on_all_keys(command, api)).await;
                 vec![reply.unwrap_or_else(|why| self.error_reply(&why, api))]
             }
-            Special::Remote(kind) => {
-                vec![Box::pin(self.remote(*kind, &statements, api)).await]
+            StatementKind::Distributed(kind) => {
+                vec![Box::pin(self.run_distributed(*kind, &statements, api)).await]
             }
-            Special::Nothing
-            | Special::Watch(_)
-            | Special::Select(_)
-            | Special::Block
-            | Special::Flush => self.call(batch, is_blocking, api).await,
+            StatementKind::Plain
+            | StatementKind::Watch(_)
+            | StatementKind::Select(_)
+            | StatementKind::Blocking
+            | StatementKind::Flush => self.call(batch, is_blocking, api).await,
         };
         if let Some(tracking) = self.state.tracking.as_ref().filter(|_| is_blocking) {
             // Invalidations may have overtaken the reply to a blocking command, so the client must not cache it.
             tracking.tracker.invalidate(&pipeline.cached);
         }
         let time = began.elapsed();
-        self.observe(&statements, &replies, &pipeline.special, time, api);
+        self.observe(&statements, &replies, &pipeline.last_kind, time, api);
         pipeline.statements = statements.get(replies.len()..).unwrap_or_default().to_vec();
         if let Some(last) = replies.last_mut()
             && pipeline.statements.is_empty()
         {
-            match (&pipeline.special, &*last) {
-                (Special::Watch(keys), _) => self.state.on_watched(keys, last),
-                (Special::Select(database), Reply::Array(_)) => self.state.database = *database,
+            match (&pipeline.last_kind, &*last) {
+                (StatementKind::Watch(keys), _) => self.state.on_watched(keys, last),
+                (StatementKind::Select(database), Reply::Array(_)) => {
+                    self.state.database = *database
+                }
                 _ => {}
             }
             for (index, command) in &pipeline.postponed {
                 if let Reply::Array(results) = last
                     && let Some(result) = results.get_mut(*index)
                 {
-                    *result = Box::pin(self.postponed(command, api)).await;
+                    *result = Box::pin(self.run_postponed(command, api)).await;
                 }
             }
         }
@@ -348,7 +359,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     }
 
     /// Runs one of the [`Pipeline::postponed`] commands.
-    async fn postponed(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
+    async fn run_postponed(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
         let arguments = command.get(1..).unwrap_or_default();
         match command.first().and_then(|name| commands::known_name(name)) {
             Some("pubsub") => self.state.pubsub(arguments, api),
@@ -369,7 +380,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         &self,
         statements: &[Statement],
         replies: &[Reply],
-        special: &Special,
+        last_kind: &StatementKind,
         time: Duration,
         api: &Api<N>,
     ) {
@@ -379,13 +390,19 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         self.state.audit_statements(statements, replies, api);
         // A command that is meant to wait is not slow.
         let waits = matches!(
-            special,
-            Special::Block | Special::Remote(Remote::Wait | Remote::Session)
+            last_kind,
+            StatementKind::Blocking
+                | StatementKind::Distributed(
+                    DistributedCommand::Wait | DistributedCommand::Session
+                )
         );
         let time = if waits { Duration::ZERO } else { time };
         let done = statements.get(..replies.len()).unwrap_or(statements);
         // A refused command may have a password among its arguments.
-        if !matches!((special, replies), (Special::Remote(_), [Reply::Error(_)])) {
+        if !matches!(
+            (last_kind, replies),
+            (StatementKind::Distributed(_), [Reply::Error(_)])
+        ) {
             let slow_log = &self.server.slow_log;
             slow_log.on_statements(done, time, &self.state, api);
         }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::api::{Api, NodeHandle};
 
 use super::input::BUFFER_BYTES_FULL;
-use super::{Connection, Gone, IDENTIFY_EVERY};
+use super::{Connection, Disconnect, REAUTH_INTERVAL};
 
 /// The limit of buffered commands while the client does not read its replies.
 const PIPELINE_BYTES_MAX: usize = 64 << 20;
@@ -20,38 +20,38 @@ const PIPELINE_BYTES_MAX: usize = 64 << 20;
 const TOO_LONG: &[u8] = b"-ERR the pipeline is too long, and this command was not done: at most 64 MiB of commands can wait for \
     the client to read its replies, and less if the node is short of memory. Connect again, and send shorter pipelines\r\n";
 /// The number of [`TOO_LONG`] errors in one write.
-const ERRORS_AT_ONCE: usize = 256;
+const ERRORS_PER_WRITE: usize = 256;
 /// If a write stalls for this long, the client may still be sending, so the connection reads ahead.
-const SENDING_AFTER: Duration = Duration::from_millis(10);
+const READ_AHEAD_DELAY: Duration = Duration::from_millis(10);
 /// If the connection can neither read ahead nor write for this long, it is deadlocked with the client.
-const DEADLOCK_AFTER: Duration = Duration::from_secs(3);
+const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the connection checks whether a client that does not read may keep its memory.
-const STALL_MAX: Duration = Duration::from_secs(30);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the rest of a refused pipeline may take to arrive once the client reads its errors. Then the connection closes.
-const FINISHED_AFTER: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     /// Writes replies or messages. Reads ahead while the write stalls.
-    pub(super) async fn write(&mut self, mut bytes: &[u8], api: &Api<N>) -> Result<(), Gone> {
+    pub(super) async fn write(&mut self, mut bytes: &[u8], api: &Api<N>) -> Result<(), Disconnect> {
         api.metrics.redis.output_bytes.inc_by(bytes.len() as u64);
-        let is_stranger = self.state.is_stranger();
-        let bytes_max = if is_stranger {
+        let needs_auth = self.state.needs_auth();
+        let bytes_max = if needs_auth {
             BUFFER_BYTES_FULL
         } else {
             PIPELINE_BYTES_MAX
         };
-        let may_end = self.state.is_listening() && self.state.caller.name().is_some();
+        let must_reauthenticate = self.state.expects_pushes() && self.state.caller.name().is_some();
         loop {
             let (state, input) = (&self.state, &mut self.input);
             let reading = async {
-                sleep(SENDING_AFTER).await;
+                sleep(READ_AHEAD_DELAY).await;
                 input
                     .read_ahead(&api.budget, state.bytes(), bytes_max)
                     .await;
-                if input.has_left {
+                if input.is_disconnected {
                     pending::<()>().await;
                 }
-                sleep(DEADLOCK_AFTER).await;
+                sleep(DEADLOCK_TIMEOUT).await;
             };
             let too_slow = async {
                 if let Some(subscriber) = &state.subscriber {
@@ -59,8 +59,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                     return tracing::info!(client = %state.record.address, "{why}");
                 }
                 loop {
-                    sleep(STALL_MAX).await;
-                    if is_stranger || api.budget.is_scarce() {
+                    sleep(STALL_CHECK_INTERVAL).await;
+                    if needs_auth || api.budget.is_scarce() {
                         return;
                     }
                 }
@@ -69,61 +69,61 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 biased;
                 written = write_some(&mut self.output, &mut bytes) => written,
                 () = reading => break,
-                () = too_slow => return Err(Gone),
-                () = async { sleep(IDENTIFY_EVERY).await }, if may_end => Ok(Progress::Partly),
+                () = too_slow => return Err(Disconnect),
+                () = async { sleep(REAUTH_INTERVAL).await }, if must_reauthenticate => Ok(Progress::Partial),
             };
             match written {
-                Ok(Progress::Partly) if may_end => {
-                    self.state.identify(api);
-                    if self.state.is_stranger() {
-                        return Err(Gone);
+                Ok(Progress::Partial) if must_reauthenticate => {
+                    self.state.authenticate(api);
+                    if self.state.needs_auth() {
+                        return Err(Disconnect);
                     }
                 }
-                Ok(Progress::Partly) => {}
+                Ok(Progress::Partial) => {}
                 Ok(Progress::Done) => return Ok(()),
                 // The commands that the client has already sent still run.
                 Err(why)
                     if [BrokenPipe, ConnectionReset].contains(&why.kind())
                         && state.subscriber.is_none() =>
                 {
-                    input.has_left = true;
+                    input.is_disconnected = true;
                     return Ok(());
                 }
-                Err(_) => return Err(Gone),
+                Err(_) => return Err(Disconnect),
             }
         }
         // Deadlock: the client is still sending, and the read buffer is full.
-        if !is_stranger {
+        if !needs_auth {
             self.refuse_pipeline(bytes, api).await?;
         }
-        Err(Gone)
+        Err(Disconnect)
     }
 
     /// Writes the remaining replies, then an error for each further command. None runs, because the end of the pipeline is unknown.
-    async fn refuse_pipeline(&mut self, last: &[u8], api: &Api<N>) -> Result<(), Gone> {
-        let errors = TOO_LONG.repeat(ERRORS_AT_ONCE);
+    async fn refuse_pipeline(&mut self, last: &[u8], api: &Api<N>) -> Result<(), Disconnect> {
+        let errors = TOO_LONG.repeat(ERRORS_PER_WRITE);
         let mut bytes = last;
-        let mut unanswered = usize::from(self.held.take().is_some());
+        let mut unanswered = usize::from(self.next_command.take().is_some());
         let (mut is_flushed, mut end) = (false, None);
         loop {
             let buffer = &mut self.input.buffer;
             while let Some(command) = self.parser.next(buffer, false).transpose() {
-                command.map_err(|_why| Gone)?;
+                command.map_err(|_why| Disconnect)?;
                 unanswered += 1;
             }
-            let reserved = self.input.count_memory(&api.budget, 0).await;
-            reserved.map_err(|()| Gone)?;
+            let reserved = self.input.reserve_memory(&api.budget, 0).await;
+            reserved.map_err(|()| Disconnect)?;
             if bytes.is_empty() && unanswered > 0 {
-                let count = unanswered.min(ERRORS_AT_ONCE);
+                let count = unanswered.min(ERRORS_PER_WRITE);
                 unanswered -= count;
                 bytes = errors.get(..count * TOO_LONG.len()).unwrap_or_default();
                 is_flushed = false;
             }
             let now = Instant::now();
             let until = if is_flushed {
-                *end.get_or_insert(now + FINISHED_AFTER)
+                *end.get_or_insert(now + DRAIN_TIMEOUT)
             } else {
-                now + STALL_MAX
+                now + STALL_CHECK_INTERVAL
             };
             if until <= now {
                 return Ok(());
@@ -131,7 +131,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             tokio::select! {
                 biased;
                 written = write_some(&mut self.output, &mut bytes), if !is_flushed => is_flushed = written? == Progress::Done,
-                count = self.input.read(&api.budget), if !self.input.has_left => self.input.has_left = count? == 0,
+                count = self.input.read(&api.budget), if !self.input.is_disconnected => self.input.is_disconnected = count? == 0,
                 () = sleep_until(until) => return Ok(()),
             }
         }
@@ -140,7 +140,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
 
 #[derive(PartialEq, Eq)]
 enum Progress {
-    Partly,
+    Partial,
     Done,
 }
 
@@ -157,7 +157,7 @@ async fn write_some<S: AsyncWrite>(
         bytes.advance(count);
     }
     if !bytes.is_empty() {
-        return Ok(Progress::Partly);
+        return Ok(Progress::Partial);
     }
     output.flush().await?;
     Ok(Progress::Done)

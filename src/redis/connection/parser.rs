@@ -14,7 +14,7 @@ pub(crate) const ARGUMENTS_MAX: usize = 1 << 18;
 /// The capacity for arguments that the parser keeps between commands.
 const ARGUMENTS_IDLE: usize = 8;
 /// The limits of the argument count and the argument size before authentication.
-const STRANGER_MAX: (i64, i64) = (10, 16 << 10);
+const UNAUTHENTICATED_MAX: (i64, i64) = (10, 16 << 10);
 
 /// Why a connection must be closed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,7 +35,7 @@ impl From<&str> for ProtocolError {
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
     /// The offset of the first unparsed byte.
-    at: usize,
+    offset: usize,
     /// The number of arguments still to come; 0 between commands.
     missing: usize,
     /// The length of the next argument, once its header is parsed.
@@ -48,7 +48,7 @@ impl Parser {
     pub(crate) fn next(
         &mut self,
         buffer: &mut BytesMut,
-        is_stranger: bool,
+        needs_auth: bool,
     ) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         loop {
             if self.missing == 0 {
@@ -59,7 +59,7 @@ impl Parser {
                             return Ok(None);
                         };
                         match count {
-                            Some(count) if is_stranger && count > STRANGER_MAX.0 => {
+                            Some(count) if needs_auth && count > UNAUTHENTICATED_MAX.0 => {
                                 return Err("unauthenticated multibulk length".into());
                             }
                             // A negative count is an empty command.
@@ -80,7 +80,7 @@ impl Parser {
                 }
                 continue;
             }
-            if !self.argument(buffer, is_stranger)? {
+            if !self.argument(buffer, needs_auth)? {
                 return Ok(None);
             }
             if self.missing == 0 {
@@ -90,11 +90,11 @@ impl Parser {
     }
 
     /// Reads the next argument. `false` if it has not arrived.
-    fn argument(&mut self, buffer: &BytesMut, is_stranger: bool) -> Result<bool, ProtocolError> {
+    fn argument(&mut self, buffer: &BytesMut, needs_auth: bool) -> Result<bool, ProtocolError> {
         let length = match self.length {
             Some(length) => length,
             None => {
-                match buffer.get(self.at) {
+                match buffer.get(self.offset) {
                     None => return Ok(false),
                     Some(b'$') => {}
                     Some(other) => {
@@ -105,24 +105,24 @@ impl Parser {
                 let Some(length) = self.number(buffer, "too big bulk count string")? else {
                     return Ok(false);
                 };
-                if is_stranger && length.is_some_and(|length| length > STRANGER_MAX.1) {
+                if needs_auth && length.is_some_and(|length| length > UNAUTHENTICATED_MAX.1) {
                     return Err("unauthenticated bulk length".into());
                 }
                 let length = length.and_then(|length| usize::try_from(length).ok());
                 let length = length.filter(|length| *length <= COMMAND_BYTES_MAX);
                 let length = length.ok_or("invalid bulk length")?;
-                if self.at + length > COMMAND_BYTES_MAX {
+                if self.offset + length > COMMAND_BYTES_MAX {
                     return Err("the command is longer than 16 MiB".into());
                 }
                 self.length = Some(length);
                 length
             }
         };
-        if buffer.len() < self.at + length + 2 {
+        if buffer.len() < self.offset + length + 2 {
             return Ok(false);
         }
-        self.arguments.push(self.at..self.at + length);
-        self.at += length + 2;
+        self.arguments.push(self.offset..self.offset + length);
+        self.offset += length + 2;
         self.length = None;
         self.missing -= 1;
         Ok(true)
@@ -134,7 +134,7 @@ impl Parser {
         buffer: &BytesMut,
         too_long: &'static str,
     ) -> Result<Option<Option<i64>>, ProtocolError> {
-        let rest = buffer.get(self.at..).unwrap_or_default();
+        let rest = buffer.get(self.offset..).unwrap_or_default();
         let Some(end) = rest.iter().position(|byte| *byte == b'\r') else {
             if rest.len() > LINE_BYTES_MAX {
                 return Err(too_long.into());
@@ -144,14 +144,14 @@ impl Parser {
         if rest.len() < end + 2 {
             return Ok(None);
         }
-        self.at += end + 2;
+        self.offset += end + 2;
         let text = rest.get(1..end).unwrap_or_default();
         Ok(Some(parse_integer(text)))
     }
 
     /// Takes the command out of the buffer.
     fn take(&mut self, buffer: &mut BytesMut) -> Vec<Bytes> {
-        let bytes = buffer.split_to(std::mem::take(&mut self.at)).freeze();
+        let bytes = buffer.split_to(std::mem::take(&mut self.offset)).freeze();
         let ranges = self.arguments.drain(..);
         let command = ranges.map(|range| bytes.slice(range)).collect();
         self.arguments.shrink_to(ARGUMENTS_IDLE);

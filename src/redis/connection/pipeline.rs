@@ -5,8 +5,8 @@ use sterna_core::evaluation::{Reply, Statement};
 use sterna_core::node::Publication;
 use sterna_wire::resp::encode;
 
-use crate::redis::commands::all_keys::OnAllKeys;
-use crate::redis::commands::distributed::Remote;
+use crate::redis::commands::all_keys::AllKeysCommand;
+use crate::redis::commands::distributed::DistributedCommand;
 
 const COMMANDS_MAX: usize = 1000;
 /// A pipeline of this size takes no further commands.
@@ -14,9 +14,9 @@ const BYTES_FULL: usize = 1 << 20;
 
 /// What the connection does after it has written the replies of a pipeline.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Next {
+pub(crate) enum NextAction {
     #[default]
-    Pipeline,
+    Continue,
     Close,
     /// Delay the next command until the token's rate limit allows it.
     Throttle,
@@ -24,21 +24,21 @@ pub(crate) enum Next {
 
 /// The kind of a pipeline's last statement. Every kind but `Plain` ends the pipeline.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Special {
+pub(crate) enum StatementKind {
     #[default]
-    Nothing,
+    Plain,
     /// `WATCH` with these keys. The leader replies with their versions, and the client gets `OK`.
     Watch(Vec<Bytes>),
     /// A transaction that selects this database if it succeeds.
     Select(u8),
     /// A blocking command. It is the only statement.
-    Block,
+    Blocking,
     /// `FLUSHDB` or `FLUSHALL`. It is the only statement.
     Flush,
     /// A command for which the endpoint pages through all keys. It is the only statement.
-    OnAllKeys(OnAllKeys),
+    AllKeys(AllKeysCommand),
     /// A command that the endpoint runs with other nodes. It is the only statement.
-    Remote(Remote),
+    Distributed(DistributedCommand),
 }
 
 /// The reply to a command that needs no data.
@@ -57,39 +57,39 @@ pub(crate) struct Pipeline {
     pub(crate) statements: Vec<Statement>,
     replies: Vec<LocalReply>,
     bytes: usize,
-    pub(crate) special: Special,
+    pub(crate) last_kind: StatementKind,
     /// The local commands, such as `INFO`, in the transaction that ends the pipeline, with their positions. They run after the transaction.
     pub(crate) postponed: Vec<(usize, Vec<Bytes>)>,
     /// The keys that the statements read and the client caches.
     pub(crate) cached: Vec<Bytes>,
-    pub(crate) next: Next,
+    pub(crate) next: NextAction,
     /// Whether any command publishes a message from this node.
     pub(crate) has_published: bool,
     /// Whether `CLIENT REPLY` suppresses the replies.
-    pub(crate) is_silent: bool,
+    pub(crate) suppresses_replies: bool,
     /// Confirmations of changed subscriptions, which are sent even if replies are suppressed.
     pub(crate) pushes: BytesMut,
 }
 
 impl Pipeline {
-    pub(crate) fn new(is_silent: bool) -> Self {
+    pub(crate) fn new(suppresses_replies: bool) -> Self {
         Self {
-            is_silent,
+            suppresses_replies,
             ..Self::default()
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.statements.is_empty() && self.replies.is_empty() && self.next != Next::Close
+        self.statements.is_empty() && self.replies.is_empty() && self.next != NextAction::Close
     }
 
     /// Whether no other command may be added.
     pub(crate) fn is_full(&self) -> bool {
         self.statements.len() + self.replies.len() >= COMMANDS_MAX
             || self.bytes >= BYTES_FULL
-            || self.special != Special::Nothing
+            || self.last_kind != StatementKind::Plain
             || !self.postponed.is_empty()
-            || self.next != Next::Pipeline
+            || self.next != NextAction::Continue
     }
 
     pub(crate) fn push(&mut self, statement: Statement) {
@@ -141,9 +141,9 @@ impl Pipeline {
         let due = self
             .replies
             .partition_point(|it| it.statements <= evaluated.len());
-        let mut own = self.replies.drain(..due).peekable();
+        let mut local_replies = self.replies.drain(..due).peekable();
         for done in 0..=evaluated.len() {
-            while let Some(local) = own.next_if(|it| it.statements == done) {
+            while let Some(local) = local_replies.next_if(|it| it.statements == done) {
                 match local.publication {
                     Some(message) => encode(&Reply::count(publish(*message)), protocol, &mut out),
                     None => out.extend_from_slice(&local.reply),
@@ -153,7 +153,7 @@ impl Pipeline {
                 encode(reply, protocol, &mut out);
             }
         }
-        drop(own);
+        drop(local_replies);
         for local in &mut self.replies {
             local.statements -= evaluated.len();
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use sterna_core::evaluation::{ClientId, CommandBatch};
 use sterna_core::{Session, Time, WhenBehind};
-use sterna_dispatch::{Action, Attempt, Call, Circumstances, Failure, PAUSE, TIMEOUT};
+use sterna_dispatch::{Action, Attempt, Call, DispatchContext, Failure, RETRY_DELAY, TIMEOUT};
 use sterna_evaluator::Reply;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -40,18 +40,19 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
     ) -> Vec<Reply> {
         let tracking = self.state.tracking.as_ref();
-        let is_silent = tracking.is_some_and(|it| it.options.skips_own_writes);
-        let silent_client = is_silent.then(|| ClientId {
+        let is_noloop = tracking.is_some_and(|it| it.options.is_noloop);
+        let noloop_client = is_noloop.then(|| ClientId {
             node: api.node.node(),
             number: self.state.record.id,
         });
-        let call = Call::new(batch, self.state.slots, silent_client);
-        let blocked = is_blocking.then(|| Blocked::new(&self.server.blocked, &self.state.record));
+        let call = Call::new(batch, self.state.slots, noloop_client);
+        let blocked =
+            is_blocking.then(|| BlockedGuard::new(&self.server.blocked, &self.state.record));
         self.drive(call, blocked, api).await
     }
 
     /// Runs a command that the endpoint generates. Without `partition`, it is routed like a client's command.
-    pub(crate) async fn ask(
+    pub(crate) async fn call_internal(
         &mut self,
         partition: Option<u16>,
         command: Vec<Bytes>,
@@ -65,38 +66,39 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
 
     /// The error reply for a command that failed in the endpoint.
     pub(crate) fn error_reply(&self, why: &Error, api: &Api<N>) -> Reply {
-        let now = self.circumstances(api);
-        self.dispatcher.error_reply(&failure(why), &now)
+        let context = self.dispatch_context(api);
+        self.dispatcher.error_reply(&failure(why), &context)
     }
 
     async fn drive(
         &mut self,
         mut call: Call,
-        blocked: Option<Blocked<'_>>,
+        blocked: Option<BlockedGuard<'_>>,
         api: &Api<N>,
     ) -> Vec<Reply> {
         let scripts = &self.server.scripts;
         // Also false once reading ahead has stopped, because a disconnect would then go unnoticed.
-        let mut is_there = !self.input.has_left;
+        let mut is_connected = !self.input.is_disconnected;
         loop {
-            let now = Circumstances {
-                unblocked: blocked.as_ref().and_then(|it| it.reply(is_there)),
-                ..self.circumstances(api)
+            let context = DispatchContext {
+                unblock_reply: blocked.as_ref().and_then(|it| it.reply(is_connected)),
+                ..self.dispatch_context(api)
             };
-            let action = self.dispatcher.next(&mut call, &now, scripts);
-            self.count_held_replies(api);
+            let action = self.dispatcher.next(&mut call, &context, scripts);
+            self.reserve_buffered_replies(api);
             let results = match action {
                 Action::Reply(replies) => return replies,
                 Action::Pause => {
-                    is_there &= self.pause(api).await;
-                    self.state.identify(api);
+                    is_connected &= self.pause(api).await;
+                    self.state.authenticate(api);
                     continue;
                 }
                 Action::Send(attempts) if blocked.is_some() => {
                     let caller = self.state.caller.clone();
-                    let sent = send_all(attempts, &caller, api);
-                    let results = Box::pin(self.block_on(sent, &mut is_there, api)).await;
-                    self.state.identify(api);
+                    let attempt = send_all(attempts, &caller, api);
+                    let results =
+                        Box::pin(self.await_blocking(attempt, &mut is_connected, api)).await;
+                    self.state.authenticate(api);
                     results
                 }
                 Action::Send(attempts) => send_all(attempts, &self.state.caller, api).await,
@@ -108,60 +110,60 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
     }
 
-    fn circumstances(&self, api: &Api<N>) -> Circumstances {
-        Circumstances {
+    fn dispatch_context(&self, api: &Api<N>) -> DispatchContext {
+        DispatchContext {
             now: Time(0).after(self.server.started.elapsed()),
             wall: api.node.now(),
             cluster_version: api.node.revision().cluster_version,
             free_bytes: api.budget.free(),
-            has_left: self.input.has_left,
-            has_more: !self.input.buffer.is_empty()
-                || self.held.is_some()
+            is_disconnected: self.input.is_disconnected,
+            has_more_input: !self.input.buffer.is_empty()
+                || self.next_command.is_some()
                 || self.state.is_in_transaction(),
             is_stopping: self.shutdown.is_cancelled(),
             is_cluster_down: self.state.slots.port == Port::Cluster
                 && cluster::is_down(self.state.slots, &api.node.view()),
-            unblocked: None,
+            unblock_reply: None,
         }
     }
 
     /// Charges buffered replies to the node's memory budget. They are kept even if they exceed it, because their commands have run.
-    fn count_held_replies(&mut self, api: &Api<N>) {
-        self.held_replies = None;
-        if let bytes @ 1.. = self.dispatcher.held_bytes() {
-            self.held_replies = api.budget.reserve(bytes).ok();
+    fn reserve_buffered_replies(&mut self, api: &Api<N>) {
+        self.reply_reservation = None;
+        if let bytes @ 1.. = self.dispatcher.buffered_bytes() {
+            self.reply_reservation = api.budget.reserve(bytes).ok();
         }
     }
 
     /// Awaits the attempt of a blocking command, while it delivers invalidations and watches for a disconnect.
-    async fn block_on<T>(
+    async fn await_blocking<T>(
         &mut self,
-        sent: impl Future<Output = T>,
-        is_there: &mut bool,
+        attempt: impl Future<Output = T>,
+        is_connected: &mut bool,
         api: &Api<N>,
     ) -> T {
-        tokio::pin!(sent);
+        tokio::pin!(attempt);
         loop {
-            let invalidated = self.state.invalidated_meanwhile();
+            let wait_for_invalidations = self.state.delayed_invalidations();
             tokio::select! {
                 biased;
                 () = self.read_ahead(api) => {
-                    *is_there = false;
+                    *is_connected = false;
                     // The attempt may have popped an element, so its result is still needed.
-                    return sent.await;
+                    return attempt.await;
                 }
-                results = &mut sent => return results,
-                () = invalidated => self.invalidate_meanwhile(api).await,
+                results = &mut attempt => return results,
+                () = wait_for_invalidations => self.invalidate_or_close(api).await,
             }
         }
     }
 
     /// Waits for the retry delay, and reads ahead. Returns whether the client is known to be connected.
     pub(crate) async fn pause(&mut self, api: &Api<N>) -> bool {
-        let end = Instant::now() + PAUSE;
-        let is_there = timeout_at(end, self.read_ahead(api)).await.is_err();
+        let end = Instant::now() + RETRY_DELAY;
+        let is_connected = timeout_at(end, self.read_ahead(api)).await.is_err();
         sleep_until(end).await;
-        is_there
+        is_connected
     }
 }
 
@@ -172,7 +174,7 @@ async fn send_all<N: NodeHandle>(
     api: &Api<N>,
 ) -> Vec<(u16, Result<Vec<Reply>, Failure>)> {
     let send = async |attempt: Attempt| {
-        let result = match request(api, caller, attempt.wait) {
+        let result = match request_context(api, caller, attempt.wait) {
             Ok(request) => api.replies(attempt.operation, &request).await,
             Err(why) => Err(why),
         };
@@ -185,7 +187,7 @@ async fn send_all<N: NodeHandle>(
 }
 
 /// Builds the context of a request that may block for `wait`.
-pub(crate) fn request<'a, N: NodeHandle>(
+pub(crate) fn request_context<'a, N: NodeHandle>(
     api: &'a Api<N>,
     caller: &'a Caller,
     wait: Duration,
@@ -204,30 +206,30 @@ pub(crate) fn request<'a, N: NodeHandle>(
 }
 
 /// Marks a client as blocked in `INFO` and `CLIENT LIST`, until dropped.
-struct Blocked<'a>(&'a AtomicUsize, Arc<ClientRecord>);
+struct BlockedGuard<'a>(&'a AtomicUsize, Arc<ClientRecord>);
 
-impl<'a> Blocked<'a> {
+impl<'a> BlockedGuard<'a> {
     fn new(count: &'a AtomicUsize, record: &Arc<ClientRecord>) -> Self {
-        record.shown().blocking = Blocking::Yes;
+        record.info().blocking = Blocking::Yes;
         count.fetch_add(1, Ordering::Relaxed);
         Self(count, Arc::clone(record))
     }
 
     /// The reply that ends the blocking command, after `CLIENT UNBLOCK` or a disconnect.
-    fn reply(&self, is_there: bool) -> Option<Reply> {
-        match self.1.shown().blocking {
-            Blocking::Ended(Unblock::Error) => {
+    fn reply(&self, is_connected: bool) -> Option<Reply> {
+        match self.1.info().blocking {
+            Blocking::Unblocked(Unblock::Error) => {
                 Some(error("UNBLOCKED client unblocked via CLIENT UNBLOCK"))
             }
-            Blocking::Ended(Unblock::Timeout) => Some(Reply::NullArray),
-            Blocking::No | Blocking::Yes => (!is_there).then_some(Reply::NullArray),
+            Blocking::Unblocked(Unblock::Timeout) => Some(Reply::NullArray),
+            Blocking::No | Blocking::Yes => (!is_connected).then_some(Reply::NullArray),
         }
     }
 }
 
-impl Drop for Blocked<'_> {
+impl Drop for BlockedGuard<'_> {
     fn drop(&mut self) {
-        self.1.shown().blocking = Blocking::No;
+        self.1.info().blocking = Blocking::No;
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }

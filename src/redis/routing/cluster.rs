@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::api::{Api, NodeHandle};
 use crate::redis::Port;
-use crate::redis::reply::{bulk, error, wrong_count};
+use crate::redis::reply::{bulk, error, wrong_arity};
 
 /// A node of this region with a port for cluster clients.
 struct Master<'a> {
@@ -85,14 +85,14 @@ pub(crate) fn is_down(slots: Slots, view: &View) -> bool {
 }
 
 /// The partitions whose keys a connection lists and counts, in order. Cluster clients query each master, and combine the results.
-pub(crate) fn shown_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<u16> {
+pub(crate) fn visible_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<u16> {
     if slots.port == Port::Ordinary {
         return (0..slots.count).collect();
     }
-    let own = masters(slots, api)
+    let local = masters(slots, api)
         .into_iter()
         .find(|it| it.id == api.node.node());
-    own.map(|own| own.partitions).unwrap_or_default()
+    local.map(|local| local.partitions).unwrap_or_default()
 }
 
 /// Redirects a command: `MOVED` if another node is the stable leader of its slot, or `CLUSTERDOWN` if this node is isolated.
@@ -152,7 +152,7 @@ pub(crate) fn command<N: NodeHandle>(
         ("shards", []) => shards(&masters, slots.count),
         ("slots", []) => slot_ranges(&masters, slots.count),
         ("info" | "keyslot" | "myid" | "nodes" | "shards" | "slots", _) => {
-            error(wrong_count(&format!("cluster|{subcommand}")))
+            error(wrong_arity(&format!("cluster|{subcommand}")))
         }
         _ => error(
             "ERR CLUSTER has only INFO, KEYSLOT, MYID, NODES, SHARDS and SLOTS here: list keys with SCAN, and change nodes with `sterna topology`",

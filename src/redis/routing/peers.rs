@@ -11,7 +11,7 @@ use sterna_core::node::View;
 use sterna_core::{NodeId, RegionId};
 
 use crate::api::{Api, NodeHandle};
-use crate::redis::clients::{Clients, Selection, Unblock, first_id, listen_address};
+use crate::redis::clients::{ClientFilter, Clients, Unblock, first_id, listen_address};
 
 /// How long a node of the same region may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,13 +19,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A request to another endpoint, sent as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Question {
+pub(crate) enum PeerRequest {
     /// Lists the matching connections after this id. Returns a [`Page`](crate::redis::clients::Page).
-    List(Selection, u64),
+    List(ClientFilter, u64),
     /// Closes the matching connections. Returns their number.
-    Kill(Selection),
+    Kill(ClientFilter),
     /// Unblocks the matching connections. Returns how many were blocked.
-    Unblock(Selection, Unblock),
+    Unblock(ClientFilter, Unblock),
     /// Returns a [`RegionReport`] for each other region.
     Regions,
 }
@@ -67,46 +67,46 @@ pub(crate) fn node_of<N: NodeHandle>(client: u64, api: &Api<N>) -> Option<NodeId
 }
 
 /// Sends a request to a node, which may be this one. `None` if the node does not answer.
-pub(crate) async fn ask<N: NodeHandle, T: DeserializeOwned>(
+pub(crate) async fn call_peer<N: NodeHandle, T: DeserializeOwned>(
     node: NodeId,
-    question: &Question,
+    request: &PeerRequest,
     clients: &Clients,
     api: &Api<N>,
 ) -> Option<T> {
-    let question = encode(question).ok()?;
+    let request = encode(request).ok()?;
     let answer = if node == api.node.node() {
-        answer(&question, clients, &api.node).ok()?
+        answer(&request, clients, &api.node).ok()?
     } else {
-        let asked = api.node.ask_redis(node, question, ANSWER_TIMEOUT);
-        asked.await.ok()?
+        let response = api.node.ask_redis(node, request, ANSWER_TIMEOUT);
+        response.await.ok()?
     };
     serde_json::from_slice(&answer).ok()
 }
 
 /// Answers the requests of other nodes until the future is dropped.
-pub(crate) async fn answer_all<N: NodeHandle>(clients: &Clients, node: &N) {
-    while let Some(question) = node.next_redis_question().await {
-        node.answer(&question, answer(&question.body, clients, node));
+pub(crate) async fn serve<N: NodeHandle>(clients: &Clients, node: &N) {
+    while let Some(request) = node.next_redis_question().await {
+        node.answer(&request, answer(&request.body, clients, node));
     }
 }
 
-fn answer<N: NodeHandle>(question: &[u8], clients: &Clients, node: &N) -> Result<Bytes, String> {
-    let question = serde_json::from_slice(question)
+fn answer<N: NodeHandle>(request: &[u8], clients: &Clients, node: &N) -> Result<Bytes, String> {
+    let request = serde_json::from_slice(request)
         .map_err(|error| format!("its release does not know the question: {error}"))?;
     let topology = node.topology();
     let listen = listen_address(&topology, node.node());
-    match question {
-        Question::List(selection, after) => encode(&clients.page(&selection, after, listen)),
-        Question::Kill(selection) => {
-            let selected = clients.select(&selection, listen);
+    match request {
+        PeerRequest::List(filter, after) => encode(&clients.page(&filter, after, listen)),
+        PeerRequest::Kill(filter) => {
+            let selected = clients.select(&filter, listen);
             selected.iter().for_each(|client| client.kill.cancel());
             encode(&selected.len())
         }
-        Question::Unblock(selection, how) => {
-            let selected = clients.select(&selection, listen);
-            encode(&selected.iter().filter(|it| it.unblock(how)).count())
+        PeerRequest::Unblock(filter, reason) => {
+            let selected = clients.select(&filter, listen);
+            encode(&selected.iter().filter(|it| it.unblock(reason)).count())
         }
-        Question::Regions => encode(&RegionReport::all(&node.view())),
+        PeerRequest::Regions => encode(&RegionReport::all(&node.view())),
     }
 }
 

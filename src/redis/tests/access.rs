@@ -162,12 +162,12 @@ async fn refusals_and_flushes_are_audited() {
     let path = dir.path().join("audit.log");
     let log = AuditLog::open(&path, false).unwrap();
     let server = Server::start_with_audit(Connections::default(), true, Some(log)).await;
-    let mut stranger = server.client().await;
+    let mut anonymous = server.client().await;
     let mut reader = client_with(&server, "r", token("r", &[Read])).await;
     let mut admin = client_with(&server, "a", token("a", &[Admin])).await;
     for (client, commands) in [
         (
-            &mut stranger,
+            &mut anonymous,
             "AUTH hunter2|HELLO 3 AUTH r hunter2|GET k|hunter2",
         ),
         (

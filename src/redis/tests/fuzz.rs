@@ -45,9 +45,9 @@ fn resp() {
     ];
     fuzz(examples, |input| {
         let bytes = input.concat();
-        for is_stranger in [false, true] {
-            let whole = parse(&bytes, INPUT_BYTES_MAX * 2, is_stranger);
-            let pieces = parse(&bytes, 1 + bytes.len() / 100, is_stranger);
+        for needs_auth in [false, true] {
+            let whole = parse(&bytes, INPUT_BYTES_MAX * 2, needs_auth);
+            let pieces = parse(&bytes, 1 + bytes.len() / 100, needs_auth);
             // A line that is too long is refused only while its end is missing.
             assert!(whole == pieces || bytes.len() > 64 << 10);
         }
@@ -55,12 +55,12 @@ fn resp() {
 }
 
 /// A hash of the commands and the error, if the bytes arrive in pieces of this size.
-fn parse(bytes: &[u8], piece_bytes: usize, is_stranger: bool) -> u64 {
+fn parse(bytes: &[u8], piece_bytes: usize, needs_auth: bool) -> u64 {
     let (mut parser, mut buffer) = (Parser::default(), BytesMut::new());
     let mut hasher = DefaultHasher::new();
     for piece in bytes.chunks(piece_bytes) {
         buffer.extend(piece);
-        while let Some(next) = parser.next(&mut buffer, is_stranger).transpose() {
+        while let Some(next) = parser.next(&mut buffer, needs_auth).transpose() {
             match next {
                 Ok(command) => {
                     assert!(!command.is_empty());

@@ -98,13 +98,13 @@ impl TryFrom<ChangeRecordJson> for ChangeRecord {
 }
 
 impl From<ChangeRecord> for ChangeRecordJson {
-    fn from(line: ChangeRecord) -> Self {
+    fn from(record: ChangeRecord) -> Self {
         let mut json = Self {
-            key: Blob(line.key),
-            database: Some(line.database).filter(|database| *database > 0),
+            key: Blob(record.key),
+            database: Some(record.database).filter(|database| *database > 0),
             ..Self::default()
         };
-        match line.change {
+        match record.change {
             Change::Put {
                 content,
                 expires,
@@ -115,7 +115,7 @@ impl From<ChangeRecord> for ChangeRecordJson {
                 (json.timestamp, json.region) = version.map(|it| (it.timestamp, it.region)).unzip();
             }
             Change::Expire(at) => json.expires = Some(Utc(at).to_string()),
-            Change::Delete(deletion) => json.deleted = Some(json.set_part(deletion)),
+            Change::Delete(deletion) => json.deleted = Some(json.set_element(deletion)),
         }
         json
     }
@@ -185,7 +185,7 @@ impl ChangeRecordJson {
 
     fn set_content(&mut self, content: Content) {
         let blobs = |texts: Vec<Bytes>| Some(texts.into_iter().map(Blob).collect());
-        self.set_part(content.deletion());
+        self.set_element(content.deletion());
         match content {
             Content::Value(value) | Content::Field(_, value) | Content::Item(_, value) => {
                 self.value = Some(Blob(value));
@@ -202,8 +202,8 @@ impl ChangeRecordJson {
     }
 
     /// Sets the fields that identify an element. Returns the value of `deleted` for a record that deletes the element.
-    fn set_part(&mut self, part: Deletion) -> Deleted {
-        match part {
+    fn set_element(&mut self, element: Deletion) -> Deleted {
+        match element {
             Deletion::Value => Deleted::Value,
             Deletion::Counter => Deleted::Counter,
             Deletion::Field(name) => {
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_line_is_written_as_it_was_read() {
+    fn every_kind_of_record_is_written_as_it_was_read() {
         for rest in [
             r#","value":"v","expires":"2026-12-24T10:00:00.000Z","timestamp":"1.0","region":"eu""#,
             r#","database":3,"value":{"b64":"/w=="}"#,
@@ -274,13 +274,13 @@ mod tests {
             r#","deleted":"map""#,
             r#","deleted":"key""#,
         ] {
-            let (text, line) = parse(rest);
-            assert_eq!(serde_json::to_string(&line.unwrap()).unwrap(), text);
+            let (text, record) = parse(rest);
+            assert_eq!(serde_json::to_string(&record.unwrap()).unwrap(), text);
         }
     }
 
     #[test]
-    fn a_line_that_says_too_little_is_refused() {
+    fn an_incomplete_record_is_refused() {
         for rest in [
             "",
             r#","field":"f""#,

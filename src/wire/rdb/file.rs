@@ -139,7 +139,7 @@ impl FileReader<'_, '_> {
             244 => input.skip_lengths(3)?,
             249 => drop(input.bytes(1)?),
             248 => input.skip_lengths(1)?,
-            250 => event = property(&input.string()?, &input.string()?),
+            250 => event = aux_field(&input.string()?, &input.string()?),
             247 => {
                 let name = module_name(input.length()?);
                 skip_module_data(input)?;
@@ -180,7 +180,7 @@ impl FileReader<'_, '_> {
 }
 
 /// The event for an auxiliary field of the snapshot, if the field matters.
-fn property(name: &[u8], value: &[u8]) -> Option<Event> {
+fn aux_field(name: &[u8], value: &[u8]) -> Option<Event> {
     match name {
         b"repl-stream-db" => parse(value).map(Event::Selected),
         b"aof-base" if value == b"1" => Some(Event::Omitted(Omitted::LaterWrites)),

@@ -110,7 +110,7 @@ impl<'a> Input<'a> {
     pub(super) fn end(&mut self) -> Result<()> {
         match self.byte() {
             Ok(_) => Err(Problem::Trailing),
-            Err(Problem::Cut) => Ok(()),
+            Err(Problem::Truncated) => Ok(()),
             Err(problem) => Err(problem),
         }
     }
@@ -139,7 +139,7 @@ impl<'a> Input<'a> {
     fn fill(&mut self, mut rest: &mut [u8]) -> Result<()> {
         while !rest.is_empty() {
             let count = match self.source.read(rest) {
-                Ok(0) => return Err(Problem::Cut),
+                Ok(0) => return Err(Problem::Truncated),
                 Ok(count) => count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(Problem::Source(error)),

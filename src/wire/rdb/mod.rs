@@ -164,7 +164,7 @@ pub enum Problem {
     Header,
     /// The input is truncated.
     #[error("it is cut off")]
-    Cut,
+    Truncated,
     /// The named structure is malformed.
     #[error("{0} is damaged")]
     Invalid(&'static str),
@@ -203,11 +203,11 @@ pub struct ReadError {
 
 /// Formats a key for a message: quoted, escaped, and truncated to 200 bytes.
 pub fn quoted(key: &[u8]) -> String {
-    let shown = key.get(..200).unwrap_or(key);
-    let more = if shown.len() < key.len() { "…" } else { "" };
-    match str::from_utf8(shown) {
+    let prefix = key.get(..200).unwrap_or(key);
+    let more = if prefix.len() < key.len() { "…" } else { "" };
+    match str::from_utf8(prefix) {
         Ok(text) => format!("{text:?}{more}"),
-        Err(_) => format!("\"{}\"{more}", shown.escape_ascii()),
+        Err(_) => format!("\"{}\"{more}", prefix.escape_ascii()),
     }
 }
 

@@ -123,8 +123,8 @@ impl Rebuild {
                 let id = text(pending.id);
                 let place = self.command("PLACE", ["ENTRY".into(), id.clone()]);
                 // An entry stays pending when it is deleted, but only one that exists can be claimed.
-                let is_gone = self.ids.binary_search(&pending.id).is_err();
-                if is_gone {
+                let is_deleted = self.ids.binary_search(&pending.id).is_err();
+                if is_deleted {
                     out([place.clone(), vec![Bytes::new(); 2]].concat());
                 }
                 let claim = [group.name.clone(), consumer.name.clone(), text(0), id];
@@ -133,10 +133,10 @@ impl Rebuild {
                 claim.extend(["RETRYCOUNT".into(), text(pending.deliveries)]);
                 claim.extend(["FORCE".into(), "JUSTID".into()]);
                 out(claim);
-                if is_gone {
+                if is_deleted {
                     out(place);
                 }
-                has_placeholders |= is_gone;
+                has_placeholders |= is_deleted;
             }
         }
         if has_placeholders {

@@ -22,14 +22,14 @@ pub struct StreamWriter {
     length: u64,
     first: Option<StreamId>,
     last: StreamId,
-    moved: Moved,
+    moved: Renumbering,
 }
 
 /// The old and the new id of each renumbered entry, in order.
 #[derive(Debug, Default)]
-struct Moved(Vec<(StreamId, StreamId)>);
+struct Renumbering(Vec<(StreamId, StreamId)>);
 
-impl Moved {
+impl Renumbering {
     /// The new ids of all entries that had the id `old`. It is unknown which of them is pending.
     fn ids(&self, old: StreamId) -> impl Iterator<Item = StreamId> {
         let is_taken = self.0.binary_search_by_key(&old, |(_, new)| *new).is_ok();
@@ -58,7 +58,7 @@ impl StreamWriter {
     /// Appends entries. Two regions can give entries the same id, which Redis forbids, so a duplicate gets the next free id.
     pub fn put_entries(&mut self, entries: &[Reply], out: &mut Vec<u8>) -> Option<()> {
         for entry in entries {
-            let [own, fields] = array(entry)? else {
+            let [original, fields] = array(entry)? else {
                 return None;
             };
             let fields: Vec<&Bytes> = array(fields)?.iter().map(string).collect::<Option<_>>()?;
@@ -66,10 +66,10 @@ impl StreamWriter {
                 StreamId(time, u64::MAX) => StreamId(time.checked_add(1)?, 0),
                 StreamId(time, number) => StreamId(time, number + 1),
             };
-            let own = id(own)?;
-            self.last = own.max(next);
-            if self.last != own {
-                self.moved.0.push((own, self.last));
+            let original = id(original)?;
+            self.last = original.max(next);
+            if self.last != original {
+                self.moved.0.push((original, self.last));
             }
             self.first.get_or_insert(self.last);
             self.length += 1;
@@ -146,7 +146,7 @@ impl Block {
     }
 }
 
-fn put_group(group: &Reply, moved: &Moved, out: &mut Vec<u8>) -> Option<()> {
+fn put_group(group: &Reply, moved: &Renumbering, out: &mut Vec<u8>) -> Option<()> {
     put_string(string(field(group, "name")?)?, out);
     put_id(moved.last(id(field(group, "last-delivered-id")?)?), out);
     put_length(
@@ -229,7 +229,7 @@ mod tests {
     fn pending_ids_follow_their_entries() {
         // Two entries had 5-0, and one 5-1.
         let [first, second, third] = [0, 1, 2].map(|number| StreamId(5, number));
-        let moved = Moved(vec![(first, second), (second, third)]);
+        let moved = Renumbering(vec![(first, second), (second, third)]);
         assert!(moved.ids(first).eq([first, second]));
         assert!(moved.ids(second).eq([third]));
         assert!(moved.ids(StreamId(6, 0)).eq([StreamId(6, 0)]));

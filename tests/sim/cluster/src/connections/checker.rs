@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sterna_core::evaluation::Reply;
 use sterna_test_support::history::SimResult;
 
-use super::commands::{Command, Meaning};
+use super::commands::{Command, Semantics};
 
 /// What clients know of a queue.
 #[derive(Default)]
@@ -42,7 +42,7 @@ pub(super) fn number(reply: &Reply) -> Option<i64> {
 impl Checker {
     /// Records a push when it is sent, because the item may be delivered before the push is acknowledged.
     pub(super) fn on_sent(&mut self, command: &Command) {
-        if let Meaning::Push(queue, item) = &command.meaning {
+        if let Semantics::Push(queue, item) = &command.semantics {
             self.queue(queue).items.insert(*item, false);
         }
     }
@@ -56,8 +56,8 @@ impl Checker {
     ) -> SimResult<&'static str> {
         let is_unknown = reply.is_error("UNKNOWN");
         let has_failed = matches!(reply, Reply::Error(_)) && !is_unknown;
-        match &command.meaning {
-            Meaning::Push(queue, item) if has_failed => {
+        match &command.semantics {
+            Semantics::Push(queue, item) if has_failed => {
                 if self.queue(queue).items.remove(item).is_none() {
                     return Err(format!(
                         "an item was delivered although its push failed: {command:?}"
@@ -65,17 +65,17 @@ impl Checker {
                 }
             }
             _ if has_failed => {}
-            Meaning::Set(partitions, value) => {
+            Semantics::Set(partitions, value) => {
                 for partition in partitions {
                     let values = self.register(connection, *partition);
                     values.retain(|_| is_unknown);
                     values.insert(*value);
                 }
             }
-            Meaning::Increment(partition) | Meaning::Get(partition) => {
+            Semantics::Increment(partition) | Semantics::Get(partition) => {
                 let values = self.register(connection, *partition);
                 let mut after = values.clone();
-                if matches!(command.meaning, Meaning::Increment(_)) {
+                if matches!(command.semantics, Semantics::Increment(_)) {
                     after = after.iter().map(|it| Some(it.unwrap_or(0) + 1)).collect();
                 }
                 let found = number(reply);
@@ -94,20 +94,20 @@ impl Checker {
                     ));
                 }
             }
-            Meaning::Push(queue, item) => {
+            Semantics::Push(queue, item) => {
                 let items = &mut self.queue(queue).items;
                 items
                     .entry(*item)
                     .and_modify(|is_pushed| *is_pushed = !is_unknown);
             }
-            Meaning::Pop(queue) if is_unknown => self.queue(queue).unknown_pops += 1,
-            Meaning::Pop(queue) => {
+            Semantics::Pop(queue) if is_unknown => self.queue(queue).unknown_pops += 1,
+            Semantics::Pop(queue) => {
                 if let Some(item) = number(reply) {
                     self.take(queue, item)?;
                     return Ok("delivered items");
                 }
             }
-            Meaning::Cache(_) | Meaning::Trim | Meaning::Other => {}
+            Semantics::Cache(_) | Semantics::Trim | Semantics::Other => {}
         }
         Ok(match (is_unknown, has_failed) {
             (true, _) => "unknown commands",

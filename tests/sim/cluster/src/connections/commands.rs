@@ -18,12 +18,12 @@ const REMOVE: &str = "redis.call('LREM',KEYS[1],redis.call('RPUSH',KEYS[1],'x','
 /// A command or transaction, and its meaning for the checker.
 pub(super) struct Command {
     pub(super) statement: Statement,
-    pub(super) meaning: Meaning,
+    pub(super) semantics: Semantics,
 }
 
 /// Each connection has a *register* in each partition: a number in its own database. Queues are named by their keys.
 #[derive(Clone, Debug)]
-pub(super) enum Meaning {
+pub(super) enum Semantics {
     /// Sets the registers of these partitions, or deletes them.
     Set(Vec<u16>, Option<i64>),
     Increment(u16),
@@ -48,7 +48,7 @@ impl fmt::Debug for Command {
 
 impl Command {
     /// Parses a command, or a transaction whose commands are separated by `|`.
-    pub(super) fn new(text: &str, meaning: Meaning) -> Self {
+    pub(super) fn new(text: &str, semantics: Semantics) -> Self {
         let words = |line: &str| {
             line.split(' ')
                 .map(|word| Bytes::from(word.to_owned()))
@@ -59,11 +59,14 @@ impl Command {
             watched: text.contains('|').then(Vec::new),
             commands: text.split('|').map(words).collect(),
         };
-        Self { statement, meaning }
+        Self {
+            statement,
+            semantics,
+        }
     }
 
     pub(super) fn other(text: &str) -> Self {
-        Self::new(text, Meaning::Other)
+        Self::new(text, Semantics::Other)
     }
 
     /// Moves the command to the private database of a connection.
@@ -74,7 +77,7 @@ impl Command {
 
     /// Whether a healthy cluster may answer the command with this error.
     pub(super) fn may_be_refused(&self, error: &[u8]) -> bool {
-        matches!(self.meaning, Meaning::Trim)
+        matches!(self.semantics, Semantics::Trim)
             && String::from_utf8_lossy(error).contains("too much at once")
     }
 }
@@ -98,7 +101,7 @@ impl Simulation {
             // Read after an unknown outcome, as the manual advises.
             let get = |it| {
                 let register = key(it, count, "register");
-                Command::new(&format!("GET {register}"), Meaning::Get(it))
+                Command::new(&format!("GET {register}"), Semantics::Get(it))
             };
             return (0..count).map(|it| get(it).private(connection)).collect();
         }
@@ -107,7 +110,7 @@ impl Simulation {
         match self.rng.u8(0..28) {
             0..4 => vec![self.draw_pop(connection, partition)],
             4 => {
-                let all = Meaning::Set((0..count).collect(), None);
+                let all = Semantics::Set((0..count).collect(), None);
                 vec![Command::new("FLUSHDB", all).private(connection)]
             }
             5..7 => {
@@ -123,7 +126,7 @@ impl Simulation {
                     3 => format!("RPUSH {list} y|LREM {list} 0 x|LSET {list} 0 x|SET {length} 1"),
                     _ => format!("RPUSH {list} x|LTRIM {list} -1 -1|SET {length} 1"),
                 };
-                vec![Command::new(&text, Meaning::Trim)]
+                vec![Command::new(&text, Semantics::Trim)]
             }
             9 => {
                 // A member with the score 2 is stored as two elements. The member `last` keeps the key from becoming empty.
@@ -140,7 +143,7 @@ impl Simulation {
                 let [busy, cached] =
                     [self.rng.u16(..count), partition].map(|it| key(it, count, "cached"));
                 let write = |key| Command::other(&format!("SET {key} {}", self.now));
-                let read = Command::new(&format!("GET {cached}"), Meaning::Cache(partition));
+                let read = Command::new(&format!("GET {cached}"), Semantics::Cache(partition));
                 vec![write(&busy), write(&busy), read, write(&cached)]
             }
             11 => vec![Command::other(&format!("ZREMRANGEBYSCORE {scores} 1 2"))],
@@ -164,7 +167,7 @@ impl Simulation {
         } else {
             format!("BLMOVE {queue} {queue}:taken LEFT RIGHT {timeout}")
         };
-        Command::new(&text, Meaning::Pop(queue))
+        Command::new(&text, Semantics::Pop(queue))
     }
 
     fn draw_short(&mut self, connection: usize, count: u16) -> Command {
@@ -172,29 +175,29 @@ impl Simulation {
         let [register, cached] = ["register", "cached"].map(|name| key(partition, count, name));
         let unique = self.connections.next_number();
         let value = unique.cast_signed() * 1000;
-        let private = |text: String, meaning| Command::new(&text, meaning).private(connection);
+        let private = |text: String, semantics| Command::new(&text, semantics).private(connection);
         match self.rng.u8(0..14) {
             0..2 => private(
                 format!("SET {register} {value}"),
-                Meaning::Set(vec![partition], Some(value)),
+                Semantics::Set(vec![partition], Some(value)),
             ),
             2 => {
                 let pairs = (0..count).map(|it| format!("{} {value}", key(it, count, "register")));
                 let text = format!("MSET {}", Vec::from_iter(pairs).join(" "));
-                private(text, Meaning::Set((0..count).collect(), Some(value)))
+                private(text, Semantics::Set((0..count).collect(), Some(value)))
             }
-            3..6 => private(format!("INCR {register}"), Meaning::Increment(partition)),
-            6..8 => private(format!("GET {register}"), Meaning::Get(partition)),
+            3..6 => private(format!("INCR {register}"), Semantics::Increment(partition)),
+            6..8 => private(format!("GET {register}"), Semantics::Get(partition)),
             8..10 => {
                 let consumer = self.rng.usize(..super::RANDOM_COUNT);
                 let queue = self.queue(consumer, partition);
                 Command::new(
                     &format!("RPUSH {queue} {unique}"),
-                    Meaning::Push(queue, unique),
+                    Semantics::Push(queue, unique),
                 )
             }
             10..12 => Command::other(&format!("SET {cached} {unique}")),
-            _ => Command::new(&format!("GET {cached}"), Meaning::Cache(partition)),
+            _ => Command::new(&format!("GET {cached}"), Semantics::Cache(partition)),
         }
     }
 }

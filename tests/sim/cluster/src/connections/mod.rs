@@ -11,8 +11,8 @@ use sterna_core::evaluation::{Access, CommandBatch, Reply};
 use sterna_core::node::{Changed, Input, Invalidation, RequestId};
 use sterna_core::{NodeId, Outcome, RegionId, Request, Session, WhenBehind};
 use sterna_dispatch::{
-    Action, Attempt, Call, Circumstances, Dispatcher, Failure, FailureKind, PAUSE, Port, Scripts,
-    Slots, TIMEOUT, replies_of,
+    Action, Attempt, Call, DispatchContext, Dispatcher, Failure, FailureKind, Port, RETRY_DELAY,
+    Scripts, Slots, TIMEOUT, replies_of,
 };
 use sterna_evaluator::Evaluator;
 use sterna_test_support::history::SimResult;
@@ -21,7 +21,7 @@ use crate::layout::{QUEUES, partition_count, partitions_of};
 use crate::simulation::{MILLISECOND, Simulation};
 
 use checker::Checker;
-use commands::{Command, Meaning};
+use commands::{Command, Semantics};
 
 /// The number of connections that send random commands.
 const RANDOM_COUNT: usize = 5;
@@ -40,7 +40,7 @@ struct Connection {
     /// The last pipeline was sent after the faults had ended.
     must_succeed: bool,
     is_random: bool,
-    has_left: bool,
+    is_disconnected: bool,
     /// The connection is no longer driven, as after `CLIENT KILL`.
     is_killed: bool,
     in_flight: usize,
@@ -52,9 +52,9 @@ struct Connection {
     last_reply: Option<Reply>,
     /// Event numbers by partition: of the last attempt, of the last invalidation of the cached key that reached the node, and of the last
     /// invalidation that was delivered to the client.
-    asked: BTreeMap<u16, u64>,
-    invalidated: BTreeMap<u16, u64>,
-    told: BTreeMap<u16, u64>,
+    last_attempt: BTreeMap<u16, u64>,
+    last_invalidation: BTreeMap<u16, u64>,
+    last_delivered: BTreeMap<u16, u64>,
 }
 
 /// All connections of a run.
@@ -70,7 +70,7 @@ pub(crate) struct Connections {
     checker: Checker,
     /// Reads disks as a new leader would.
     inspector: Evaluator,
-    is_calm: bool,
+    is_healthy: bool,
     is_paused: bool,
     /// A scripted scenario is running, which depends on timing.
     pub(crate) is_in_scene: bool,
@@ -101,7 +101,7 @@ impl Connections {
     }
 
     pub(crate) fn expect_success(&mut self) {
-        self.is_calm = true;
+        self.is_healthy = true;
     }
 
     /// Pauses or resumes the random workload.
@@ -116,8 +116,8 @@ impl Simulation {
         let nodes = self.nodes();
         let shared = self.rng.choice(&nodes).copied();
         for number in 0..RANDOM_COUNT {
-            let own = self.rng.choice(&nodes).copied();
-            if let Some(node) = if number < 2 { shared } else { own } {
+            let random = self.rng.choice(&nodes).copied();
+            if let Some(node) = if number < 2 { shared } else { random } {
                 self.connections.all.push(Connection {
                     node: node.0,
                     is_random: true,
@@ -130,12 +130,12 @@ impl Simulation {
     /// Starts the random connections of a node that has started.
     pub(crate) fn connect(&mut self, node: NodeId) -> SimResult {
         let all = self.connections.all.iter().enumerate();
-        let own = all.filter(|(_, it)| it.node == node.0 && it.is_random);
-        let own: Vec<usize> = own.map(|(number, _)| number).collect();
-        for &number in &own {
+        let local = all.filter(|(_, it)| it.node == node.0 && it.is_random);
+        let local: Vec<usize> = local.map(|(number, _)| number).collect();
+        for &number in &local {
             self.drive_within(100 * MILLISECOND, node, number);
         }
-        if own.is_empty() {
+        if local.is_empty() {
             return Ok(());
         }
         self.input(node, Input::Tracked([QUEUES].into()))
@@ -181,14 +181,14 @@ impl Simulation {
     fn send_pipeline(&mut self, number: usize, commands: Vec<Command>) -> SimResult {
         let node = NodeId(self.connections.get(number)?.node);
         let is_steady = !self.regions.is_changing(self.region_of(node));
-        let must_succeed = self.connections.is_calm && is_steady;
+        let must_succeed = self.connections.is_healthy && is_steady;
         self.trace(|| format!("connection {number} at {} sends {commands:?}", node.0));
         for command in &commands {
             self.connections.checker.on_sent(command);
         }
         let connection = self.connections.get(number)?;
         (connection.pipeline, connection.must_succeed) = (commands.into(), must_succeed);
-        (connection.has_left, connection.attempts) = (false, 0);
+        (connection.is_disconnected, connection.attempts) = (false, 0);
         connection.pipelines += 1;
         self.drive_connection(number)
     }
@@ -208,8 +208,10 @@ impl Simulation {
         let Some(connection) = all.get_mut(number).filter(|it| !it.is_killed) else {
             return Ok(());
         };
-        if connection.call.is_none() && !connection.dispatcher.holds_replies() {
-            connection.told.clone_from(&connection.invalidated);
+        if connection.call.is_none() && !connection.dispatcher.buffers_replies() {
+            connection
+                .last_delivered
+                .clone_from(&connection.last_invalidation);
         }
         if connection.pipeline.is_empty() {
             connection.dispatcher.on_idle();
@@ -235,22 +237,22 @@ impl Simulation {
         });
         // Some clients of random connections leave while they wait.
         let next = connection.pipeline.front();
-        connection.has_left |= connection.is_random
+        connection.is_disconnected |= connection.is_random
             && connection.attempts > 0
-            && next.is_some_and(|it| matches!(it.meaning, Meaning::Pop(_)))
+            && next.is_some_and(|it| matches!(it.semantics, Semantics::Pop(_)))
             && self.rng.u8(0..4) == 0;
-        let now = Circumstances {
+        let context = DispatchContext {
             now: present.time,
             wall: present.wall,
             cluster_version,
             free_bytes: usize::MAX,
-            has_left: connection.has_left,
-            unblocked: connection.has_left.then_some(Reply::NullArray),
-            ..Circumstances::default()
+            is_disconnected: connection.is_disconnected,
+            unblock_reply: connection.is_disconnected.then_some(Reply::NullArray),
+            ..DispatchContext::default()
         };
-        match connection.dispatcher.next(call, &now, scripts) {
+        match connection.dispatcher.next(call, &context, scripts) {
             Action::Pause => {
-                let pause = u64::try_from(PAUSE.as_micros()).unwrap_or(0);
+                let pause = u64::try_from(RETRY_DELAY.as_micros()).unwrap_or(0);
                 self.drive_at(self.now + pause, node, number);
                 Ok(())
             }
@@ -270,7 +272,7 @@ impl Simulation {
     fn send_attempt(&mut self, node: NodeId, number: usize, attempt: Attempt) -> SimResult {
         let event = self.connections.next_number();
         let connection = self.connections.get(number)?;
-        connection.asked.insert(attempt.partition, event);
+        connection.last_attempt.insert(attempt.partition, event);
         let id = RequestId(FIRST_REQUEST + event);
         let attempts = &mut self.connections.attempts;
         attempts.insert(id, (number, attempt.partition));
@@ -331,14 +333,15 @@ impl Simulation {
                 .pop_front()
                 .ok_or("a reply without a command")?;
             let has_failed = matches!(&reply, Reply::Error(text) if !command.may_be_refused(text));
-            if has_failed && connection.must_succeed && !connection.has_left {
+            if has_failed && connection.must_succeed && !connection.is_disconnected {
                 return Err(format!(
                     "a healthy cluster answers {command:?} with {reply:?}"
                 ));
             }
-            if let Meaning::Cache(partition) = command.meaning
+            if let Semantics::Cache(partition) = command.semantics
                 && !has_failed
-                && connection.told.get(&partition) > connection.asked.get(&partition)
+                && connection.last_delivered.get(&partition)
+                    > connection.last_attempt.get(&partition)
             {
                 return Err("a client caches a value after its invalidation".to_owned());
             }
@@ -371,7 +374,7 @@ impl Simulation {
             if keys.iter().any(|key| *key == cached) {
                 let all = self.connections.all.iter_mut();
                 for connection in all.filter(|it| it.node == node.0) {
-                    connection.invalidated.insert(partition, event);
+                    connection.last_invalidation.insert(partition, event);
                 }
             }
         }

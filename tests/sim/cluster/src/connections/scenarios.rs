@@ -46,8 +46,8 @@ impl Simulation {
 
     /// During a long trim, a blocking command shares its round with a slow script, and a flush must wait. All succeed.
     fn busy_leader(&mut self, node: NodeId) -> SimResult {
-        let [trimmer, taker, flusher] = [(); 3].map(|()| self.open(node));
-        let [list, jobs] = ["long", "quick"].map(|name| self.scene_key(name));
+        let [trimmer, consumer, flusher] = [(); 3].map(|()| self.open(node));
+        let [list, jobs] = ["long", "quick"].map(|name| self.scenario_key(name));
         let mut fill = vec![format!("RPUSH {list}{}", " x".repeat(14)); 2];
         fill.push(format!("RPUSH {jobs} 1"));
         self.send_pipeline(trimmer, fill.iter().map(|it| Command::other(it)).collect())?;
@@ -56,12 +56,12 @@ impl Simulation {
         self.connections.slow_rounds = 250 * MILLISECOND;
         self.send_text(trimmer, &format!("LREM {list} 27 x"))?;
         self.run(600 * MILLISECOND)?;
-        self.send_text(taker, &format!("BLPOP {jobs} 0.01"))?;
+        self.send_text(consumer, &format!("BLPOP {jobs} 0.01"))?;
         self.send_pipeline(flusher, vec![Command::other("FLUSHDB").private(flusher)])?;
         self.wait_for(trimmer, 20 * SECOND)?;
         self.connections.slow_rounds = 0;
         self.wait_for(flusher, 20 * SECOND)?;
-        self.expect_item(taker, SECOND)?;
+        self.expect_item(consumer, SECOND)?;
         self.count("busy leaders");
         Ok(())
     }
@@ -75,11 +75,11 @@ impl Simulation {
             return Ok(());
         };
         let [remover, writer] = [leader, node].map(|at| self.open(at));
-        let [list, value] = ["long", "overtaken"].map(|name| self.scene_key(name));
+        let [list, value] = ["long", "overtaken"].map(|name| self.scenario_key(name));
         self.send_text(remover, &format!("RPUSH {list} y{}", " x".repeat(14)))?;
         self.wait_for(remover, 10 * SECOND)?;
         // The broken connection is a fault, so commands may fail.
-        self.connections.is_calm = false;
+        self.connections.is_healthy = false;
         self.connections.slow_rounds = 50 * MILLISECOND;
         self.send_text(remover, &format!("LREM {list} 0 x"))?;
         self.send_text(writer, &format!("LLEN {list}|SET {value} old"))?;
@@ -103,7 +103,7 @@ impl Simulation {
     /// Four clients wait for one item from any region, and the first does not take it. The second must, and the others sleep on.
     fn wake_ups(&mut self, node: NodeId) -> SimResult {
         let [first, second, third, fourth] = [(); 4].map(|()| self.open(node));
-        let [jobs, other] = ["wanted", "other"].map(|name| self.scene_key(name));
+        let [jobs, other] = ["wanted", "other"].map(|name| self.scenario_key(name));
         let leaders = self.view_of(node).map(|view| view.leaders);
         self.send_text(first, &format!("BLPOP {other} {jobs} 0"))?;
         for waiter in [second, third, fourth] {
@@ -116,7 +116,7 @@ impl Simulation {
         // The leader cannot know that a killed client is gone.
         let mut limit = 350 * MILLISECOND;
         match self.rng.u8(0..3) {
-            0 => self.connections.get(first)?.has_left = true,
+            0 => self.connections.get(first)?.is_disconnected = true,
             1 => (self.connections.get(first)?.is_killed, limit) = (true, SECOND),
             _ => (push, from) = (format!("{push}|RPUSH {other} 2"), node),
         }
@@ -151,7 +151,7 @@ impl Simulation {
         self.connections.all.len() - 1
     }
 
-    fn scene_key(&self, name: &str) -> String {
+    fn scenario_key(&self, name: &str) -> String {
         key(0, partition_count(&self.layout, QUEUES), name)
     }
 

@@ -33,8 +33,9 @@ impl Simulation {
                 continue;
             }
             let (number, count) = partition.place(1);
-            let own = (0..super::RANDOM_COUNT).filter(|it| self.group_of_connection(*it) == group);
-            for connection in own {
+            let local =
+                (0..super::RANDOM_COUNT).filter(|it| self.group_of_connection(*it) == group);
+            for connection in local {
                 let keys = trimmed_keys(number, count, connection);
                 let has_key = |payload: &Payload| {
                     let Payload::Command(bytes) = payload else {
