@@ -29,7 +29,7 @@ pub(crate) enum Login {
 }
 
 impl ClientState {
-    pub(crate) fn auth<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
+    pub(super) fn auth<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let logged_in = match arguments {
             // Without access control, a token only selects its keyspace.
             [token] if !must_be_token(token, api) => {
@@ -124,7 +124,7 @@ impl ClientState {
         checked.map(|()| keyspace.id).map_err(refusal)
     }
 
-    pub(crate) fn hello<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
+    pub(super) fn hello<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {
         let mut protocol = self.protocol;
         let mut rest = arguments;
         if let Some((version, options)) = rest.split_first() {

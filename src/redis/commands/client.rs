@@ -8,7 +8,7 @@ use crate::redis::address;
 use crate::redis::connection::client_state::{ClientState, ReplyMode};
 use crate::redis::reply::{encoded, error, unknown_subcommand, verbatim, wrong_arity};
 
-pub(crate) const BAD_NAME: &str =
+pub(super) const BAD_NAME: &str =
     "ERR Client names cannot contain spaces, newlines or special characters.";
 
 impl ClientState {
@@ -92,12 +92,12 @@ fn is_switch(mode: &[u8]) -> bool {
 }
 
 /// Whether a client name is valid. `CLIENT LIST` separates its fields with spaces.
-pub(crate) fn is_valid_name(name: &[u8]) -> bool {
+pub(super) fn is_valid_name(name: &[u8]) -> bool {
     name.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
 /// The error for a subcommand of `CLIENT` with too few or too many arguments.
-pub(crate) fn wrong_client_arity(subcommand: &[u8]) -> Reply {
+pub(super) fn wrong_client_arity(subcommand: &[u8]) -> Reply {
     let name = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
     error(wrong_arity(&format!("client|{name}")))
 }

@@ -12,7 +12,7 @@ use crate::redis::RedisServer;
 use crate::redis::reply::{api_error, error, unknown_subcommand, wrong_arity};
 
 /// The parameter that the leader keeps for a whole keyspace.
-pub(crate) const NOTIFICATIONS: &str = "notify-keyspace-events";
+pub(super) const NOTIFICATIONS: &str = "notify-keyspace-events";
 /// This parameter affects the clients of all tokens, so only an administrator may set it.
 const TRACKED_KEYS_MAX: &str = "tracking-table-max-keys";
 
@@ -79,7 +79,7 @@ pub(crate) struct Settings(Mutex<BTreeMap<&'static str, Bytes>>);
 
 impl<N: NodeHandle> RedisServer<N> {
     /// `CONFIG`, as far as it concerns this node.
-    pub(crate) fn config(&self, arguments: &[Bytes], caller: &Caller, api: &Api<N>) -> Reply {
+    pub(super) fn config(&self, arguments: &[Bytes], caller: &Caller, api: &Api<N>) -> Reply {
         let Some((subcommand, rest)) = arguments.split_first() else {
             return error(wrong_arity("config"));
         };
@@ -143,7 +143,7 @@ impl Settings {
 }
 
 /// Whether the arguments of `CONFIG` read or set a parameter.
-pub(crate) fn concerns(name: &str, arguments: &[Bytes]) -> bool {
+pub(super) fn concerns(name: &str, arguments: &[Bytes]) -> bool {
     match arguments {
         [verb, patterns @ ..] if verb.eq_ignore_ascii_case(b"get") => matches_any(patterns, name),
         _ => new_value(name, arguments).is_some(),
@@ -151,7 +151,7 @@ pub(crate) fn concerns(name: &str, arguments: &[Bytes]) -> bool {
 }
 
 /// The value that the arguments of `CONFIG` give to a parameter.
-pub(crate) fn new_value<'a>(name: &str, arguments: &'a [Bytes]) -> Option<&'a Bytes> {
+pub(super) fn new_value<'a>(name: &str, arguments: &'a [Bytes]) -> Option<&'a Bytes> {
     let (verb, pairs) = arguments.split_first()?;
     let mut pairs = pairs.as_chunks().0.iter();
     let [_, value] = pairs.rfind(|[other, _]| other.eq_ignore_ascii_case(name.as_bytes()))?;
@@ -159,7 +159,7 @@ pub(crate) fn new_value<'a>(name: &str, arguments: &'a [Bytes]) -> Option<&'a By
 }
 
 /// Checks the arguments of `CONFIG` that begin with `SET`, and returns the parameters with their new values.
-pub(crate) fn changes<N: NodeHandle>(
+pub(super) fn changes<N: NodeHandle>(
     arguments: &[Bytes],
     caller: &Caller,
     api: &Api<N>,

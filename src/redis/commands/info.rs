@@ -28,7 +28,7 @@ const SECTIONS: [&str; 11] = [
 ];
 
 /// Whether the arguments of `INFO` ask for a section.
-pub(crate) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
+pub(super) fn is_wanted(section: &str, arguments: &[Bytes]) -> bool {
     let has = |name: &&str| {
         arguments
             .iter()

@@ -3,19 +3,19 @@
 //! To add one, list it in [`LOCAL_COMMANDS`] and `command_docs.txt`, and run it in [`ClientState::run_local`], or in [`distributed`] if it
 //! must wait for other nodes. Commands on the data of a key belong to `sterna_evaluator`.
 
-pub(crate) mod all_keys;
-pub(crate) mod auth;
+pub(super) mod all_keys;
+pub(super) mod auth;
 mod client;
 mod command_docs;
 mod command_info;
-pub(crate) mod config;
-pub(crate) mod distributed;
-pub(crate) mod info;
-pub(crate) mod pubsub;
+pub(super) mod config;
+pub(super) mod distributed;
+mod info;
+pub(super) mod pubsub;
 mod region_clients;
-pub(crate) mod regions;
-pub(crate) mod slowlog;
-pub(crate) mod tracking;
+mod regions;
+pub(super) mod slowlog;
+pub(super) mod tracking;
 
 use std::sync::LazyLock;
 use std::time::Duration;

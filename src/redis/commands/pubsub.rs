@@ -76,7 +76,7 @@ impl ClientState {
         kinds.map(|kind| self.subscriber.as_ref().map_or(0, |open| open.count(kind)))
     }
 
-    pub(crate) fn subscribe<N: NodeHandle>(
+    pub(super) fn subscribe<N: NodeHandle>(
         &mut self,
         name: &[u8],
         topics: &[Bytes],
@@ -102,7 +102,7 @@ impl ClientState {
     }
 
     /// Unsubscribes from `topics`, or from all topics of the command's kind if none are given.
-    pub(crate) fn unsubscribe(&mut self, name: &[u8], topics: &[Bytes]) -> Bytes {
+    pub(super) fn unsubscribe(&mut self, name: &[u8], topics: &[Bytes]) -> Bytes {
         let (kind, word) = kind(name);
         let mut topics = topics.to_vec();
         if let Some(subscriber) = &self.subscriber
@@ -206,7 +206,7 @@ impl ClientState {
     }
 
     /// After a login: ends all subscriptions unless the new token allows each of them. Returns the encoded confirmations.
-    pub(crate) fn end_forbidden_subscriptions<N: NodeHandle>(&mut self, api: &Api<N>) -> Bytes {
+    pub(super) fn end_forbidden_subscriptions<N: NodeHandle>(&mut self, api: &Api<N>) -> Bytes {
         let Some(subscriber) = &self.subscriber else {
             return Bytes::new();
         };

@@ -28,7 +28,7 @@ const SESSION_WAIT: Duration = Duration::from_secs(5);
 
 impl<N: NodeHandle> RedisServer<N> {
     /// The lines of `INFO regions`.
-    pub(crate) async fn regions_info(&self, api: &Api<N>) -> String {
+    pub(super) async fn regions_info(&self, api: &Api<N>) -> String {
         let nodes = region_nodes(api).into_iter();
         let requests = nodes.map(|node| call_peer(node, &PeerRequest::Regions, &self.clients, api));
         let answers: Vec<Option<Vec<RegionReport>>> = join_all(requests).await;
@@ -67,7 +67,7 @@ impl<N: NodeHandle> RedisServer<N> {
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     /// `STERNA.WAIT`.
-    pub(crate) async fn wait_for_regions(
+    pub(super) async fn wait_for_regions(
         &mut self,
         arguments: &[Bytes],
         api: &Api<N>,
@@ -96,7 +96,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// `STERNA.SESSION`.
-    pub(crate) async fn session_command(
+    pub(super) async fn session_command(
         &mut self,
         arguments: &[Bytes],
         api: &Api<N>,

@@ -67,7 +67,7 @@ impl Issuer {
 }
 
 impl SlowLog {
-    pub(crate) fn configure(&self, threshold_micros: i64, entries_max: usize) {
+    pub(super) fn configure(&self, threshold_micros: i64, entries_max: usize) {
         let entries_max = entries_max.min(ENTRIES_MAX);
         self.threshold_micros
             .store(threshold_micros, Ordering::Relaxed);

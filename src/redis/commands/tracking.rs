@@ -57,7 +57,7 @@ enum Mode {
 
 impl ClientState {
     /// `CLIENT TRACKING`.
-    pub(crate) async fn set_tracking<N: NodeHandle>(
+    pub(super) async fn set_tracking<N: NodeHandle>(
         &mut self,
         switch: &Bytes,
         options: &[Bytes],
@@ -108,7 +108,7 @@ impl ClientState {
     }
 
     /// `CLIENT CACHING`.
-    pub(crate) fn set_caching(&mut self, answer: &[u8]) -> Reply {
+    pub(super) fn set_caching(&mut self, answer: &[u8]) -> Reply {
         let Some(tracking) = &mut self.tracking else {
             return error(
                 "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
@@ -135,7 +135,7 @@ impl ClientState {
     }
 
     /// `CLIENT TRACKINGINFO`.
-    pub(crate) fn tracking_info(&self) -> Reply {
+    pub(super) fn tracking_info(&self) -> Reply {
         let tracking = self.tracking.as_ref();
         let flags = tracking.map_or_else(|| vec!["off"], Tracking::flags);
         let flags = flags.into_iter().map(|flag| Reply::Bulk(flag.into()));
@@ -171,7 +171,7 @@ impl ClientState {
     }
 
     /// After a login with another token, which may see other keys: the client must drop its cache.
-    pub(crate) fn restart_tracking<N: NodeHandle>(&mut self, api: &Api<N>) {
+    pub(super) fn restart_tracking<N: NodeHandle>(&mut self, api: &Api<N>) {
         let Some(tracking) = &mut self.tracking else {
             return;
         };

@@ -53,7 +53,7 @@ pub(crate) struct ClientState {
     /// A snapshot of the leaders, kept until the connection is idle. So a pipeline's commands for one slot all get `MOVED`, or none does.
     pub(crate) leaders: Option<Arc<View>>,
     /// Whether a command was redirected since the connection was last idle.
-    pub(crate) has_redirected: bool,
+    pub(super) has_redirected: bool,
 }
 
 /// The mode of `CLIENT REPLY`.
@@ -77,7 +77,7 @@ struct Transaction {
 }
 
 impl ClientState {
-    pub(crate) fn new(record: Arc<ClientRecord>, client: Client, port: Port) -> Self {
+    pub(super) fn new(record: Arc<ClientRecord>, client: Client, port: Port) -> Self {
         Self {
             slots: Slots::new(None, port, record.id),
             leaders: None,
@@ -113,7 +113,7 @@ impl ClientState {
     }
 
     /// Whether the client relies on messages or invalidations. If so, its connection must close when its token becomes invalid.
-    pub(crate) fn expects_pushes(&self) -> bool {
+    pub(super) fn expects_pushes(&self) -> bool {
         self.subscriber.is_some() || self.tracking.is_some()
     }
 
@@ -133,7 +133,7 @@ impl ClientState {
     }
 
     /// Whether a command may join this pipeline. Otherwise it must begin the next one.
-    pub(crate) fn fits<N: NodeHandle>(
+    pub(super) fn fits<N: NodeHandle>(
         &self,
         command: &[Bytes],
         pipeline: &Pipeline,
@@ -178,7 +178,7 @@ impl ClientState {
     }
 
     /// Handles a command: adds either its reply or a statement to the pipeline.
-    pub(crate) fn on_command<N: NodeHandle>(
+    pub(super) fn on_command<N: NodeHandle>(
         &mut self,
         command: Vec<Bytes>,
         pipeline: &mut Pipeline,
@@ -441,7 +441,7 @@ impl ClientState {
     }
 
     /// Stores the key versions from the leader's reply to `WATCH`, and replaces that reply by `OK`.
-    pub(crate) fn on_watched(&mut self, keys: &[Bytes], reply: &mut Reply) {
+    pub(super) fn on_watched(&mut self, keys: &[Bytes], reply: &mut Reply) {
         let Reply::Array(versions) = reply else {
             return;
         };

@@ -13,7 +13,7 @@ use super::memory::Reservation;
 /// The buffer size of an idle connection.
 const BUFFER_BYTES_IDLE: usize = 1 << 10;
 /// One read stops growing the buffer at this size, so that the client gets replies first.
-pub(crate) const BUFFER_BYTES_FULL: usize = 1 << 20;
+pub(super) const BUFFER_BYTES_FULL: usize = 1 << 20;
 
 /// The reading half of a connection.
 pub(crate) struct Input<S> {
@@ -21,13 +21,13 @@ pub(crate) struct Input<S> {
     pub(crate) buffer: BytesMut,
     memory: Reservation,
     /// Bytes that were read, and are not in the metrics yet.
-    pub(crate) uncounted_bytes: usize,
+    pub(super) uncounted_bytes: usize,
     /// The client has closed or half-closed the connection. The server cannot tell which.
     pub(crate) is_disconnected: bool,
 }
 
 impl<S: AsyncRead> Input<S> {
-    pub(crate) fn new(stream: ReadHalf<S>) -> Self {
+    pub(super) fn new(stream: ReadHalf<S>) -> Self {
         Self {
             stream,
             buffer: BytesMut::new(),
@@ -38,7 +38,7 @@ impl<S: AsyncRead> Input<S> {
     }
 
     /// Waits for input, and reads what has arrived. Cancel-safe.
-    pub(crate) async fn read(&mut self, budget: &Budget) -> io::Result<usize> {
+    pub(super) async fn read(&mut self, budget: &Budget) -> io::Result<usize> {
         if self.buffer.is_empty() {
             // An idle connection needs little memory.
             self.buffer = BytesMut::new();
@@ -61,7 +61,7 @@ impl<S: AsyncRead> Input<S> {
     }
 
     /// Charges the buffer and `other_bytes` to the node's memory budget. Fails if the budget stays exhausted.
-    pub(crate) async fn reserve_memory(
+    pub(super) async fn reserve_memory(
         &mut self,
         budget: &Budget,
         other_bytes: usize,
@@ -72,7 +72,7 @@ impl<S: AsyncRead> Input<S> {
     }
 
     /// Reads until the client disconnects, the buffer reaches `bytes_max`, or the memory budget is exhausted.
-    pub(crate) async fn read_ahead(
+    pub(super) async fn read_ahead(
         &mut self,
         budget: &Budget,
         other_bytes: usize,

@@ -24,7 +24,7 @@ const DELAY_WHILE_BLOCKED: Duration = Duration::from_millis(20);
 
 impl ClientState {
     /// Waits until there are invalidations to deliver.
-    pub(crate) fn wait_for_invalidations(&self) -> impl Future<Output = ()> + use<> {
+    pub(super) fn wait_for_invalidations(&self) -> impl Future<Output = ()> + use<> {
         let tracking = self.tracking.as_ref();
         let inbox = tracking.map(|tracking| Arc::clone(tracking.tracker.inbox()));
         let redirected = self
@@ -84,7 +84,7 @@ impl ClientState {
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
     /// Delivers the pending invalidations.
-    pub(crate) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Disconnect> {
+    pub(super) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Disconnect> {
         let mut out = BytesMut::new();
         if let Some(tracking) = &self.state.tracking {
             let (mut stale, redirect) =

@@ -5,14 +5,14 @@
 //! The connection reads ahead only while a command waits, or while the client reads no replies.
 
 mod audit;
-pub(crate) mod client_state;
+pub(super) mod client_state;
 mod input;
 mod invalidations;
 mod memory;
 mod output;
-pub(crate) mod parser;
-pub(crate) mod pipeline;
-pub(crate) mod stats;
+pub(super) mod parser;
+pub(super) mod pipeline;
+mod stats;
 
 use std::future::pending;
 use std::io;

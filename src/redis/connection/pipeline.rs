@@ -14,7 +14,7 @@ const BYTES_FULL: usize = 1 << 20;
 
 /// What the connection does after it has written the replies of a pipeline.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) enum NextAction {
+pub(super) enum NextAction {
     #[default]
     Continue,
     Close,
@@ -24,7 +24,7 @@ pub(crate) enum NextAction {
 
 /// The kind of a pipeline's last statement. Every kind but `Plain` ends the pipeline.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) enum StatementKind {
+pub(super) enum StatementKind {
     #[default]
     Plain,
     /// `WATCH` with these keys. The leader replies with their versions, and the client gets `OK`.
@@ -57,34 +57,34 @@ pub(crate) struct Pipeline {
     pub(crate) statements: Vec<Statement>,
     replies: Vec<LocalReply>,
     bytes: usize,
-    pub(crate) last_kind: StatementKind,
+    pub(super) last_kind: StatementKind,
     /// The local commands, such as `INFO`, in the transaction that ends the pipeline, with their positions. They run after the transaction.
-    pub(crate) postponed: Vec<(usize, Vec<Bytes>)>,
+    pub(super) postponed: Vec<(usize, Vec<Bytes>)>,
     /// The keys that the statements read and the client caches.
     pub(crate) cached: Vec<Bytes>,
-    pub(crate) next: NextAction,
+    pub(super) next: NextAction,
     /// Whether any command publishes a message from this node.
-    pub(crate) has_published: bool,
+    pub(super) has_published: bool,
     /// Whether `CLIENT REPLY` suppresses the replies.
-    pub(crate) suppresses_replies: bool,
+    pub(super) suppresses_replies: bool,
     /// Confirmations of changed subscriptions, which are sent even if replies are suppressed.
-    pub(crate) pushes: BytesMut,
+    pub(super) pushes: BytesMut,
 }
 
 impl Pipeline {
-    pub(crate) fn new(suppresses_replies: bool) -> Self {
+    pub(super) fn new(suppresses_replies: bool) -> Self {
         Self {
             suppresses_replies,
             ..Self::default()
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.statements.is_empty() && self.replies.is_empty() && self.next != NextAction::Close
     }
 
     /// Whether no other command may be added.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.statements.len() + self.replies.len() >= COMMANDS_MAX
             || self.bytes >= BYTES_FULL
             || self.last_kind != StatementKind::Plain
@@ -92,12 +92,12 @@ impl Pipeline {
             || self.next != NextAction::Continue
     }
 
-    pub(crate) fn push(&mut self, statement: Statement) {
+    pub(super) fn push(&mut self, statement: Statement) {
         self.bytes += size(statement.commands.iter().flatten());
         self.statements.push(statement);
     }
 
-    pub(crate) fn reply(&mut self, reply: Bytes) {
+    pub(super) fn reply(&mut self, reply: Bytes) {
         self.bytes += reply.len();
         let statements = self.statements.len();
         self.replies.push(LocalReply {
@@ -108,7 +108,7 @@ impl Pipeline {
     }
 
     /// Publishes a message after the statements so far. Until then, the command counts as successful.
-    pub(crate) fn publish_later(&mut self, publication: Publication) {
+    pub(super) fn publish_later(&mut self, publication: Publication) {
         self.bytes += publication.channel.len() + publication.message.len();
         self.has_published = true;
         self.replies.push(LocalReply {
@@ -119,18 +119,18 @@ impl Pipeline {
     }
 
     /// Whether a message from [`Pipeline::publish_later`] is still pending.
-    pub(crate) fn has_unpublished(&self) -> bool {
+    pub(super) fn has_unpublished(&self) -> bool {
         self.has_published && self.replies.iter().any(|it| it.publication.is_some())
     }
 
     /// The reply to the last command, unless that is a statement.
-    pub(crate) fn last_reply(&self) -> Option<&Bytes> {
+    pub(super) fn last_reply(&self) -> Option<&Bytes> {
         let last = self.replies.last()?;
         (last.statements == self.statements.len()).then_some(&last.reply)
     }
 
     /// Encodes the replies to a prefix of the statements, interleaved with local replies, and publishes the messages that are due.
-    pub(crate) fn join(
+    pub(super) fn join(
         &mut self,
         evaluated: &[Reply],
         protocol: u8,
@@ -162,7 +162,7 @@ impl Pipeline {
 }
 
 /// The memory that arguments need, in bytes.
-pub(crate) fn size<'a>(arguments: impl Iterator<Item = &'a Bytes>) -> usize {
+pub(super) fn size<'a>(arguments: impl Iterator<Item = &'a Bytes>) -> usize {
     let sizes = arguments.map(|argument| argument.len() + size_of::<Bytes>());
     sizes.sum()
 }

@@ -13,7 +13,7 @@ use crate::metrics::{Lookups, Metrics, RedisStats};
 const LENGTHS: [&str; 6] = ["hlen", "llen", "scard", "strlen", "xlen", "zcard"];
 
 /// Counts a received command. `reply` is set if the command was answered locally.
-pub(crate) fn on_command(stats: &RedisStats, name: &[u8], reply: Option<&Bytes>) {
+pub(super) fn on_command(stats: &RedisStats, name: &[u8], reply: Option<&Bytes>) {
     if let Some(counters) = stats.command(name) {
         counters.calls.inc_by(1);
         if reply.is_some_and(|reply| reply.starts_with(b"-")) {
@@ -23,7 +23,7 @@ pub(crate) fn on_command(stats: &RedisStats, name: &[u8], reply: Option<&Bytes>)
 }
 
 /// Counts the replies to statements that took `time` together.
-pub(crate) fn on_replies(
+pub(super) fn on_replies(
     metrics: &Metrics,
     keyspace: Option<KeyspaceId>,
     statements: &[Statement],

@@ -76,7 +76,7 @@ fn masters<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<Master<'_>> {
 }
 
 /// Whether this node is isolated from its region, and reaches no leader for some slots. Cluster clients must then use another node.
-pub(crate) fn is_down(slots: Slots, view: &View) -> bool {
+pub(super) fn is_down(slots: Slots, view: &View) -> bool {
     let has_leader = |number| {
         let leader = slots.partition(number).and_then(|it| view.leaders.get(&it));
         leader.is_some_and(|leader| !view.silent.contains(leader))

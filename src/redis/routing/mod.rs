@@ -3,6 +3,6 @@
 //! [`calls`] sends command batches to partition leaders, as `sterna_dispatch` decides. [`cluster`] directs cluster clients to those
 //! leaders. [`peers`] has the requests between the endpoints of a region.
 
-pub(crate) mod calls;
-pub(crate) mod cluster;
-pub(crate) mod peers;
+pub(super) mod calls;
+pub(super) mod cluster;
+pub(super) mod peers;
