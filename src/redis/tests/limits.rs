@@ -1,9 +1,13 @@
 //! Limits of connections and memory, and the end of the server.
 
+use std::sync::Arc;
+
 use tokio::io::AsyncWriteExt as _;
 
 use super::client::{Server, command, connect};
-use crate::api::Connections;
+use crate::api::fake::Fake;
+use crate::api::{Connections, Protocol as _};
+use crate::redis::Endpoint;
 
 #[tokio::test]
 async fn connections_beyond_the_limit_are_refused() {
@@ -33,4 +37,10 @@ async fn a_stopping_server_answers_what_is_in_flight() {
     server.release();
     assert_eq!(client.rest().await, ":1|");
     server.task.await.unwrap();
+}
+
+/// With a TCP user timeout, as HTTP has one, the kernel would disconnect a subscriber that reads nothing for that long.
+#[test]
+fn connections_have_no_tcp_user_timeout() {
+    assert_eq!(Endpoint::<Arc<Fake>>::STALL_MAX, None);
 }
