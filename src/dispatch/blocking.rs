@@ -101,7 +101,7 @@ impl BlockingState {
             return BlockingStep::Send(SubBatch::of(query(batch, left)));
         }
         if let Some(reply) = &context.unblock_reply {
-            // The leader may have woken this client for an element, and must context wake another one.
+            // The leader may have woken this client for an element, and must now wake another one.
             if std::mem::take(&mut self.may_be_woken)
                 && Feature::Fences.is_in(context.cluster_version)
             {

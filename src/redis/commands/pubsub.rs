@@ -29,7 +29,7 @@ fn kind(name: &[u8]) -> (TopicKind, &'static str) {
 
 /// The subscription count in a confirmation. Shard channels are counted separately.
 fn count(subscriber: Option<&Subscriber>, kind: TopicKind) -> Reply {
-    let count = |kind| subscriber.map_or(0, |open| open.count(kind));
+    let count = |kind| subscriber.map_or(0, |it| it.count(kind));
     Reply::count(match kind {
         TopicKind::ShardChannel => count(kind),
         TopicKind::Channel | TopicKind::Pattern => {
@@ -44,8 +44,8 @@ impl ClientState {
         let mut out = BytesMut::new();
         for delivery in deliveries {
             let (pattern, publication) = (delivery.pattern, delivery.publication);
-            let about = publication.notified_key().unwrap_or(&publication.channel);
-            if self.caller.check_key(about).is_err() {
+            let key = publication.notified_key().unwrap_or(&publication.channel);
+            if self.caller.check_key(key).is_err() {
                 continue;
             }
             let word = match &pattern {
@@ -62,7 +62,7 @@ impl ClientState {
         out.freeze()
     }
 
-    pub(crate) fn is_subscribed(&self) -> bool {
+    pub(super) fn is_subscribed(&self) -> bool {
         self.subscriptions() != [0; 3]
     }
 
@@ -73,7 +73,7 @@ impl ClientState {
             TopicKind::Pattern,
             TopicKind::ShardChannel,
         ];
-        kinds.map(|kind| self.subscriber.as_ref().map_or(0, |open| open.count(kind)))
+        kinds.map(|kind| self.subscriber.as_ref().map_or(0, |it| it.count(kind)))
     }
 
     pub(super) fn subscribe<N: NodeHandle>(

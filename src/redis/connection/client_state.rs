@@ -51,7 +51,7 @@ pub(crate) struct ClientState {
     pub(crate) session: Session,
     pub(crate) slots: Slots,
     /// A snapshot of the leaders, kept until the connection is idle. So a pipeline's commands for one slot all get `MOVED`, or none does.
-    pub(crate) leaders: Option<Arc<View>>,
+    pub(super) leaders: Option<Arc<View>>,
     /// Whether a command was redirected since the connection was last idle.
     pub(super) has_redirected: bool,
 }
@@ -122,13 +122,16 @@ impl ClientState {
     }
 
     /// The memory used by the client's transaction and subscriptions.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.transaction_bytes() + self.subscriber.as_ref().map_or(0, Subscriber::bytes)
     }
 
     /// The memory used by queued commands and watched keys.
     fn transaction_bytes(&self) -> usize {
-        let queued = self.transaction.as_ref().map_or(0, |open| open.bytes);
+        let queued = self
+            .transaction
+            .as_ref()
+            .map_or(0, |transaction| transaction.bytes);
         queued + size(self.watched.iter().map(|(key, _)| key))
     }
 
@@ -330,8 +333,8 @@ impl ClientState {
 
     /// Replies with an error instead of running a command. An open transaction will then fail at `EXEC`.
     fn refuse(&mut self, text: Bytes, pipeline: &mut Pipeline) {
-        if let Some(open) = &mut self.transaction {
-            open.is_aborted = true;
+        if let Some(transaction) = &mut self.transaction {
+            transaction.is_aborted = true;
         }
         self.reply(&error(text), pipeline);
     }
@@ -350,48 +353,50 @@ impl ClientState {
             return self.refuse(text, pipeline);
         }
         let is_too_long = self.transaction_bytes() + size(command.iter()) > COMMAND_BYTES_MAX;
-        let Some(open) = &mut self.transaction else {
+        let Some(transaction) = &mut self.transaction else {
             return;
         };
-        open.bytes += size(command.iter());
-        open.arguments += command.len() + 1;
-        if is_too_long || open.arguments > ARGUMENTS_MAX {
-            *open = Transaction::default();
+        transaction.bytes += size(command.iter());
+        transaction.arguments += command.len() + 1;
+        if is_too_long || transaction.arguments > ARGUMENTS_MAX {
+            *transaction = Transaction::default();
             let text = "ERR the transaction is too long: at most 16 MiB";
             return self.refuse(text.into(), pipeline);
         }
-        if !open.is_aborted {
-            open.commands.push(command);
+        if !transaction.is_aborted {
+            transaction.commands.push(command);
         }
         self.reply(&Reply::Status("QUEUED".into()), pipeline);
     }
 
     /// Queues a local command in a transaction. The leader gets `PING` as a placeholder, whose reply the endpoint replaces.
     fn postpone(&mut self, command: Vec<Bytes>, pipeline: &mut Pipeline) {
-        let Some(open) = &mut self.transaction else {
+        let Some(transaction) = &mut self.transaction else {
             return;
         };
-        if open.postponed.len() == POSTPONED_MAX {
+        if transaction.postponed.len() == POSTPONED_MAX {
             let text = format!(
                 "ERR a transaction may have at most {POSTPONED_MAX} of INFO, PUBSUB, SLOWLOG and SPUBLISH"
             );
             return self.refuse(text.into(), pipeline);
         }
-        open.bytes += size(command.iter());
-        open.postponed.push((open.commands.len(), command));
+        transaction.bytes += size(command.iter());
+        transaction
+            .postponed
+            .push((transaction.commands.len(), command));
         self.queue(vec!["PING".into()], pipeline);
     }
 
     fn exec(&mut self, pipeline: &mut Pipeline) {
-        let Some(open) = self.transaction.take() else {
+        let Some(transaction) = self.transaction.take() else {
             return self.reply(&error("ERR EXEC without MULTI"), pipeline);
         };
         let statement = Statement {
             database: self.database,
             watched: Some(std::mem::take(&mut self.watched)),
-            commands: open.commands,
+            commands: transaction.commands,
         };
-        if open.is_aborted {
+        if transaction.is_aborted {
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return self.reply(&error(text), pipeline);
         }
@@ -406,7 +411,7 @@ impl ClientState {
         {
             pipeline.last_kind = StatementKind::Select(database);
         }
-        pipeline.postponed = open.postponed;
+        pipeline.postponed = transaction.postponed;
         pipeline.push(statement);
     }
 
@@ -473,7 +478,10 @@ impl ClientState {
         let mut info = self.record.info();
         info.database = self.database;
         info.protocol = self.protocol;
-        info.queued = self.transaction.as_ref().map(|open| open.commands.len());
+        info.queued = self
+            .transaction
+            .as_ref()
+            .map(|transaction| transaction.commands.len());
         info.watched = self.watched.len();
         info.subscriptions = self.subscriptions();
         info.redirect = self.redirect();

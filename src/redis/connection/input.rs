@@ -17,7 +17,7 @@ pub(super) const BUFFER_BYTES_FULL: usize = 1 << 20;
 
 /// The reading half of a connection.
 pub(crate) struct Input<S> {
-    pub(crate) stream: ReadHalf<S>,
+    pub(super) stream: ReadHalf<S>,
     pub(crate) buffer: BytesMut,
     memory: Reservation,
     /// Bytes that were read, and are not in the metrics yet.

@@ -32,7 +32,6 @@ use crate::api::{Api, Client, NodeHandle};
 use crate::node::Subscriber;
 
 use super::clients::Registration;
-use super::commands::distributed::DistributedCommand;
 use super::reply::{encoded, error};
 use super::{Port, RedisServer, commands};
 use client_state::{ClientState, ReplyMode};
@@ -156,8 +155,8 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 replies
             };
             // Replies are written even if they exceed the budget, because their commands have run.
-            let is_counted = replies.len() > UNRESERVED_REPLY_BYTES;
-            let _counted = is_counted.then(|| api.budget.reserve(replies.len()));
+            let is_large = replies.len() > UNRESERVED_REPLY_BYTES;
+            let _reservation = is_large.then(|| api.budget.reserve(replies.len()));
             api.rates
                 .count_bytes(&self.state.caller, replies.len() as u64);
             self.write(&replies, &api).await?;
@@ -343,7 +342,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             match (&pipeline.last_kind, &*last) {
                 (StatementKind::Watch(keys), _) => self.state.on_watched(keys, last),
                 (StatementKind::Select(database), Reply::Array(_)) => {
-                    self.state.database = *database
+                    self.state.database = *database;
                 }
                 _ => {}
             }
@@ -380,7 +379,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         &self,
         statements: &[Statement],
         replies: &[Reply],
-        last_kind: &StatementKind,
+        kind: &StatementKind,
         time: Duration,
         api: &Api<N>,
     ) {
@@ -389,20 +388,11 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         stats::on_replies(&api.metrics, keyspace, statements, replies, time);
         self.state.audit_statements(statements, replies, api);
         // A command that is meant to wait is not slow.
-        let waits = matches!(
-            last_kind,
-            StatementKind::Blocking
-                | StatementKind::Distributed(
-                    DistributedCommand::Wait | DistributedCommand::Session
-                )
-        );
-        let time = if waits { Duration::ZERO } else { time };
+        let time = if kind.waits() { Duration::ZERO } else { time };
         let done = statements.get(..replies.len()).unwrap_or(statements);
         // A refused command may have a password among its arguments.
-        if !matches!(
-            (last_kind, replies),
-            (StatementKind::Distributed(_), [Reply::Error(_)])
-        ) {
+        let is_refused = matches!(replies, [Reply::Error(_)]);
+        if !(is_refused && matches!(kind, StatementKind::Distributed(_))) {
             let slow_log = &self.server.slow_log;
             slow_log.on_statements(done, time, &self.state, api);
         }

@@ -10,7 +10,7 @@ use sterna_evaluator::parse_integer;
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of arguments in a command or a transaction. Each takes 32 bytes of memory, and decoding a message between nodes
 /// may allocate only 16 MiB more than the message's length.
-pub(crate) const ARGUMENTS_MAX: usize = 1 << 18;
+pub(super) const ARGUMENTS_MAX: usize = 1 << 18;
 /// The capacity for arguments that the parser keeps between commands.
 const ARGUMENTS_IDLE: usize = 8;
 /// The limits of the argument count and the argument size before authentication.

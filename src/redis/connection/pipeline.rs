@@ -41,6 +41,14 @@ pub(super) enum StatementKind {
     Distributed(DistributedCommand),
 }
 
+impl StatementKind {
+    /// Whether the purpose of the command is to wait.
+    pub(super) fn waits(&self) -> bool {
+        use DistributedCommand::{Session, Wait};
+        matches!(self, Self::Blocking | Self::Distributed(Wait | Session))
+    }
+}
+
 /// The reply to a command that needs no data.
 #[derive(Debug)]
 struct LocalReply {

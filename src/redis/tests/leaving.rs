@@ -4,7 +4,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::client::{NO_LEADER, OVERLOADED, SEND_AGAIN, Server, command, connect, pipeline};
 
-/// Ends the input while the first of these commands is under way, and returns all replies.
+/// Ends the input while the first of these commands is in flight, and returns all replies.
 async fn leave(server: &Server, commands: &str) -> String {
     let mut client = server.client().await;
     server.hold();

@@ -62,7 +62,7 @@ struct Connection {
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Connections {
     all: Vec<Connection>,
-    /// The connection and the partition of each attempt that is under way.
+    /// The connection and the partition of each attempt that is in flight.
     attempts: BTreeMap<RequestId, (usize, u16)>,
     /// The counter for request ids, event numbers and unique values.
     last_number: u64,
