@@ -33,7 +33,7 @@ const LOOKUP_PAUSE: Duration = Duration::from_secs(5);
 const REFUSALS_MAX: usize = 256;
 /// A refusal that has not occurred for this time is forgotten. Longer than the pauses between the attempts of a node.
 const REFUSAL_FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
-/// Callers that are remembered for the doctor.
+/// Remote addresses that are remembered for `sterna doctor`.
 const ATTEMPTS_MAX: usize = 1024;
 
 /// The task that accepts connections.
@@ -49,7 +49,7 @@ pub(super) struct Acceptor {
     pub(super) tasks: TaskTracker,
 }
 
-/// Where the sessions that a peer has dialed go.
+/// The channel for the connections that one peer has dialed.
 #[derive(Clone, Debug)]
 struct InboundPeer {
     peer: Arc<Peer>,
@@ -136,7 +136,7 @@ enum AcceptError {
 }
 
 impl AcceptError {
-    /// Whether this happens while nothing is wrong here: the peer has found another connection, stops, or cannot be reached.
+    /// Whether the error is harmless: the peer has found another connection, is stopping, was removed, or cannot be reached.
     fn is_normal(&self) -> bool {
         let (Self::Connection(error) | Self::PeerConnection(SessionError::Connection(error))) =
             self
@@ -171,7 +171,7 @@ struct Refusal {
 struct Refusals(BTreeMap<(IpAddr, String), Refusal>);
 
 impl Refusals {
-    /// Returns true once for each refusal that lasts.
+    /// Returns true once for each refusal that has recurred for `warn_after`.
     fn must_warn(
         &mut self,
         host: IpAddr,
@@ -288,7 +288,7 @@ impl Acceptor {
         Ok(())
     }
 
-    /// Checks whether the peer may connect. Returns where its session goes, and the permit to open the lanes.
+    /// Checks whether the peer may connect. Returns the channel for its connection, and the permit to open the lanes.
     fn admit(
         &self,
         caller: Result<NodeId, CertificateError>,
@@ -313,8 +313,8 @@ struct Distances {
 }
 
 impl Distances {
-    /// The distance of an address. If it is unknown, resolves the addresses of all peers again, because a name may have got another
-    /// address. What is still unknown counts as remote.
+    /// The distance of an address. For an unknown one, resolves all peers again, because DNS may have changed. An address that is still
+    /// unknown counts as remote.
     async fn of(&mut self, address: SocketAddr, peers: &TrustedPeers) -> Distance {
         let resolved_at = self.resolved_at;
         let may_resolve = resolved_at.is_none_or(|at| at.elapsed() >= LOOKUP_PAUSE);
@@ -346,7 +346,7 @@ async fn resolve(peers: &TrustedPeers) -> BTreeMap<SocketAddr, Distance> {
     join_all(lookups).await.into_iter().flatten().collect()
 }
 
-/// Writes IPv4 addresses as such, also if a socket for IPv6 reports them.
+/// Converts an IPv4-mapped IPv6 address, as dual-stack sockets report it, to IPv4.
 pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

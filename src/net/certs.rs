@@ -15,7 +15,7 @@ use sterna_core::Duration;
 use super::identity::{PeerName, check_key};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Long enough for any cluster, because a new CA needs new certificates for all nodes at once.
+/// Validity of a CA. It should outlast the cluster, because a new CA needs new certificates for all nodes at once.
 const CA_DAYS: u32 = 20 * 365;
 /// Longest validity of a node's certificate, in days.
 const NODE_DAYS_MAX: u32 = 10 * 365;

@@ -22,12 +22,12 @@ pub struct NetConfig {
     pub idle_timeout: Duration,
     /// Time limit for the handshake and opening the lanes. Must allow a few round trips on the longest link.
     pub handshake_timeout: Duration,
-    /// Problems with connections are logged as warnings if they last so long. Shorter ones are normal while nodes start and stop, and
-    /// while they learn of a new topology.
+    /// Connection problems are logged as warnings after this time. Shorter ones are normal while nodes start and stop, and while they learn
+    /// of a new topology.
     pub warn_after: Duration,
     /// Bytes in the send queue of a lane. An empty queue takes one message of any size. Beyond the limit, messages are dropped.
     pub lane_bytes_max: usize,
-    /// The same for requests and responses. No window limits them, many may have the largest value, and a client waits for each.
+    /// Bytes in the send queue of [`Lane::Requests`]. No window limits requests, many may have the largest value, and clients wait.
     pub request_bytes_max: usize,
     /// Messages in the send queue of a lane. Beyond the limit, messages are dropped.
     pub lane_messages_max: usize,
@@ -67,7 +67,7 @@ pub struct PeerInfo {
     /// host:port of its QUIC endpoint. With several, the first one at which the node answers is used. Names are resolved again for
     /// each attempt.
     pub addresses: Vec<String>,
-    /// Whether it is in another region. Then frames are compressed, and the connection is tuned for high latency.
+    /// Whether the peer is in another region. Then frames are compressed, and the connection is tuned for high latency.
     pub is_remote: bool,
 }
 
@@ -90,7 +90,7 @@ pub enum NetEvent {
         from: NodeId,
         /// The lane.
         lane: Lane,
-        /// At least one.
+        /// The messages; never empty.
         messages: Vec<Message>,
         /// Drop it when the messages are processed.
         permit: ReceivePermit,

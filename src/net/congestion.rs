@@ -7,9 +7,9 @@ use std::time::Instant;
 use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// One lost byte in so many is not taken for congestion.
+/// Loss of up to 1 / `TOLERATED_SHARE` of the bytes does not count as congestion.
 const TOLERATED_SHARE: u64 = 20;
-/// So many bytes are added to those that were sent recently, as one lost packet of a few means nothing.
+/// Added to the recently acknowledged bytes, because one lost packet out of a few means nothing.
 const SAMPLE_BYTES_MIN: u64 = 64 << 10;
 
 /// Creates the congestion control of a connection between regions.
@@ -35,7 +35,7 @@ struct TolerantCubic {
     cubic: Cubic,
     /// Bytes that have arrived recently.
     acknowledged: u64,
-    /// Bytes that were lost meanwhile.
+    /// Bytes that were lost recently.
     lost: u64,
 }
 

@@ -21,11 +21,11 @@ use super::session::{
 };
 use super::tls::{TrustedPeers, VersionError};
 
-/// The node with the larger id dials if there has been no session for this time. On most links, the other one needs less.
+/// The node with the larger id dials after this time without a connection. On most links, the other node has connected by then.
 const DIAL_AFTER: Duration = Duration::from_millis(500);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// A session that was shorter does not end an outage.
+/// A shorter-lived connection does not end an outage.
 const SESSION_MIN: Duration = Duration::from_secs(1);
 
 /// The task that connects to one peer and runs the sessions with it, one at a time.
@@ -39,7 +39,6 @@ pub(super) struct Connector {
     pub(super) tasks: TaskTracker,
 }
 
-/// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
 enum AttemptError {
     #[error("{0}")]
@@ -95,7 +94,7 @@ impl Connector {
         }
     }
 
-    /// Dials until a session has been sent to the channel.
+    /// Dials until an established connection is in the channel.
     async fn dial(self: &Arc<Self>, backoff: &mut Backoff, outage: &mut Outage) {
         let mut addresses = self.dialer.peer.addresses.subscribe();
         let after = if self.is_smaller() {
@@ -121,7 +120,7 @@ impl Connector {
     async fn attempt(self: &Arc<Self>) -> Result<(), AttemptError> {
         let began_at = Instant::now();
         let connection = self.dialer.connect().await?;
-        // From now on the peer may use the connection. So this goes on even if the peer's own attempt succeeds first.
+        // From now on the peer may use the connection. So a separate task opens the lanes, even if the peer's own attempt succeeds first.
         let this = Arc::clone(self);
         let opening = self.tasks.spawn(async move {
             let stop = &this.dialer.peer.stop;
@@ -135,7 +134,7 @@ impl Connector {
         let peer = &self.dialer.peer;
         let timeout = self.dialer.config.handshake_timeout;
         if let Err(error) = self.trusted.check_version(peer.node, &connection) {
-            // The peer gets the reason only after the handshake. Then it opens its lanes.
+            // The peer can read the reason only after the handshake. Its first lane shows that the handshake is complete.
             _ = tokio::time::timeout(timeout, connection.accept_uni()).await;
             connection.close(CLOSE_PROTOCOL_ERROR, error.to_string().as_bytes());
             return Err(error.into());
@@ -194,12 +193,12 @@ struct Origin {
 }
 
 impl Origin {
-    /// Whether a new session replaces the current one. Both nodes decide the same:
+    /// Whether a new connection replaces the current one. Both nodes reach the same decision:
     ///
-    /// - Of two sessions that the same node dialed, the later one stays, because it dials only if it has lost the earlier one.
+    /// - Of two connections that one node dialed, the later one stays, because a node dials only after losing its connection.
     /// - If both nodes dialed at the same time, the session of the smaller id stays.
-    /// - The node with the larger id has a session from the smaller one before that one has it, and dials only without a session. So
-    ///   if it began to dial after the current session was open, it has lost that, for example because it was restarted.
+    /// - The larger node (by id) sees an incoming connection open before the smaller node does, and dials only without one. So if
+    ///   it began to dial after the current connection was open, it has lost that connection, for example in a restart.
     fn replaces(&self, current: &Self) -> bool {
         match (self.is_from_smaller, current.is_from_smaller) {
             (true, false) => !current.replaces(self),
@@ -224,7 +223,7 @@ impl Outage {
         }
     }
 
-    /// Returns true once, at the first failure after this time.
+    /// Returns true once, at the first failure after `warn_after`.
     fn must_warn(&mut self, now: Instant, warn_after: Duration) -> bool {
         let must_warn = !self.is_logged && now - self.since >= warn_after;
         self.is_logged |= must_warn;
@@ -268,7 +267,6 @@ mod tests {
         assert_eq!(warned.collect::<Vec<_>>(), [5]);
     }
 
-    /// Times in milliseconds.
     fn origin(is_from_smaller: bool, began_ms: u64, opened_ms: u64) -> Origin {
         static START: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
         let at = |ms| *START + Duration::from_millis(ms);

@@ -22,7 +22,6 @@ pub(super) const ADDRESSES_MAX: usize = 8;
 /// The server name in the TLS handshake. It has no meaning: peers are identified by their certificates, not by host names.
 pub(super) const SERVER_NAME: &str = "sterna";
 
-/// Connects to one peer.
 #[derive(Debug)]
 pub(super) struct Dialer {
     pub(super) config: Arc<NetConfig>,
@@ -55,7 +54,7 @@ pub(super) enum DialError {
 }
 
 impl Dialer {
-    /// Connects to the address that answers first. The one of the last connection gets a head start.
+    /// Connects to the address that answers first. The address of the last connection gets a head start.
     pub(super) async fn connect(&self) -> Result<Connection, DialError> {
         let last = *self.peer.last_address.borrow();
         let mut names = self.peer.addresses.borrow().clone();
@@ -90,7 +89,7 @@ impl Dialer {
     }
 }
 
-/// Starts these attempts one after the other, and ends all when one succeeds.
+/// Starts the attempts [`NEXT_ADDRESS_AFTER`] apart, and cancels the others when one succeeds.
 async fn first_success<T>(
     attempts: impl Iterator<Item = impl Future<Output = Result<T, DialError>>>,
 ) -> Result<T, DialError> {

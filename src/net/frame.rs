@@ -15,7 +15,7 @@ use sterna_core::node::Message;
 pub(super) const MESSAGE_VERSION: u8 = 1;
 /// Longest payload, before and after compression. Enough for a record with a concurrent version of 12 MiB from each of ten regions.
 const FRAME_BYTES_MAX: usize = 128 << 20;
-/// The same below cluster version 7. Such a peer would close the connection after a longer frame.
+/// Longest payload below cluster version 7. A peer of such a version closes the connection after a longer frame.
 const EARLIER_FRAME_BYTES_MAX: usize = 20 << 20;
 /// A frame of this length gets no further messages, so that the receiver can start to process it.
 const FRAME_BYTES_FULL: usize = 32 << 10;
@@ -29,25 +29,20 @@ const COMPRESS_BYTES_MIN: usize = 256;
 /// The fastest level, because every change between regions is compressed.
 const ZSTD_LEVEL: i32 = 1;
 
-/// Why a frame was refused.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FrameError {
-    /// Longer than [`FRAME_BYTES_MAX`].
     #[error("a frame of {bytes} bytes is beyond the limit of {FRAME_BYTES_MAX}")]
     TooLong { bytes: usize },
-    /// An unknown flag.
     #[error("unknown flags {flags:#04x} in a frame")]
     Flags { flags: u8 },
     /// The payload does not decompress to the length that it claims.
     #[error("a compressed frame does not unpack")]
     Decompress,
-    /// A frame without a message.
     #[error("an empty frame")]
     Empty,
     /// A message begins after [`LAST_MESSAGE_AT_MAX`].
     #[error("a frame with too many messages")]
     Crowded,
-    /// A message could not be decoded.
     #[error(
         "cannot decode a message ({0}): the peer may be of a later release, see `sterna upgrade status`"
     )]
@@ -60,7 +55,7 @@ pub(super) struct FrameBuffer {
     bytes: BytesMut,
     /// The offset of the last frame, which may still grow.
     open: Option<usize>,
-    /// The length of what was taken last. The next frames are probably as long.
+    /// The length of the last [`Self::take`], as a hint for the next allocation.
     last_taken: usize,
     /// The highest cluster version that both nodes know.
     cluster_version: u16,
@@ -112,7 +107,6 @@ impl FrameBuffer {
         fits
     }
 
-    /// Takes all frames.
     pub(super) fn take(&mut self) -> Bytes {
         self.open = None;
         self.last_taken = self.bytes.len();
@@ -140,9 +134,7 @@ impl FrameBuffer {
 /// Why a message was dropped instead of queued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DropReason {
-    /// There is no connection.
     NotConnected,
-    /// The queue is full.
     QueueFull,
     /// The message does not fit into a frame.
     TooLong,
@@ -270,7 +262,7 @@ fn decompress(zstd: &mut Decompressor<'static>, payload: &[u8]) -> Result<Vec<u8
     }
 }
 
-/// Decodes all messages of a frame. Returns the same as [`FrameReader::next`].
+/// Decodes all messages of a frame. Returns their size in memory or the length of the frame, whichever is larger.
 fn read_messages(payload: &[u8], messages: &mut Vec<Message>) -> Result<usize, FrameError> {
     if payload.is_empty() {
         return Err(FrameError::Empty);

@@ -22,19 +22,19 @@ pub struct HttpTls {
     current: ArcSwap<Current>,
 }
 
-/// What follows from an identity.
+/// The TLS configuration that is derived from the current identity.
 struct Current {
     config: Arc<ServerConfig>,
     clients: Arc<dyn ClientCertVerifier>,
 }
 
-/// The certificate of an administrator. TLS checks it only when a session begins, and sessions can be continued.
+/// The certificate of an administrator. TLS checks it only when a session begins, and sessions can be resumed.
 #[derive(Clone)]
 pub struct AdminCertificate {
     name: String,
     chain: Vec<CertificateDer<'static>>,
     expires: u64,
-    /// This has accepted it.
+    /// The configuration under which the certificate was verified.
     checked: Arc<Current>,
     tls: Arc<HttpTls>,
 }
@@ -42,7 +42,7 @@ pub struct AdminCertificate {
 /// Why the certificate of an administrator is no longer accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AdminError {
-    /// It was not renewed in time.
+    /// The certificate was not renewed in time.
     #[error("your certificate has expired: ask for a new one, from `sterna cert client`")]
     Expired,
     /// The cluster has another CA now.
@@ -64,7 +64,7 @@ impl AdminCertificate {
         &self.name
     }
 
-    /// Checks whether the certificate is still valid, in seconds since 1970.
+    /// Checks whether the certificate is still valid at `now_s`, in seconds since 1970.
     ///
     /// # Errors
     /// It has expired, or its CA is no longer accepted.
@@ -100,7 +100,7 @@ impl HttpTls {
         })
     }
 
-    /// Uses the certificates of another value for all new connections.
+    /// Uses the certificates of `next` for all new connections.
     pub fn replace(&self, next: Self) {
         self.current.store(next.current.into_inner());
     }

@@ -66,7 +66,7 @@ pub enum IdentityError {
     /// The certificate does not name a node.
     #[error("the certificate does not name a node (no URI sterna://<cluster>/<region>/<node>)")]
     Unnamed,
-    /// The certificate has another key.
+    /// The key does not match the certificate.
     #[error("{name}.key is not the key of {name}.pem ({why}): copy both files again")]
     OtherKey {
         /// The name of both files.
@@ -136,7 +136,7 @@ impl Identity {
                 why: error.to_string(),
                 advice: read_advice(&error),
             });
-            // As some editors save it.
+            // Some editors add a byte order mark.
             text.map(|text| text.trim_start_matches('\u{feff}').to_owned())
         };
         let mut identity = Self::from_pem(
@@ -197,7 +197,7 @@ impl Identity {
             verify(&*verifier, &self.chain, now_s)
         };
         verified().map_err(|error| {
-            // These errors also name the present time, and the same text must remain the same.
+            // These errors include the current time. Leave it out, so that the message is the same at each check.
             let is_early_or_late = matches!(
                 error,
                 rustls::Error::InvalidCertificate(
@@ -238,7 +238,7 @@ impl Identity {
         self.expires
     }
 
-    /// When the certificate for clients expires, if there is one of its own.
+    /// When the separate certificate for clients expires, if there is one.
     pub fn http_expires(&self) -> Option<u64> {
         let (chain, _) = self.http.as_ref()?;
         expiry(chain.first()?)
@@ -269,7 +269,7 @@ fn certificates(
         .map_err(|error| pem_error("certificate", from, &error))
 }
 
-/// Checks whether a key belongs to the first certificate of a chain. Both files have this name.
+/// Checks whether a key belongs to the first certificate of a chain. `name` is the stem of both file names, for errors.
 pub(super) fn check_key(
     name: &str,
     chain: &[CertificateDer<'static>],

@@ -16,15 +16,15 @@ use super::frame::{DropReason, FrameBuffer};
 pub enum Lane {
     /// [`Message::Hello`].
     Control,
-    /// Messages of consensus.
+    /// Raft messages.
     Consensus,
-    /// Forwarded requests and their responses, and what must not come after these: the keys that have changed.
+    /// Forwarded requests and their responses. Also invalidations of tracked keys, which responses must not overtake.
     Requests,
     /// Changes for other regions.
     Changes,
     /// Snapshots, and the answers of anti-entropy.
     Bulk,
-    /// Published messages, and who subscribes to them. Since cluster version 4. Also inquiries: the event loop handles none of these.
+    /// Pub/sub messages, subscriber counts and inquiries, none of which the event loop handles. Since cluster version 4.
     Published,
 }
 
@@ -44,7 +44,7 @@ impl Lane {
         Feature::PubSub.is_in(cluster_version) || self != Self::Published
     }
 
-    /// The priority of its stream. Many published messages do not hold up changes, which have the same.
+    /// The priority of the lane's stream. Published messages and changes have equal priority, so neither starves the other.
     pub(super) fn priority(self) -> i32 {
         let like = if self == Self::Published {
             Self::Changes

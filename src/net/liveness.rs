@@ -25,7 +25,7 @@ const CONNECTIONS_MAX: usize = 256;
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// The first pause after a connection has closed. The process may need some time to end.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// Between attempts to connect to a peer that is down.
+/// The pause between attempts to connect to a peer that is down.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts connections and keeps them open until the node stops.
@@ -98,7 +98,7 @@ async fn process_end(address: SocketAddr) {
     }
 }
 
-/// Waits until the peer closes the connection, or its machine no longer answers. It sends no data.
+/// Waits until the peer closes the connection, or its machine no longer answers. Peers send no data on it.
 async fn closed(mut stream: TcpStream) {
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE)

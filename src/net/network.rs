@@ -36,9 +36,9 @@ pub enum NetworkError {
     /// The certificate belongs to another node.
     #[error("the certificate is that of {found}, but this node is {expected}: use the right file")]
     OtherNode {
-        /// In the certificate.
+        /// The name in the certificate.
         found: Box<PeerName>,
-        /// In the configuration.
+        /// The name in the configuration.
         expected: Box<PeerName>,
     },
     /// TLS rejects the certificate or key.
@@ -53,7 +53,7 @@ pub enum NetworkError {
 #[derive(Debug, Default)]
 struct Peers {
     present: BTreeMap<NodeId, Arc<Peer>>,
-    /// Removed ones, for their counters. Each takes about a kilobyte, and there are only as many as changes of the topology.
+    /// Removed peers, kept for their counters. Each takes about a kilobyte, and only changes of the topology add to them.
     removed: Vec<Arc<Peer>>,
 }
 
@@ -69,7 +69,7 @@ pub struct Network {
     tls: Arc<Tls>,
     tasks: TaskTracker,
     stop: CancellationToken,
-    /// Tells the other nodes that this process lives. Ends after all connections, whose last messages would be lost otherwise.
+    /// The TCP listener that shows peers that this process is alive. It outlasts all connections, or their last messages would be lost.
     listening: TaskTracker,
     /// Cancelled when all connections are closed.
     closed: CancellationToken,
@@ -191,7 +191,7 @@ impl Network {
         self.trusted.set_removed(names);
     }
 
-    /// Sets the cluster version of the cluster. Nodes that do not know it are refused.
+    /// Sets the cluster version. Nodes that do not support it are refused.
     pub fn set_version(&self, cluster_version: u16) {
         self.trusted.set_version(cluster_version);
         for peer in self.peers.load().present.values() {
@@ -230,8 +230,7 @@ impl Network {
         self.tls.expires()
     }
 
-    /// Queues a message for a peer; never blocks. The message is dropped and counted if there is no connection or the queue is full.
-    /// Then this returns false.
+    /// Queues a message for a peer; never blocks. Without a connection, or if the queue is full, counts it as dropped and returns false.
     pub fn send(&self, to: NodeId, lane: Lane, message: &Message) -> bool {
         let peers = self.peers.load();
         let peer = peers.present.get(&to);
@@ -249,7 +248,7 @@ impl Network {
         peers.present.values().map(|peer| peer.stats()).collect()
     }
 
-    /// Statistics of all peers that there have been since the start, so that their sums never fall.
+    /// Statistics of all current and removed peers, so that their sums never decrease.
     pub fn stats_since_start(&self) -> Vec<NetStats> {
         let peers = self.peers.load();
         let all = peers.present.values().chain(&peers.removed);

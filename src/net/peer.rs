@@ -20,19 +20,16 @@ use super::lane::LaneQueue;
 use super::session::CLOSE_REPLACED;
 use super::tls::common_version;
 
-/// The shared state of one peer.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) node: NodeId,
     pub(super) name: String,
     region: String,
-    /// See [`PeerInfo::is_remote`].
     pub(super) is_remote: bool,
     /// The name of this node, for log lines.
     pub(super) own_name: String,
-    /// See [`PeerInfo::addresses`].
     pub(super) addresses: watch::Sender<Vec<String>>,
-    /// Where the peer is, or was, on its last connection.
+    /// The peer's address on the current or last connection.
     pub(super) last_address: watch::Sender<Option<SocketAddr>>,
     /// Whether the peer refused the last connection because this node was removed from the cluster.
     pub(super) says_removed: AtomicBool,
@@ -120,7 +117,6 @@ impl Peer {
         is_same
     }
 
-    /// The send queue of a lane.
     pub(super) fn lane(&self, lane: Lane) -> &LaneQueue {
         let [control, consensus, requests, changes, published, bulk] = &self.lanes;
         match lane {
@@ -168,7 +164,7 @@ impl Peer {
         lanes.for_each(|lane| self.lane(lane).open(cluster_version));
     }
 
-    /// Ends the current connection. Queued messages are dropped.
+    /// Forgets the current connection, and drops the queued messages.
     pub(super) fn close(&self) {
         self.lanes.iter().for_each(LaneQueue::close);
         let mut state = self.lock();

@@ -1,4 +1,4 @@
-//! A session: opens the lanes of a connection, sends and receives messages, and closes the connection.
+//! A connection to a peer: opens its lanes, sends and receives messages, and closes it.
 
 use std::io;
 use std::sync::Arc;
@@ -90,7 +90,6 @@ impl Inbox {
     }
 }
 
-/// Why a session failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionError {
     #[error("{0}")]
@@ -136,7 +135,6 @@ pub(super) struct PeerConnection {
     receivers: Vec<(Lane, RecvStream)>,
 }
 
-/// How a session ended.
 #[derive(Debug)]
 pub(super) enum SessionEnd {
     /// The network stops.
@@ -170,8 +168,8 @@ impl PeerConnection {
         }
     }
 
-    /// The node that was dialed opens its last lane when it has all lanes of the other one. So it has the session first, which
-    /// `Origin::replaces` relies on.
+    /// The accepting node opens its last lane only after it has all lanes of the dialing node. So the connection is established there
+    /// first, which `Origin::replaces` relies on.
     async fn open_lanes(connection: &Connection, began_at: Instant) -> Result<Self, SessionError> {
         let cluster_version = common_version(connection);
         let [first @ .., last] = Lane::ALL;
@@ -262,8 +260,8 @@ impl PeerConnection {
         tasks.spawn(async move {
             let (ended, _, _others) = first_ended.await;
             if ended.is_ok() {
-                // The network stops. The peer closes the connection when it has read the lane `Requests`. Until then, the
-                // other lanes stay open, because it would also close it at the end of one of them.
+                // The network is stopping. The peer closes the connection when it has read the lane `Requests`. The other lanes stay open
+                // until then, because the end of any lane makes the peer close the connection.
                 connection.closed().await;
             }
             ended

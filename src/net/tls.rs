@@ -26,7 +26,7 @@ use sterna_core::{FIRST_CLUSTER_VERSION, NodeId};
 use super::config::PeerInfo;
 use super::identity::{Identity, PeerName};
 
-/// The protocols of TLS are named after the cluster versions that a node knows. Of those that both sides have, it takes the highest.
+/// Prefix of the ALPN protocols. A node offers one for each cluster version that it supports, and TLS picks the highest common one.
 const PROTOCOL: &str = "sterna/";
 /// The protocol of the probes of `sterna doctor`.
 const PROBE_PROTOCOL: &str = "sterna-doctor/1";
@@ -57,7 +57,7 @@ fn protocol(connection: &Connection) -> Option<String> {
     String::from_utf8(data.downcast::<HandshakeData>().ok()?.protocol?).ok()
 }
 
-/// A peer does not know the cluster version of the cluster. Both sides log this.
+/// A peer does not support the cluster version. Both sides log this.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "the upgrade to cluster version {cluster_version} is finished, but node `{node}` supports only versions up to {known}: start a later release there"
@@ -104,7 +104,7 @@ pub(super) struct TrustedPeers {
     peers: ArcSwap<BTreeMap<NodeId, PeerInfo>>,
     /// The names of nodes that were removed from the cluster.
     removed: ArcSwap<BTreeSet<String>>,
-    /// The cluster version of the cluster, which all peers must know.
+    /// The cluster version, which all peers must support.
     cluster_version: AtomicU16,
 }
 
@@ -123,7 +123,7 @@ impl TrustedPeers {
             .store(cluster_version, Ordering::Relaxed);
     }
 
-    /// Whether a peer knows the cluster version of the cluster.
+    /// Checks that a peer supports the cluster version.
     pub(super) fn check_version(
         &self,
         node: NodeId,
@@ -212,7 +212,7 @@ pub(super) struct Tls {
     current: ArcSwap<Credentials>,
 }
 
-/// What follows from an identity.
+/// An identity, and the TLS configuration that is derived from it.
 struct Credentials {
     identity: Identity,
     roots: Arc<RootCertStore>,
@@ -381,7 +381,7 @@ impl ClientCertVerifier for AcceptVerifier {
             .verify_client_cert(end_entity, intermediates, now)
             .map_err(|error| chain_error(&error))?;
         match self.trusted.identify(end_entity) {
-            // It is told so after the handshake.
+            // A removed node is told of its removal after the handshake.
             Ok(_) | Err(CertificateError::Removed { .. }) => Ok(verified),
             // This node's doctor. Anybody else with this name is refused after the handshake.
             Err(CertificateError::Unknown { name }) if name == self.own => Ok(verified),

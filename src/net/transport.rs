@@ -29,7 +29,7 @@ const CONNECTION_WINDOW: u32 = STREAM_WINDOW * LANES;
 const SOCKET_BUFFER: usize = 4 << 20;
 /// Longest datagram within a region. QUIC passes up to ten datagrams at once to the kernel, which accepts 64 KiB.
 const REGION_DATAGRAM_MAX: u16 = 6500;
-/// Keep-alives in an idle timeout. QUIC repeats a lost one soon.
+/// Keep-alives per idle timeout. QUIC soon retransmits a lost one.
 const KEEP_ALIVES_PER_IDLE: u32 = 3;
 
 /// How far away a peer is. This determines the settings of QUIC.

@@ -20,8 +20,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Monotonic time starts between zero and one second. It reaches full seconds together with the wall clock, as that was at the
-    /// start of the process. So the heartbeats of other nodes tend to arrive while this one is awake for its own.
+    /// Monotonic time starts between zero and one second, with its full seconds aligned to the wall clock at the start of the process. So
+    /// the heartbeats of other nodes tend to arrive while this node is awake to send its own.
     #[expect(
         clippy::disallowed_methods,
         reason = "the only place that reads the system's clocks"
@@ -38,9 +38,8 @@ impl Clock {
 
     /// The current time of both clocks.
     pub fn now(&self) -> Present {
-        // The wall clock first: if the thread is interrupted in between, `wall` is too old, which does no harm. If it were
-        // too new, other regions would believe that they have all changes up to a time for which some are still on their
-        // way.
+        // Read the wall clock first: if the thread is preempted in between, `wall` is too old, which does no harm. If it were too new,
+        // other regions would believe that they have all changes up to a time for which some are still in flight.
         let wall = Self::wall();
         let time = self.time();
         Present { time, wall }

@@ -12,7 +12,7 @@ use sterna_core::{Duration, Limits};
 use super::handle::NodeState;
 use super::tasks::Tasks;
 
-/// Between two checks. The limits must leave as much space as the disk can write in this time, about a gigabyte.
+/// The interval of the checks. The limits must leave as much space as the disk can write in this time, about a gigabyte.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The bytes that this process can still write. `None` if the system does not say.
@@ -32,7 +32,7 @@ pub(super) fn space(limits: &Limits, free: u64) -> DiskSpace {
     }
 }
 
-/// Stores which strong partitions have begun elsewhere, so that this node keeps them from beginning empty also after its restart.
+/// Persists which strong partitions exist on other nodes, so that even after a restart this node keeps them from being founded again.
 pub(super) async fn remember_strong(
     shared: Arc<NodeState>,
     data: PathBuf,

@@ -23,13 +23,13 @@ use super::ready::DiskShortage;
 
 /// Events that are handled before the outputs are executed.
 const EVENTS_PER_TURN_MAX: usize = 512;
-/// Between two updates of the view for status and metrics.
+/// How often the view for status and metrics is updated.
 const VIEW_EVERY: Duration = Duration::from_millis(200);
 /// If the store makes no progress for longer, the disk is slow, and other nodes should lead.
 const SLOW: Duration = Duration::from_millis(500);
-/// After so long, the disk hangs, and the process ends.
+/// If the store makes no progress for longer, the disk hangs, and the process aborts.
 const HUNG: Duration = sterna_core::evaluation::WRITER_TIME_MAX;
-/// The same for a checkpoint, which may have to wait until the engine has merged tables.
+/// Replaces [`HUNG`] for a checkpoint, which may have to wait for a compaction.
 const CHECKPOINT_HUNG: Duration = Duration::from_mins(5);
 /// A stop waits at most this long for requests in flight.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
@@ -42,14 +42,13 @@ struct PendingRequest {
     _permit: Option<InFlightPermit>,
 }
 
-/// The event loop of a node.
 pub(super) struct EventLoop {
     pub(super) node: Node,
     pub(super) store_events: mpsc::Receiver<Input>,
     pub(super) net_events: mpsc::Receiver<NetEvent>,
     pub(super) calls: mpsc::Receiver<Call>,
     pub(super) layouts: mpsc::Receiver<Layout>,
-    /// Takes the messages on [`Lane::Published`]. Their permits limit how many wait.
+    /// Passes the messages on [`Lane::Published`] to the pub/sub task. Their permits bound the queue.
     pub(super) pubsub_events: mpsc::UnboundedSender<NetEvent>,
     pub(super) shared: Arc<NodeState>,
     pub(super) state: LoopState,
@@ -64,7 +63,7 @@ pub(super) struct LoopState {
     last_view: Time,
     space: DiskSpace,
     is_slow: bool,
-    /// The keyspaces whose keys clients cache, as the node knows them.
+    /// The keyspaces with `CLIENT TRACKING`, as last reported to the [`Node`].
     tracked: BTreeSet<KeyspaceId>,
 }
 
@@ -217,7 +216,7 @@ impl EventLoop {
     }
 
     fn pass_to_pubsub(&self, event: NetEvent) {
-        // Its task ends when the node stops.
+        // The pub/sub task ends when the node stops.
         _ = self.pubsub_events.send(event);
     }
 
@@ -301,7 +300,7 @@ impl EventLoop {
         _ = pending.reply.send(outcome);
     }
 
-    /// Tells the node of which keyspaces its clients cache keys, if that has changed.
+    /// Tells the node which keyspaces have `CLIENT TRACKING`, if that has changed.
     fn check_trackers(&mut self, now: Present) {
         let tracked = self.shared.trackers.keyspaces(now.time);
         if tracked != self.state.tracked {

@@ -1,14 +1,14 @@
-//! How a node with an empty data directory learns the cluster version of its cluster.
+//! How a node with an empty data directory learns the cluster version.
 //!
-//! Such a node cannot tell whether it founds a cluster or joins one: the topology file is the same. So it begins without a cluster version,
-//! accepts peers of any release, holds back the writes of clients, and asks the other nodes:
+//! Such a node cannot tell whether it founds a cluster or joins one: the topology file is the same. So it begins without a version, accepts
+//! peers of any release, holds back the writes of clients, and asks the other nodes:
 //!
-//! - If one of them has a cluster version, the node joins, and takes that cluster version.
+//! - If one of them has a version, the node joins, and adopts that version.
 //! - If one runs a release that cannot be asked, the node takes the cluster version of the stored topology, or else that of its file.
-//! - If **all** nodes of the topology have no cluster version, the cluster is new, and begins with the newest cluster version that they all know.
+//! - If **no** node of the topology has a version, the cluster is new, and begins with the newest version that all nodes support.
 //!
-//! Nodes that are away may run an earlier release, or have data. While they are, the node becomes ready without a cluster version. The first
-//! write then fixes the cluster version of the file, which locks nobody out.
+//! Absent nodes may run an earlier release, or have data. While any are absent, the node becomes ready without a version. The first write
+//! then fixes the version that the topology file needs, which locks nobody out.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,11 +27,11 @@ use super::metadata::{has_stored_revision, store_revision};
 
 /// How long a node whose partitions are available waits for absent nodes before it is ready without a cluster version.
 const ABSENT_WAIT: Duration = Duration::from_secs(5);
-/// An empty file in the data directory of a node that has no cluster version yet. It tells the node's store from one of the first release,
-/// which has no stored topology either.
+/// An empty file in the data directory of a node that has no cluster version yet. It distinguishes the node's store from one of the first
+/// release, which has no stored topology either.
 const MARKER_FILE: &str = "founding";
 
-/// Whether the node with this data directory has yet to learn the cluster version of its cluster; blocks.
+/// Whether the node with this data directory has yet to learn the cluster version; blocks.
 pub fn has_no_version(data: &Path) -> bool {
     let has = |name: &str| data.join(name).exists();
     let has_store = has("store") || has("tail");
@@ -63,7 +63,7 @@ pub(super) enum Decision {
     Found(u16),
     /// Another node has a cluster version.
     Join(VersionReport),
-    /// A node takes part that cannot be asked. It knows the cluster versions up to this one.
+    /// A peer runs a release that cannot be asked, and supports the cluster versions up to this one.
     JoinEarlierRelease(u16),
     /// These nodes have not answered.
     Wait(Vec<NodeId>),
@@ -98,7 +98,7 @@ fn decide(peers: &BTreeMap<NodeId, Option<u16>>, reports: &Reports) -> Decision 
 /// What a node knows about its own cluster version and those of the others.
 #[derive(Debug)]
 pub(super) struct Founding {
-    /// Whether [`State::own`] is there. Requests check this without the lock.
+    /// Whether [`State::own`] is set. Requests check this without the lock.
     has_version: AtomicBool,
     state: Mutex<State>,
 }
@@ -156,7 +156,7 @@ impl Founding {
         decide(&peers, &self.lock().reports)
     }
 
-    /// The cluster version with which the cluster was founded, if this node has missed that: it gave up while it was cut off.
+    /// The version with which the cluster was founded, if this node missed the founding because it gave up waiting while cut off.
     pub(super) fn missed_version(&self) -> Option<u16> {
         let state = self.lock();
         let own = state.own.filter(|own| own.epoch == 0)?;
@@ -179,7 +179,7 @@ impl Founding {
         self.tell_all(network);
     }
 
-    /// Tells all nodes the cluster version of this one. If it has none, they answer with theirs.
+    /// Sends this node's cluster version to all peers. If it has none, they answer with theirs.
     pub(super) fn tell_all(&self, network: &Network) {
         self.tell(network, |_| true);
     }

@@ -73,9 +73,9 @@ pub(super) struct NodeState {
     pub(super) is_stopping: AtomicBool,
     /// See [`Handle::warnings`].
     pub(super) warnings: Mutex<BTreeMap<&'static str, String>>,
-    /// Requests without an answer, except programs that wait.
+    /// Requests without an answer, except blocking commands.
     pub(super) in_flight: AtomicUsize,
-    /// Those of them for strong keyspaces.
+    /// The part of `in_flight` that is for strong keyspaces.
     pub(super) strong_in_flight: AtomicUsize,
     pub(super) writes: LatencyRecorder,
     pub(super) reads: LatencyRecorder,
@@ -122,8 +122,7 @@ pub(super) struct InFlightPermit {
 }
 
 impl InFlightPermit {
-    /// `None` if `requests_max` requests are in flight. Strong keyspaces get half of them, so that the others work in a region that is
-    /// cut off.
+    /// `None` if `requests_max` requests are in flight. Strong keyspaces get at most half, so that others work in a cut-off region.
     fn take(shared: &Arc<NodeState>, keyspace: KeyspaceId) -> Option<Self> {
         let layout = shared.layout.load();
         let (limit, is_strong) = (layout.limits.requests_max, layout.is_strong(keyspace));
@@ -167,7 +166,7 @@ impl NodeState {
 impl Handle {
     /// Executes a request. Returns at the latest [`GRACE`] after the timeout, and the time that a leader may add to it.
     pub async fn call(&self, request: Request, timeout: Duration) -> Outcome {
-        // Programs that wait do nothing meanwhile, and each connection has at most one.
+        // Blocking commands need no permit: they are idle while they wait, and each connection has at most one.
         let may_wait = request.operation.may_wait();
         let permit = if may_wait {
             None
@@ -410,7 +409,7 @@ impl Handle {
         node.map_or_else(String::new, |node| node.name.clone())
     }
 
-    /// What an operator should do something about, although the node works, by topic.
+    /// Problems that need an operator although the node works, by topic.
     pub fn warnings(&self) -> BTreeMap<&'static str, String> {
         self.shared.lock_warnings().clone()
     }
@@ -450,7 +449,7 @@ impl Handle {
         reasons.into_iter().flatten().collect()
     }
 
-    /// Whether the node is asking for the cluster version of the cluster, or a partition lacks the cluster version with which that was founded.
+    /// Whether the node is still asking for the cluster version, or a partition has not reached the founding version yet.
     fn is_founding(&self, view: &View) -> bool {
         if self.shared.founding.is_asking(self.shared.clock.time()) {
             return true;

@@ -1,4 +1,4 @@
-//! The invalidations that wait for a client.
+//! The queue of invalidations for a client with `CLIENT TRACKING`.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 /// If more bytes wait, one [`Stale::All`] replaces them.
 const WAITING_BYTES_MAX: usize = 4 << 20;
-/// What a waiting key takes besides its name, in bytes.
+/// The memory overhead of a queued key, in bytes.
 const KEY_BYTES: usize = 64;
 
 /// What a client must drop from its cache.
@@ -20,7 +20,7 @@ pub enum Stale {
     All,
 }
 
-/// See the module. One task takes from it.
+/// The invalidations that wait for one client. It has a single consumer.
 #[derive(Debug, Default)]
 pub struct Inbox {
     waiting: Mutex<Waiting>,
@@ -34,7 +34,7 @@ struct Waiting {
 }
 
 impl Stale {
-    /// The memory that it takes, in bytes.
+    /// The size in memory, in bytes.
     fn size(&self) -> usize {
         match self {
             Self::Keys(_, keys) => keys.iter().map(|key| key.len() + KEY_BYTES).sum(),
@@ -57,7 +57,7 @@ impl Inbox {
         self.filled.notify_one();
     }
 
-    /// Takes all that wait.
+    /// Takes all queued invalidations.
     pub fn take(&self) -> Vec<Stale> {
         std::mem::take(&mut *self.lock()).items
     }

@@ -1,6 +1,6 @@
-//! Asks another node a question over the network between nodes. If the direct way fails, one node of each region is asked to relay it.
+//! Asks another node a question over the peer network. If the direct route fails, one node of each region is asked to relay it.
 //!
-//! A question may thus arrive several times, and must only read. This module does not look into questions and answers.
+//! A question may thus arrive several times, and must be read-only. Questions and answers are opaque to this module.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,14 +18,14 @@ use super::handle::{Handle, NodeState};
 
 /// Questions that may wait for their answers here. Further ones are dropped.
 const QUESTIONS_MAX: usize = 256;
-/// The same for the endpoint for Redis clients. Each connection of another node may ask one.
+/// Questions that may wait for the Redis endpoint. Each client connection of another node may ask one.
 const REDIS_QUESTIONS_MAX: usize = 4_096;
 /// The longest answer, so that answers do not hold up the published messages in their lane.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Relays are tried if there is no answer this long after two round trips.
 const RELAY_AFTER: Duration = Duration::from_millis(100);
 
-/// An answer, and the way that it took.
+/// An answer, and the route that it took.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answered<T> {
     /// The answer.
@@ -40,10 +40,10 @@ pub enum NoAnswer {
     /// The node is down, cut off, or too slow.
     #[error("it does not answer")]
     Unreachable,
-    /// The node is connected, but knows no questions.
+    /// The node is connected, but its release has no inquiries.
     #[error("it runs an earlier release, which cannot answer")]
     EarlierRelease,
-    /// The node says why.
+    /// The node has answered with this error.
     #[error("{0}")]
     Failed(String),
 }
@@ -63,7 +63,7 @@ pub struct IncomingQuestion {
 #[derive(Debug)]
 pub(super) struct Inquiries {
     last_id: AtomicU64,
-    /// Takes what comes back, with the node that has sent it.
+    /// For each open question, the channel for its replies and their senders.
     open: Mutex<BTreeMap<u64, mpsc::Sender<(NodeId, InquiryBody)>>>,
     incoming: mpsc::Sender<IncomingQuestion>,
     unanswered: sync::Mutex<mpsc::Receiver<IncomingQuestion>>,
@@ -85,7 +85,7 @@ impl Inquiries {
         let (incoming, unanswered) = mpsc::channel(QUESTIONS_MAX);
         let (redis_incoming, redis_unanswered) = mpsc::channel(REDIS_QUESTIONS_MAX);
         Self {
-            // A relay may still deliver an answer to the process that ran before.
+            // Random, because a relay may still deliver answers that were meant for this node's previous process.
             last_id: AtomicU64::new(fastrand::u64(..)),
             open: Mutex::default(),
             incoming,
@@ -122,7 +122,7 @@ impl Handle {
         let (inquiry, mut replies, _open) =
             shared.open_inquiry(target, InquiryBody::Question(question));
         let began = Instant::now();
-        // The ways on which an answer may still come.
+        // The routes on which an answer may still come.
         let (mut ways, mut reply) = (0, None);
         if let Some(peer) = direct
             && shared.send_inquiry(target, inquiry.clone())
@@ -189,7 +189,7 @@ impl Handle {
         self.shared.inquiries.unanswered.lock().await.recv().await
     }
 
-    /// Sends the answer to a question, or the reason why there is none, back on the way that the question took.
+    /// Sends the answer to a question, or an error, back along the question's route.
     pub fn answer(&self, question: &IncomingQuestion, answer: Result<Bytes, String>) {
         let answer = answer.and_then(|answer| match answer.len() {
             ..=ANSWER_BYTES_MAX => Ok(answer),
@@ -242,7 +242,7 @@ impl NodeState {
                     asker,
                     from,
                 };
-                // If too many wait, the asker's timeout ends this one.
+                // If the queue is full, the asker times out.
                 _ = self.inquiries.incoming.try_send(question);
             }
             InquiryBody::RedisQuestion(body) => {
@@ -269,7 +269,7 @@ impl NodeState {
             }
             body @ (InquiryBody::Answer(_) | InquiryBody::NoRoute) if asker == self.node => {
                 if let Some(replies) = self.inquiries.lock_open().get(&id) {
-                    // There is room for one reply on each way.
+                    // The channel has capacity for one reply on each route.
                     _ = replies.try_send((from, body));
                 }
             }
@@ -296,7 +296,7 @@ impl NodeState {
         relays.into_values().collect()
     }
 
-    /// Returns whether it was queued. A node of an earlier release gets none: it would close the connection.
+    /// Returns whether the inquiry was queued. A node of an earlier release gets none: it would close the connection.
     fn send_inquiry(&self, to: NodeId, inquiry: Inquiry) -> bool {
         let message = Message::Inquiry(Box::new(inquiry));
         self.network

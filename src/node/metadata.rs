@@ -27,40 +27,39 @@ use super::ready::NotReady;
 
 /// The node that made a change answers after it has read the change itself, or after this time.
 const ADOPT_MAX: Duration = Duration::from_secs(2);
-/// The time for a read or write in the home region.
+/// Time limit for a read or write in the home region.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The most bytes of a [`Revision`], with the texts of unfinished changes. Larger ones would not fit into a message.
+/// Maximum size of a [`Revision`], with the texts of unfinished changes. A larger one would not fit into a message.
 const REVISION_BYTES_MAX: usize = 4 << 20;
 /// How many epochs a forced change skips.
 const FORCED_EPOCHS: u64 = 1_000;
 /// The file in the data directory with the newest topology that this node knows.
 const FILE: &str = "topology.json";
 
-/// A change of what the cluster stores about itself.
+/// A change of the cluster's metadata: topology, cluster version or tokens.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MetadataChange {
     /// The text of a new topology file.
     Topology {
-        /// The epoch that it was planned for.
+        /// The epoch on which the change is based.
         epoch: u64,
         /// The text.
         text: String,
     },
-    /// The last change of the topology is complete: what is leaving is removed.
+    /// Completes the last change of the topology: removes the nodes and regions that are leaving.
     Finish {
         /// The epoch of that change.
         epoch: u64,
     },
-    /// Raises the cluster version of the cluster. From then on, nodes that do not know it are refused.
+    /// Raises the cluster version. From then on, nodes that do not support it are refused.
     Raise {
-        /// The epoch that it was planned for.
+        /// The epoch on which the change is based.
         epoch: u64,
         /// The cluster version.
         cluster_version: u16,
     },
-    /// Others find this node where the file says with which it was started.
+    /// Publishes the addresses that this node has in its own topology file.
     Move,
     /// Creates an access token.
     CreateToken(String, AccessToken),
@@ -74,13 +73,13 @@ pub enum TopologyChangeError {
     /// The new topology is invalid, or a running cluster cannot change to it.
     #[error(transparent)]
     Change(#[from] ChangeError),
-    /// Somebody else has changed it.
+    /// Somebody else has changed the topology meanwhile.
     #[error("the topology was changed meanwhile, by {by}: look at it, and try again")]
     Conflict {
-        /// Who.
+        /// The author of that change.
         by: String,
     },
-    /// Data of what is leaving is still needed.
+    /// Leaving nodes or regions still have data that is needed.
     #[error(
         "data is still moving. When it is where it belongs, the cluster completes the change by itself"
     )]
@@ -93,13 +92,13 @@ pub enum TopologyChangeError {
         /// The home region.
         home: String,
     },
-    /// This node does not know the cluster version of the cluster yet.
+    /// This node does not know the cluster version yet.
     #[error("{}, and try again", NotReady::Founding)]
     Founding,
     /// The write may have succeeded.
     #[error("the outcome is unknown: look at the topology, and try again")]
     Unknown,
-    /// What is stored cannot be read.
+    /// The stored topology cannot be read.
     #[error("{0}")]
     Damaged(String),
 }
@@ -129,14 +128,14 @@ pub fn store_revision(data: &Path, revision: &Revision) -> io::Result<()> {
     file::replace(data, FILE, &serde_json::to_vec(revision)?)
 }
 
-/// The error of whoever did not know the newest revision.
+/// The error for a change that was based on an outdated revision.
 fn conflict(newest: &Revision) -> TopologyChangeError {
     let last = newest.history.last();
     let by = last.map_or_else(|| "somebody".to_owned(), |entry| entry.by.clone());
     TopologyChangeError::Conflict { by }
 }
 
-/// The nodes that do not know a cluster version, given those that are connected, and why.
+/// Describes the nodes that are not connected or do not support a cluster version. `known` has the versions of the connected nodes.
 fn nodes_below(
     topology: &Topology,
     cluster_version: u16,
@@ -172,7 +171,7 @@ pub(super) fn request(region: Option<RegionId>, operation: Operation) -> Request
 }
 
 impl Handle {
-    /// Reads the stored topology, in a region or from the nearest replica. `None` if it was never changed, or there is no answer.
+    /// Reads the stored topology, in a region or from the nearest replica. `None` if it was never changed.
     pub(super) async fn read_revision(
         &self,
         region: Option<RegionId>,
@@ -226,14 +225,14 @@ impl Handle {
         is_forced: bool,
     ) -> Result<Revision, TopologyChangeError> {
         let until = Instant::now() + TIMEOUT;
-        // The change stores the cluster version.
+        // A change stores the cluster version, so the node must know that first.
         let founding = &self.shared.founding;
         if let MetadataChange::Raise {
             cluster_version, ..
         } = change
             && !founding.has_version()
         {
-            // It is refused while nodes are absent. That must not fix a lower cluster version.
+            // A raise is refused while nodes are absent. It must not count as a first write, which would fix a lower version.
             self.check_version(&self.revision(), cluster_version)?;
         } else {
             founding.on_write(self.shared.clock.time().after(TIMEOUT));
@@ -246,7 +245,7 @@ impl Handle {
         }
         loop {
             let changed = self.try_change(change.clone(), by.clone(), is_forced).await;
-            // Perhaps the home region has just started, or its leader is changing. Nothing has happened.
+            // The home region may have just started, or be electing a leader. The attempt had no effect, so a retry is safe.
             if !matches!(changed, Err(TopologyChangeError::Unreachable { .. }))
                 || Instant::now() >= until
             {
@@ -282,7 +281,7 @@ impl Handle {
         let peers = self.shared.network.stats().into_iter();
         let connected = peers.filter(|peer| peer.is_connected).map(|peer| peer.peer);
         let working: BTreeSet<NodeId> = connected.chain([self.node()]).collect();
-        // What works is not lost, whatever the operator says.
+        // A connected node is not lost, whatever the operator says.
         let has_working = |revision: &Revision| {
             let leaving = revision.leaving().map_err(ChangeError::from);
             leaving.map(|mut nodes| nodes.any(|node| working.contains(&node.id)))
@@ -301,7 +300,7 @@ impl Handle {
                 if next.epoch == current.epoch {
                     return Ok(current);
                 }
-                // Also if the lost nodes still seem to be connected: the change could not be completed.
+                // Check even if the lost nodes still seem connected: without majorities, the change could never complete.
                 if is_forced {
                     next.check_majorities(|node| working.contains(&node))?;
                 }
@@ -369,7 +368,7 @@ impl Handle {
         let request = request(region, Operation::Write(Box::new(write)));
         match self.call(request, TIMEOUT).await {
             Outcome::Written(_) => {
-                // Whoever has the answer expects that this node, at least, acts on it.
+                // The caller expects that at least this node uses the change once it has answered.
                 let mut known = self.shared.revision.subscribe();
                 let adopted = known.wait_for(|known| known.epoch >= next.epoch);
                 _ = tokio::time::timeout(ADOPT_MAX, adopted).await;
@@ -409,7 +408,7 @@ impl Handle {
         )))
     }
 
-    /// Parses a version, with the addresses at which this node really is, and with moved ports.
+    /// Parses the topology of a revision, with this node's actual addresses and the port offset.
     pub(super) fn parse(&self, revision: &Revision) -> Result<Topology, TopologyError> {
         let mut topology = revision.topology()?;
         topology.take_addresses(self.node(), &self.shared.file);

@@ -16,7 +16,7 @@ use crate::net::{Lane, NetEvent};
 use super::handle::{Handle, NodeState};
 use super::subscriber::{Delivery, Mailbox, Subscriber};
 
-/// How often other nodes are told what found no room in a queue.
+/// How often subscriber counts are sent again after a send queue was full.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 
 /// The subscribers of a node, and what it knows about those of others.
@@ -51,7 +51,7 @@ impl Handle {
         }
     }
 
-    /// The number of clients at all nodes that subscribe to exactly this.
+    /// The number of clients at all nodes that subscribe to exactly this channel or pattern.
     pub fn subscriber_count(&self, topic: &Topic) -> usize {
         self.shared.pubsub.read().subscriptions.count(topic)
     }
@@ -71,7 +71,6 @@ impl Handle {
 }
 
 impl NodeState {
-    /// See [`Handle::publish`].
     fn publish(&self, publication: Publication) -> usize {
         let state = self.pubsub.read();
         let audience = state
@@ -80,7 +79,7 @@ impl NodeState {
         self.send_to(audience, publication, &state)
     }
 
-    /// The same for what commands have published. The leader of each region makes its own notifications.
+    /// Publishes a message from the evaluator. Keyspace notifications stay in the Raft group: each region's leader makes its own.
     pub(super) fn publish_evaluated(&self, publication: Publication) {
         let (state, layout) = (self.pubsub.read(), self.layout.load());
         let mut audience = state.subscriptions.audience(&publication, &layout);
@@ -122,7 +121,7 @@ impl NodeState {
         self.tell_counts(&mut state.subscriptions);
     }
 
-    /// Tells other nodes about the subscribers here that they do not know yet.
+    /// Sends other nodes the local subscriber counts that they do not know yet.
     fn tell_counts(&self, subscriptions: &mut Subscriptions) {
         for peer in subscriptions.uninformed(&self.layout.load()) {
             while let Some(counts) = subscriptions.next_counts(peer) {
@@ -174,7 +173,7 @@ impl State {
         if topics.is_empty() {
             return;
         }
-        // A copy, because a short text may be a part of a large buffer, which would be kept while it waits.
+        // Copy, because a short slice would keep its whole buffer alive while it is queued.
         let publication = Arc::new(Publication {
             channel: Bytes::copy_from_slice(&publication.channel),
             message: Bytes::copy_from_slice(&publication.message),

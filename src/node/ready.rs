@@ -19,7 +19,7 @@ pub enum NotReady {
         /// How many of them have a leader and a complete replica here.
         with_leader: usize,
     },
-    /// The node is new, and does not know the cluster version of the cluster yet, or its partitions do not have it yet.
+    /// The node is new, and it or its partitions do not have the cluster version yet.
     Founding,
     /// The disk is almost full.
     Disk(DiskShortage),

@@ -1,4 +1,4 @@
-//! Estimates the sizes of the keyspaces when somebody asks, and so seldom that it takes a small share of a core.
+//! Estimates the sizes of the keyspaces on demand, and rarely enough to take only a small share of a core.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,10 @@ use super::tasks::Tasks;
 
 /// The keys of a keyspace that are read in a region. An estimate is off by about 2 %.
 const SAMPLE_KEYS: usize = 2048;
-/// The least of one partition.
+/// The smallest sample of one partition.
 const PARTITION_SAMPLE_KEYS_MIN: usize = 32;
-/// An estimate is used for so many times as long as it took.
+/// An estimate is cached for this multiple of the time that it took.
 const PAUSE_FACTOR: u32 = 200;
-/// And at least for so long.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// An estimate that waited for a slow disk is not used for longer than this.
 const PAUSE_MAX: Duration = Duration::from_mins(2);
@@ -39,7 +38,7 @@ pub(super) struct SizeEstimates {
 #[derive(Debug)]
 struct Estimate {
     sizes: KeyspaceSizes,
-    /// It is used as long as the node leads the same partitions, but not after `until`.
+    /// The estimate is valid while the node leads exactly these partitions, but not after `until`.
     partitions: Vec<PartitionId>,
     until: Instant,
 }
@@ -74,7 +73,7 @@ impl Handle {
         led.map(|(partition, _)| *partition).collect()
     }
 
-    /// Blocks.
+    /// Samples the partitions that this node leads; blocks.
     fn estimate(&self) -> Estimate {
         let (began, partitions) = (Instant::now(), self.led_partitions());
         let mut sizes = KeyspaceSizes::new();

@@ -36,7 +36,7 @@ use super::watch;
 /// Events from the store that may wait for the event loop. When the queue is full, the store waits.
 const STORE_EVENTS_MAX: usize = 1024;
 
-/// A build that has run for so long on a store may replace it if it is damaged.
+/// After running on a store for this time, a build may replace that store if it is damaged.
 const TRUSTED_AFTER: Duration = Duration::from_mins(10);
 
 /// Whether a node recovers from a loss of data.
@@ -56,12 +56,12 @@ pub enum StartMode {
 /// What a node needs to start.
 #[derive(Debug)]
 pub struct StartOptions {
-    /// The cluster, as it is described by `revision`, with moved ports.
+    /// The topology of `revision`, with `port_offset` applied.
     pub topology: Arc<Topology>,
     /// The version of the topology. With an empty data directory, the node learns its cluster version from the other nodes.
     pub revision: Revision,
-    /// The topology file with which the process was started. It decides where this node listens. The other nodes may also be found
-    /// there, if they are not where the cluster knows them.
+    /// The topology file with which the process was started. It decides where this node listens. Its addresses of other nodes are tried in
+    /// addition to the stored ones.
     pub file: Arc<Topology>,
     /// Added to all ports of the topology. Not 0 only in development clusters.
     pub port_offset: u16,
@@ -115,14 +115,14 @@ pub enum StartError {
     Network(#[from] crate::net::NetworkError),
 }
 
-/// A stopping node still works for its clients for this long.
+/// A stopping node still serves its clients for this long.
 const SERVE_MAX: Duration = Duration::from_secs(3);
 
 /// A running node.
 #[derive(Debug)]
 pub struct RunningNode {
     handle: Handle,
-    /// What takes requests from clients. It ends first, so that the node can answer the last ones.
+    /// The tasks that accept client requests. They stop first, so that the node can answer the last requests.
     servers: Tasks,
     tasks: Tasks,
     data: DataDir,
@@ -303,7 +303,7 @@ impl RunningNode {
         &self.tasks
     }
 
-    /// Like [`Self::tasks`], for what takes requests from clients.
+    /// The tasks that accept client requests. They stop before [`Self::tasks`].
     pub fn servers(&self) -> &Tasks {
         &self.servers
     }

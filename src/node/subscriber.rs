@@ -11,13 +11,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::handle::NodeState;
 
-/// The most bytes of messages that may wait for a subscriber, as in Redis.
+/// Limit of the queued messages of a subscriber in bytes, as in Redis.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-/// What a waiting message takes besides its text, in bytes.
+/// The memory overhead of a queued message, in bytes.
 const DELIVERY_BYTES: usize = 128;
-/// What a subscription takes besides its name, in bytes.
+/// The memory overhead of a subscription, in bytes.
 const SUBSCRIPTION_BYTES: usize = 512;
-/// When messages of this size are taken, the next ones have to wait, so that the limit covers nearly all.
+/// [`Subscriber::take`] stops at this size, because messages that were taken no longer count towards the limit.
 const TAKEN_BYTES_FULL: usize = 64 << 10;
 
 /// A client that may subscribe to channels. Its subscriptions end when it is dropped.
@@ -29,7 +29,6 @@ pub struct Subscriber {
     pub(super) id: u64,
     /// The names of the channels or patterns to which it subscribes.
     pub(super) names: BTreeMap<TopicKind, BTreeSet<Bytes>>,
-    /// See [`Self::bytes`].
     pub(super) bytes: usize,
     pub(super) mailbox: Arc<Mailbox>,
 }
@@ -37,7 +36,7 @@ pub struct Subscriber {
 /// A message for a subscriber.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delivery {
-    /// If the client gets it because of a pattern: the pattern.
+    /// The pattern that matched, for a pattern subscription.
     pub pattern: Option<Bytes>,
     /// The message.
     pub publication: Arc<Publication>,
@@ -56,7 +55,7 @@ pub struct TooSlow;
 pub(super) struct Mailbox {
     waiting: Mutex<Waiting>,
     filled: Notify,
-    /// Cancelled when too much was waiting.
+    /// Cancelled when the queue overflows.
     too_slow: CancellationToken,
 }
 
@@ -67,7 +66,7 @@ struct Waiting {
 }
 
 impl Subscriber {
-    /// Subscribes to a channel or pattern. What is published in this region from now on arrives.
+    /// Subscribes to a channel or pattern. The client gets all messages that are published in this region from now on.
     pub fn subscribe(&mut self, kind: TopicKind, name: Bytes) {
         if self.names.entry(kind).or_default().insert(name.clone()) {
             self.bytes += name.len() + SUBSCRIPTION_BYTES;
@@ -122,7 +121,7 @@ impl Subscriber {
         (!taken.is_empty()).then_some(taken)
     }
 
-    /// Waits for the next messages. Loses none if it is cancelled.
+    /// Waits for the next messages. Cancel-safe.
     ///
     /// # Errors
     /// The subscriber was too slow.
@@ -138,7 +137,7 @@ impl Subscriber {
         }
     }
 
-    /// Waits until the subscriber is too slow. For the time in which it cannot receive, because its client does not read.
+    /// Waits until the queue overflows. Use it while a write to the client blocks, and [`Self::receive`] cannot be called.
     pub async fn too_slow(&self) -> TooSlow {
         self.mailbox.too_slow.cancelled().await;
         TooSlow

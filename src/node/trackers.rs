@@ -1,4 +1,4 @@
-//! Which clients of this node have cached which keys. The event loop passes on what the leaders report about these.
+//! `CLIENT TRACKING`: which clients of this node have cached which keys. The event loop passes on the leaders' invalidations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,13 +12,13 @@ use tokio::sync::watch;
 
 use super::inbox::{Inbox, Stale};
 
-/// The most keys that are remembered of a keyspace, unless an administrator says otherwise.
+/// The default limit of tracked keys in a keyspace.
 const KEYS_MAX: usize = 1_000_000;
-/// The most memory for them, in bytes.
+/// The memory limit for the tracked keys of a keyspace, in bytes.
 const TABLE_BYTES_MAX: usize = 128 << 20;
-/// What a remembered key takes besides its name and its readers, in bytes.
+/// The memory overhead of a tracked key without its readers, in bytes.
 const KEY_BYTES: usize = 96;
-/// The node stays subscribed so long after its last client, so that short connections need not wait for the leader.
+/// The node stays subscribed for this time after its last client has left, so that short connections need not wait for the leader.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// The clients of a node that cache keys.
@@ -33,7 +33,7 @@ pub struct Trackers {
 pub struct Tracker {
     trackers: Arc<Trackers>,
     keyspace: KeyspaceId,
-    /// Unique on this node. A client that tracks again gets another one.
+    /// Unique on this node. A client that enables tracking again gets a new id.
     id: u64,
     client: u64,
     prefixes: BTreeSet<Bytes>,
@@ -46,11 +46,11 @@ pub struct Tracker {
 pub struct TrackedCounts {
     /// Clients.
     pub clients: usize,
-    /// Different keys.
+    /// Distinct keys.
     pub keys: usize,
     /// Keys, once for each client that has read them.
     pub items: usize,
-    /// Different prefixes.
+    /// Distinct prefixes.
     pub prefixes: usize,
 }
 
@@ -61,7 +61,7 @@ struct State {
     last_id: u64,
 }
 
-/// What is tracked of one keyspace.
+/// The tracking table of one keyspace.
 #[derive(Debug, Default)]
 struct Table {
     /// Whether the leaders report all changes.
@@ -69,20 +69,20 @@ struct Table {
     inboxes: BTreeMap<u64, Arc<Inbox>>,
     /// The id of each client's tracker.
     ids: BTreeMap<u64, u64>,
-    /// The trackers that have read each key, in order. Those that have ended are removed with the key.
+    /// The sorted ids of the trackers that have read each key. Ids of dropped trackers stay until the key is removed.
     readers: BTreeMap<Bytes, Vec<u64>>,
-    /// Of all readers together.
+    /// The total number of ids in `readers`.
     items: usize,
     key_bytes: usize,
-    /// Who wants to hear of all keys with each prefix.
+    /// The trackers of each `BCAST` prefix.
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
-    /// Keys are evicted in turn, after this one.
+    /// The last evicted key. Eviction continues after it, round-robin.
     evicted: Bytes,
     unused_since: Option<Time>,
 }
 
 impl Trackers {
-    /// A node without such clients.
+    /// Starts without any clients.
     pub fn new(me: NodeId) -> Arc<Self> {
         let state = Mutex::new(State {
             tables: BTreeMap::new(),
@@ -113,7 +113,7 @@ impl Trackers {
         }
     }
 
-    /// Sets the most keys that are remembered of a keyspace.
+    /// Sets the limit of tracked keys in each keyspace.
     pub fn set_keys_max(&self, keys_max: usize) {
         let mut state = self.lock();
         state.keys_max = keys_max;
@@ -134,7 +134,7 @@ impl Trackers {
         counts
     }
 
-    /// The keyspaces about whose changes the node must hear.
+    /// The keyspaces for which the node needs invalidations.
     pub(super) fn keyspaces(&self, now: Time) -> BTreeSet<KeyspaceId> {
         let tables = &mut self.lock().tables;
         tables.retain(|_, table| {
@@ -143,7 +143,7 @@ impl Trackers {
         tables.keys().copied().collect()
     }
 
-    /// Tells the clients that it concerns.
+    /// Passes an invalidation to the affected clients.
     pub(super) fn invalidate(&self, keyspace: KeyspaceId, invalidation: Invalidation) {
         let mut state = self.lock();
         let Some(table) = state.tables.get_mut(&keyspace) else {
@@ -172,17 +172,17 @@ impl Trackers {
 }
 
 impl Tracker {
-    /// The keyspace of its keys.
+    /// The keyspace that the client tracks.
     pub fn keyspace(&self) -> KeyspaceId {
         self.keyspace
     }
 
-    /// What it must drop.
+    /// The invalidations that wait for the client.
     pub fn inbox(&self) -> &Arc<Inbox> {
         &self.inbox
     }
 
-    /// It hears of all keys that begin with one of these.
+    /// The client's `BCAST` prefixes: it gets invalidations for all keys that begin with one of them.
     pub fn prefixes(&self) -> &BTreeSet<Bytes> {
         &self.prefixes
     }
@@ -203,7 +203,7 @@ impl Tracker {
         _ = self.is_informed.wait_for(|is_informed| *is_informed).await;
     }
 
-    /// The client is about to read these keys. What arrives in the inbox from now on must reach it after the replies.
+    /// Tracks keys that the client is about to read. Invalidations that arrive from now on must reach it after the replies.
     pub fn on_read(&self, keys: &[Bytes]) {
         let state = &mut *self.trackers.lock();
         let Some(table) = state.tables.get_mut(&self.keyspace) else {
@@ -260,7 +260,7 @@ impl Table {
                 self.items += 1;
             }
         } else {
-            // A copy, because it may be a part of a large buffer.
+            // Copy, because a slice would keep its whole buffer alive.
             let key = Bytes::copy_from_slice(key);
             self.key_bytes += key.len() + KEY_BYTES;
             self.items += 1;
@@ -268,7 +268,7 @@ impl Table {
         }
     }
 
-    /// `writer` is not told. It may cache what it has written, so it stays a reader.
+    /// Invalidates changed keys for all trackers except `writer`. The writer may cache what it has written, so it stays a reader.
     fn on_changed(&mut self, keyspace: KeyspaceId, keys: &[Bytes], writer: Option<u64>) {
         for key in keys {
             self.invalidate_key(keyspace, key, writer);
@@ -289,7 +289,7 @@ impl Table {
         }
     }
 
-    /// The tracked prefixes of a key, without a look at all others.
+    /// Finds the tracked prefixes of a key without scanning all prefixes.
     fn prefixes_of(&self, key: &[u8]) -> Vec<&Bytes> {
         let (mut found, mut start) = (Vec::new(), Some(key));
         while let Some(last) = start
@@ -329,7 +329,7 @@ impl Table {
         }
     }
 
-    /// Invalidates keys until the table keeps its limits.
+    /// Invalidates keys until the table is within its limits.
     fn evict(&mut self, keyspace: KeyspaceId, keys_max: usize) {
         while self.readers.len() > keys_max
             || self.key_bytes + self.items * size_of::<u64>() > TABLE_BYTES_MAX

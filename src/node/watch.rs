@@ -1,5 +1,4 @@
-//! Follows the topology of the cluster: uses each new version, tells the others what is settled and where this node is, and completes
-//! changes.
+//! Watches the stored topology: adopts each revision, reports this node's addresses and settled partitions, and completes changes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -32,21 +31,19 @@ const FOUND_EVERY: Duration = Duration::from_millis(100);
 const REMOVED_FILE: &str = "removed";
 /// How often a node that has lost contact asks whether it was removed.
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// Between two times that a node tells the cluster its addresses. Doubled each time, in case two processes have the same name.
+/// The pause between two announcements of this node's addresses. Doubles each time, in case two processes have the same name.
 const MOVE_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// See [`MOVE_PAUSE_MIN`].
 const MOVE_PAUSE_MAX: Duration = Duration::from_mins(10);
 /// The version of an encoded [`SettledReport`].
 const REPORT_VERSION: u8 = 1;
-/// The most reports that are read together.
+/// Limits for reading the reports of all nodes.
 const REPORTS_MAX: usize = 10_000;
-/// The most bytes of these reports.
 const REPORTS_BYTES_MAX: usize = 8 << 20;
 
 /// What holds up the last change of the topology.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChangeProgress {
-    /// The epoch that this is about.
+    /// The epoch of the change.
     pub epoch: u64,
     /// For each region, the number of partitions that are not where they belong, or whose data others still need.
     /// Strong partitions are under `*`.
@@ -60,7 +57,7 @@ pub fn was_removed(data: &std::path::Path) -> bool {
     data.join(REMOVED_FILE).exists()
 }
 
-/// What the loop remembers.
+/// The state of [`watch()`].
 struct Watch {
     handle: Handle,
     data: PathBuf,
@@ -69,7 +66,7 @@ struct Watch {
     unusable: Option<u64>,
     /// The version of the metadata that was read last.
     read_version: Option<u64>,
-    /// The last report that the others have.
+    /// The last report that this node has stored.
     reported: SettledReport,
     /// The topology has other addresses for this node than the file with which it was started.
     has_moved: bool,
@@ -133,7 +130,7 @@ pub(super) async fn watch(
 }
 
 impl Watch {
-    /// Takes a step towards a cluster version; see `founding.rs`. Returns whether this node is still in the topology.
+    /// Makes one attempt to learn the cluster version; see `founding.rs`. Returns whether this node is still in the topology.
     async fn learn_version(&mut self) -> bool {
         let handle = self.handle.clone();
         let (shared, file) = (&handle.shared, Revision::clone(&handle.revision()));
@@ -164,7 +161,7 @@ impl Watch {
             }
             Decision::Wait(_) => return true,
         };
-        // A file that is of no use at that cluster version is replaced by the stored topology, if there is one.
+        // If the file is invalid at that cluster version, the stored topology will replace it, if there is one.
         let revision = file.clone().at_version(cluster_version, in_use);
         self.use_version(revision.unwrap_or(Revision {
             cluster_version,
@@ -174,7 +171,7 @@ impl Watch {
         true
     }
 
-    /// Uses the first version of the topology with another cluster version.
+    /// Switches to the first revision with a newly learned cluster version.
     async fn use_version(&mut self, revision: Revision) {
         let cluster_version = revision.cluster_version;
         match self.handle.parse(&revision) {
@@ -192,7 +189,7 @@ impl Watch {
         }
     }
 
-    /// Stores a version of the topology, and then uses it. Returns whether it was stored.
+    /// Stores a revision, and then uses it. Returns whether it was stored.
     async fn switch_to(&mut self, revision: Revision, topology: Topology) -> bool {
         let (directory, copy) = (self.data.clone(), revision.clone());
         let stored = Tasks::blocking(move || store_version(&directory, &copy)).await;
@@ -217,7 +214,7 @@ impl Watch {
             Ok(found) => found,
             Err(TopologyChangeError::Damaged(why)) => {
                 self.read_version = version;
-                // Without a replica of its own, the node reads it again and again.
+                // Log once: a node without a replica of the topology reads it at every tick.
                 if !handle.shared.is_outdated.swap(true, Ordering::Relaxed) {
                     tracing::error!(why, "the cluster has a topology that this node cannot use");
                 }
@@ -274,13 +271,13 @@ impl Watch {
                 }
                 tracing::info!("the cluster knows the new addresses of this node");
             }
-            // Others may move at the same time.
+            // Other nodes may be announcing their addresses at the same time.
             Err(error) => tracing::debug!(%error, "cannot tell the cluster the new addresses yet"),
         }
     }
 
-    /// While the last change is not complete: reports what this node has found settled, and completes the change if nothing is left
-    /// to do. The node that leads the topology's partition in the home region does that.
+    /// During a change of the topology, reports this node's settled partitions. The leader of the topology's partition in the home region
+    /// also completes the change when all are settled.
     async fn complete_change(&mut self) {
         let handle = &self.handle;
         let revision = handle.revision();
@@ -310,7 +307,7 @@ impl Watch {
 }
 
 impl Handle {
-    /// Starts to use a version of the topology. Returns the new layout.
+    /// Starts to use a revision. Returns the new layout.
     fn adopt(&self, revision: Revision, topology: Topology) -> Layout {
         debug_assert!(
             revision.cluster_version >= self.revision().cluster_version
@@ -339,7 +336,7 @@ impl Handle {
         known.is_ok_and(|known| known.has_moved(self.node(), &self.shared.file))
     }
 
-    /// Whether this node is connected to the region that decides about changes, or is there.
+    /// Whether this node is in the home region, or connected to it.
     fn hears_home(&self) -> bool {
         let (home, topology) = (self.revision().home(), self.shared.topology.load());
         let is_home = |node| {
@@ -354,7 +351,7 @@ impl Handle {
                 .any(|peer| is_home(peer.peer))
     }
 
-    /// Whether this node leads the partition with the topology in the region that decides about changes.
+    /// Whether this node leads the topology's partition in the home region.
     fn decides_about_changes(&self, revision: &Revision) -> bool {
         let topology = self.shared.topology.load();
         let region = topology.region_of(self.node());
@@ -413,7 +410,7 @@ impl Handle {
             .into_iter()
             .map(|(region, left)| {
                 let name = topology.region_name(region).unwrap_or_default();
-                // The partition of the topology is no news to an operator, unless it is the only one.
+                // The topology's own partition is of no interest to an operator, unless it is the only one left.
                 let count = left.iter().filter(|one| one.keyspace != METADATA).count();
                 (name.to_owned(), count.max(1))
             });

@@ -24,10 +24,10 @@ pub struct AccessToken {
     pub hash: String,
     /// What it allows.
     pub permissions: BTreeSet<Permission>,
-    /// The only keyspace that it is for.
+    /// Restricts the token to this keyspace.
     #[serde(default)]
     pub keyspace: Option<String>,
-    /// The beginning of all keys that it is for.
+    /// Restricts the token to keys with this prefix.
     #[serde(default)]
     pub prefix: Option<String>,
     /// When it expires, in milliseconds since 1970.

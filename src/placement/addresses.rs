@@ -1,5 +1,4 @@
-//! The addresses of nodes. A node decides about its own, because only it knows where it listens. The topology says where the others
-//! find it.
+//! The addresses of nodes. Each node decides its own, because only it knows where it listens. The topology tells the other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +12,6 @@ use super::{NodeDescriptor, Topology, TopologyError};
 type Addresses = (String, String);
 
 impl Topology {
-    /// Where others reach a node.
     fn addresses(&self, node: NodeId) -> Option<Addresses> {
         let node = self.node(node)?;
         Some((node.http.clone(), node.peer.clone()))
@@ -34,7 +32,7 @@ impl Topology {
         *self == other
     }
 
-    /// A node that has moved to the addresses in a file, and those whose addresses it has now: they must have moved, too.
+    /// `node`, which has moved to its addresses in `file`, and transitively all nodes that it displaces: they must have moved, too.
     pub(super) fn moved_with(&self, node: NodeId, file: &Self) -> BTreeSet<NodeId> {
         let mut moved = BTreeSet::from([node]);
         loop {
@@ -92,8 +90,7 @@ pub(super) fn move_nodes(
     Topology::parse("topology", &text).map(|_| text)
 }
 
-/// The text of a new topology file, in which all nodes that work keep their present addresses. Also returns the names of those for
-/// which the file has others.
+/// Rewrites a new topology file so that working nodes keep their addresses. Also returns the names of the nodes that this affects.
 ///
 /// # Errors
 /// The text has a mistake, or gives the address of such a node to another one.
@@ -124,7 +121,7 @@ mod tests {
         let nodes: Vec<NodeId> = present.nodes().map(|node| node.id).collect();
         let mut next = present.clone();
         next.move_ports(1);
-        // As people and editors save it.
+        // With an old limit, a byte order mark and CRLF line endings.
         let old = GOOD.replace("[limits]\n", "[limits]\n  silence_max_ms = 1500 # \u{fc}\n");
         let old = format!("\u{feff}{old}").replace('\n', "\r\n");
         let moved = move_nodes(&old, &next, |_| true).unwrap();

@@ -23,7 +23,7 @@ fn or_none(value: Option<impl ToString>) -> String {
 }
 
 impl Topology {
-    /// Adds what an earlier topology had and this one lacks, as leaving. Notes which regions have got a keyspace since.
+    /// Adds the nodes and regions that only `before` has, as leaving. Marks the regions that have gained a keyspace as joining.
     pub fn add_leaving(&mut self, before: &Self) {
         for old in &before.regions {
             let Some(region) = self.regions.iter_mut().find(|region| region.id == old.id) else {
@@ -64,7 +64,7 @@ impl Topology {
         }
     }
 
-    /// Lets no region accept writes.
+    /// Makes all keyspaces read-only in all regions.
     pub fn close_keyspaces(&mut self) {
         for keyspace in &mut self.keyspaces {
             keyspace.closing.clone_from(&keyspace.regions);
@@ -130,7 +130,7 @@ impl Topology {
                     keyspace.name
                 ));
             }
-            // A strong keyspace may have had fewer than it asked for.
+            // A strong keyspace may have had fewer replicas than its `replication`.
             let regions = keyspace.regions.iter().filter_map(|id| self.region(*id));
             let most = regions.map(|region| region.nodes.len()).max().unwrap_or(0);
             let had = usize::from(old.replication).min(most);
@@ -269,7 +269,7 @@ impl Topology {
         lines
     }
 
-    /// What an operator should know about the time until the change to another topology is complete, and after.
+    /// Describes for an operator the effects of a change to another topology, during the change and after it.
     pub fn consequences(&self, next: &Self) -> Vec<String> {
         let mut lines = Vec::new();
         for keyspace in &self.keyspaces {

@@ -1,4 +1,4 @@
-//! Options of a topology file that the cluster version of a cluster does not allow yet. See [`Topology::cluster_version`].
+//! Options of a topology file that the cluster version does not allow yet. See [`Topology::cluster_version`].
 
 use sterna_core::{FIRST_CLUSTER_VERSION, Feature, Limits};
 use toml::{Table, Value};
@@ -11,7 +11,7 @@ pub(super) fn version_of(text: &str) -> u16 {
         .map_or(FIRST_CLUSTER_VERSION, |topology| topology.cluster_version())
 }
 
-/// A valid topology file as the nodes of a cluster version can read it. Its comments are lost.
+/// Removes the options that need a higher cluster version from a valid topology file. Comments are lost.
 pub(super) fn without_options_above(
     cluster_version: u16,
     text: &str,

@@ -64,10 +64,10 @@ impl Load {
     }
 }
 
-/// To pass a partition from one node to another.
+/// The move of a partition from one node to another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Move {
-    /// What it adds to the cost.
+    /// The change of the total cost.
     cost: i64,
     partition: usize,
 }
@@ -75,13 +75,14 @@ struct Move {
 /// The cheapest chain of moves that ends at a node.
 #[derive(Clone, Copy)]
 struct Path {
-    /// The cost, and the number of moves. Without a detour, two moves of one partition never break the rule of zones together.
+    /// The cost, and the number of moves. Shortest paths have no detour, so two moves of one partition never combine to reduce its spread
+    /// over zones.
     length: (i64, usize),
     /// The node before, and the partition that it passes on.
     last: Option<(usize, usize)>,
 }
 
-/// Which nodes have which partitions. It is always the cheapest assignment that gives each node so many.
+/// Which nodes have which partitions. Always the cheapest of the assignments with the same number of partitions on each node.
 struct Assignment<'a> {
     nodes: &'a [&'a NodeDescriptor],
     /// For each node, the first node of its zone.
@@ -175,7 +176,7 @@ impl<'a> Assignment<'a> {
         }
     }
 
-    /// The cheapest paths from any of these nodes, by Bellman and Ford. No cycle lowers the cost of a cheapest assignment.
+    /// The cheapest paths from any of these nodes (Bellman-Ford). A cheapest assignment has no negative cycle.
     fn paths(&self, sources: impl Iterator<Item = usize>) -> Vec<Option<Path>> {
         let mut queue: VecDeque<usize> = sources.collect();
         let mut paths = vec![None; self.nodes.len()];
@@ -233,7 +234,7 @@ impl<'a> Assignment<'a> {
         }
     }
 
-    /// `None` if the other node cannot take the partition, or its replicas would be less spread over zones.
+    /// The move of a partition. `None` if `to` cannot take it, or its replicas would be less spread over zones.
     fn move_of(&self, partition: usize, from: usize, to: usize) -> Option<Move> {
         let (costs, holders) = (&self.costs[partition], &self.holders[partition]);
         let cost = costs[to]? - costs[from]?;
@@ -277,7 +278,7 @@ mod tests {
         region((0..count).map(|node| (node % zones, 1)))
     }
 
-    /// For each node, how often it is among the first so many of a partition.
+    /// For each node, how often it is among the `first` replicas of a partition.
     fn counts(region: &Region, placed: &[Vec<NodeId>], first: usize) -> Vec<usize> {
         let mut counts = vec![0; region.nodes.len()];
         for node in placed.iter().flat_map(|nodes| nodes.iter().take(first)) {

@@ -87,7 +87,7 @@ fn keyspace(
         joining: keyspace.joining.iter().copied().collect(),
         cache: CacheOptions {
             capacity: keyspace.capacity,
-            // HTTP writes to other keyspaces carry their own time.
+            // In other keyspaces, each HTTP write carries its own TTL.
             ttl: keyspace
                 .ttl
                 .filter(|_| keyspace.merge == MergePolicy::Redis),
@@ -95,7 +95,7 @@ fn keyspace(
     }
 }
 
-/// The keyspace of the cluster's topology. It has one key, so it needs only the partition of that.
+/// The keyspace that stores the topology. It has one key, so only that key's partition gets replicas.
 fn metadata(topology: &Topology) -> Keyspace {
     let wanted = Token::of(METADATA_KEY).partition_index(topology.partitions);
     let replicas = (0..topology.partitions).map(|index| {

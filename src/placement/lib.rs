@@ -1,3 +1,5 @@
+//! Internal to the Sterna server, without a stable interface.
+//!
 //! Parses the topology of a cluster, and computes which nodes have replicas of which partition.
 
 mod access;

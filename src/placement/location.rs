@@ -85,7 +85,7 @@ impl fmt::Display for Location {
 }
 
 impl Region {
-    /// The location in the file, or else the one that its name usually has, also after the name of a cloud such as `aws-`.
+    /// The location in the file, or else the usual one for the region's name, ignoring a prefix such as `aws-`.
     pub fn place(&self) -> Option<Location> {
         let mut clouds = ["aws-", "gcp-", "azure-"].into_iter();
         let name = clouds

@@ -8,7 +8,7 @@ use super::{ChangeEntry, ChangeError, Placement, Revision, Topology, layout};
 
 const REDIS: &str = "merge = 'redis'\npartitions = 16";
 
-/// The regions `r0` to `r2` with so many nodes each, the keyspace `default`, and last the keyspace `cache` with these options.
+/// The regions `r0` to `r2` with `nodes` nodes each, the keyspace `default`, and last the keyspace `cache` with these options.
 fn text(nodes: usize, options: &str) -> String {
     let mut text = "cluster = 'test'\npartitions = 4\n".to_owned();
     for region in 0..3 {

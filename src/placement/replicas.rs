@@ -50,7 +50,7 @@ impl Placement {
                 };
                 let ranking = match partition.kind() {
                     KeyspaceKind::Http => index,
-                    // Otherwise all such keyspaces would be on the same nodes.
+                    // Hash the name, or all single-partition Redis keyspaces would be on the same nodes.
                     KeyspaceKind::Redis => {
                         Token::of(keyspace.name.as_bytes()).partition_index(topology.partitions)
                     }
@@ -176,7 +176,7 @@ fn replicas_of(
         .collect()
 }
 
-/// The same for a strong keyspace. A region may have fewer nodes than it asks for, so those that are leaving are left out.
+/// The replicas of one strong partition. A region may have fewer nodes than `replication`, so leaving nodes are excluded explicitly.
 fn strong_replicas(
     keyspace: &Keyspace,
     topology: &Topology,

@@ -1,4 +1,4 @@
-//! The numbered versions of a cluster's topology, as they are stored.
+//! Revisions: the numbered versions of a cluster's topology, as they are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,6 @@ use crate::cluster_version::{version_of, without_options_above};
 
 /// A dropped keyspace can be created again for this long. After an hour its data is deleted.
 const UNDO_MAX_MS: u64 = 50 * 60_000;
-/// The most entries in [`Revision::history`].
 const HISTORY_MAX: usize = 100;
 
 /// A version of the topology of a running cluster.
@@ -34,15 +33,14 @@ pub struct Revision {
     pub tokens: BTreeMap<String, AccessToken>,
     /// The latest changes, the last one at the end.
     pub history: Vec<ChangeEntry>,
-    /// The formats and messages that the cluster may use; see [`CLUSTER_VERSION`]. Cluster version 1 is not written, because its nodes do not know this
-    /// field.
+    /// Decides which formats and messages may be used; see [`CLUSTER_VERSION`]. Version 1 is not written: its nodes reject this field.
     #[serde(
         rename = "level",
         default = "first_version",
         skip_serializing_if = "is_first_version"
     )]
     pub cluster_version: u16,
-    /// The text of the node's file, if that has options of a higher cluster version. `text` lacks them until the cluster version is raised.
+    /// The text of the node's file, if that has options of a higher cluster version. `text` lacks them until the version is raised.
     #[serde(skip)]
     pub deferred_text: Option<String>,
 }
@@ -55,7 +53,7 @@ fn is_first_version(cluster_version: &u16) -> bool {
     *cluster_version == first_version()
 }
 
-/// Why a stored version cannot be read.
+/// Why a stored revision cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum StoredError {
     /// A later release has raised the cluster version.
@@ -63,12 +61,12 @@ pub enum StoredError {
         "the cluster version is {0}, but this release supports only versions up to {CLUSTER_VERSION}: start a later release"
     )]
     Newer(u16),
-    /// It has something that only a later release knows.
+    /// The revision has a field or option that only a later release knows.
     #[error(
         "the stored topology was written by a later release of Sterna: start that release again ({0})"
     )]
     Unknown(String),
-    /// It is no JSON.
+    /// The revision is not valid JSON.
     #[error("the stored topology is damaged: {0}")]
     Damaged(serde_json::Error),
 }
@@ -87,7 +85,7 @@ impl From<serde_json::Error> for StoredError {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DroppedKeyspace {
-    /// When, in milliseconds since 1970.
+    /// When it was dropped, in milliseconds since 1970.
     pub at_ms: u64,
     /// See [`Keyspace::kind`](super::Keyspace::kind).
     pub merge: String,
@@ -97,18 +95,18 @@ pub struct DroppedKeyspace {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeEntry {
-    /// The epoch that it has begun.
+    /// The epoch that the change has created.
     pub epoch: u64,
     /// Milliseconds since 1970.
     pub at_ms: u64,
-    /// Who made it.
+    /// The author of the change.
     pub by: String,
-    /// What it has changed.
+    /// Descriptions of what has changed.
     pub changes: Vec<String>,
 }
 
 impl Revision {
-    /// The first version, from the text of a file.
+    /// The first revision, from the text of a file.
     ///
     /// # Errors
     /// The first mistake in the text.
@@ -129,7 +127,7 @@ impl Revision {
         })
     }
 
-    /// Reads a stored version.
+    /// Reads a stored revision.
     ///
     /// # Errors
     /// It is damaged, or this release does not know its cluster version.
@@ -151,8 +149,8 @@ impl Revision {
         }
     }
 
-    /// What a node with data starts with: the stored version, if the cluster was ever changed, or else the file. The file never
-    /// raises the cluster version. Only the first release stores no version.
+    /// The revision with which a node with data starts: the stored one if the cluster was ever changed, or else the file. The file never
+    /// raises the cluster version. Only the first release stores no revision.
     ///
     /// # Errors
     /// See [`Self::at_version`].
@@ -164,8 +162,8 @@ impl Revision {
         }
     }
 
-    /// This first version, for a cluster that has `cluster_version`. Options that need a higher one are deferred, unless the cluster uses
-    /// them already: `in_use` is its [`Self::topology_version`].
+    /// Adapts this first revision to a cluster version. Options that need a higher one are deferred, unless the cluster uses them already:
+    /// `in_use` is the cluster's [`Self::topology_version`].
     ///
     /// # Errors
     /// The file is invalid without these options.
@@ -185,7 +183,7 @@ impl Revision {
         })
     }
 
-    /// This version with a higher cluster version, and with the options that have waited for it.
+    /// This revision with a higher cluster version, and with the deferred options if that version allows them.
     #[must_use]
     pub fn with_version(&self, cluster_version: u16) -> Self {
         let mut revision = self.clone();
@@ -202,7 +200,7 @@ impl Revision {
         version_of(&self.text)
     }
 
-    /// Whether a topology file describes the same, except for the addresses of nodes.
+    /// Whether a file describes the same topology, except for the addresses of nodes.
     pub fn has_same_topology(&self, file: &Topology) -> bool {
         Topology::parse("topology", &self.text).is_ok_and(|own| own.is_same(file))
     }
@@ -212,7 +210,7 @@ impl Revision {
         RegionId::of(&self.home)
     }
 
-    /// The topology, with everything that is still leaving, and with the defaults of the cluster's cluster version.
+    /// The topology, including leaving nodes and regions, with the defaults of the cluster version.
     ///
     /// # Errors
     /// A text is damaged, or of another release.
@@ -227,7 +225,7 @@ impl Revision {
         Ok(topology)
     }
 
-    /// The next version, with another text. Nodes that work keep their addresses.
+    /// The next revision, with another text. Working nodes keep their addresses.
     ///
     /// # Errors
     /// The text has a mistake, or the cluster cannot change to it.
@@ -330,8 +328,8 @@ impl Revision {
         Ok(dropped)
     }
 
-    /// The next version, after an operator has said that everything which is leaving is lost. So nobody waits for it, but the change
-    /// is complete only when all replicas are where they belong.
+    /// Removes the leaving nodes at once, because an operator has declared them lost. The change is still complete only when all replicas
+    /// are where they belong.
     ///
     /// # Errors
     /// A text is damaged, or of another release.
@@ -345,7 +343,7 @@ impl Revision {
     /// Checks whether strong keyspaces can do without the nodes that are leaving, even if none of their replicas has moved yet.
     ///
     /// # Errors
-    /// They cannot, or a text is damaged.
+    /// A strong keyspace would lose its majority, or a text is damaged.
     pub fn check_majorities(&self, is_working: impl Fn(NodeId) -> bool) -> Result<(), ChangeError> {
         let next = Topology::parse("topology", &self.text)?;
         for text in &self.unfinished {
@@ -368,7 +366,7 @@ impl Revision {
         Ok(nodes.filter(move |node| next.node(node.id).is_none()))
     }
 
-    /// The next version, in which others find a node where it listens, according to the file with which it was started.
+    /// The next revision, in which a node has the addresses from its own topology file.
     ///
     /// # Errors
     /// Another node has one of these addresses.
@@ -393,7 +391,7 @@ impl Revision {
         Ok(revision.with_entry(ChangeEntry { changes, ..entry }))
     }
 
-    /// The next version, in which nothing is leaving any more.
+    /// The next revision, without the leaving nodes and regions.
     ///
     /// # Errors
     /// A text is damaged, or of another release.
@@ -407,7 +405,7 @@ impl Revision {
         Ok(revision.with_entry(entry))
     }
 
-    /// The next version, with a higher cluster version. From then on, nodes that do not know it are refused.
+    /// The next revision, with a higher cluster version. From then on, nodes that do not support it are refused.
     #[must_use]
     pub fn raise(&self, cluster_version: u16, entry: ChangeEntry) -> Self {
         let revision = Self {
@@ -423,10 +421,10 @@ impl Revision {
         })
     }
 
-    /// The next version, with another token, or without the one of this name.
+    /// The next revision, with a new token, or with the token of this name revoked.
     ///
     /// # Errors
-    /// There is a token of this name already, or none.
+    /// The new token's name is taken, or the token to revoke does not exist.
     pub fn change_token(
         &self,
         name: &str,

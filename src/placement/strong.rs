@@ -1,4 +1,4 @@
-//! What strong keyspaces survive.
+//! Which losses of regions and nodes a strong keyspace survives.
 
 use sterna_core::{NodeId, PartitionId, RegionId};
 
@@ -7,9 +7,9 @@ use super::{Keyspace, Placement, Topology};
 /// What becomes of a strong keyspace when one of its regions is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RegionLoss {
-    /// Nothing is lost. It goes on by itself, and this region leads.
+    /// No data is lost. The keyspace stays available, and this region leads.
     GoesOn(RegionId),
-    /// Nothing is lost, but it stops until the region returns.
+    /// No data is lost, but the keyspace is unavailable until the region returns.
     Stops,
     /// No other region has its data.
     Lost,
@@ -56,8 +56,8 @@ impl Topology {
         lines.collect()
     }
 
-    /// Checks whether the working nodes of another topology have a majority of the replicas of each strong partition that it keeps.
-    /// Otherwise it cannot be used without waiting for the nodes that it lacks.
+    /// Checks that the working nodes of `next` have a majority of each remaining strong partition. Otherwise `next` cannot be used without
+    /// waiting for the removed nodes.
     pub(super) fn check_majorities(
         &self,
         next: &Self,
@@ -99,7 +99,7 @@ mod tests {
     use super::super::{ChangeEntry, ChangeError, Revision, TopologyError, layout};
     use super::*;
 
-    /// Regions `r0`, `r1`… with so many nodes, and the strong keyspace `locks` with these options.
+    /// Regions `r0`, `r1`… with these numbers of nodes, and the strong keyspace `locks` with these options.
     fn text(sizes: &[usize], options: &str) -> String {
         let mut text = "cluster = \"test\"\npartitions = 4\n".to_owned();
         for (region, size) in sizes.iter().enumerate().filter(|(_, size)| **size > 0) {

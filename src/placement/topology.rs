@@ -29,7 +29,7 @@ pub struct Topology {
     pub links: Vec<Link>,
     /// Limits, with defaults for those that are not in the file.
     pub limits: Limits,
-    /// Whether the file has `value_bytes_max`. The default depends on the cluster version of the cluster.
+    /// Whether the file has `value_bytes_max`. The default depends on the cluster version.
     pub has_value_limit: bool,
 }
 
@@ -141,13 +141,13 @@ pub struct Keyspace {
     pub is_strong: bool,
     /// The regions that have it, in the order of the file. For a strong keyspace, in the order in which they should lead.
     pub regions: Vec<RegionId>,
-    /// Regions that are about to lose it. They are also in `regions`.
+    /// Regions from which the keyspace is being removed. They are also in `regions`.
     pub closing: Vec<RegionId>,
-    /// Regions that have got it with a change that is not complete.
+    /// Regions to which an unfinished change has added the keyspace.
     pub joining: Vec<RegionId>,
     /// Replicas in each region. A strong keyspace has fewer in a region with fewer nodes.
     pub replication: u16,
-    /// Whether the file says how many. The default depends on the number of nodes.
+    /// Whether the file sets `replication`. The default depends on the number of nodes.
     pub has_replication: bool,
     /// The default consistency of requests.
     pub consistency: Consistency,
@@ -155,7 +155,7 @@ pub struct Keyspace {
     pub own_partitions: Option<u16>,
     /// Whether a transaction with keys in several slots is divided among their partitions. Otherwise it is refused.
     pub splits_transactions: bool,
-    /// How much it may hold, if it has a limit.
+    /// Its size limit and eviction policy, if it has a limit.
     pub capacity: Option<Capacity>,
     /// The default time to live of values. `None` means that they do not expire.
     pub ttl: Option<Duration>,
@@ -164,7 +164,7 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// What can never change about it, in words.
+    /// Describes the immutable options: `strong`, `merge` and `partitions`.
     pub fn kind(&self) -> String {
         let strong = if self.is_strong { "strong " } else { "" };
         let partitions = self
@@ -173,7 +173,7 @@ impl Keyspace {
         format!("{strong}{}{}", self.merge, partitions.unwrap_or_default())
     }
 
-    /// The ids of keyspaces with its name that store their data in another way.
+    /// The ids that this keyspace would have with other values of `strong` or `partitions`.
     pub fn other_ids(&self) -> impl Iterator<Item = KeyspaceId> {
         let ids = [
             KeyspaceId::of(&self.name),
@@ -195,7 +195,7 @@ impl Keyspace {
         }
     }
 
-    /// The indexes of its partitions, if most keyspaces have `partitions`.
+    /// The indexes of the keyspace's partitions. `partitions` is [`Topology::partitions`].
     pub fn partitions(&self, partitions: u16) -> RangeInclusive<u16> {
         match (self.own_partitions, self.merge == MergePolicy::Redis) {
             (Some(count), true) => PartitionId::indexes(KeyspaceKind::Redis, count),
@@ -213,12 +213,12 @@ impl Keyspace {
         }
     }
 
-    /// The number of its partitions, if most keyspaces have `partitions`.
+    /// The number of the keyspace's partitions. `partitions` is [`Topology::partitions`].
     pub fn partition_count(&self, partitions: u16) -> u16 {
         self.partition(0).place(partitions).1
     }
 
-    /// The number of the partition that has a key, if most keyspaces have `partitions`. A Redis key is as its client names it.
+    /// The number of a key's partition. `partitions` is [`Topology::partitions`]. Pass a Redis key as its client names it.
     pub fn partition_of(&self, key: &[u8], partitions: u16) -> u16 {
         match (self.partition_count(partitions), self.merge) {
             (1, _) => 0,

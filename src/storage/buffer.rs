@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::staged::{Batch, OrderedName};
 
-/// What a name takes in the indexes, in bytes.
+/// The memory overhead of a name in the indexes, in bytes.
 const NAME_BYTES: usize = 160;
 /// Names that a scan reads while it holds the lock.
 const SCAN_STEP: usize = 32;
@@ -22,7 +22,7 @@ const SCAN_STEP: usize = 32;
 /// A name and its new value; `None` deletes.
 pub(super) type Change = (Slice, Option<Slice>);
 
-/// See the module.
+/// A multi-version map of the changes since the last checkpoint, for each column family.
 #[derive(Default)]
 pub(super) struct WriteBuffer([RwLock<Family>; 3]);
 
@@ -33,9 +33,9 @@ struct Family {
     order: BTreeSet<OrderedName<Slice>>,
     /// Replaced versions that a reader may need, each with the batch that has replaced it.
     replaced: VecDeque<(u64, Version)>,
-    /// How many earlier ones are freed.
+    /// How many versions have been removed from the front of `replaced`.
     freed: usize,
-    /// The memory of what it has, and the size of all values that it has got.
+    /// The memory in use, and the total size of all values that were written, including replaced ones.
     held_bytes: usize,
     written_bytes: usize,
 }
@@ -43,7 +43,7 @@ struct Family {
 struct Version {
     batch: u64,
     value: Option<Slice>,
-    /// The position of the version before it among all that were replaced.
+    /// The position of the previous version in [`Family::replaced`], counting the freed versions.
     previous: Option<usize>,
 }
 
@@ -76,7 +76,7 @@ impl Hasher for NameHasher {
         self.0 = xxh3_64_with_seed(bytes, self.0);
     }
 
-    /// The length before a name, which the hash of its bytes includes.
+    /// Ignores the length prefix of a name: XXH3 already mixes the length in.
     fn write_usize(&mut self, _: usize) {}
 
     fn finish(&self) -> u64 {
@@ -85,7 +85,7 @@ impl Hasher for NameHasher {
 }
 
 impl WriteBuffer {
-    /// An empty one with room for as many names as this one has. To grow, it would move all of them several times.
+    /// An empty buffer with capacity for as many names as this one has, which saves rehashing them several times.
     pub(super) fn successor(&self) -> Self {
         Self(ColumnFamily::ALL.map(|space| {
             let last = self.read(space);
@@ -96,7 +96,7 @@ impl WriteBuffer {
         }))
     }
 
-    /// Adds the batch with this number. Nobody may read as of an earlier one than `oldest_read` any more.
+    /// Adds the batch with this number. No snapshot may be older than the batch `oldest_read`.
     pub(super) fn write(&self, number: u64, batch: Batch, oldest_read: u64) {
         for (space, changes) in batch {
             let family = self.family(space).write();
@@ -149,7 +149,7 @@ impl WriteBuffer {
         std::iter::from_fn(step).flatten()
     }
 
-    /// About the memory that it takes, in bytes, or the size of the values that it has got if that is more. The Raft logs keep those.
+    /// The approximate memory in bytes, or the size of all written values if that is larger, because the Raft logs still hold those.
     pub(super) fn bytes(&self) -> usize {
         let sum = |bytes: fn(&Family) -> usize| {
             ColumnFamily::ALL

@@ -21,11 +21,11 @@ const REFRESH_EVERY: Duration = Duration::from_millis(500);
 /// No value has this name.
 const UNUSED_NAME: &[u8] = &[0];
 
-/// Who waits for a checkpoint.
+/// The requests that wait for a checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     pub(super) syncs: Vec<SyncId>,
-    /// They also want all memtables flushed, and get an answer when the engine has begun.
+    /// Requests that also flush all memtables. They are answered when the flush has begun.
     pub(super) flushes: Vec<flume::Sender<()>>,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Checkpoint {
     pub(super) waiting: Waiting,
 }
 
-/// See the module.
+/// Commits sealed write buffers to the database.
 pub(super) struct CheckpointThread {
     pub(super) engine: Engine,
     pub(super) identity: StoreIdent,
@@ -58,7 +58,7 @@ impl CheckpointThread {
                         return self.shared.fail(&error);
                     }
                     self.shared.watchdog.checkpoint.set(None);
-                    // The writer does not wait for its last one.
+                    // The writer does not wait for its final checkpoint.
                     _ = self.done.send(());
                 }
                 Err(RecvTimeoutError::Timeout) => self.publish(),

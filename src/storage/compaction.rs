@@ -1,7 +1,7 @@
-//! Gives disk space back that deleted and overwritten values occupy.
+//! Reclaims the disk space of deleted and overwritten values.
 //!
-//! The engine removes them when later writes reach the same tables. None do on an idle node, or on a full disk. So a thread
-//! estimates regularly how much there is, and merges the tables if it is worth it.
+//! The engine removes them when later writes reach the same tables. An idle node or a full disk has no such writes. So a thread regularly
+//! estimates the garbage, and compacts the tables if that is worthwhile.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -21,20 +21,19 @@ use super::scrub::Scrub;
 use super::store::StoreState;
 use super::writer::{LogRequest, WriteRequest};
 
-/// The name of the [`CompactionThread`].
 pub(super) const COMPACTION_THREAD: &str = "sterna-compact";
-/// Between two looks at the tables. Tests do not wait that long.
+/// How often the tables are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
-/// A node that has written fewer bytes since the last look is idle.
+/// A node that has written fewer bytes since the last check is idle.
 const IDLE_BYTES: u64 = 1 << 20;
-/// After merging, the thread pauses for this many times as long.
+/// After a compaction, the thread pauses for this multiple of its duration.
 const PAUSE_FACTOR: u32 = 5;
-/// The most merges of a column family in a row.
+/// Limit of consecutive merges of one column family.
 const MERGES_MAX: usize = 64;
 /// Two levels that are larger together are merged only when the disk is nearly full. Meanwhile the engine cannot merge new tables,
 /// and if there are too many, writes wait.
 const LEVELS_BYTES_MAX: u64 = 1 << 30;
-/// Merged tables that may stay on the disk, in bytes.
+/// Obsolete table files that may stay on the disk, in bytes.
 const OLD_BYTES_MAX: u64 = 1 << 20;
 /// The engine's last level.
 const LAST_LEVEL: u8 = 6;
@@ -43,9 +42,9 @@ const FREE_BYTES_MIN: u64 = 32 << 20;
 
 /// Held while a node merges tables.
 static MERGING: Mutex<()> = Mutex::new(());
-/// Between two looks whether another node has finished.
+/// How often to poll whether another node of this process has released [`MERGING`].
 const TURN_PAUSE: Duration = Duration::from_millis(50);
-/// Between two looks whether a flush is done.
+/// How often to poll whether a flush is done.
 const FLUSH_PAUSE: Duration = Duration::from_millis(10);
 
 /// The bytes that this process can still write. `None` if the system does not say.
@@ -54,7 +53,6 @@ pub fn free_bytes(directory: &Path) -> Option<u64> {
     Some(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
-/// The free space of a disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FreeSpace {
     free: u64,
@@ -98,7 +96,7 @@ impl Usage {
                 }
             }
         }
-        // How many of these are deletions is known only after a flush.
+        // Count all entries of the memtable as deletions: the true number is known only after a flush.
         let memtable = keyspace.tree.active_memtable();
         usage.deletions += memtable.len() as u64;
         usage.new_entries += memtable.len() as u64;
@@ -118,7 +116,7 @@ impl Usage {
         self.new_entries.max(self.deletions)
     }
 
-    /// Whether merging may free much, and fits on the disk. Does not count changes that the last merge has left.
+    /// Whether a merge may free much space, and fits on the disk. Ignores the `left` changes of the last merge, unless space is low.
     fn is_worth_merging(&self, left: u64, disk: FreeSpace) -> bool {
         let (bytes_min, share) = if disk.is_low {
             (1 << 20, 64)
@@ -162,7 +160,7 @@ impl Tables {
         self.keyspaces.iter().map(Keyspace::disk_space).sum()
     }
 
-    /// Whether there are many files of merged tables. The engine deletes them at the first flush after no snapshot uses them.
+    /// Whether obsolete table files take much space. The engine deletes them at the first flush after no snapshot uses them.
     fn has_old_files(&self) -> bool {
         let directory = |keyspace: &Keyspace| fs::read_dir(keyspace.path().join("tables"));
         let files = self.keyspaces.iter().flat_map(directory).flatten();
@@ -195,7 +193,7 @@ impl Tables {
             tables.any(|run| run.iter().any(|table| table.metadata.tombstone_count > 0));
         let level = match (1..LAST_LEVEL).find(|level| bytes(*level) > 0) {
             Some(upper) => upper,
-            // They stay in the last level if they were merged while an old snapshot was in use.
+            // Tombstones stay in the last level if they were merged while an old snapshot was in use.
             None if has_deletions => LAST_LEVEL - 1,
             None => return Ok(false),
         };
@@ -206,7 +204,7 @@ impl Tables {
     }
 }
 
-/// Looks at the tables regularly.
+/// Checks the tables regularly, and compacts them.
 pub(super) struct CompactionThread {
     pub(super) tables: Tables,
     /// For each column family, the changes that the last merge has left because there was too much to merge.
@@ -243,7 +241,7 @@ impl CompactionThread {
 
     /// Merges the column families that are worth it.
     fn reclaim(&mut self, is_idle: bool) -> Result<ControlFlow<()>, Error> {
-        // Their snapshots would keep all old data.
+        // The snapshots of idle transfers would pin all old data.
         self.shared.end_idle_transfers();
         let disk = self.disk();
         let may_merge = is_idle || disk.is_low;
@@ -265,7 +263,7 @@ impl CompactionThread {
         if !needs_merge || self.tables.watermark() < before {
             return Ok(ControlFlow::Continue(()));
         }
-        // The nodes of a development cluster share a disk, so that only one may need space for a copy.
+        // The nodes of a development cluster share a disk. They take turns, so that only one needs space for a copy.
         let _turn = loop {
             match MERGING.try_lock() {
                 Ok(turn) => break turn,
@@ -319,8 +317,7 @@ impl CompactionThread {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Has the writer flush all memtables, and waits until they are tables. This also deletes the tables that were merged and
-    /// that no snapshot uses.
+    /// Asks the writer to flush all memtables, and waits for their tables. This also deletes obsolete tables that no snapshot uses.
     fn flush(&self) -> ControlFlow<()> {
         let (done, flushed) = flume::unbounded();
         _ = self.writer.send(WriteRequest::Flush(done));

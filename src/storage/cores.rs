@@ -1,8 +1,8 @@
-//! How many threads a store has for the work that partitions can share out.
+//! How many threads a store uses for work that can be divided by partition.
 
 use std::num::NonZeroUsize;
 
-/// Beyond so many evaluators, the event loop cannot keep them busy.
+/// The event loop cannot keep more evaluators busy.
 const EVALUATORS_MAX: usize = 16;
 /// The writer commits alone, so more threads that stage would gain little.
 const STAGERS_MAX: usize = 4;
@@ -13,12 +13,12 @@ const STAGE_BYTES_MIN: usize = 4 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cores {
     count: usize,
-    /// For each thread that takes part in a batch.
+    /// The minimum of a batch's bytes for each thread that stages it.
     pub(super) stage_bytes_min: usize,
 }
 
 impl Cores {
-    /// Those that this process may use. The variable `STERNA_TEST_CORES` overrides that; see `docs/storage.md`.
+    /// The cores that this process may use. The variable `STERNA_TEST_CORES` overrides that; see `docs/storage.md`.
     pub fn detect() -> Self {
         let forced = std::env::var("STERNA_TEST_CORES").ok();
         match forced.and_then(|count| count.parse().ok()) {
@@ -30,7 +30,7 @@ impl Cores {
         }
     }
 
-    /// So many, and even the smallest batch is divided among threads.
+    /// Assumes `count` cores, and divides even the smallest batch among threads.
     pub(super) fn for_tests(count: usize) -> Self {
         Self {
             count,
@@ -42,7 +42,7 @@ impl Cores {
         (self.count / 2).clamp(1, EVALUATORS_MAX)
     }
 
-    /// The threads that stage beside the writer.
+    /// The number of threads that stage in addition to the writer.
     pub(super) fn stagers(self) -> usize {
         (self.count / 2).clamp(1, STAGERS_MAX) - 1
     }

@@ -1,5 +1,4 @@
-//! Which errors mean that stored data is damaged, the mark that such an error leaves for the next start, and moving a damaged store
-//! aside.
+//! Classifies errors as damage, records damage in a marker file (the mark) for the next start, and moves a damaged store aside.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -33,7 +32,6 @@ impl Error {
         self.data_state() == DataState::Damaged
     }
 
-    /// What this error means for the stored data.
     pub(super) fn data_state(&self) -> DataState {
         match self {
             Self::Corrupt { .. } | Self::Lost { .. } | Self::Panicked { .. } => DataState::Damaged,
@@ -50,10 +48,10 @@ impl Error {
     }
 }
 
-/// The `action` that only writes and syncs.
+/// The `action` of errors from writes and syncs.
 ///
-/// Its I/O errors are no damage, whichever they are: nobody relies on what was not synced. After a failed sync, the system may count
-/// bytes as written that are not on the disk, so the next start writes the ends of all logs again, and syncs them.
+/// Its I/O errors never count as damage: nobody relies on data that was not synced. After a failed sync, the kernel may treat pages as
+/// written that are not on the disk, so the next start writes the ends of all logs again, and syncs them.
 pub(super) const COMMIT: &str = "commit to the database";
 
 fn engine_data_state(action: &str, cause: &fjall::Error) -> DataState {
@@ -96,11 +94,10 @@ fn system_error(cause: &fjall::Error) -> Option<&io::Error> {
 /// What Linux reports for data that the medium or the file system has lost: EIO, ENODATA, EBADMSG, EILSEQ, EUCLEAN, EREMOTEIO.
 const MEDIUM_ERRORS: [i32; 6] = [5, 61, 74, 84, 117, 121];
 
-/// Whether a failed read means that data is wrong or missing. Most errors do not: memory, open files or the network may be short
-/// for a moment.
+/// Whether a failed read means that data is wrong or missing. Most errors are transient: no memory, file descriptors or network.
 fn is_loss(cause: &io::Error) -> bool {
     let is_medium_error = |number| MEDIUM_ERRORS.contains(&number);
-    // A file of the store is missing, too short, or nonsense.
+    // A file of the store is missing, truncated, or malformed.
     let kinds = [
         ErrorKind::NotFound,
         ErrorKind::UnexpectedEof,
@@ -146,13 +143,13 @@ pub(super) fn mark(data: &Path, state: DataState, reason: &str) {
 /// Reads the mark.
 ///
 /// # Errors
-/// It cannot be read, or was written by a later release.
+/// The mark cannot be read, or was written by a later release.
 pub(super) fn read_mark(data: &Path) -> Result<Option<Mark>, Error> {
     let Some(content) = file::read(data, MARK)? else {
         return Ok(None);
     };
     let text = String::from_utf8_lossy(&content);
-    // Without an end of the first line, the process was killed while it wrote the mark.
+    // If the first line is incomplete, the process was killed while it wrote the mark.
     let (first, reason) = text.split_once('\n').unwrap_or(("suspect", "unknown"));
     let (reason, found_by) = match reason.trim_end().rsplit_once(FOUND_BY) {
         Some((reason, build)) => (reason, Some(build)),

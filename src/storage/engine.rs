@@ -25,10 +25,10 @@ use super::{CacheSize, Error, journal, release};
 /// Table files that stay open. Reading from another one costs some microseconds more. Several nodes and their clients may share
 /// the process's limit of open files: see `src/cli/serve/file_limit.rs`.
 const OPEN_TABLES_MAX: usize = 32;
-/// Threads for flushes and compactions. Of two or more, one spins while the others are busy with compactions.
+/// Threads for flushes and compactions. With two or more, one spins while the others are busy with compactions.
 const WORKERS: usize = 1;
-/// The engine's own limit for memtables is so much higher than ours that it is never reached. Beyond it, each commit asks the
-/// worker to replace the memtable. During a compaction these requests could fill the worker's queue, and block it forever.
+/// The engine's own limit for memtables is this multiple of ours, so it is never reached. Beyond it, each commit asks the worker to rotate
+/// the memtable. During a compaction these requests could fill the worker's queue, and block it forever.
 const ENGINE_LIMIT_FACTOR: u64 = 16;
 /// Total journal size in bytes at which idle memtables are flushed too. Journals may still grow larger.
 const JOURNAL_BYTES: u64 = 192 << 20;
@@ -37,7 +37,6 @@ const ENGINE_VERSION: u8 = 3;
 /// The names of the column families.
 const FAMILIES: [&str; 3] = ["records", "logs", "meta"];
 
-/// The database.
 pub(super) struct Engine {
     database: Database,
     keyspaces: Keyspaces,
@@ -82,7 +81,7 @@ impl Engine {
         })
     }
 
-    /// Commits changes as one batch, and waits until it is on disk. `tail` names it.
+    /// Commits changes as one batch, and waits until it is on disk. Then writes `tail`, the batch's position, to the file `tail`.
     pub(super) fn commit(
         &self,
         changes: impl IntoIterator<Item = (ColumnFamily, Change)>,
@@ -101,7 +100,7 @@ impl Engine {
             }
         }
         batch.commit().map_err(engine_error(COMMIT))?;
-        // Before a memtable becomes a table. Otherwise nobody would notice if the journal were damaged: some column families would
+        // Write the tail before a memtable is flushed. Otherwise damage of the journal would go unnoticed, and some column families would
         // have later batches than others.
         if let Err(error) = self.tail.write(tail) {
             tracing::warn!(%error, "cannot write the file `tail`");
@@ -115,7 +114,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Replaces all memtables that are not empty. The engine writes them to tables.
+    /// Rotates all memtables that are not empty. The engine flushes them in the background.
     pub(super) fn flush(&self) -> Result<(), Error> {
         for keyspace in self.tables().keyspaces {
             keyspace.rotate_memtable().map_err(engine_error(COMMIT))?;
@@ -160,7 +159,7 @@ fn memtable_bytes(space: ColumnFamily) -> u64 {
 
 /// Checks that all column families are there. The engine would create a missing one anew, and delete what it does not know.
 fn check_families(store: &Path) -> Result<(), Error> {
-    // The first one is the engine's own.
+    // Keyspace 0 has the engine's own metadata.
     for index in 0..=FAMILIES.len() {
         let current = store.join(format!("keyspaces/{index}/current"));
         if !current
@@ -186,7 +185,7 @@ fn create(data: &Path, path: &Path, tail: &mut TailFile) -> Result<(), Error> {
     }
     drop(open(&temporary, CacheSize::MIN)?);
     release::claim(&temporary)?;
-    // The new store need not have the batches of a store that was removed.
+    // The tail of a removed store does not apply to the new one.
     tail.reset()
         .map_err(file_error("reset the file `tail` in", data))?;
     fs::rename(&temporary, path).map_err(file_error("rename the new directory", &temporary))?;
@@ -202,7 +201,7 @@ fn check_version(path: &Path) -> Result<(), Error> {
     let [b'F', b'J', b'L', version, ..] = *content else {
         return Ok(());
     };
-    // The number has no checksum. Where the journals have the known version, the number is damaged.
+    // The version byte has no checksum. If the journals have the known format, that byte is damaged.
     if version == ENGINE_VERSION || journal::has_batches(path).unwrap_or(false) {
         return Ok(());
     }
@@ -244,7 +243,7 @@ fn open(path: &Path, cache: CacheSize) -> Result<(Database, Keyspaces), Error> {
         let limit = memtable_bytes(space) * ENGINE_LIMIT_FACTOR;
         database
             .keyspace(name, || {
-                // Otherwise a read that misses the cache loads the whole index and filter of a table. Those of cluster version 0 stay in memory.
+                // Otherwise a read that misses the cache loads the whole index and filter of a table. Those of level 0 stay in memory.
                 let in_parts = PartitioningPolicy::new([false, true]);
                 KeyspaceCreateOptions::default()
                     .max_memtable_size(limit)

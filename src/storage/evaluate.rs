@@ -1,4 +1,4 @@
-//! The threads that evaluate the programs of clients. Scripts may take long, so no other work waits for them.
+//! The threads that evaluate command batches. Scripts may take long, so no other work runs on these threads.
 //!
 //! A partition stays on one thread while the node leads it, because that thread remembers effects that the store does not have yet.
 
@@ -19,11 +19,10 @@ use super::{CacheSize, Cores};
 /// Work for an [`EvaluatorThread`].
 #[derive(Debug)]
 enum Request {
-    /// Evaluate this, and send the result with this number.
+    /// Evaluate a round, and send the result with this number.
     EvalRound(u64, PartitionId, Box<EvalRound>),
-    /// Free what is remembered of a partition.
+    /// Drop the cached state of a partition.
     Forget(PartitionId),
-    /// End the thread.
     Stop,
 }
 
@@ -37,7 +36,7 @@ pub(super) struct Evaluators {
 }
 
 impl Evaluators {
-    /// Has no threads yet. With the variable `STERNA_TEST_LARGE_KEYS`, nearly all keys count as large; see `docs/reliability.md`.
+    /// Starts without threads. With the variable `STERNA_TEST_LARGE_KEYS`, nearly all keys count as large; see `docs/reliability.md`.
     pub(super) fn new(cores: Cores, cache: CacheSize) -> Self {
         let sizes = match std::env::var_os("STERNA_TEST_LARGE_KEYS") {
             Some(_) => Sizes::TINY,
@@ -55,7 +54,7 @@ impl Evaluators {
         }
     }
 
-    /// Returns what one more thread must run.
+    /// Registers a thread, and returns its main function.
     pub(super) fn add_thread(&mut self, shared: Arc<StoreState>) -> impl FnOnce() + use<> {
         let (sender, requests) = flume::unbounded();
         self.threads.push(sender);
@@ -68,7 +67,7 @@ impl Evaluators {
         move || thread.run(&requests)
     }
 
-    /// Queues a round. The first of a partition goes to the thread with the fewest partitions.
+    /// Queues a round. A partition's first round assigns it to the thread with the fewest partitions.
     pub(super) fn evaluate(&self, number: u64, partition: PartitionId, round: Box<EvalRound>) {
         let mut assigned = lock(&self.assigned);
         let thread = assigned.get(&partition).copied().unwrap_or_else(|| {
@@ -80,7 +79,7 @@ impl Evaluators {
         self.send(thread, Request::EvalRound(number, partition, round));
     }
 
-    /// Has all other partitions forgotten.
+    /// Drops the cached state of the partitions that the node no longer leads.
     pub(super) fn retain(&self, leads: impl Fn(PartitionId) -> bool) {
         let mut assigned = lock(&self.assigned);
         for (partition, thread) in assigned.extract_if(.., |partition, _| !leads(*partition)) {
@@ -100,7 +99,7 @@ impl Evaluators {
     }
 }
 
-/// The memory for the keys of all threads.
+/// The memory budget that the object caches of all threads share.
 pub(super) struct Budget {
     bytes_max: usize,
     threads: usize,
@@ -108,8 +107,8 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// What a thread may use that uses so much now: what the others leave, and at least an equal share. If it needs its share, the
-    /// others make room with their next rounds.
+    /// The limit of a thread that now uses `own` bytes: what the other threads leave, and at least an equal share. If it needs its share,
+    /// the others shrink their caches in their next rounds.
     fn limit(&self, own: usize) -> usize {
         let others = self.used.load(Relaxed).saturating_sub(own);
         let left = self.bytes_max.saturating_sub(others);
@@ -117,11 +116,11 @@ impl Budget {
     }
 }
 
-/// Evaluates programs on the newest snapshot.
+/// Evaluates rounds on the newest snapshot.
 struct EvaluatorThread {
     evaluator: Evaluator,
     budget: Arc<Budget>,
-    /// Its part of [`Budget::used`].
+    /// This thread's part of [`Budget::used`].
     counted_bytes: usize,
     shared: Arc<StoreState>,
 }
@@ -164,7 +163,7 @@ impl EvaluatorThread {
     }
 }
 
-/// Has another thread free much memory. Without one, this thread does.
+/// Frees large objects on a new thread, or on this one if no thread can be started.
 fn free(discarded: Discarded) {
     if !discarded.is_empty() {
         let thread = std::thread::Builder::new().name("sterna-free".to_owned());

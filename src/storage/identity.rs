@@ -10,7 +10,7 @@ use super::tail::Tail;
 /// The key of the [`StoreIdent`].
 pub(super) const IDENTITY: &[u8] = b"i";
 
-/// A record that says whose store this is. Every checkpoint updates it.
+/// The node and disk that a store belongs to. Every checkpoint updates this record.
 pub(super) struct StoreIdent {
     pub(super) node: NodeId,
     pub(super) partitions: u16,

@@ -87,8 +87,8 @@ fn open(path: &Path) -> io::Result<BufReader<File>> {
     Ok(BufReader::with_capacity(BUFFER_BYTES, File::open(path)?))
 }
 
-/// Removes what follows the last complete batch. Writes and syncs the rest again: after a failed sync, the system may count it as
-/// written although it is not on the disk.
+/// Truncates a journal after its last complete batch. Writes and syncs the rest again: after a failed sync, the kernel may treat pages as
+/// written that are not on the disk.
 fn rewrite(path: &Path, end: u64) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     file.set_len(end)?;

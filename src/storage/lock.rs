@@ -57,7 +57,7 @@ impl DataDir {
     }
 }
 
-/// Checks that no process has the database open. Builds of before this lock existed lock only the database.
+/// Checks that no process has the database open. Builds that predate [`DataDir`] lock only the database.
 pub(super) fn check_database(data: &Path) -> Result<(), Error> {
     let mut waited = Duration::ZERO;
     loop {

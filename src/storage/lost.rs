@@ -1,5 +1,5 @@
 //! The file `lost` names the partitions whose data this node had, and lost with an earlier store. It also names the strong partitions
-//! that this node has seen at work elsewhere.
+//! that this node has seen running on other nodes.
 //!
 //! Without it, replicas that have all lost their data would take the partition for a new one, and begin again without data.
 
@@ -16,10 +16,7 @@ const NAME: &str = "lost";
 /// The version of the format: a checksum, then the version and the encoded set.
 const VERSION: u8 = 1;
 
-/// Reads the file.
-///
-/// # Errors
-/// It cannot be read, is damaged, or was written by a later release.
+/// Reads the file. Fails if it is unreadable, damaged, or of a later release.
 pub(super) fn read(data: &Path) -> Result<BTreeSet<PartitionId>, Error> {
     let Some(content) = file::read(data, NAME)? else {
         return Ok(BTreeSet::new());
@@ -48,7 +45,7 @@ pub(super) fn add(data: &Path, partitions: &[PartitionId]) -> Result<(), Error> 
     write(data, &lost)
 }
 
-/// Replaces the strong partitions that this node has seen at work elsewhere; blocks.
+/// Updates the strong partitions that this node has seen running on other nodes, from `before` to `now`; blocks.
 ///
 /// # Errors
 /// The file cannot be read or written.

@@ -12,10 +12,10 @@ pub struct CacheSize {
 impl CacheSize {
     /// The default for a process.
     pub const DEFAULT: Self = Self { mebibytes: 256 };
-    /// With less, the filters of the tables would not fit into the block cache.
+    /// The minimum. With less, the filters of the tables would not fit into the block cache.
     pub const MIN: Self = Self { mebibytes: 64 };
 
-    /// The part of one of several nodes in a process.
+    /// The share of each of several nodes in one process.
     #[must_use]
     pub fn shared_by(self, nodes: usize) -> Self {
         let part = self.mebibytes / u32::try_from(nodes.max(1)).unwrap_or(u32::MAX);
@@ -33,7 +33,7 @@ impl CacheSize {
         self.bytes() - 2 * self.buffer_bytes()
     }
 
-    /// The memory for the Redis keys that the node leads. It comes in addition.
+    /// The memory for the evaluators' object caches, in addition to the block cache and the write buffers.
     pub(super) fn key_bytes(self) -> usize {
         usize::try_from(self.bytes()).unwrap_or(usize::MAX)
     }

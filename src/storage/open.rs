@@ -73,7 +73,7 @@ impl StoreFiles {
             let what = "it was written with another number of partitions";
             return Err(Error::Foreign { what });
         }
-        // After an earlier store was moved back, the file still names the disk of the other one.
+        // After an earlier store was moved back, the file `tail` still names the disk of its replacement.
         if identity.tail().source == tail.source && identity.number < tail.position {
             let what = format!("{} batches are missing", tail.position - identity.number);
             return Err(Error::Lost { what });

@@ -13,7 +13,6 @@ pub(super) enum ReadRequest {
     Queries(Vec<(u64, PartitionId, Query)>),
     /// Read a part of a snapshot for another replica.
     SnapshotPart(PartitionId, NodeId, (u32, usize)),
-    /// End the thread.
     Stop,
 }
 

@@ -1,7 +1,7 @@
 //! The file `release` in a store names the build of Sterna that has created the store, or last ran on it for ten minutes.
 //!
-//! Only this build may replace the store by itself if it is damaged. Another one may have a bug that takes intact data for
-//! damaged, and would replace the stores of all nodes, one after the other.
+//! Only that build may replace a damaged store automatically. Another build may have a bug that mistakes intact data for damaged, and would
+//! replace the stores of all nodes, one after the other.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -15,7 +15,7 @@ use super::{Error, file};
 
 const NAME: &str = "release";
 
-/// The build that runs: its version, and a hash of the program.
+/// The running build: its version, and a hash of the executable.
 pub(super) fn current() -> &'static str {
     static CURRENT: OnceLock<String> = OnceLock::new();
     CURRENT.get_or_init(|| {
@@ -31,7 +31,7 @@ pub(super) fn current() -> &'static str {
 }
 
 fn hash_program() -> io::Result<u64> {
-    // The link also works after the program was replaced.
+    // The link also works after the executable was replaced.
     let program = File::open("/proc/self/exe");
     let mut program = program.or_else(|_| File::open(std::env::current_exe()?))?;
     let (mut hash, mut buffer) = (Xxh3::new(), vec![0; 1 << 18]);

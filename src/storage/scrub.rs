@@ -8,7 +8,7 @@ use sterna_core::Duration;
 
 use super::store::StoreState;
 
-/// Pauses in a second. They keep the scrub below its bytes per second.
+/// Pauses per second, which keep the scrub below its rate limit.
 const PAUSES: u32 = 20;
 
 /// Controls the scrub thread and counts its work.

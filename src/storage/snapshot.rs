@@ -24,7 +24,7 @@ pub(super) struct Snapshot {
     pub(super) accesses: Arc<Accesses>,
 }
 
-/// What all threads have asked of the store since its start. The cost of a command follows these.
+/// Counts the accesses of all threads since the start. They are a measure of what commands cost.
 #[derive(Default)]
 pub(super) struct Accesses {
     pub(super) lookups: AtomicU64,
@@ -114,7 +114,7 @@ impl Published {
         });
     }
 
-    /// Begins a new write buffer. The database must have the last sealed one. Returns the snapshot before.
+    /// Seals the active write buffer and begins a new one. The last sealed buffer must be in the database. Returns the previous snapshot.
     pub(super) fn seal(&self) -> Arc<Snapshot> {
         self.read_batches
             .lock()

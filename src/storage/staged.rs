@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::watchdog::BusySince;
 
-/// So many changes are progress. A large command is no slow disk, and takes as long on every replica.
+/// This many changes count as progress for the watchdog. A large command does not mean a slow disk: it takes as long on every replica.
 pub(super) const CHANGES_PER_STEP: usize = 1024;
 
-/// Changes by space and name; `None` deletes.
+/// Changes by column family and name; `None` deletes.
 pub(super) type Batch = BTreeMap<ColumnFamily, BTreeMap<OrderedName, Option<Bytes>>>;
 
 /// Sorts like the name. Most comparisons need only its first bytes, and follow no pointer.
@@ -29,19 +29,18 @@ impl<N: AsRef<[u8]>> OrderedName<N> {
     }
 }
 
-/// A value that was read: its space and name, and the value.
+/// A cached read: column family, name and value.
 type Found = (ColumnFamily, OrderedName, Option<Bytes>);
 
 /// A store with a batch on top.
 #[derive(Debug)]
 pub(super) struct StagedStore<'a, S> {
     base: &'a S,
-    /// The last values that were read from it. Who changes a value has usually just read it, and needs it again.
+    /// The last reads from `base`. Code that changes a value has usually just read it, and needs it again.
     last_read: RefCell<[Option<Found>; 3]>,
-    /// Begins again after each [`CHANGES_PER_STEP`].
+    /// Reset after every [`CHANGES_PER_STEP`] changes.
     busy: &'a BusySince,
     changes: usize,
-    /// The batch.
     pub(super) batch: Batch,
 }
 
@@ -77,7 +76,7 @@ impl<S: Read> Read for StagedStore<'_, S> {
             None => (space, ordered, self.base.get(space, name)?),
         };
         let value = found.2.clone();
-        // It becomes the first. The others move up to its old place, or the last one is dropped.
+        // Move the entry to the front. The others shift towards its old place, or the last one is dropped.
         last_read
             .iter_mut()
             .try_fold(found, |found, place| place.replace(found));

@@ -15,7 +15,7 @@ use super::snapshot::Snapshot;
 use super::staged::{Batch, StagedStore};
 use super::store::StoreState;
 
-/// The tasks of some partitions, with their state machines.
+/// The operations of some partitions, with their state machines.
 struct Job {
     applier: Applier,
     ops: Vec<StoreOp>,
@@ -31,7 +31,7 @@ struct Done {
 /// The writer's side of the threads that help it.
 pub(super) struct Stagers {
     threads: Vec<(flume::Sender<Job>, flume::Receiver<Done>)>,
-    /// Each thread that takes part in a batch has about so many bytes of it, or more.
+    /// The minimum of a batch's bytes for each thread that stages it, roughly.
     bytes_min: usize,
 }
 
@@ -44,7 +44,7 @@ impl Stagers {
         }
     }
 
-    /// Returns what one more thread must run. It ends when the writer does.
+    /// Registers a thread, and returns its main function, which ends when the writer does.
     pub(super) fn add_thread(&mut self, shared: Arc<StoreState>) -> impl FnOnce() + use<> {
         let ((jobs, job_receiver), (done, results)) = (flume::unbounded(), flume::unbounded());
         self.threads.push((jobs, results));
@@ -59,7 +59,7 @@ impl Stagers {
         }
     }
 
-    /// Stages tasks on the newest snapshot. The caller must commit all changes as one batch.
+    /// Stages operations on the newest snapshot. The caller must commit all changes as one batch.
     pub(super) fn stage(
         &self,
         applier: &mut Applier,
@@ -78,7 +78,7 @@ impl Stagers {
         let (batch, mut applied) = stage(applier, own, &base, shared)?;
         let mut batches = vec![batch];
         for (_, results) in helpers {
-            // After a panic, which has marked the store.
+            // A thread ends early only after a panic, which has marked the store.
             let ended = |cause| Error::Thread(io::Error::other(cause));
             let done = results.recv().map_err(ended)?;
             applier.join(done.applier);
@@ -101,7 +101,7 @@ fn stage(
     Ok((staged.batch, applied))
 }
 
-/// Divides tasks into at most so many parts of similar sizes. Those of a partition stay together, and in order.
+/// Divides operations into at most `parts_max` parts of similar sizes. Those of a partition stay together, and in order.
 fn divide(ops: Vec<StoreOp>, parts_max: usize, bytes_min: usize) -> Vec<Vec<StoreOp>> {
     if parts_max == 1 {
         return vec![ops];
@@ -129,7 +129,7 @@ fn divide(ops: Vec<StoreOp>, parts_max: usize, bytes_min: usize) -> Vec<Vec<Stor
     parts.filter(|ops| !ops.is_empty()).collect()
 }
 
-/// The bytes of a task's commands.
+/// The bytes of an operation's commands.
 fn size(op: &StoreOp) -> usize {
     let bytes = |entry: &Entry| {
         if let Payload::Command(command) = &entry.payload {

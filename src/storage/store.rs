@@ -35,7 +35,7 @@ use super::{CacheSize, Cores, DataDir, Error, recover, release};
 const READERS: usize = 2;
 /// Short queries that a reader answers together, so that threads wake each other less often.
 const SHORT_QUERIES_MAX: usize = 16;
-/// Of each thread. Lua nests up to 200 calls with large frames. Only what is used takes memory.
+/// The stack size of each thread. Lua nests up to 200 calls with large frames. Only the used pages take memory.
 const STACK_BYTES: usize = 32 << 20;
 /// How long closing waits for a merge of tables.
 const MERGE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -56,7 +56,7 @@ pub enum WhenDamaged {
     Refuse,
     /// Set it aside and begin with an empty one, which other nodes fill.
     Replace,
-    /// The same, even if nobody has the data: an operator has decided to go on without what was lost.
+    /// Replace it even if no other node has the data: an operator has accepted the loss.
     StartEmpty,
 }
 
@@ -65,7 +65,7 @@ pub enum WhenDamaged {
 pub struct StoreOptions {
     /// The node that owns the store.
     pub node: NodeId,
-    /// Partitions of every keyspace.
+    /// The default number of partitions of a keyspace.
     pub partitions: u16,
     /// The partitions that the node has replicas of.
     pub own: Vec<PartitionId>,
@@ -94,7 +94,7 @@ pub struct StoreStats {
     pub commits: u64,
     /// Syncs of the write-ahead log.
     pub syncs: u64,
-    /// Total duration of these syncs in microseconds.
+    /// Total duration of the log's syncs in microseconds.
     pub sync_micros: u64,
     /// Answered queries.
     pub queries: u64,
@@ -113,7 +113,7 @@ pub struct StoreStats {
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) commits: AtomicU64,
-    /// Bytes of these batches.
+    /// Bytes of the committed batches.
     pub(super) bytes: AtomicU64,
     pub(super) syncs: AtomicU64,
     pub(super) sync_micros: AtomicU64,
@@ -305,17 +305,17 @@ impl Store {
         }
     }
 
-    /// Queues a batch of programs. The result carries the same number.
+    /// Queues a round for evaluation. The result carries the same number.
     pub fn evaluate(&self, number: u64, partition: PartitionId, batch: Box<evaluation::EvalRound>) {
         self.evaluators.evaluate(number, partition, batch);
     }
 
-    /// Frees what the evaluators remember of the partitions that the node no longer leads.
+    /// Drops the evaluators' cached state of the partitions that the node no longer leads.
     pub fn retain_evaluated(&self, leads: impl Fn(PartitionId) -> bool) {
         self.evaluators.retain(leads);
     }
 
-    /// Queues reading a part of a snapshot for the replica on another node: its number, and its size in bytes.
+    /// Queues a read of a snapshot part of about `bytes` bytes, for the replica on the node `to`.
     pub fn read_snapshot_part(&self, partition: PartitionId, to: NodeId, part: (u32, usize)) {
         let request = ReadRequest::SnapshotPart(partition, to, part);
         _ = self.requests.send(request);
@@ -327,7 +327,7 @@ impl Store {
         self.shared.watchdog.busy_for(Instant::now())
     }
 
-    /// How long the current checkpoint has been running while no merge of tables, for which it may wait, has made progress.
+    /// How long the current checkpoint has been running since a compaction, for which it may wait, last made progress.
     pub fn checkpoint_busy_for(&self) -> Duration {
         self.shared
             .watchdog

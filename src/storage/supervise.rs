@@ -21,7 +21,7 @@ pub(super) const ENGINE_THREAD: &str = "fjall:worker";
 static OPEN: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 thread_local! {
-    /// The data directory that a panic of this thread marks, and with what.
+    /// The data directory that a panic of this thread marks, and the state in that mark.
     static WATCHED: RefCell<Option<(PathBuf, DataState)>> = const { RefCell::new(None) };
 }
 

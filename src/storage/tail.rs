@@ -16,7 +16,7 @@ const NAME: &str = "tail";
 const VERSION: u8 = 1;
 const BYTES: usize = 25;
 
-/// The last write that was synced. In the write-ahead log, a later one is greater.
+/// The position of the last synced write. In the write-ahead log, positions only increase.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Tail {
     /// Database: the disk id. Write-ahead log: the number of the file.
@@ -45,7 +45,7 @@ impl Tail {
     /// `None` if the bytes are incomplete or damaged.
     ///
     /// # Errors
-    /// They are intact, but of a later version, which may be longer.
+    /// The bytes are intact, but of a later version, which may be longer.
     fn parse(bytes: &[u8]) -> Result<Option<Self>, Error> {
         let version_1 = bytes.get(..BYTES).and_then(valid);
         if let Some([VERSION, fields @ ..]) = version_1
@@ -84,7 +84,6 @@ fn valid(bytes: &[u8]) -> Option<&[u8]> {
     (u64::from_be_bytes(*sum) == xxh3_64(head)).then_some(head)
 }
 
-/// The open file.
 #[derive(Debug)]
 pub(super) struct TailFile {
     file: File,

@@ -215,7 +215,7 @@ fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
     let calls = merge_calls();
     drop(no_flush);
     until(&|| store.shared.watchdog.busy_for(later).is_zero());
-    // Others have no such counters.
+    // Only Linux has these counters.
     assert!(merge_calls() != calls || !cfg!(target_os = "linux"));
     store.close();
 }

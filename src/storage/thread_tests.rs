@@ -165,7 +165,7 @@ fn several_threads_stage_the_same_as_one() {
     });
 }
 
-/// A batch that increments a key. The store has none of the earlier ones.
+/// A round that increments a key. The store does not have the effects of earlier rounds.
 fn increment_batch(key: String) -> Box<EvalRound> {
     let statement = Statement {
         database: 0,

@@ -35,7 +35,7 @@ const PREALLOCATED_BYTES: usize = 256 << 10;
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 /// With more old files than this, the log entries that still need the oldest file are written again.
 const OLD_FILES_MAX: usize = 16;
-/// Logs are small if they fit so many times into a file. Small logs keep no old files: they are written again.
+/// Logs are small if they fit this many times into a file. Small logs are rewritten, so that they pin no old files.
 const SMALL_LOGS_PER_FILE: u64 = 8;
 /// An old file that will be reused. Its blocks are already allocated.
 const SPARE: &str = "spare";
@@ -57,7 +57,6 @@ enum Record {
 /// The last log index of each partition in a file. The file is needed until all these entries are compacted.
 type LastIndexes = BTreeMap<PartitionId, LogIndex>;
 
-/// The open write-ahead log.
 pub(super) struct Wal {
     directory: PathBuf,
     /// A file of this length gets no further records.
@@ -273,7 +272,7 @@ impl Wal {
         self.begin_file(end)
     }
 
-    /// Writes the logs again that still need the oldest file, if they are small or there are too many files. Returns whether it has.
+    /// Rewrites the logs that still need the oldest file, if they are small or there are too many files. Returns whether it did.
     fn rewrite_oldest(&mut self) -> Result<bool, Error> {
         let oldest = self.old_files.front().into_iter().flat_map(|(_, it)| it);
         let needed = oldest.filter(|entry| self.is_needed(*entry));
@@ -281,7 +280,7 @@ impl Wal {
         if self.are_small(&partitions) {
             self.rewrite(&partitions)?;
         } else if self.old_files.len() > OLD_FILES_MAX {
-            // Each is synced separately, so that no sync takes long.
+            // Each log is synced separately, so that no sync takes long.
             for partition in partitions {
                 self.rewrite(&[partition])?;
             }
@@ -372,7 +371,7 @@ impl Wal {
     }
 }
 
-/// A failed write or sync of a log. It is no damage: see [`COMMIT`].
+/// A failed write or sync of a log. It does not count as damage: see [`COMMIT`].
 fn write_error(cause: io::Error) -> Error {
     Error::Engine {
         action: COMMIT,
@@ -435,7 +434,7 @@ impl Replay {
         while let Some((record, next)) = record(number, bytes, offset)? {
             offset = next;
             match record {
-                // The file before the first remaining one was removed.
+                // The oldest remaining file has no predecessor to compare with.
                 Record::PreviousFile(source, position)
                     if previous.source > 0 && previous != (Tail { source, position }) =>
                 {
@@ -642,7 +641,7 @@ mod tests {
         }
     }
 
-    /// An idle partition needs the oldest file. That must neither keep all files, nor cause the logs of other partitions to be written again.
+    /// An idle partition needs the oldest file. That must neither pin all files, nor cause the logs of other partitions to be rewritten.
     #[test]
     fn only_the_log_of_an_idle_partition_is_rewritten() {
         let directory = tempfile::tempdir().unwrap();

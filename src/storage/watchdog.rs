@@ -1,4 +1,4 @@
-//! Tells a slow disk from one that does not answer.
+//! Distinguishes a slow disk from one that hangs.
 //!
 //! A checkpoint waits while the engine's worker is behind with its tables, and then the writer waits for the checkpoint. A merge of
 //! tables may take any time, and the engine does not report its progress. So we ask the system whether the threads that merge still
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::compaction::COMPACTION_THREAD;
 use super::supervise::ENGINE_THREAD;
 
-/// How often a long checkpoint looks for progress.
+/// How often progress is sampled during a long checkpoint.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// When a thread started its current work. `None` if it is idle.
@@ -48,7 +48,7 @@ struct Look {
     at: Instant,
     /// See [`merge_calls`].
     calls: u64,
-    /// When this number was first seen.
+    /// When `calls` last changed.
     progress_at: Instant,
 }
 
@@ -90,8 +90,7 @@ impl Watchdog {
     }
 }
 
-/// The reads and writes that the threads of this process which merge tables have completed. 0 if the system does not say. Does not
-/// use the disk.
+/// The number of read and write system calls of this process's compaction threads. 0 if unknown. Does not touch the disk.
 pub(super) fn merge_calls() -> u64 {
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
     let calls = threads.filter_map(|thread| {

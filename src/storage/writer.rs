@@ -20,23 +20,22 @@ use super::store::StoreState;
 use super::wal::Wal;
 use super::{Error, free_bytes};
 
-/// The most submissions that share one batch or one sync.
+/// Limit of the submissions that share one batch or one sync.
 const GROUP_COMMIT_MAX: usize = 1024;
 /// A change stays in the write buffer for this long before a checkpoint is due. After a crash, that much is applied again.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(3);
-/// If a checkpoint is due while the last one runs, the writer looks again after this time.
+/// If a checkpoint is due while the last one runs, the writer checks again after this time.
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(5);
-/// A step of the conversion to head rows takes so many records. A record counts once more for each KiB.
+/// Records in one step of the conversion to head rows. A record counts once more for each KiB.
 const CONVERTED_RECORDS: usize = 1_024;
 /// After a step, the conversion pauses for this multiple of its time.
 const CONVERSION_PAUSE: u32 = 3;
-/// While the disk is nearly full, the conversion looks again after this time.
+/// While the disk is nearly full, the conversion checks again after this time.
 const CONVERSION_RETRY: Duration = Duration::from_secs(1);
 
 /// Work for the [`WriterThread`].
 #[derive(Debug)]
 pub(super) enum WriteRequest {
-    /// Write this.
     Ops(Vec<StoreOp>),
     /// Flush all memtables, and answer when the engine has begun.
     Flush(flume::Sender<()>),
@@ -147,7 +146,7 @@ impl WriterThread {
             }
         }
         self.write(group)?;
-        // Only now: a checkpoint may have begun in between, without all that came before these syncs.
+        // Register the syncs only now: a checkpoint that began in between lacks some of the writes before them.
         for sync in syncs {
             self.waiting.syncs.push(sync);
             self.checkpoint_within(if sync.is_urgent {
@@ -213,7 +212,7 @@ impl WriterThread {
         let done = self.checkpoint_done.recv();
         watchdog.writer.set(Some(Instant::now()));
         watchdog.writer_stalled.set(None);
-        // The other thread ends early only after a failure, and then the process or the node stops.
+        // The checkpoint thread ends early only after a failure, and then the process or the node stops.
         if done.is_ok() {
             self.begin_checkpoint();
         }
@@ -224,7 +223,7 @@ impl WriterThread {
         self.checkpoint_at = Some(self.checkpoint_at.map_or(at, |due| due.min(at)));
     }
 
-    /// The last checkpoint must be done.
+    /// Seals the write buffer and passes it to the checkpoint thread. The last checkpoint must be done.
     fn begin_checkpoint(&mut self) {
         self.checkpoint_at = None;
         _ = self.checkpoints.send(Checkpoint {

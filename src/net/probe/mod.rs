@@ -1,7 +1,7 @@
 //! The network side of `sterna doctor`: examines the paths to other nodes, and answers their doctors while this node does not run.
 //!
 //! A probe is a QUIC connection with the node's certificate and a protocol name of its own, so it never replaces a connection
-//! between nodes. It stays open while the path is measured: a doctor knows by its end that it is no longer needed.
+//! between nodes. It stays open while the path is measured: its end tells the answering doctor that it is no longer needed.
 
 mod ping;
 pub(super) mod status;
@@ -37,14 +37,14 @@ pub use status::{ClockOffset, PeerStatus};
 
 /// Time limit of each step: a look-up, a handshake, a question.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Least time between two attempts to reach a peer.
+/// Minimum time between two attempts to reach a peer.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
-/// Probes of other doctors that are answered at one time, and addresses of callers that are remembered.
+/// Limit of concurrent incoming probes, and of remembered remote addresses.
 const VISITS_MAX: usize = 1024;
-/// The alert of TLS for an unknown protocol name.
+/// The TLS alert for an unknown ALPN protocol.
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// Examines other nodes in the name of one node.
+/// Probes other nodes on behalf of one node.
 #[derive(Debug)]
 pub struct Prober {
     endpoint: Endpoint,
@@ -56,22 +56,22 @@ pub struct Prober {
 /// What has arrived at the port of this node.
 #[derive(Clone, Default, Debug)]
 pub struct Inbound {
-    /// Packets came from these addresses.
+    /// The addresses from which packets have arrived.
     pub heard: BTreeSet<SocketAddr>,
-    /// These have also received a reply.
+    /// The addresses that have also received a reply.
     pub connected: BTreeSet<SocketAddr>,
     /// The doctors of these nodes have finished examining this one.
     pub visitors: BTreeSet<NodeId>,
 }
 
-/// What is known of the way to a peer.
+/// The result of probing a peer.
 #[derive(Clone, Debug)]
 pub struct Probe {
     /// The addresses that were tried.
     pub addresses: Vec<SocketAddr>,
     /// What happened over UDP.
     pub reply: Reply,
-    /// `None` if no ping was answered.
+    /// The measurements of the path. `None` if no ping was answered.
     pub path: Option<PathQuality>,
     /// The best result of all attempts over TCP.
     pub tcp: Tcp,
@@ -80,9 +80,9 @@ pub struct Probe {
 /// How a peer replied over UDP.
 #[derive(Clone, Debug)]
 pub enum Reply {
-    /// Both have accepted the other's certificate.
+    /// Both sides have accepted each other's certificate.
     Status(PeerStatus, ClockOffset),
-    /// A node that does not know probes.
+    /// The peer runs a release without probes.
     EarlierRelease,
     /// The peer's topology does not have this node.
     NotListed,
@@ -103,7 +103,7 @@ pub enum Tcp {
     Silent,
     /// Nothing listens, or a firewall rejects it.
     Refused,
-    /// It works.
+    /// The port accepts connections.
     Open,
 }
 
@@ -119,7 +119,7 @@ impl Prober {
         let endpoint = Endpoint::new(endpoint(&identity), None, socket, Arc::new(TokioRuntime))?;
         Ok(Self {
             endpoint,
-            // No cluster version, so that nodes do not take this for a node.
+            // Offer no cluster version, so that nodes do not mistake the doctor for a node.
             tls: Tls::new(identity, Arc::clone(&trusted), 0)?,
             trusted,
             inbound: watch::Sender::default(),
@@ -160,7 +160,7 @@ impl Prober {
         };
         if !incoming.remote_address_validated() {
             (self.inbound).send_if_modified(|inbound| note(&mut inbound.heard));
-            // A caller that comes again has received this.
+            // Send a QUIC Retry. If the caller comes back, our packets reach it.
             return incoming.retry().ok();
         }
         let connection = incoming.await;
@@ -293,7 +293,7 @@ fn reply_of(error: ConnectionError) -> Reply {
             if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) {
                 Reply::EarlierRelease
             } else if close.reason.is_empty() {
-                // It is busy, or stops.
+                // The peer is busy or stopping.
                 Reply::Silence
             } else {
                 refuses(&close.reason)

@@ -28,10 +28,10 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// How long to wait after the last ping.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the pings have shown.
+/// The results of the pings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PathQuality {
-    /// The median.
+    /// The median round-trip time.
     pub rtt: Duration,
     /// The share of the smallest pings that got no answer.
     pub loss_percent: usize,
@@ -63,7 +63,7 @@ pub(super) async fn measure(from: SocketAddr, to: SocketAddr) -> io::Result<Opti
     while !sizes.is_empty() || !waiting.is_empty() {
         tokio::select! {
             biased;
-            // Errors come from routers that refuse a ping. It counts as lost.
+            // Errors come from routers that refuse a ping. Such a ping counts as lost.
             received = socket.recv(&mut reply) => {
                 let id = received.ok().and_then(|length| id_of(reply.get(..length)?));
                 if let Some((size, sent_at)) = id.and_then(|id| waiting.remove(&id)) {

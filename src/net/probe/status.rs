@@ -12,13 +12,13 @@ use sterna_core::Duration;
 /// Longest status that is read.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Sent as JSON, so that later releases can add fields.
+/// The answer to a probe. Sent as JSON, so that later releases can add fields.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerStatus {
     /// False if a doctor answers in place of the node.
     pub is_node: bool,
-    /// The nodes to which it has a connection.
+    /// The nodes to which the peer is connected.
     pub connected: Vec<String>,
     /// The addresses from which somebody began to connect, and how long ago.
     pub attempts: Vec<(SocketAddr, Duration)>,
@@ -29,7 +29,7 @@ pub struct PeerStatus {
 /// How far the clock of a peer is ahead of this machine's. Negative if it is behind.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct ClockOffset {
-    /// If the question took as long as the answer.
+    /// The offset, assuming equal delays in both directions.
     pub estimate_s: f64,
     /// The true offset differs by at most this much.
     pub error_s: f64,
@@ -47,7 +47,7 @@ pub(in crate::net) async fn answer(connection: &Connection, mut status: PeerStat
     Some(())
 }
 
-/// Asks for the status. If that fails, the connection knows why.
+/// Requests the peer's status. After a failure, the connection's close reason has the cause.
 pub(super) async fn ask(connection: &Connection) -> Option<(PeerStatus, ClockOffset)> {
     let (asked_at, asked_s) = (Instant::now(), wall_clock_s());
     connection.open_uni().await.ok()?.finish().ok()?;

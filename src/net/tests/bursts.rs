@@ -1,4 +1,4 @@
-//! Much data at once over emulated links between regions. The tests print what they measure.
+//! Bursts of data over simulated links between regions. The tests print what they measure.
 
 use sterna_core::{Duration, RegionId};
 use tokio::time::{Instant, interval};
@@ -61,7 +61,7 @@ async fn a_burst_after_small_messages_does_not_flood_a_narrow_link() {
     }
     second.messages(600).await;
     let (_, lost) = burst(&first, &mut second).await;
-    // Of 6,000.
+    // The burst has about 6,000 packets.
     assert!(lost < 2_500, "{lost}");
 }
 

@@ -41,7 +41,7 @@ async fn connections_have_the_highest_version_that_both_nodes_know() {
     }
 }
 
-/// Whichever of the two connects.
+/// It does not matter which node dials.
 #[tokio::test]
 async fn nodes_that_do_not_know_the_version_of_the_cluster_are_refused() {
     for (cluster_versions, new) in [([1, 2], 1), ([2, 1], 0)] {

@@ -28,7 +28,7 @@ fn datagrams(socket: &UdpSocket) -> usize {
     std::iter::from_fn(|| socket.recv_from(&mut [0; 10_000]).ok()).count()
 }
 
-/// For example, because the other one is behind a NAT.
+/// For example, because one node is behind a NAT.
 #[tokio::test]
 async fn it_is_enough_if_one_node_can_reach_the_other() {
     for reachable in [0, 1] {
@@ -123,7 +123,7 @@ async fn new_addresses_of_a_peer_close_no_connection() {
     talk(&mut first, &mut second, 1).await;
     assert_eq!(first.network.stats()[0].connects, 1);
 
-    // It is now in another region.
+    // The peer moves to another region.
     peers.get_mut(&second.id).unwrap().is_remote = true;
     first.network.set_peers(peers);
     second.disconnected().await;
@@ -201,7 +201,7 @@ async fn earlier_release_that_refuses_the_direction_is_waited_for() {
 
 async fn open_lanes(connection: &Connection) -> Vec<quinn::SendStream> {
     let mut streams = Vec::new();
-    // Earlier releases do not know the last one.
+    // Earlier releases have no lane for published messages.
     for lane in Lane::ALL
         .into_iter()
         .filter(|lane| *lane != Lane::Published)

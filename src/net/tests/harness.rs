@@ -257,7 +257,6 @@ pub(crate) async fn talk(first: &mut TestNode, second: &mut TestNode, n: u64) {
     .await;
 }
 
-/// A small message.
 pub(crate) fn small(id: u64) -> Message {
     let answer = Box::new(Answer::NotLeader(None));
     Message::Response { id, answer }
@@ -270,7 +269,6 @@ pub(crate) fn small_id(message: &Message) -> u64 {
     *id
 }
 
-/// A message with a value.
 pub(crate) fn large(id: u32, value: Vec<u8>) -> Message {
     Message::Snapshot {
         partition: PartitionId {

@@ -106,7 +106,7 @@ async fn a_killed_nodes_connections_are_ended_by_its_next_life() {
     assert_eq!(again.messages(1).await, [(left.id, small(2))]);
 }
 
-/// Its peers do not know the address, and still have a connection to the old process.
+/// The peers do not know the new address, and still have a connection to the old process.
 #[tokio::test]
 async fn killed_node_connects_from_a_new_address() {
     for moved in [0, 1] {
@@ -119,7 +119,7 @@ async fn killed_node_connects_from_a_new_address() {
         node.connected(1).await;
         left.connected(1).await;
         let mut killed = Vec::new();
-        // Sometimes it is killed again while it connects.
+        // Sometimes the node is killed again while it connects.
         for pause_ms in [0, 1, 5, 20, 505, 510, 0] {
             socket.kill();
             socket = KillableSocket::new(free_socket());
@@ -132,7 +132,7 @@ async fn killed_node_connects_from_a_new_address() {
         }
         talk(&mut node, &mut left, 1).await;
 
-        // It dies at the new address. Without any packet, only the TCP connection tells this.
+        // The node dies at the new address. It sends no packet, so only the TCP connection reveals this.
         socket.kill();
         drop(node);
         while !matches!(left.next().await, NetEvent::Disconnected { .. }) {}

@@ -1,4 +1,4 @@
-//! Tests of the network with real sockets and certificates on the loopback interface.
+//! Tests of the network with real certificates, on the loopback interface or on simulated links.
 
 mod bursts;
 mod cluster_versions;

@@ -12,7 +12,6 @@ const BUFFER: Duration = Duration::from_millis(200);
 /// The size of the IP and UDP headers, which also use bandwidth.
 const HEADER_BYTES: usize = 28;
 
-/// A link between two regions.
 #[derive(Debug)]
 pub(super) struct Link {
     shape: LinkShape,

@@ -127,7 +127,6 @@ pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-/// A delayed datagram.
 #[derive(Debug)]
 struct Datagram {
     destination: SocketAddr,

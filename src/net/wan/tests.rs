@@ -155,7 +155,7 @@ async fn links_have_the_delay_jitter_loss_and_bandwidth_of_their_shape() {
     }
 }
 
-/// It is late by much less than tokio's timers can be. A busy machine spoils many attempts, so one must succeed.
+/// The emulator is much more precise than tokio's timers. A busy machine spoils many attempts, so only one must succeed.
 #[tokio::test]
 async fn a_datagram_arrives_when_it_is_due() {
     let delayed = shape(Duration::from_millis(10), 0.0);

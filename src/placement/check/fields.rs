@@ -15,9 +15,7 @@ const BANDWIDTH_MBIT_MAX: f64 = 1_000_000.0;
 
 /// The file that is checked.
 pub(super) struct Source<'a> {
-    /// Its name.
     pub(super) file: &'a str,
-    /// Its text.
     pub(super) text: &'a str,
 }
 
@@ -110,7 +108,6 @@ impl Source<'_> {
         Err(self.error(at.span().start, message))
     }
 
-    /// Finds a region by its name.
     pub(super) fn region(
         &self,
         at: &Spanned<String>,
@@ -129,7 +126,6 @@ impl Source<'_> {
         })
     }
 
-    /// Checks an integer.
     pub(super) fn integer<T: TryFrom<i64>>(
         &self,
         what: &str,

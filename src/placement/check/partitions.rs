@@ -51,7 +51,7 @@ pub(super) fn count(
     Ok(Some(count))
 }
 
-/// The limit of a keyspace with so many partitions.
+/// The size limit and eviction policy of a keyspace with `count` partitions.
 pub(super) fn capacity(
     source: &Source<'_>,
     raw: &RawKeyspace,

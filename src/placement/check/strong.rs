@@ -6,7 +6,7 @@ use super::super::raw::RawKeyspace;
 use super::super::topology::{Region, TopologyError};
 use super::fields::Source;
 
-/// The most replicas of a partition in all regions together. Its leader sends each write to each of them.
+/// Limit of a partition's replicas in all regions together. The leader sends each write to each of them.
 const VOTERS_MAX: usize = 15;
 /// The default of `replication`, with several regions.
 const REPLICATION: u16 = 3;
@@ -47,7 +47,7 @@ pub(super) fn order(raw: &RawKeyspace, regions: &mut [&Region]) {
     regions.sort_by_key(|region| names.clone().position(|at| *at.get_ref() == region.name));
 }
 
-/// The replicas in each region that has so many nodes. No region may decide alone, or be needed more than another.
+/// The number of replicas in each region that has enough nodes. No region may decide alone, or be needed more than another.
 pub(super) fn replication(
     source: &Source<'_>,
     raw: &RawKeyspace,
