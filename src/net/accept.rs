@@ -15,9 +15,9 @@ use tokio_util::task::TaskTracker;
 use sterna_core::{Duration, NodeId};
 
 use super::config::NetConfig;
+use super::connection::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, PeerConnection, SessionError};
 use super::peer::Peer;
 use super::probe::status::{PeerStatus, answer};
-use super::session::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, PeerConnection, SessionError};
 use super::tls::{CertificateError, Tls, TrustedPeers, VersionError, is_probe};
 use super::transport::{Distance, transport};
 

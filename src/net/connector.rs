@@ -15,10 +15,10 @@ use tokio_util::task::TaskTracker;
 
 use sterna_core::{Duration, NodeId};
 
-use super::dial::{DialError, Dialer};
-use super::session::{
+use super::connection::{
     CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Inbox, PeerConnection, SessionEnd, SessionError,
 };
+use super::dial::{DialError, Dialer};
 use super::tls::{TrustedPeers, VersionError};
 
 /// The node with the larger id dials after this time without a connection. On most links, the other node has connected by then.

@@ -18,12 +18,12 @@ use crate::net::lane::Lane;
 
 use super::accept::{Acceptor, Attempts, InboundPeers};
 use super::config::{NetConfig, NetEvent, NetStats, PeerInfo};
+use super::connection::{CLOSE_STOPPING, Inbox};
 use super::connector::Connector;
 use super::dial::Dialer;
 use super::identity::{Identity, PeerName};
 use super::liveness;
 use super::peer::Peer;
-use super::session::{CLOSE_STOPPING, Inbox};
 use super::tls::{Tls, TrustedPeers};
 use super::transport::endpoint;
 

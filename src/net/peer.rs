@@ -15,9 +15,9 @@ use crate::net::lane::Lane;
 
 use super::accept::canonical;
 use super::config::{NetConfig, NetStats, PeerInfo};
+use super::connection::CLOSE_REPLACED;
 use super::frame::DropReason;
 use super::lane::LaneQueue;
-use super::session::CLOSE_REPLACED;
 use super::tls::common_version;
 
 #[derive(Debug)]
