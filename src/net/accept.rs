@@ -1,4 +1,4 @@
-//! Accepts connections, identifies the peer, and passes the session to the task of that peer.
+//! Accepts connections, identifies the peer, and passes the connection to the task of that peer.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 use sterna_core::{Duration, NodeId};
 
 use super::config::NetConfig;
-use super::connection::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, PeerConnection, SessionError};
+use super::connection::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, PeerConnection, PeerError};
 use super::peer::Peer;
 use super::probe::status::{PeerStatus, answer};
 use super::tls::{CertificateError, Tls, TrustedPeers, VersionError, is_probe};
@@ -53,7 +53,7 @@ pub(super) struct Acceptor {
 #[derive(Clone, Debug)]
 struct InboundPeer {
     peer: Arc<Peer>,
-    sessions: mpsc::Sender<PeerConnection>,
+    connections: mpsc::Sender<PeerConnection>,
     opening: Arc<Semaphore>,
 }
 
@@ -62,13 +62,13 @@ struct InboundPeer {
 pub(super) struct InboundPeers(Mutex<BTreeMap<NodeId, InboundPeer>>);
 
 impl InboundPeers {
-    pub(super) fn add(&self, peer: Arc<Peer>, sessions: mpsc::Sender<PeerConnection>) {
+    pub(super) fn add(&self, peer: Arc<Peer>, connections: mpsc::Sender<PeerConnection>) {
         let opening = Arc::new(Semaphore::new(OPENING_MAX));
         self.lock().insert(
             peer.node,
             InboundPeer {
                 peer,
-                sessions,
+                connections,
                 opening,
             },
         );
@@ -132,15 +132,13 @@ enum AcceptError {
     #[error("the peer has too many connections whose lanes are not open yet")]
     Opening,
     #[error("{0}")]
-    PeerConnection(#[from] SessionError),
+    Peer(#[from] PeerError),
 }
 
 impl AcceptError {
     /// Whether the error is harmless: the peer has found another connection, is stopping, was removed, or cannot be reached.
     fn is_normal(&self) -> bool {
-        let (Self::Connection(error) | Self::PeerConnection(SessionError::Connection(error))) =
-            self
-        else {
+        let (Self::Connection(error) | Self::Peer(PeerError::Connection(error))) = self else {
             return matches!(self, Self::Certificate(CertificateError::Removed { .. }));
         };
         match error {
@@ -261,7 +259,7 @@ impl Acceptor {
         let timeout = self.config.handshake_timeout;
         let connection = tokio::time::timeout(timeout, incoming.accept_with(Arc::new(config))?)
             .await
-            .map_err(|_elapsed| SessionError::Handshake(timeout))??;
+            .map_err(|_elapsed| PeerError::Handshake(timeout))??;
         let caller = self.trusted.identify(&certificate(&connection)?);
         if is_probe(&connection) && !matches!(caller, Err(CertificateError::Removed { .. })) {
             let status = PeerStatus {
@@ -273,7 +271,7 @@ impl Acceptor {
             _ = tokio::time::timeout(timeout, answer(&connection, status)).await;
             return Ok(());
         }
-        let (sessions, opening) = self.admit(caller, &connection).inspect_err(|error| {
+        let (connections, opening) = self.admit(caller, &connection).inspect_err(|error| {
             let code = if let AcceptError::Certificate(CertificateError::Removed { .. }) = error {
                 CLOSE_REMOVED
             } else {
@@ -281,10 +279,10 @@ impl Acceptor {
             };
             connection.close(code, error.to_string().as_bytes());
         })?;
-        let session = PeerConnection::establish(connection, began_at, timeout).await?;
+        let established = PeerConnection::establish(connection, began_at, timeout).await?;
         drop(opening);
         // Fails only when the network stops.
-        let _is_sent = sessions.send(session).await.is_ok();
+        let _is_sent = connections.send(established).await.is_ok();
         Ok(())
     }
 
@@ -299,7 +297,7 @@ impl Acceptor {
         let peer = self.inbound.get(node).ok_or(AcceptError::Changing)?;
         let opening = peer.opening.try_acquire_owned();
         Ok((
-            peer.sessions,
+            peer.connections,
             opening.map_err(|_full| AcceptError::Opening)?,
         ))
     }

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_wishes_are_refused() {
+    fn invalid_requests_are_refused() {
         let now = SystemTime::UNIX_EPOCH + DAY * 20_000;
         let ca = make_ca(now, "demo").unwrap();
         assert!(matches!(make_ca(now, "a/b"), Err(CertError::Name { .. })));

@@ -32,12 +32,12 @@ pub(super) const CLOSE_REMOVED: VarInt = VarInt::from_u32(3);
 const CHUNKS_MAX: usize = 32;
 /// When received messages have this size, they are delivered before the next frame is decoded.
 const EVENT_BYTES_FULL: usize = 256 << 10;
-/// The size that one permit of [`Inbox`] stands for.
+/// The size that one permit of [`EventSender`] stands for.
 const PERMIT_BYTES: usize = 1 << 10;
 
 /// Delivers events to the event loop, and limits the memory of received messages.
 #[derive(Clone, Debug)]
-pub(super) struct Inbox {
+pub(super) struct EventSender {
     events: mpsc::Sender<NetEvent>,
     permits: Arc<Semaphore>,
     /// For [`Lane::Published`], so that many published messages do not hold up the others.
@@ -45,7 +45,7 @@ pub(super) struct Inbox {
     permits_max: u32,
 }
 
-impl Inbox {
+impl EventSender {
     pub(super) fn new(events: mpsc::Sender<NetEvent>, bytes_max: usize) -> Self {
         let permits = (bytes_max / PERMIT_BYTES).clamp(1, Semaphore::MAX_PERMITS);
         Self {
@@ -56,9 +56,9 @@ impl Inbox {
         }
     }
 
-    async fn send(&self, event: NetEvent) -> Result<(), SessionError> {
+    async fn send(&self, event: NetEvent) -> Result<(), PeerError> {
         let sent = self.events.send(event).await;
-        sent.map_err(|_closed| SessionError::ReceiverClosed)
+        sent.map_err(|_closed| PeerError::ReceiverClosed)
     }
 
     async fn deliver(
@@ -66,7 +66,7 @@ impl Inbox {
         (from, lane): (NodeId, Lane),
         messages: Vec<Message>,
         bytes: usize,
-    ) -> Result<(), SessionError> {
+    ) -> Result<(), PeerError> {
         debug_assert!(!messages.is_empty(), "the event promises a message");
         let count = u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX);
         let permits = if lane == Lane::Published {
@@ -77,7 +77,7 @@ impl Inbox {
         let permit = Arc::clone(permits)
             .acquire_many_owned(count.min(self.permits_max))
             .await
-            .map_err(|_closed| SessionError::ReceiverClosed)?;
+            .map_err(|_closed| PeerError::ReceiverClosed)?;
         let event = NetEvent::Messages {
             from,
             lane,
@@ -91,7 +91,7 @@ impl Inbox {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SessionError {
+pub(super) enum PeerError {
     #[error("{0}")]
     Connection(#[from] ConnectionError),
     #[error("read: {0}")]
@@ -116,7 +116,7 @@ pub(super) enum SessionError {
     Task(#[from] JoinError),
 }
 
-impl SessionError {
+impl PeerError {
     /// Whether the peer violated the protocol.
     pub(super) fn is_protocol_error(&self) -> bool {
         matches!(self, Self::Ended | Self::Lane | Self::Frame(_))
@@ -136,13 +136,13 @@ pub(super) struct PeerConnection {
 }
 
 #[derive(Debug)]
-pub(super) enum SessionEnd {
+pub(super) enum ConnectionEnd {
     /// The network stops.
     Stopped,
-    /// There is a new session with the peer.
+    /// There is a new connection with the peer.
     Replaced(PeerConnection),
     /// The connection was closed or lost.
-    Lost(SessionError),
+    Lost(PeerError),
 }
 
 impl PeerConnection {
@@ -151,10 +151,10 @@ impl PeerConnection {
         connection: Connection,
         began_at: Instant,
         timeout: Duration,
-    ) -> Result<Self, SessionError> {
+    ) -> Result<Self, PeerError> {
         let opened = tokio::time::timeout(timeout, Self::open_lanes(&connection, began_at));
         match opened.await {
-            Ok(Ok(session)) => Ok(session),
+            Ok(Ok(established)) => Ok(established),
             Ok(Err(error)) => {
                 if error.is_protocol_error() {
                     connection.close(CLOSE_PROTOCOL_ERROR, error.to_string().as_bytes());
@@ -163,14 +163,14 @@ impl PeerConnection {
             }
             Err(_elapsed) => {
                 connection.close(CLOSE_PROTOCOL_ERROR, b"no lanes in time");
-                Err(SessionError::Handshake(timeout))
+                Err(PeerError::Handshake(timeout))
             }
         }
     }
 
     /// The accepting node opens its last lane only after it has all lanes of the dialing node. So the connection is established there
     /// first, which `Origin::replaces` relies on.
-    async fn open_lanes(connection: &Connection, began_at: Instant) -> Result<Self, SessionError> {
+    async fn open_lanes(connection: &Connection, began_at: Instant) -> Result<Self, PeerError> {
         let cluster_version = common_version(connection);
         let [first @ .., last] = Lane::ALL;
         let mut senders = Vec::with_capacity(Lane::ALL.len());
@@ -197,59 +197,59 @@ impl PeerConnection {
         })
     }
 
-    /// Closes a session that is not needed.
+    /// Closes a connection that is not needed.
     pub(super) fn close(self) {
         let reason = b"there is another connection";
         self.connection.close(CLOSE_REPLACED, reason);
     }
 
-    /// Sends and receives messages until the connection ends, the network stops, or another session replaces this one.
+    /// Sends and receives messages until the connection ends, the network stops, or another connection replaces this one.
     pub(super) async fn run(
         self,
         peer: &Arc<Peer>,
-        inbox: &Inbox,
+        events: &EventSender,
         stop: &CancellationToken,
         replaced: impl Future<Output = Self>,
-    ) -> SessionEnd {
+    ) -> ConnectionEnd {
         let connection = self.connection.clone();
         peer.open(&connection);
-        let connected = inbox.send(NetEvent::Connected { peer: peer.node });
+        let connected = events.send(NetEvent::Connected { peer: peer.node });
         if !matches!(stop.run_until_cancelled(connected).await, Some(Ok(()))) {
             connection.close(CLOSE_STOPPING, b"the node stops");
             peer.close();
-            return SessionEnd::Stopped;
+            return ConnectionEnd::Stopped;
         }
         let address = connection.remote_address();
         tracing::debug!(node = peer.own_name, peer = peer.name, %address, "connected");
-        let mut tasks = self.start(peer, inbox, stop);
+        let mut tasks = self.start(peer, events, stop);
         let ended = tokio::select! {
-            session = replaced => {
+            established = replaced => {
                 connection.close(CLOSE_REPLACED, b"there is a new connection");
-                SessionEnd::Replaced(session)
+                ConnectionEnd::Replaced(established)
             }
             Some(ended) = tasks.join_next() => if stop.is_cancelled() {
                 // The peer closes the connection after it has read everything.
                 connection.closed().await;
-                SessionEnd::Stopped
+                ConnectionEnd::Stopped
             } else {
                 on_task_ended(&connection, ended.unwrap_or_else(|failed| Err(failed.into())))
             },
         };
         tasks.shutdown().await;
         peer.close();
-        let disconnected = inbox.send(NetEvent::Disconnected { peer: peer.node });
+        let disconnected = events.send(NetEvent::Disconnected { peer: peer.node });
         match stop.run_until_cancelled(disconnected).await {
             Some(Ok(())) => ended,
-            Some(Err(_)) | None => SessionEnd::Stopped,
+            Some(Err(_)) | None => ConnectionEnd::Stopped,
         }
     }
 
     fn start(
         self,
         peer: &Arc<Peer>,
-        inbox: &Inbox,
+        events: &EventSender,
         stop: &CancellationToken,
-    ) -> JoinSet<Result<(), SessionError>> {
+    ) -> JoinSet<Result<(), PeerError>> {
         let mut tasks = JoinSet::new();
         let writers = self.senders.into_iter().map(|(lane, stream)| {
             Box::pin(write_lane(Arc::clone(peer), lane, stream, stop.clone()))
@@ -267,16 +267,13 @@ impl PeerConnection {
             ended
         });
         for (lane, stream) in self.receivers {
-            tasks.spawn(read_lane(Arc::clone(peer), inbox.clone(), lane, stream));
+            tasks.spawn(read_lane(Arc::clone(peer), events.clone(), lane, stream));
         }
         tasks
     }
 }
 
-async fn open_lane(
-    connection: &Connection,
-    lane: Lane,
-) -> Result<(Lane, SendStream), SessionError> {
+async fn open_lane(connection: &Connection, lane: Lane) -> Result<(Lane, SendStream), PeerError> {
     let mut stream = connection.open_uni().await?;
     // If the stream has ended, the write below fails.
     let _is_open = stream.set_priority(lane.priority()).is_ok();
@@ -287,34 +284,34 @@ async fn open_lane(
 async fn accept_lanes(
     connection: &Connection,
     cluster_version: u16,
-) -> Result<Vec<(Lane, RecvStream)>, SessionError> {
+) -> Result<Vec<(Lane, RecvStream)>, PeerError> {
     let mut lanes: Vec<Lane> = Lane::ALL.to_vec();
     lanes.retain(|lane| lane.is_open_at(cluster_version));
     let mut receivers = Vec::with_capacity(lanes.len());
     while !lanes.is_empty() {
         let mut stream = connection.accept_uni().await?;
         let mut first = [0];
-        stream.read(&mut first).await?.ok_or(SessionError::Ended)?;
+        stream.read(&mut first).await?.ok_or(PeerError::Ended)?;
         let [first] = first;
         let position = lanes.iter().position(|lane| *lane as u8 == first);
-        let lane = lanes.remove(position.ok_or(SessionError::Lane)?);
+        let lane = lanes.remove(position.ok_or(PeerError::Lane)?);
         receivers.push((lane, stream));
     }
     Ok(receivers)
 }
 
-fn on_task_ended(connection: &Connection, result: Result<(), SessionError>) -> SessionEnd {
+fn on_task_ended(connection: &Connection, result: Result<(), PeerError>) -> ConnectionEnd {
     let Err(error) = result else {
         connection.close(CLOSE_STOPPING, b"the peer stops");
-        return SessionEnd::Lost(ConnectionError::LocallyClosed.into());
+        return ConnectionEnd::Lost(ConnectionError::LocallyClosed.into());
     };
     // The close reason of the connection says more than the error of one stream.
     let reason = connection.close_reason();
     connection.close(CLOSE_PROTOCOL_ERROR, error.to_string().as_bytes());
-    if matches!(error, SessionError::ReceiverClosed) {
-        SessionEnd::Stopped
+    if matches!(error, PeerError::ReceiverClosed) {
+        ConnectionEnd::Stopped
     } else {
-        SessionEnd::Lost(reason.map_or(error, SessionError::Connection))
+        ConnectionEnd::Lost(reason.map_or(error, PeerError::Connection))
     }
 }
 
@@ -325,7 +322,7 @@ async fn write_lane(
     lane: Lane,
     mut stream: SendStream,
     stop: CancellationToken,
-) -> Result<(), SessionError> {
+) -> Result<(), PeerError> {
     let mut compressor = if peer.is_remote {
         Some(FrameCompressor::new()?)
     } else {
@@ -353,10 +350,10 @@ async fn write_lane(
 /// Reads a lane and delivers its messages. If the event loop is slow, this waits, and flow control slows the peer down.
 async fn read_lane(
     peer: Arc<Peer>,
-    inbox: Inbox,
+    events: EventSender,
     lane: Lane,
     mut stream: RecvStream,
-) -> Result<(), SessionError> {
+) -> Result<(), PeerError> {
     let mut reader = FrameReader::new()?;
     let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
     loop {
@@ -368,16 +365,16 @@ async fn read_lane(
             add(&peer.counters.received_bytes, chunk.len());
             reader.extend(&chunk);
         }
-        deliver_frames(&peer, &inbox, lane, &mut reader).await?;
+        deliver_frames(&peer, &events, lane, &mut reader).await?;
     }
 }
 
 async fn deliver_frames(
     peer: &Peer,
-    inbox: &Inbox,
+    events: &EventSender,
     lane: Lane,
     reader: &mut FrameReader,
-) -> Result<(), SessionError> {
+) -> Result<(), PeerError> {
     let mut messages = Vec::new();
     let mut bytes = 0;
     loop {
@@ -385,7 +382,7 @@ async fn deliver_frames(
         bytes += read.unwrap_or(0);
         if !messages.is_empty() && (read.is_none() || bytes >= EVENT_BYTES_FULL) {
             add(&peer.counters.received_messages, messages.len());
-            inbox
+            events
                 .deliver((peer.node, lane), std::mem::take(&mut messages), bytes)
                 .await?;
             bytes = 0;

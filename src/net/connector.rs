@@ -1,8 +1,8 @@
 //! Keeps this node connected with one peer.
 //!
-//! It is enough if one of the two nodes can reach the other. The node with the smaller id dials whenever there is no session, the
+//! It is enough if one of the two nodes can reach the other. The node with the smaller id dials whenever there is no connection, the
 //! other one only if there has been none for [`DIAL_AFTER`]. So normally one connection is opened. If both dial at the same time, both
-//! keep the same session: see [`Origin::replaces`].
+//! keep the same connection: see [`Origin::replaces`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 use sterna_core::{Duration, NodeId};
 
 use super::connection::{
-    CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Inbox, PeerConnection, SessionEnd, SessionError,
+    CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, ConnectionEnd, EventSender, PeerConnection, PeerError,
 };
 use super::dial::{DialError, Dialer};
 use super::tls::{TrustedPeers, VersionError};
@@ -26,16 +26,16 @@ const DIAL_AFTER: Duration = Duration::from_millis(500);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// A shorter-lived connection does not end an outage.
-const SESSION_MIN: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// The task that connects to one peer and runs the sessions with it, one at a time.
+/// The task that connects to one peer and runs the connections with it, one at a time.
 #[derive(Debug)]
 pub(super) struct Connector {
     pub(super) dialer: Dialer,
     pub(super) trusted: Arc<TrustedPeers>,
-    pub(super) inbox: Inbox,
-    /// All new sessions with the peer, dialed and accepted ones.
-    pub(super) sessions: mpsc::Sender<PeerConnection>,
+    pub(super) events: EventSender,
+    /// All new connections with the peer, dialed and accepted ones.
+    pub(super) connections: mpsc::Sender<PeerConnection>,
     pub(super) tasks: TaskTracker,
 }
 
@@ -44,7 +44,7 @@ enum AttemptError {
     #[error("{0}")]
     Dial(#[from] DialError),
     #[error("{0}")]
-    PeerConnection(#[from] SessionError),
+    Peer(#[from] PeerError),
     #[error("{0}")]
     ClusterVersion(#[from] VersionError),
     #[error("the attempt failed: {0}")]
@@ -53,38 +53,38 @@ enum AttemptError {
 
 impl Connector {
     /// Runs until the network stops or the peer is removed.
-    pub(super) async fn run(self: Arc<Self>, mut sessions: mpsc::Receiver<PeerConnection>) {
+    pub(super) async fn run(self: Arc<Self>, mut connections: mpsc::Receiver<PeerConnection>) {
         let peer = &self.dialer.peer;
         let mut backoff = Backoff::default();
         let mut outage = Outage::new(Instant::now());
         let mut next = None;
         loop {
-            let session = match next.take() {
-                Some(session) => session,
+            let established = match next.take() {
+                Some(established) => established,
                 None => tokio::select! {
                     biased;
                     () = peer.stop.cancelled() => return,
-                    Some(session) = sessions.recv() => session,
+                    Some(established) = connections.recv() => established,
                     () = self.dial(&mut backoff, &mut outage) => continue,
                 },
             };
-            let current = self.origin(&session);
+            let current = self.origin(&established);
             let newer = async {
-                while let Some(session) = sessions.recv().await {
-                    let is_open = session.connection.close_reason().is_none();
-                    if is_open && self.origin(&session).replaces(&current) {
-                        return session;
+                while let Some(established) = connections.recv().await {
+                    let is_open = established.connection.close_reason().is_none();
+                    if is_open && self.origin(&established).replaces(&current) {
+                        return established;
                     }
-                    session.close();
+                    established.close();
                 }
                 std::future::pending().await
             };
-            match session.run(peer, &self.inbox, &peer.stop, newer).await {
-                SessionEnd::Stopped => return,
-                SessionEnd::Replaced(session) => next = Some(session),
-                SessionEnd::Lost(error) => {
+            match established.run(peer, &self.events, &peer.stop, newer).await {
+                ConnectionEnd::Stopped => return,
+                ConnectionEnd::Replaced(established) => next = Some(established),
+                ConnectionEnd::Lost(error) => {
                     let lasted = current.opened_at.elapsed();
-                    if lasted >= SESSION_MIN && !error.is_protocol_error() {
+                    if lasted >= STABLE_AFTER && !error.is_protocol_error() {
                         backoff = Backoff::default();
                         outage = Outage::new(Instant::now());
                     }
@@ -139,13 +139,13 @@ impl Connector {
             connection.close(CLOSE_PROTOCOL_ERROR, error.to_string().as_bytes());
             return Err(error.into());
         }
-        let session = PeerConnection::establish(connection.clone(), began_at, timeout).await;
+        let established = PeerConnection::establish(connection.clone(), began_at, timeout).await;
         if let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason() {
             let is_removed = close.error_code == CLOSE_REMOVED;
-            peer.says_removed.store(is_removed, Ordering::Relaxed);
+            peer.reported_removal.store(is_removed, Ordering::Relaxed);
         }
         // Fails only when the network stops.
-        let _is_sent = self.sessions.send(session?).await.is_ok();
+        let _is_sent = self.connections.send(established?).await.is_ok();
         Ok(())
     }
 
@@ -154,11 +154,11 @@ impl Connector {
         NodeId::of(&self.dialer.config.node) < self.dialer.peer.node
     }
 
-    fn origin(&self, session: &PeerConnection) -> Origin {
+    fn origin(&self, established: &PeerConnection) -> Origin {
         Origin {
-            is_from_smaller: session.connection.side().is_client() == self.is_smaller(),
-            began_at: session.began_at,
-            opened_at: session.opened_at,
+            is_from_smaller: established.connection.side().is_client() == self.is_smaller(),
+            began_at: established.began_at,
+            opened_at: established.opened_at,
         }
     }
 
@@ -184,7 +184,7 @@ impl Connector {
     }
 }
 
-/// Who dialed a session, and when.
+/// Who dialed a connection, and when.
 #[derive(Clone, Copy, Debug)]
 struct Origin {
     is_from_smaller: bool,
@@ -196,7 +196,7 @@ impl Origin {
     /// Whether a new connection replaces the current one. Both nodes reach the same decision:
     ///
     /// - Of two connections that one node dialed, the later one stays, because a node dials only after losing its connection.
-    /// - If both nodes dialed at the same time, the session of the smaller id stays.
+    /// - If both nodes dialed at the same time, the connection of the smaller id stays.
     /// - The larger node (by id) sees an incoming connection open before the smaller node does, and dials only without one. So if
     ///   it began to dial after the current connection was open, it has lost that connection, for example in a restart.
     fn replaces(&self, current: &Self) -> bool {
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_sessions_one_stays_whichever_comes_first() {
+    fn the_same_of_two_connections_stays_in_either_order() {
         let at_the_same_time = [origin(true, 0, 10), origin(false, 5, 12)];
         let redialed = [origin(true, 20, 30), origin(true, 0, 10)];
         let redialed_by_larger = [origin(false, 20, 30), origin(false, 0, 10)];

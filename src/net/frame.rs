@@ -42,7 +42,7 @@ pub(super) enum FrameError {
     Empty,
     /// A message begins after [`LAST_MESSAGE_AT_MAX`].
     #[error("a frame with too many messages")]
-    Crowded,
+    TooManyMessages,
     #[error(
         "cannot decode a message ({0}): the peer may be of a later release, see `sterna upgrade status`"
     )]
@@ -272,7 +272,7 @@ fn read_messages(payload: &[u8], messages: &mut Vec<Message>) -> Result<usize, F
     let mut rest = payload;
     while !rest.is_empty() {
         if payload.len() - rest.len() > LAST_MESSAGE_AT_MAX {
-            return Err(FrameError::Crowded);
+            return Err(FrameError::TooManyMessages);
         }
         let message;
         (message, rest) = codec::decode_within(MESSAGE_VERSION, rest, &mut memory)?;
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_back_plain_and_packed() {
+    fn messages_round_trip_plain_and_compressed() {
         let sent: Vec<Message> = (0..200u8)
             .map(|id| large(u32::from(id), vec![id; usize::from(id) * 20]))
             .collect();
@@ -312,16 +312,16 @@ mod tests {
             buffer.push(message, usize::MAX).unwrap();
         }
         let plain = buffer.take();
-        let packed = FrameCompressor::new().unwrap().compress(plain.clone());
-        assert!(packed.len() * 5 < plain.len(), "{}", packed.len());
+        let compressed = FrameCompressor::new().unwrap().compress(plain.clone());
+        assert!(compressed.len() * 5 < plain.len(), "{}", compressed.len());
         for step in [1, 7, 1400, usize::MAX] {
             assert_eq!(read_all(&plain, step).unwrap(), sent);
-            assert_eq!(read_all(&packed, step).unwrap(), sent);
+            assert_eq!(read_all(&compressed, step).unwrap(), sent);
         }
     }
 
     #[test]
-    fn chance_is_not_made_longer_by_packing() {
+    fn compression_does_not_make_random_data_longer() {
         let mut rng = fastrand::Rng::with_seed(1);
         let value = (0..5000).map(|_| rng.u8(..)).collect();
         let mut buffer = FrameBuffer::default();
@@ -377,12 +377,12 @@ mod tests {
 
     /// Returns the error for a compressed payload, and the memory that was allocated to find it.
     fn refused(payload: &[u8]) -> (FrameError, u64) {
-        let packed = zstd::bulk::compress(payload, 1).unwrap();
+        let compressed = zstd::bulk::compress(payload, 1).unwrap();
         let mut frame = BytesMut::new();
-        frame.put_u32_le(u32::try_from(packed.len() + 4).unwrap());
+        frame.put_u32_le(u32::try_from(compressed.len() + 4).unwrap());
         frame.put_u8(COMPRESSED);
         frame.put_u32_le(u32::try_from(payload.len()).unwrap());
-        frame.extend_from_slice(&packed);
+        frame.extend_from_slice(&compressed);
         assert!(frame.len() < 20_000, "{} bytes", frame.len());
         let mut error = None;
         let read = || error = read_all(&frame, usize::MAX).err();
@@ -395,7 +395,7 @@ mod tests {
         let one = codec::encode(MESSAGE_VERSION, &small(1)).unwrap();
         let payload = one.repeat(FRAME_BYTES_MAX / one.len());
         let (error, spent) = refused(&payload);
-        assert!(matches!(error, FrameError::Crowded), "{error}");
+        assert!(matches!(error, FrameError::TooManyMessages), "{error}");
         assert!(spent < 2 * FRAME_BYTES_MAX as u64, "{spent} bytes");
     }
 
@@ -419,8 +419,8 @@ mod tests {
             "{error}"
         );
         // A list takes up to three times its length while it grows.
-        let most = 4 * codec::memory_max(payload.len());
-        assert!(spent < u64::try_from(most).unwrap(), "{spent} bytes");
+        let limit = 4 * codec::memory_max(payload.len());
+        assert!(spent < u64::try_from(limit).unwrap(), "{spent} bytes");
     }
 
     #[test]

@@ -19,11 +19,11 @@ use super::identity::{Identity, expiry, verify};
 /// Accepts TLS connections of clients. They may have a certificate of the cluster's CA.
 pub struct HttpTls {
     cluster: String,
-    current: ArcSwap<Current>,
+    current: ArcSwap<Credentials>,
 }
 
 /// The TLS configuration that is derived from the current identity.
-struct Current {
+struct Credentials {
     config: Arc<ServerConfig>,
     clients: Arc<dyn ClientCertVerifier>,
 }
@@ -35,7 +35,7 @@ pub struct AdminCertificate {
     chain: Vec<CertificateDer<'static>>,
     expires: u64,
     /// The configuration under which the certificate was verified.
-    checked: Arc<Current>,
+    verified_with: Arc<Credentials>,
     tls: Arc<HttpTls>,
 }
 
@@ -73,7 +73,7 @@ impl AdminCertificate {
             return Err(AdminError::Expired);
         }
         let current = self.tls.current.load();
-        if !Arc::ptr_eq(&current, &self.checked)
+        if !Arc::ptr_eq(&current, &self.verified_with)
             && verify(&*current.clients, &self.chain, now_s).is_err()
         {
             return Err(AdminError::OtherCa);
@@ -96,7 +96,7 @@ impl HttpTls {
     pub fn new(identity: &Identity) -> Result<Self, rustls::Error> {
         Ok(Self {
             cluster: identity.name().cluster.clone(),
-            current: ArcSwap::from_pointee(Current::new(identity)?),
+            current: ArcSwap::from_pointee(Credentials::new(identity)?),
         })
     }
 
@@ -118,16 +118,16 @@ impl HttpTls {
         let stream = acceptor.accept(stream).await?;
         let (_, connection) = stream.get_ref();
         let chain = connection.peer_certificates().unwrap_or_default();
-        let admin = chain.first().and_then(|own| {
+        let admin = chain.first().and_then(|leaf| {
             Some(Box::new(AdminCertificate {
-                name: admin_of(own, &self.cluster)?,
+                name: admin_of(leaf, &self.cluster)?,
                 chain: chain
                     .iter()
                     .cloned()
                     .map(CertificateDer::into_owned)
                     .collect(),
-                expires: expiry(own)?,
-                checked: current,
+                expires: expiry(leaf)?,
+                verified_with: current,
                 tls: Arc::clone(self),
             }))
         });
@@ -135,7 +135,7 @@ impl HttpTls {
     }
 }
 
-impl Current {
+impl Credentials {
     fn new(identity: &Identity) -> Result<Self, rustls::Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let clients =
@@ -143,11 +143,11 @@ impl Current {
                 .allow_unauthenticated()
                 .build()
                 .map_err(|error| rustls::Error::General(error.to_string()))?;
-        let own = (&identity.chain, &identity.key);
+        let node = (&identity.chain, &identity.key);
         let (chain, key) = identity
             .http
             .as_ref()
-            .map_or(own, |(chain, key)| (chain, key));
+            .map_or(node, |(chain, key)| (chain, key));
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(Arc::clone(&clients))

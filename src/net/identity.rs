@@ -166,11 +166,11 @@ impl Identity {
         }
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .map_err(|error| pem_error("key", "the node's key file", &error))?;
-        let own = chain.first().ok_or(IdentityError::Unnamed)?;
-        let name = PeerName::of(own).ok_or(IdentityError::Unnamed)?;
+        let leaf = chain.first().ok_or(IdentityError::Unnamed)?;
+        let name = PeerName::of(leaf).ok_or(IdentityError::Unnamed)?;
         check_key(&name.node, &chain, &key)?;
         Ok(Self {
-            expires: expiry(own).unwrap_or(0),
+            expires: expiry(leaf).unwrap_or(0),
             cas,
             chain,
             key,
@@ -246,12 +246,12 @@ impl Identity {
 
     /// Whether clients accept the node's certificate at this host name or IP address.
     pub fn is_valid_for(&self, host: &str) -> bool {
-        let own = self
+        let leaf = self
             .chain
             .first()
-            .and_then(|own| ParsedCertificate::try_from(own).ok());
-        own.zip(ServerName::try_from(host).ok())
-            .is_some_and(|(own, host)| rustls::client::verify_server_name(&own, &host).is_ok())
+            .and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+        leaf.zip(ServerName::try_from(host).ok())
+            .is_some_and(|(leaf, host)| rustls::client::verify_server_name(&leaf, &host).is_ok())
     }
 
     /// The names in the certificate.
@@ -289,11 +289,13 @@ pub(super) fn verify(
     chain: &[CertificateDer<'_>],
     now_s: u64,
 ) -> Result<(), rustls::Error> {
-    let (own, others) = chain
+    let (leaf, intermediates) = chain
         .split_first()
         .ok_or(rustls::Error::NoCertificatesPresented)?;
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
-    verifier.verify_client_cert(own, others, now).map(drop)
+    verifier
+        .verify_client_cert(leaf, intermediates, now)
+        .map(drop)
 }
 
 fn read_advice(error: &io::Error) -> &'static str {

@@ -117,12 +117,12 @@ mod tests {
     async fn death_is_told_from_a_lost_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let life = async {
+        let process = async {
             // The first connection is lost, but the process lives.
             drop(listener.accept().await.unwrap());
             drop(listener.accept().await.unwrap());
             drop(listener);
         };
-        tokio::join!(process_end(address), life);
+        tokio::join!(process_end(address), process);
     }
 }

@@ -18,7 +18,7 @@ use crate::net::lane::Lane;
 
 use super::accept::{Acceptor, Attempts, InboundPeers};
 use super::config::{NetConfig, NetEvent, NetStats, PeerInfo};
-use super::connection::{CLOSE_STOPPING, Inbox};
+use super::connection::{CLOSE_STOPPING, EventSender};
 use super::connector::Connector;
 use super::dial::Dialer;
 use super::identity::{Identity, PeerName};
@@ -65,7 +65,7 @@ pub struct Network {
     trusted: Arc<TrustedPeers>,
     peers: ArcSwap<Peers>,
     inbound: Arc<InboundPeers>,
-    inbox: Inbox,
+    events: EventSender,
     tls: Arc<Tls>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -100,7 +100,7 @@ impl Network {
         let network = Self {
             peers: ArcSwap::default(),
             inbound: Arc::default(),
-            inbox: Inbox::new(events, config.received_bytes_max),
+            events: EventSender::new(events, config.received_bytes_max),
             config: Arc::new(config),
             endpoint,
             trusted,
@@ -169,8 +169,8 @@ impl Network {
         if !peer.is_remote {
             self.tasks.spawn(liveness::watch(Arc::clone(&peer)));
         }
-        let (sessions, receiver) = mpsc::channel(1);
-        self.inbound.add(Arc::clone(&peer), sessions.clone());
+        let (connections, receiver) = mpsc::channel(1);
+        self.inbound.add(Arc::clone(&peer), connections.clone());
         let connector = Connector {
             dialer: Dialer {
                 config: Arc::clone(&self.config),
@@ -179,8 +179,8 @@ impl Network {
                 peer,
             },
             trusted: Arc::clone(&self.trusted),
-            inbox: self.inbox.clone(),
-            sessions,
+            events: self.events.clone(),
+            connections,
             tasks: self.tasks.clone(),
         };
         self.tasks.spawn(Arc::new(connector).run(receiver));
@@ -211,9 +211,9 @@ impl Network {
         let peers = self.peers.load();
         let has_regions = peers.present.values().any(|peer| peer.is_remote);
         let others = peers.present.values();
-        let mut asked = others.filter(|peer| peer.is_remote || !has_regions);
-        let is_connected = asked.clone().any(|peer| peer.stats().is_connected);
-        !is_connected && asked.any(|peer| peer.says_removed.load(Ordering::Relaxed))
+        let mut witnesses = others.filter(|peer| peer.is_remote || !has_regions);
+        let is_connected = witnesses.clone().any(|peer| peer.stats().is_connected);
+        !is_connected && witnesses.any(|peer| peer.reported_removal.load(Ordering::Relaxed))
     }
 
     /// Uses another certificate, or another CA, for all new connections.

@@ -32,7 +32,7 @@ pub(super) struct Peer {
     /// The peer's address on the current or last connection.
     pub(super) last_address: watch::Sender<Option<SocketAddr>>,
     /// Whether the peer refused the last connection because this node was removed from the cluster.
-    pub(super) says_removed: AtomicBool,
+    pub(super) reported_removal: AtomicBool,
     /// Cancelled when the node stops, or the peer is removed.
     pub(super) stop: CancellationToken,
     lanes: [LaneQueue; Lane::ALL.len()],
@@ -94,7 +94,7 @@ impl Peer {
             own_name: config.node.clone(),
             addresses: watch::Sender::new(info.addresses),
             last_address: watch::Sender::default(),
-            says_removed: AtomicBool::new(false),
+            reported_removal: AtomicBool::new(false),
             stop,
             lanes: Lane::ALL.map(queue),
             counters: Counters::default(),
@@ -152,7 +152,7 @@ impl Peer {
     /// Sets the current connection. From now on messages are queued.
     pub(super) fn open(&self, connection: &Connection) {
         add(&self.counters.connects, 1);
-        self.says_removed.store(false, Ordering::Relaxed);
+        self.reported_removal.store(false, Ordering::Relaxed);
         let address = canonical(connection.remote_address());
         self.last_address.send_replace(Some(address));
         let before = self.lock().connection.replace(connection.clone());

@@ -319,7 +319,7 @@ impl Credentials {
                 .map_err(|error| rustls::Error::General(error.to_string()))?;
         let verifier = AcceptVerifier {
             chain,
-            own: identity.name().clone(),
+            own_name: identity.name().clone(),
             trusted: Arc::clone(trusted),
         };
         let mut config = rustls::ServerConfig::builder_with_provider(Arc::clone(provider))
@@ -355,7 +355,7 @@ fn chain_error(error: &rustls::Error) -> rustls::Error {
 /// Verifies the peer of an incoming connection.
 struct AcceptVerifier {
     chain: Arc<dyn ClientCertVerifier>,
-    own: PeerName,
+    own_name: PeerName,
     trusted: Arc<TrustedPeers>,
 }
 
@@ -384,7 +384,7 @@ impl ClientCertVerifier for AcceptVerifier {
             // A removed node is told of its removal after the handshake.
             Ok(_) | Err(CertificateError::Removed { .. }) => Ok(verified),
             // This node's doctor. Anybody else with this name is refused after the handshake.
-            Err(CertificateError::Unknown { name }) if name == self.own => Ok(verified),
+            Err(CertificateError::Unknown { name }) if name == self.own_name => Ok(verified),
             Err(error) => Err(name_error(error)),
         }
     }

@@ -40,7 +40,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum time between two attempts to reach a peer.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// Limit of concurrent incoming probes, and of remembered remote addresses.
-const VISITS_MAX: usize = 1024;
+const INCOMING_MAX: usize = 1024;
 /// The TLS alert for an unknown ALPN protocol.
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
@@ -138,12 +138,12 @@ impl Prober {
         self.endpoint.set_server_config(Some(config));
         let tcp = liveness::listen(self.endpoint.local_addr()?, CancellationToken::new());
         let udp = async {
-            let mut visits = FuturesUnordered::new();
+            let mut probes = FuturesUnordered::new();
             loop {
                 tokio::select! {
-                    Some(_) = visits.next() => {}
-                    incoming = self.endpoint.accept(), if visits.len() < VISITS_MAX => match incoming {
-                        Some(incoming) => visits.push(self.on_incoming(incoming)),
+                    Some(_) = probes.next() => {}
+                    incoming = self.endpoint.accept(), if probes.len() < INCOMING_MAX => match incoming {
+                        Some(incoming) => probes.push(self.on_incoming(incoming)),
                         None => return,
                     },
                 }
@@ -156,7 +156,7 @@ impl Prober {
     async fn on_incoming(&self, incoming: Incoming) -> Option<()> {
         let address = canonical(incoming.remote_address());
         let note = |addresses: &mut BTreeSet<SocketAddr>| {
-            addresses.len() < VISITS_MAX && addresses.insert(address)
+            addresses.len() < INCOMING_MAX && addresses.insert(address)
         };
         if !incoming.remote_address_validated() {
             (self.inbound).send_if_modified(|inbound| note(&mut inbound.heard));
@@ -166,12 +166,12 @@ impl Prober {
         let connection = incoming.await;
         (self.inbound).send_if_modified(|inbound| note(&mut inbound.connected));
         let connection = connection.ok()?;
-        let visitor = self
+        let caller = self
             .trusted
             .identify(&certificate(&connection).ok()?)
             .ok()?;
         status::answer(&connection, PeerStatus::default()).await?;
-        (self.inbound).send_if_modified(|inbound| inbound.visitors.insert(visitor));
+        (self.inbound).send_if_modified(|inbound| inbound.visitors.insert(caller));
         Some(())
     }
 

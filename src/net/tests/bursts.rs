@@ -54,9 +54,9 @@ async fn burst(from: &TestNode, to: &mut TestNode) -> (Duration, u64) {
 async fn a_burst_after_small_messages_does_not_flood_a_narrow_link() {
     let (_cluster, first, mut second) = pair(70, 20, 0.0).await;
     let message = large(0, random(5_000));
-    let mut pace = interval(Duration::from_millis(5));
+    let mut ticks = interval(Duration::from_millis(5));
     for _ in 0..600 {
-        pace.tick().await;
+        ticks.tick().await;
         first.network.send(second.id, Lane::Changes, &message);
     }
     second.messages(600).await;

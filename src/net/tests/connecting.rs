@@ -14,7 +14,7 @@ use crate::net::wan::Wan;
 use crate::placement::LinkShape;
 
 use super::harness::{Cluster, Logs, TestNode, soon, talk};
-use super::hostile::InboundPeer;
+use super::hostile::FaultyPeer;
 
 /// A socket that never answers.
 fn silent() -> UdpSocket {
@@ -184,7 +184,7 @@ async fn totals_include_removed_peers() {
 #[tokio::test]
 async fn earlier_release_that_refuses_the_direction_is_waited_for() {
     let (logs, _guard) = Logs::capture();
-    let (earlier, mut node) = InboundPeer::new();
+    let (earlier, mut node) = FaultyPeer::new();
     let server = ServerConfig::with_crypto(earlier.tls().server());
     earlier.endpoint.set_server_config(Some(server));
     for _ in 0..3 {

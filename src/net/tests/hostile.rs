@@ -14,12 +14,12 @@ use crate::net::tls::{Tls, TrustedPeers};
 use super::harness::{Cluster, TestNode, small, soon};
 
 /// A misbehaving peer with the valid certificate of the first node.
-pub(super) struct InboundPeer {
+pub(super) struct FaultyPeer {
     pub(super) endpoint: Endpoint,
     cluster: Cluster,
 }
 
-impl InboundPeer {
+impl FaultyPeer {
     pub(super) fn new() -> (Self, TestNode) {
         let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
         cluster.warn_after = Duration::from_secs(10);
@@ -71,7 +71,7 @@ impl InboundPeer {
 
 #[tokio::test]
 async fn bad_frames_close_the_connection_and_nothing_else() {
-    let (caller, mut node) = InboundPeer::new();
+    let (caller, mut node) = FaultyPeer::new();
     let tags = [0, 1, 2, 3, 4];
     for (bytes, reason) in [
         (&[0xff, 0xff, 0xff, 0x7f, 0][..], "beyond the limit"),
@@ -81,8 +81,8 @@ async fn bad_frames_close_the_connection_and_nothing_else() {
         (&[2, 0, 0, 0, 0, 1, 0xee], "garbled"),
         (&[5, 0, 0, 0, 1, 200, 0, 0, 0, 77], "does not unpack"),
     ] {
-        let said = caller.provoke(tags, bytes).await;
-        assert!(said.contains(reason), "{said}");
+        let close_reason = caller.provoke(tags, bytes).await;
+        assert!(close_reason.contains(reason), "{close_reason}");
         node.connected(1).await;
         node.disconnected().await;
     }
@@ -90,17 +90,17 @@ async fn bad_frames_close_the_connection_and_nothing_else() {
 
 #[tokio::test]
 async fn bad_lanes_close_the_connection_before_it_counts() {
-    let (caller, mut node) = InboundPeer::new();
+    let (caller, mut node) = FaultyPeer::new();
     for tags in [[0, 1, 2, 3, 3], [0, 1, 2, 3, 9]] {
-        let said = caller.provoke(tags, &[]).await;
-        assert!(said.contains("second lane"), "{said}");
+        let close_reason = caller.provoke(tags, &[]).await;
+        assert!(close_reason.contains("second lane"), "{close_reason}");
     }
     assert!(node.events.try_recv().is_err());
 }
 
 #[tokio::test]
 async fn random_frames_never_bring_a_node_down() {
-    let (caller, mut node) = InboundPeer::new();
+    let (caller, mut node) = FaultyPeer::new();
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);

@@ -78,7 +78,7 @@ impl AsyncUdpSocket for KillableSocket {
 }
 
 #[tokio::test]
-async fn a_killed_nodes_connections_are_ended_by_its_next_life() {
+async fn a_killed_nodes_connections_are_ended_by_its_next_process() {
     let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
     // During this test, only a reset by the next process can end a connection.
     cluster.idle_timeout = Duration::from_mins(10);

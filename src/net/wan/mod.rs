@@ -124,9 +124,13 @@ impl Wan {
         self.unknown_address.notified().await;
     }
 
-    /// Wraps the UDP socket of a node in region `own`. Datagrams to addresses in other regions pass the emulated links. Others are
+    /// Wraps the UDP socket of a node in region `own_region`. Datagrams to addresses in other regions pass the emulated links. Others are
     /// sent at once. Must be called in a tokio runtime.
-    pub fn socket(&self, socket: UdpSocket, own: RegionId) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    pub fn socket(
+        &self,
+        socket: UdpSocket,
+        own_region: RegionId,
+    ) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let inner = TokioRuntime.wrap_udp_socket(socket)?;
         let queue = Arc::new(DelayQueue::default());
         let (delayed, sender) = (Arc::clone(&queue), Arc::clone(&inner));
@@ -134,7 +138,7 @@ impl Wan {
             .name("sterna-wan".to_owned())
             .spawn(move || delayed.deliver(&*sender))?;
         let wan = self.clone();
-        Ok(Arc::new(WanSocket::new(inner, wan, own, queue)))
+        Ok(Arc::new(WanSocket::new(inner, wan, own_region, queue)))
     }
 
     fn set_cut(&self, a: RegionId, b: RegionId, is_cut: bool) -> bool {

@@ -23,14 +23,14 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 pub(super) struct WanSocket {
     inner: Arc<dyn AsyncUdpSocket>,
     wan: Wan,
-    own: RegionId,
+    own_region: RegionId,
     queue: Arc<DelayQueue>,
 }
 
 impl fmt::Debug for WanSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("WanSocket")
-            .field("own", &self.own)
+            .field("own", &self.own_region)
             .finish_non_exhaustive()
     }
 }
@@ -39,19 +39,19 @@ impl WanSocket {
     pub(super) fn new(
         inner: Arc<dyn AsyncUdpSocket>,
         wan: Wan,
-        own: RegionId,
+        own_region: RegionId,
         queue: Arc<DelayQueue>,
     ) -> Self {
         Self {
             inner,
             wan,
-            own,
+            own_region,
             queue,
         }
     }
 
     fn pass(&self, now: Instant, to: RegionId, transmit: &Transmit<'_>, contents: &[u8]) -> bool {
-        match self.wan.pass(now, self.own, to, contents.len()) {
+        match self.wan.pass(now, self.own_region, to, contents.len()) {
             Delivery::Immediate => return false,
             Delivery::Lost => {}
             Delivery::At(due) => {
@@ -62,7 +62,7 @@ impl WanSocket {
                     contents: contents.into(),
                 };
                 if !self.queue.push(due, datagram) {
-                    self.wan.count_lost(self.own, to);
+                    self.wan.count_lost(self.own_region, to);
                 }
             }
         }
@@ -83,7 +83,7 @@ impl AsyncUdpSocket for WanSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let region = self.wan.region_of(transmit.destination);
-        let Some(to) = region.filter(|region| *region != self.own) else {
+        let Some(to) = region.filter(|region| *region != self.own_region) else {
             return self.inner.try_send(transmit);
         };
         let now = Instant::now();
