@@ -256,8 +256,8 @@ impl EventLoop {
                 Output::Query(number, partition, query) => {
                     queries.push((number, partition, query));
                 }
-                Output::Evaluate(number, partition, batch) => {
-                    self.shared.store.evaluate(number, partition, batch);
+                Output::Evaluate(number, partition, round) => {
+                    self.shared.store.evaluate(number, partition, round);
                 }
                 Output::ReadSnapshot(partition, to, part) => {
                     self.shared.store.read_snapshot_part(partition, to, part);

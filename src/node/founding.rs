@@ -176,12 +176,12 @@ impl Founding {
     pub(super) fn set_version(&self, own: VersionReport, network: &Network) {
         self.lock().own = Some(own);
         self.has_version.store(true, Ordering::Release);
-        self.tell_all(network);
+        self.broadcast_version(network);
     }
 
     /// Sends this node's cluster version to all peers. If it has none, they answer with theirs.
-    pub(super) fn tell_all(&self, network: &Network) {
-        self.tell(network, |_| true);
+    pub(super) fn broadcast_version(&self, network: &Network) {
+        self.send_version(network, |_| true);
     }
 
     pub(super) fn on_available(&self, now: Time) {
@@ -196,7 +196,7 @@ impl Founding {
     }
 
     pub(super) fn on_connected(&self, peer: NodeId, network: &Network) {
-        self.tell(network, |node| node == peer);
+        self.send_version(network, |node| node == peer);
     }
 
     pub(super) fn on_disconnected(&self, peer: NodeId) {
@@ -206,11 +206,11 @@ impl Founding {
     pub(super) fn on_report(&self, from: NodeId, report: Option<VersionReport>, network: &Network) {
         self.lock().reports.insert(from, report);
         if report.is_none() && self.has_version() {
-            self.tell(network, |node| node == from);
+            self.send_version(network, |node| node == from);
         }
     }
 
-    fn tell(&self, network: &Network, is_receiver: impl Fn(NodeId) -> bool) {
+    fn send_version(&self, network: &Network, is_receiver: impl Fn(NodeId) -> bool) {
         // The lock is held while sending, so that "no cluster version" never follows a cluster version.
         let state = self.lock();
         let message = Message::ClusterVersion(state.own);

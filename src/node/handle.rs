@@ -126,12 +126,12 @@ impl InFlightPermit {
     fn take(shared: &Arc<NodeState>, keyspace: KeyspaceId) -> Option<Self> {
         let layout = shared.layout.load();
         let (limit, is_strong) = (layout.limits.requests_max, layout.is_strong(keyspace));
-        let has_room = shared.in_flight.fetch_add(1, Ordering::Relaxed) < limit;
+        let is_below_limit = shared.in_flight.fetch_add(1, Ordering::Relaxed) < limit;
         let has_share = !is_strong
             || shared.strong_in_flight.fetch_add(1, Ordering::Relaxed) < limit.div_ceil(2);
         let shared = Arc::clone(shared);
         let permit = Self { shared, is_strong };
-        (has_room && has_share).then_some(permit)
+        (is_below_limit && has_share).then_some(permit)
     }
 }
 

@@ -7,7 +7,7 @@ use sterna_core::KeyspaceId;
 use tokio::sync::Notify;
 
 /// If more bytes wait, one [`Stale::All`] replaces them.
-const WAITING_BYTES_MAX: usize = 4 << 20;
+const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// The memory overhead of a queued key, in bytes.
 const KEY_BYTES: usize = 64;
 
@@ -23,12 +23,12 @@ pub enum Stale {
 /// The invalidations that wait for one client. It has a single consumer.
 #[derive(Debug, Default)]
 pub struct Inbox {
-    waiting: Mutex<Waiting>,
+    queue: Mutex<Queue>,
     filled: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct Queue {
     items: Vec<Stale>,
     bytes: usize,
 }
@@ -46,14 +46,14 @@ impl Stale {
 impl Inbox {
     /// Adds an invalidation.
     pub fn push(&self, stale: Stale) {
-        let mut waiting = self.lock();
-        waiting.bytes += stale.size();
-        if waiting.bytes > WAITING_BYTES_MAX {
-            (waiting.items, waiting.bytes) = (vec![Stale::All], KEY_BYTES);
+        let mut queue = self.lock();
+        queue.bytes += stale.size();
+        if queue.bytes > QUEUE_BYTES_MAX {
+            (queue.items, queue.bytes) = (vec![Stale::All], KEY_BYTES);
         } else {
-            waiting.items.push(stale);
+            queue.items.push(stale);
         }
-        drop(waiting);
+        drop(queue);
         self.filled.notify_one();
     }
 
@@ -69,8 +69,8 @@ impl Inbox {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -123,24 +123,24 @@ impl Handle {
             shared.open_inquiry(target, InquiryBody::Question(question));
         let began = Instant::now();
         // The routes on which an answer may still come.
-        let (mut ways, mut reply) = (0, None);
+        let (mut routes, mut reply) = (0, None);
         if let Some(peer) = direct
             && shared.send_inquiry(target, inquiry.clone())
         {
-            let patience = (2 * peer.rtt + RELAY_AFTER).min(timeout / 2);
-            reply = timeout_at(began + patience, replies.recv())
+            let direct_timeout = (2 * peer.rtt + RELAY_AFTER).min(timeout / 2);
+            reply = timeout_at(began + direct_timeout, replies.recv())
                 .await
                 .ok()
                 .flatten();
-            ways += 1;
+            routes += 1;
         }
         if reply.is_none() {
             let relays = shared.relays(target).into_iter();
-            ways += relays
+            routes += relays
                 .filter(|relay| shared.send_inquiry(*relay, inquiry.clone()))
                 .count();
         }
-        for _ in 0..ways {
+        for _ in 0..routes {
             if reply.is_none() {
                 reply = timeout_at(began + timeout, replies.recv())
                     .await

@@ -118,11 +118,11 @@ impl NodeState {
             let count = u32::try_from(count).unwrap_or(u32::MAX);
             state.subscriptions.set_own(topic, count);
         }
-        self.tell_counts(&mut state.subscriptions);
+        self.send_counts(&mut state.subscriptions);
     }
 
     /// Sends other nodes the local subscriber counts that they do not know yet.
-    fn tell_counts(&self, subscriptions: &mut Subscriptions) {
+    fn send_counts(&self, subscriptions: &mut Subscriptions) {
         for peer in subscriptions.uninformed(&self.layout.load()) {
             while let Some(counts) = subscriptions.next_counts(peer) {
                 let message = Message::Subscribers(counts.clone());
@@ -225,12 +225,12 @@ pub(super) async fn run(
             Some(NetEvent::Connected { peer }) => {
                 let subscriptions = &mut shared.pubsub.write().subscriptions;
                 subscriptions.on_connected(peer);
-                shared.tell_counts(subscriptions);
+                shared.send_counts(subscriptions);
             }
             Some(NetEvent::Disconnected { peer }) => {
                 shared.pubsub.write().subscriptions.on_disconnected(peer);
             }
-            None => shared.tell_counts(&mut shared.pubsub.write().subscriptions),
+            None => shared.send_counts(&mut shared.pubsub.write().subscriptions),
         }
     }
 }

@@ -143,7 +143,7 @@ impl RunningNode {
         let store_options = StoreOptions {
             node: options.node,
             partitions: topology.partitions,
-            own: layout.own_partitions(),
+            own_partitions: layout.own_partitions(),
             limits: topology.limits.clone(),
             cache: options.cache,
             cores: Cores::detect(),

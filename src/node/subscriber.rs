@@ -12,13 +12,13 @@ use tokio_util::sync::CancellationToken;
 use super::handle::NodeState;
 
 /// Limit of the queued messages of a subscriber in bytes, as in Redis.
-const WAITING_BYTES_MAX: usize = 32 << 20;
+const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// The memory overhead of a queued message, in bytes.
 const DELIVERY_BYTES: usize = 128;
 /// The memory overhead of a subscription, in bytes.
 const SUBSCRIPTION_BYTES: usize = 512;
 /// [`Subscriber::take`] stops at this size, because messages that were taken no longer count towards the limit.
-const TAKEN_BYTES_FULL: usize = 64 << 10;
+const BATCH_BYTES_FULL: usize = 64 << 10;
 
 /// A client that may subscribe to channels. Its subscriptions end when it is dropped.
 #[derive(Debug)]
@@ -46,21 +46,21 @@ pub struct Delivery {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "the client reads too slowly: more than {} MiB of published messages were waiting for it",
-    WAITING_BYTES_MAX >> 20
+    QUEUE_BYTES_MAX >> 20
 )]
 pub struct TooSlow;
 
 /// The messages that wait for a subscriber.
 #[derive(Debug, Default)]
 pub(super) struct Mailbox {
-    waiting: Mutex<Waiting>,
+    queue: Mutex<Queue>,
     filled: Notify,
     /// Cancelled when the queue overflows.
     too_slow: CancellationToken,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct Queue {
     deliveries: VecDeque<Delivery>,
     bytes: usize,
 }
@@ -108,16 +108,16 @@ impl Subscriber {
 
     /// Takes the next messages, if any are there.
     pub fn take(&self) -> Option<Vec<Delivery>> {
-        let mut waiting = self.mailbox.lock();
+        let mut queue = self.mailbox.lock();
         let mut taken = Vec::new();
         let mut bytes = 0;
-        while bytes < TAKEN_BYTES_FULL
-            && let Some(delivery) = waiting.deliveries.pop_front()
+        while bytes < BATCH_BYTES_FULL
+            && let Some(delivery) = queue.deliveries.pop_front()
         {
             bytes += delivery.size();
             taken.push(delivery);
         }
-        waiting.bytes -= bytes;
+        queue.bytes -= bytes;
         (!taken.is_empty()).then_some(taken)
     }
 
@@ -172,19 +172,19 @@ impl Mailbox {
         if self.too_slow.is_cancelled() {
             return;
         }
-        let mut waiting = self.lock();
-        waiting.bytes += delivery.size();
-        if waiting.bytes > WAITING_BYTES_MAX {
-            *waiting = Waiting::default();
+        let mut queue = self.lock();
+        queue.bytes += delivery.size();
+        if queue.bytes > QUEUE_BYTES_MAX {
+            *queue = Queue::default();
             self.too_slow.cancel();
         } else {
-            waiting.deliveries.push_back(delivery);
+            queue.deliveries.push_back(delivery);
         }
-        drop(waiting);
+        drop(queue);
         self.filled.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

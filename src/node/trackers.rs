@@ -38,7 +38,7 @@ pub struct Tracker {
     client: u64,
     prefixes: BTreeSet<Bytes>,
     inbox: Arc<Inbox>,
-    is_informed: watch::Receiver<bool>,
+    is_subscribed: watch::Receiver<bool>,
 }
 
 /// How much is tracked.
@@ -65,7 +65,7 @@ struct State {
 #[derive(Debug, Default)]
 struct Table {
     /// Whether the leaders report all changes.
-    is_informed: watch::Sender<bool>,
+    is_subscribed: watch::Sender<bool>,
     inboxes: BTreeMap<u64, Arc<Inbox>>,
     /// The id of each client's tracker.
     ids: BTreeMap<u64, u64>,
@@ -77,7 +77,7 @@ struct Table {
     /// The trackers of each `BCAST` prefix.
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
     /// The last evicted key. Eviction continues after it, round-robin.
-    evicted: Bytes,
+    eviction_cursor: Bytes,
     unused_since: Option<Time>,
 }
 
@@ -109,7 +109,7 @@ impl Trackers {
             client,
             prefixes: BTreeSet::new(),
             inbox,
-            is_informed: table.is_informed.subscribe(),
+            is_subscribed: table.is_subscribed.subscribe(),
         }
     }
 
@@ -160,8 +160,8 @@ impl Trackers {
             Invalidation::Changed(Changed::All) => table.invalidate_all(),
             Invalidation::Suspended | Invalidation::Resumed => {
                 table.invalidate_all();
-                let is_informed = invalidation == Invalidation::Resumed;
-                table.is_informed.send_replace(is_informed);
+                let is_subscribed = invalidation == Invalidation::Resumed;
+                table.is_subscribed.send_replace(is_subscribed);
             }
         }
     }
@@ -200,7 +200,10 @@ impl Tracker {
     /// Waits until the leaders report all changes.
     pub async fn informed(&mut self) {
         // The sender lives as long as its table has clients.
-        _ = self.is_informed.wait_for(|is_informed| *is_informed).await;
+        _ = self
+            .is_subscribed
+            .wait_for(|is_subscribed| *is_subscribed)
+            .await;
     }
 
     /// Tracks keys that the client is about to read. Invalidations that arrive from now on must reach it after the replies.
@@ -209,7 +212,7 @@ impl Tracker {
         let Some(table) = state.tables.get_mut(&self.keyspace) else {
             return;
         };
-        if *table.is_informed.borrow() {
+        if *table.is_subscribed.borrow() {
             for key in keys {
                 table.remember(key, self.id);
             }
@@ -334,14 +337,14 @@ impl Table {
         while self.readers.len() > keys_max
             || self.key_bytes + self.items * size_of::<u64>() > TABLE_BYTES_MAX
         {
-            let after = (Bound::Excluded(&self.evicted), Bound::Unbounded);
+            let after = (Bound::Excluded(&self.eviction_cursor), Bound::Unbounded);
             let later = self.readers.range::<Bytes, _>(after).next();
             let Some((key, _)) = later.or_else(|| self.readers.first_key_value()) else {
                 return;
             };
             let key = key.clone();
             self.invalidate_key(keyspace, &key, None);
-            self.evicted = key;
+            self.eviction_cursor = key;
         }
     }
 }

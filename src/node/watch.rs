@@ -26,11 +26,11 @@ use super::tasks::Tasks;
 /// How often a node looks for a new topology.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 /// How often a node without a cluster version asks the others for theirs.
-const FOUND_EVERY: Duration = Duration::from_millis(100);
+const ASK_VERSION_EVERY: Duration = Duration::from_millis(100);
 /// An empty file that a removed node leaves in its data directory.
 const REMOVED_FILE: &str = "removed";
 /// How often a node that has lost contact asks whether it was removed.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_REMOVAL_EVERY: Duration = Duration::from_secs(5);
 /// The pause between two announcements of this node's addresses. Doubles each time, in case two processes have the same name.
 const MOVE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const MOVE_PAUSE_MAX: Duration = Duration::from_mins(10);
@@ -98,14 +98,14 @@ pub(super) async fn watch(
         let every = if founding.has_version() {
             WATCH_EVERY
         } else {
-            FOUND_EVERY
+            ASK_VERSION_EVERY
         };
         let tick = handle.shared.clock.next_multiple_of(every);
         if stop.run_until_cancelled(tick).await.is_none() {
             return;
         }
         let mut is_removed = false;
-        if asked_at.elapsed() >= ASK_EVERY {
+        if asked_at.elapsed() >= CHECK_REMOVAL_EVERY {
             asked_at = Instant::now();
             is_removed = handle.shared.network.was_removed();
         }
@@ -138,7 +138,7 @@ impl Watch {
         if view.is_available() {
             shared.founding.on_available(now);
         }
-        shared.founding.tell_all(&shared.network);
+        shared.founding.broadcast_version(&shared.network);
         let (cluster_version, in_use) = match shared.founding.decide(&shared.network) {
             Decision::Found(cluster_version) => (cluster_version, cluster_version),
             Decision::Join(report) => (report.cluster_version, report.topology_version),
@@ -260,7 +260,7 @@ impl Watch {
         let is_paused = self
             .moved_at
             .is_some_and(|at| at.elapsed() < self.move_pause);
-        if is_paused || !self.has_moved || !handle.hears_home() {
+        if is_paused || !self.has_moved || !handle.is_connected_to_home() {
             return;
         }
         let moved = handle.try_change(MetadataChange::Move, handle.name(), false);
@@ -291,7 +291,7 @@ impl Watch {
         {
             self.reported = settled;
         }
-        if !handle.decides_about_changes(&revision) {
+        if !handle.leads_metadata(&revision) {
             return;
         }
         let progress = handle.change_progress().await;
@@ -337,7 +337,7 @@ impl Handle {
     }
 
     /// Whether this node is in the home region, or connected to it.
-    fn hears_home(&self) -> bool {
+    fn is_connected_to_home(&self) -> bool {
         let (home, topology) = (self.revision().home(), self.shared.topology.load());
         let is_home = |node| {
             topology
@@ -352,7 +352,7 @@ impl Handle {
     }
 
     /// Whether this node leads the topology's partition in the home region.
-    fn decides_about_changes(&self, revision: &Revision) -> bool {
+    fn leads_metadata(&self, revision: &Revision) -> bool {
         let topology = self.shared.topology.load();
         let region = topology.region_of(self.node());
         let partition = PartitionId {

@@ -54,12 +54,12 @@ impl Topology {
     pub fn take_addresses(&mut self, node: NodeId, file: &Self) {
         let nodes = self.regions.iter_mut().flat_map(|region| &mut region.nodes);
         for known in nodes.filter(|known| known.id == node) {
-            if let Some(own) = file.node(node) {
-                known.http.clone_from(&own.http);
-                known.peer.clone_from(&own.peer);
-                known.redis.clone_from(&own.redis);
-                known.redis_cluster.clone_from(&own.redis_cluster);
-                known.listen.clone_from(&own.listen);
+            if let Some(listed) = file.node(node) {
+                known.http.clone_from(&listed.http);
+                known.peer.clone_from(&listed.peer);
+                known.redis.clone_from(&listed.redis);
+                known.redis_cluster.clone_from(&listed.redis_cluster);
+                known.listen.clone_from(&listed.listen);
             }
         }
     }

@@ -132,9 +132,9 @@ impl Topology {
             }
             // A strong keyspace may have had fewer replicas than its `replication`.
             let regions = keyspace.regions.iter().filter_map(|id| self.region(*id));
-            let most = regions.map(|region| region.nodes.len()).max().unwrap_or(0);
-            let had = usize::from(old.replication).min(most);
-            if usize::from(keyspace.replication) < had && !keyspace.has_replication {
+            let nodes_max = regions.map(|region| region.nodes.len()).max().unwrap_or(0);
+            let replicas_before = usize::from(old.replication).min(nodes_max);
+            if usize::from(keyspace.replication) < replicas_before && !keyspace.has_replication {
                 return Err(format!(
                     "keyspace `{}` has {} copies in each region, and would have only {}, because a region would have fewer than three \
                      nodes: add nodes in the same file, or write `replication = {}` below this `[[keyspace]]`",

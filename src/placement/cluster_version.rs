@@ -26,12 +26,12 @@ pub(super) fn without_options_above(
     };
     let parsed = text.trim_start_matches('\u{feff}').parse::<Table>();
     let mut file = parsed.map_err(|cause| error(cause.message()))?;
-    let most = i64::try_from(Limits::EARLIER_VALUE_BYTES_MAX).unwrap_or(i64::MAX);
+    let limit = i64::try_from(Limits::EARLIER_VALUE_BYTES_MAX).unwrap_or(i64::MAX);
     if !Feature::LargeValues.is_in(cluster_version)
         && let Some(Value::Table(limits)) = file.get_mut("limits")
         && let Some(Value::Integer(bytes)) = limits.get_mut("value_bytes_max")
     {
-        *bytes = most.min(*bytes);
+        *bytes = limit.min(*bytes);
     }
     if !Feature::Strong.is_in(cluster_version)
         && let Some(Value::Array(keyspaces)) = file.get_mut("keyspace")

@@ -133,21 +133,22 @@ impl<'a> Assignment<'a> {
         let mut is_final = vec![false; all.len()];
         loop {
             // A node keeps its only partition. Otherwise the heaviest nodes would have all small keyspaces.
-            let givers = all
+            let sources = all
                 .clone()
                 .filter(|node| !is_final[*node] && self.held[*node].len() > 1);
-            let loads = givers.clone().map(|node| self.with_last(node));
-            let Some(most) = loads.max_by(|a, b| a.compare(*b)) else {
+            let loads = sources.clone().map(|node| self.with_last(node));
+            let Some(fullest) = loads.max_by(|a, b| a.compare(*b)) else {
                 return self.holders;
             };
-            let paths = self.paths(givers.filter(|it| self.with_last(*it).compare(most).is_eq()));
+            let paths =
+                self.paths(sources.filter(|it| self.with_last(*it).compare(fullest).is_eq()));
             let reached = all
                 .clone()
                 .filter_map(|node| Some((node, self.with_next(node), paths[node]?.length)));
             let emptiest = reached
                 .clone()
                 .min_by(|a, b| a.1.compare(b.1).then(a.2.cmp(&b.2)));
-            match emptiest.filter(|(_, load, _)| load.compare(most).is_lt()) {
+            match emptiest.filter(|(_, load, _)| load.compare(fullest).is_lt()) {
                 Some((mut to, ..)) => {
                     while let Some((from, partition)) = paths[to].and_then(|path| path.last) {
                         self.pass(partition, from, to);
@@ -396,8 +397,8 @@ mod tests {
                 let wanted = region.nodes.len().min(replication.into());
                 assert_eq!((with.len(), replicas.len()), (wanted, wanted));
                 let in_zone = |node: &&NodeDescriptor| with.iter().filter(|it| it.zone == node.zone).count();
-                let most = with.iter().map(in_zone).max().unwrap_or(0);
-                assert!(without.iter().all(|node| in_zone(node) + 1 >= most), "{replicas:?}");
+                let fullest = with.iter().map(in_zone).max().unwrap_or(0);
+                assert!(without.iter().all(|node| in_zone(node) + 1 >= fullest), "{replicas:?}");
             }
         }
     }

@@ -303,11 +303,11 @@ impl Topology {
     /// The bytes that the siblings of a key may have together after a write. Three regions may each have written the largest value,
     /// and a restore writes them all.
     pub fn siblings_bytes_max(&self, cluster_version: u16) -> usize {
-        const LEAST: usize = 2 << 20;
+        const BYTES_MIN: usize = 2 << 20;
         if Feature::LargeValues.is_in(cluster_version) {
-            LEAST.max(3 * self.limits.value_bytes_max)
+            BYTES_MIN.max(3 * self.limits.value_bytes_max)
         } else {
-            LEAST
+            BYTES_MIN
         }
     }
 

@@ -23,7 +23,7 @@ const UNUSED_NAME: &[u8] = &[0];
 
 /// The requests that wait for a checkpoint.
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct Waiters {
     pub(super) syncs: Vec<SyncId>,
     /// Requests that also flush all memtables. They are answered when the flush has begun.
     pub(super) flushes: Vec<flume::Sender<()>>,
@@ -33,7 +33,7 @@ pub(super) struct Waiting {
 pub(super) struct Checkpoint {
     /// The last snapshot in which the buffer was the active one.
     pub(super) snapshot: Arc<Snapshot>,
-    pub(super) waiting: Waiting,
+    pub(super) waiters: Waiters,
 }
 
 /// Commits sealed write buffers to the database.
@@ -67,11 +67,11 @@ impl CheckpointThread {
         }
     }
 
-    fn write(&mut self, Checkpoint { snapshot, waiting }: Checkpoint) -> Result<(), Error> {
+    fn write(&mut self, Checkpoint { snapshot, waiters }: Checkpoint) -> Result<(), Error> {
         let buffer = Arc::clone(&snapshot.active);
         // This frees the buffer of the last checkpoint, which would take the writer too long.
         drop(snapshot);
-        let (all, is_flush) = (Span::prefix(&[]), !waiting.flushes.is_empty());
+        let (all, is_flush) = (Span::prefix(&[]), !waiters.flushes.is_empty());
         let changes = ColumnFamily::ALL.into_iter().flat_map(|space| {
             // The engine needs a change in each column family to notice that it is flushed. Then it deletes the journals and tables
             // that nobody needs any more.
@@ -85,13 +85,13 @@ impl CheckpointThread {
         let changes = changes.chain([self.identity.change()]);
         self.engine.commit(changes, self.identity.tail())?;
         self.publish();
-        if !waiting.syncs.is_empty() {
-            self.shared.send(Input::StoreSynced(waiting.syncs));
+        if !waiters.syncs.is_empty() {
+            self.shared.send(Input::StoreSynced(waiters.syncs));
         }
         if is_flush {
             self.engine.flush()?;
         }
-        for done in waiting.flushes {
+        for done in waiters.flushes {
             // Its receiver waits, unless the store is being closed.
             _ = done.send(());
         }
@@ -99,6 +99,6 @@ impl CheckpointThread {
     }
 
     fn publish(&self) {
-        self.shared.published.set_database(self.engine.snapshot());
+        self.shared.snapshots.set_database(self.engine.snapshot());
     }
 }

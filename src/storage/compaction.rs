@@ -23,7 +23,7 @@ use super::writer::{LogRequest, WriteRequest};
 
 pub(super) const COMPACTION_THREAD: &str = "sterna-compact";
 /// How often the tables are checked.
-const LOOK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
+const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
 /// A node that has written fewer bytes since the last check is idle.
 const IDLE_BYTES: u64 = 1 << 20;
 /// After a compaction, the thread pauses for this multiple of its duration.
@@ -219,7 +219,7 @@ impl CompactionThread {
     /// Runs until the scrub is stopped.
     pub(super) fn run(mut self) {
         self.shared.watch_thread();
-        let (mut pause, mut written) = (LOOK_EVERY, 0);
+        let (mut pause, mut written) = (CHECK_EVERY, 0);
         while self.scrub.wait(pause).is_continue() {
             let before = std::mem::replace(&mut written, self.shared.counters.bytes.load(Relaxed));
             let is_idle = written - before < IDLE_BYTES;
@@ -235,7 +235,7 @@ impl CompactionThread {
                 Err(_) if self.scrub.wait(Duration::ZERO).is_break() => return,
                 Err(error) => return self.shared.fail(&error),
             }
-            pause = LOOK_EVERY.max(started.elapsed() * PAUSE_FACTOR);
+            pause = CHECK_EVERY.max(started.elapsed() * PAUSE_FACTOR);
         }
     }
 
@@ -389,7 +389,7 @@ mod tests {
         let options = StoreOptions {
             node: NodeId(1),
             partitions: 1,
-            own: vec![PARTITION],
+            own_partitions: vec![PARTITION],
             limits: Limits {
                 disk_low_bytes: u64::MAX,
                 ..Limits::default()

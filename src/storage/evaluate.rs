@@ -20,7 +20,7 @@ use super::{CacheSize, Cores};
 #[derive(Debug)]
 enum Request {
     /// Evaluate a round, and send the result with this number.
-    EvalRound(u64, PartitionId, Box<EvalRound>),
+    Evaluate(u64, PartitionId, Box<EvalRound>),
     /// Drop the cached state of a partition.
     Forget(PartitionId),
     Stop,
@@ -32,7 +32,7 @@ pub(super) struct Evaluators {
     /// The thread of each partition that has had a round since the node leads it.
     assigned: Mutex<BTreeMap<PartitionId, usize>>,
     sizes: Sizes,
-    pub(super) budget: Arc<Budget>,
+    pub(super) budget: Arc<CacheBudget>,
 }
 
 impl Evaluators {
@@ -46,7 +46,7 @@ impl Evaluators {
             threads: Vec::new(),
             assigned: Mutex::default(),
             sizes,
-            budget: Arc::new(Budget {
+            budget: Arc::new(CacheBudget {
                 bytes_max: sizes.cache_bytes(),
                 threads: cores.evaluators(),
                 used: AtomicUsize::new(0),
@@ -76,7 +76,7 @@ impl Evaluators {
             assigned.insert(partition, thread);
             thread
         });
-        self.send(thread, Request::EvalRound(number, partition, round));
+        self.send(thread, Request::Evaluate(number, partition, round));
     }
 
     /// Drops the cached state of the partitions that the node no longer leads.
@@ -100,17 +100,17 @@ impl Evaluators {
 }
 
 /// The memory budget that the object caches of all threads share.
-pub(super) struct Budget {
+pub(super) struct CacheBudget {
     bytes_max: usize,
     threads: usize,
     pub(super) used: AtomicUsize,
 }
 
-impl Budget {
-    /// The limit of a thread that now uses `own` bytes: what the other threads leave, and at least an equal share. If it needs its share,
+impl CacheBudget {
+    /// The limit of a thread that now uses `own_bytes` bytes: what the other threads leave, and at least an equal share. If it needs its share,
     /// the others shrink their caches in their next rounds.
-    fn limit(&self, own: usize) -> usize {
-        let others = self.used.load(Relaxed).saturating_sub(own);
+    fn limit(&self, own_bytes: usize) -> usize {
+        let others = self.used.load(Relaxed).saturating_sub(own_bytes);
         let left = self.bytes_max.saturating_sub(others);
         left.max(self.bytes_max / self.threads)
     }
@@ -119,8 +119,8 @@ impl Budget {
 /// Evaluates rounds on the newest snapshot.
 struct EvaluatorThread {
     evaluator: Evaluator,
-    budget: Arc<Budget>,
-    /// This thread's part of [`Budget::used`].
+    budget: Arc<CacheBudget>,
+    /// This thread's part of [`CacheBudget::used`].
     counted_bytes: usize,
     shared: Arc<StoreState>,
 }
@@ -130,7 +130,7 @@ impl EvaluatorThread {
         self.shared.watch_thread();
         for request in requests {
             match request {
-                Request::EvalRound(number, partition, round) => {
+                Request::Evaluate(number, partition, round) => {
                     if let Err(error) = self.evaluate(number, partition, *round) {
                         return self.shared.fail(&error.into());
                     }
@@ -151,7 +151,7 @@ impl EvaluatorThread {
         partition: PartitionId,
         round: EvalRound,
     ) -> Result<(), StoreError> {
-        let (evaluator, snapshot) = (&mut self.evaluator, self.shared.published.load());
+        let (evaluator, snapshot) = (&mut self.evaluator, self.shared.snapshots.load());
         evaluator.limit_cache(self.budget.limit(self.counted_bytes));
         let before = evaluator.expired_keys();
         let outcome = evaluator.evaluate(partition, number, round, &*snapshot)?;
@@ -183,13 +183,13 @@ mod tests {
 
     #[test]
     fn a_thread_may_use_what_the_others_leave_and_at_least_its_share() {
-        for (own, others, limit) in [(0, 0, 100), (90, 0, 100), (90, 25, 75), (10, 90, 25)] {
-            let budget = Budget {
+        for (own_bytes, others, limit) in [(0, 0, 100), (90, 0, 100), (90, 25, 75), (10, 90, 25)] {
+            let budget = CacheBudget {
                 bytes_max: 100,
                 threads: 4,
-                used: AtomicUsize::new(own + others),
+                used: AtomicUsize::new(own_bytes + others),
             };
-            assert_eq!(budget.limit(own), limit);
+            assert_eq!(budget.limit(own_bytes), limit);
         }
     }
 }

@@ -38,7 +38,7 @@ impl StoreState {
         self.counters
             .queries
             .fetch_add(queries.len() as u64, Relaxed);
-        let snapshot = self.published.load();
+        let snapshot = self.snapshots.load();
         let (mut answers, mut failure) = (Vec::with_capacity(queries.len()), None);
         for (number, partition, query) in queries {
             let answer = node::answer(partition, self.partitions, query, &*snapshot);

@@ -28,7 +28,7 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
             directory = %data.display(),
             "the store is gone: this node starts empty and copies the data from its peers"
         );
-        lost::add(data, &options.own)?;
+        lost::add(data, &options.own_partitions)?;
     }
     let mut opened = match damage::read_mark(data)? {
         Some(mark) if mark.state == DataState::Damaged => replace(data, options, &mark.reason)?,
@@ -79,9 +79,9 @@ fn try_open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Error> {
 
 /// Reads all data and compares it with its checksums.
 fn verify(data: &Path, options: &StoreOptions, opened: StoreFiles) -> Result<StoreFiles, Error> {
-    let (own, partitions) = (options.own.clone(), options.partitions);
+    let (own_partitions, partitions) = (options.own_partitions.clone(), options.partitions);
     supervise::run(data, "read all of the store", VERIFY_MAX, move || {
-        for partition in own {
+        for partition in own_partitions {
             let on_bytes = &mut |_| ControlFlow::Continue(());
             audit(partition, partitions, &opened, on_bytes)?;
         }
@@ -118,7 +118,7 @@ fn replace(data: &Path, options: &StoreOptions, reason: &str) -> Result<StoreFil
             data.display()
         )),
         WhenDamaged::Replace => {
-            lost::add(data, &options.own)?;
+            lost::add(data, &options.own_partitions)?;
             None
         }
     };

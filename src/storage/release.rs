@@ -20,7 +20,7 @@ pub(super) fn current() -> &'static str {
     static CURRENT: OnceLock<String> = OnceLock::new();
     CURRENT.get_or_init(|| {
         let version = env!("CARGO_PKG_VERSION");
-        match hash_program() {
+        match hash_executable() {
             Ok(hash) => format!("{version}-{hash:016x}"),
             Err(error) => {
                 tracing::warn!(%error, "cannot read this binary to identify its build");
@@ -30,13 +30,13 @@ pub(super) fn current() -> &'static str {
     })
 }
 
-fn hash_program() -> io::Result<u64> {
+fn hash_executable() -> io::Result<u64> {
     // The link also works after the executable was replaced.
-    let program = File::open("/proc/self/exe");
-    let mut program = program.or_else(|_| File::open(std::env::current_exe()?))?;
+    let executable = File::open("/proc/self/exe");
+    let mut executable = executable.or_else(|_| File::open(std::env::current_exe()?))?;
     let (mut hash, mut buffer) = (Xxh3::new(), vec![0; 1 << 18]);
     loop {
-        let count = program.read(&mut buffer)?;
+        let count = executable.read(&mut buffer)?;
         if count == 0 {
             return Ok(hash.digest());
         }

@@ -71,13 +71,13 @@ impl Scrub {
 
     /// Waits for a time or until the scrub is stopped. Between passes, a request ends the wait too.
     fn wait_for(&self, time: Duration, is_between_passes: bool) -> ControlFlow<()> {
-        let goes_on = |signals: &mut Signals| {
+        let keeps_waiting = |signals: &mut Signals| {
             !(signals.is_stopped || is_between_passes && signals.is_requested)
         };
         let signals = self.signals.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut signals, _) = self
             .changed
-            .wait_timeout_while(signals, time, goes_on)
+            .wait_timeout_while(signals, time, keeps_waiting)
             .unwrap_or_else(PoisonError::into_inner);
         if is_between_passes {
             signals.is_requested = false;
@@ -110,7 +110,7 @@ impl Scrub {
         self.partitions_done.store(0, Relaxed);
         let bytes_max = (shared.limits.scrub_bytes_per_second / u64::from(PAUSES)).max(1);
         let mut read = 0;
-        for &partition in shared.own().iter() {
+        for &partition in shared.own_partitions().iter() {
             let mut flow = ControlFlow::Continue(());
             let result = shared.audit(partition, &mut |bytes| {
                 self.bytes.fetch_add(bytes as u64, Relaxed);

@@ -21,12 +21,12 @@ pub(super) struct Snapshot {
     sealed: Arc<WriteBuffer>,
     /// Has all buffers before `sealed`, and none after it.
     pub(super) database: Arc<EngineSnapshot>,
-    pub(super) accesses: Arc<Accesses>,
+    pub(super) accesses: Arc<AccessCounters>,
 }
 
 /// Counts the accesses of all threads since the start. They are a measure of what commands cost.
 #[derive(Default)]
-pub(super) struct Accesses {
+pub(super) struct AccessCounters {
     pub(super) lookups: AtomicU64,
     pub(super) scans: AtomicU64,
     pub(super) rows_written: AtomicU64,
@@ -64,13 +64,13 @@ impl Read for Snapshot {
 }
 
 /// The newest snapshot. The writer adds batches and seals buffers, and the checkpoint thread replaces the database.
-pub(super) struct Published {
+pub(super) struct SnapshotPublisher {
     newest: ArcSwap<Snapshot>,
     /// The batches of the snapshots that may still read the active buffer, in order.
     read_batches: Mutex<Vec<Weak<u64>>>,
 }
 
-impl Published {
+impl SnapshotPublisher {
     pub(super) fn new(database: EngineSnapshot) -> Self {
         let newest = ArcSwap::from_pointee(Snapshot {
             batch: Arc::new(0),
@@ -176,15 +176,15 @@ mod tests {
     fn a_replaced_version_is_freed_when_no_snapshot_needs_it() {
         let directory = tempfile::tempdir().unwrap();
         let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
-        let published = Published::new(engine.snapshot());
+        let snapshots = SnapshotPublisher::new(engine.snapshot());
         let overwrite = |times| {
             for _ in 0..times {
                 let row = (OrderedName::new(vec![1]), Some(Bytes::new()));
-                published.commit(vec![[(SPACE, [row].into())].into()]);
+                snapshots.commit(vec![[(SPACE, [row].into())].into()]);
             }
-            published.load().active.bytes()
+            snapshots.load().active.bytes()
         };
-        let (least, reader) = (overwrite(2), published.load());
+        let (least, reader) = (overwrite(2), snapshots.load());
         assert!(overwrite(100) > 10 * least);
         drop(reader);
         assert_eq!(overwrite(100), least);
@@ -198,7 +198,7 @@ mod tests {
         let rng = &mut fastrand::Rng::with_seed(seed);
         let directory = tempfile::tempdir().unwrap();
         let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
-        let published = Published::new(engine.snapshot());
+        let snapshots = SnapshotPublisher::new(engine.snapshot());
         let mut model = Memory::default();
         let (mut readers, mut sealed) = (Vec::new(), None::<Arc<Snapshot>>);
         let all = Span::prefix(&[]);
@@ -212,19 +212,19 @@ mod tests {
                     .or_default()
                     .insert(OrderedName::new(name), value);
             }
-            published.commit(vec![batch]);
+            snapshots.commit(vec![batch]);
             match rng.u8(..30) {
                 0 => match sealed.take() {
-                    None => sealed = Some(published.seal()),
+                    None => sealed = Some(snapshots.seal()),
                     Some(sealed) => {
                         let changes = sealed.active.range(u64::MAX, SPACE, &all, Order::Ascending);
                         engine
                             .commit(changes.map(|change| (SPACE, change)), Tail::default())
                             .unwrap();
-                        published.set_database(engine.snapshot());
+                        snapshots.set_database(engine.snapshot());
                     }
                 },
-                1..8 => readers.push((published.load(), model.clone())),
+                1..8 => readers.push((snapshots.load(), model.clone())),
                 _ => readers.retain(|_| rng.u8(..8) > 0),
             }
             for (snapshot, model) in &readers {

@@ -30,14 +30,14 @@ impl<N: AsRef<[u8]>> OrderedName<N> {
 }
 
 /// A cached read: column family, name and value.
-type Found = (ColumnFamily, OrderedName, Option<Bytes>);
+type CachedRead = (ColumnFamily, OrderedName, Option<Bytes>);
 
 /// A store with a batch on top.
 #[derive(Debug)]
 pub(super) struct StagedStore<'a, S> {
     base: &'a S,
     /// The last reads from `base`. Code that changes a value has usually just read it, and needs it again.
-    last_read: RefCell<[Option<Found>; 3]>,
+    last_read: RefCell<[Option<CachedRead>; 3]>,
     /// Reset after every [`CHANGES_PER_STEP`] changes.
     busy: &'a BusySince,
     changes: usize,
@@ -67,7 +67,7 @@ impl<S: Read> Read for StagedStore<'_, S> {
             return Ok(staged.clone());
         }
         let mut last_read = self.last_read.borrow_mut();
-        let is_wanted = |found: &mut Found| found.0 == space && found.1 == ordered;
+        let is_wanted = |found: &mut CachedRead| found.0 == space && found.1 == ordered;
         let known = last_read
             .iter_mut()
             .find_map(|found| found.take_if(is_wanted));

@@ -23,14 +23,14 @@ struct Job {
 }
 
 /// The result of a [`Job`].
-struct Done {
+struct JobResult {
     applier: Applier,
     staged: Result<(Batch, Vec<Applied>), StoreError>,
 }
 
 /// The writer's side of the threads that help it.
 pub(super) struct Stagers {
-    threads: Vec<(flume::Sender<Job>, flume::Receiver<Done>)>,
+    threads: Vec<(flume::Sender<Job>, flume::Receiver<JobResult>)>,
     /// The minimum of a batch's bytes for each thread that stages it, roughly.
     bytes_min: usize,
 }
@@ -54,7 +54,7 @@ impl Stagers {
                 let staged = stage(&mut job.applier, job.ops, &job.base, &shared);
                 let applier = job.applier;
                 // The writer may have failed.
-                _ = done.send(Done { applier, staged });
+                _ = done.send(JobResult { applier, staged });
             }
         }
     }
@@ -66,16 +66,16 @@ impl Stagers {
         ops: Vec<StoreOp>,
         shared: &StoreState,
     ) -> Result<(Vec<Batch>, Vec<Applied>), Error> {
-        let base = shared.published.load();
+        let base = shared.snapshots.load();
         let mut parts = divide(ops, self.threads.len() + 1, self.bytes_min).into_iter();
-        let own = parts.next().unwrap_or_default();
+        let writer_ops = parts.next().unwrap_or_default();
         let helpers = self.threads.iter().take(parts.len());
         for ((jobs, _), ops) in helpers.clone().zip(parts) {
             let (applier, base) = (applier.split_off(&ops), Arc::clone(&base));
             // If the thread has ended, so has the channel of its results.
             _ = jobs.send(Job { applier, ops, base });
         }
-        let (batch, mut applied) = stage(applier, own, &base, shared)?;
+        let (batch, mut applied) = stage(applier, writer_ops, &base, shared)?;
         let mut batches = vec![batch];
         for (_, results) in helpers {
             // A thread ends early only after a panic, which has marked the store.

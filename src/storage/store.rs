@@ -16,14 +16,14 @@ use sterna_core::{Limits, NodeId, PartitionId, StoreError, Wall, evaluation};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
-use super::checkpoint::{CheckpointThread, Waiting};
+use super::checkpoint::{CheckpointThread, Waiters};
 use super::compaction::{COMPACTION_THREAD, CompactionThread};
 use super::damage::{DataState, STORE, mark};
 use super::evaluate::Evaluators;
 use super::open::StoreFiles;
 use super::reader::ReadRequest;
 use super::scrub::{Scrub, ScrubStats};
-use super::snapshot::Published;
+use super::snapshot::SnapshotPublisher;
 use super::stagers::Stagers;
 use super::supervise::watch_thread;
 use super::transfer::SnapshotTransfer;
@@ -68,7 +68,7 @@ pub struct StoreOptions {
     /// The default number of partitions of a keyspace.
     pub partitions: u16,
     /// The partitions that the node has replicas of.
-    pub own: Vec<PartitionId>,
+    pub own_partitions: Vec<PartitionId>,
     /// Limits.
     pub limits: Limits,
     /// The memory for caches.
@@ -124,9 +124,9 @@ pub(super) struct Counters {
 /// The state that all threads share.
 pub(super) struct StoreState {
     /// The store after the last batch.
-    pub(super) published: Published,
+    pub(super) snapshots: SnapshotPublisher,
     pub(super) partitions: u16,
-    own: ArcSwap<Vec<PartitionId>>,
+    own_partitions: ArcSwap<Vec<PartitionId>>,
     pub(super) counters: Counters,
     pub(super) watchdog: Watchdog,
     events: Sender<Input>,
@@ -191,9 +191,9 @@ impl Store {
         events: Sender<Input>,
     ) -> Result<Self, Error> {
         let shared = Arc::new(StoreState {
-            published: Published::new(files.snapshot),
+            snapshots: SnapshotPublisher::new(files.snapshot),
             partitions: options.partitions,
-            own: ArcSwap::from_pointee(options.own),
+            own_partitions: ArcSwap::from_pointee(options.own_partitions),
             counters: Counters::default(),
             watchdog: Watchdog::default(),
             events,
@@ -229,7 +229,7 @@ impl Store {
             checkpoint_done,
             checkpoint_at: None,
             convert_at: Instant::now(),
-            waiting: Waiting::default(),
+            waiters: Waiters::default(),
             shared: Arc::clone(&shared),
         };
         let checkpoint_thread = CheckpointThread {
@@ -300,14 +300,14 @@ impl Store {
         while !queries.is_empty() {
             let next = queries.iter().take(SHORT_QUERIES_MAX);
             let short = next.take_while(|(_, _, query)| query.is_short()).count();
-            let some = queries.drain(..short.max(1)).collect();
-            _ = self.requests.send(ReadRequest::Queries(some));
+            let group = queries.drain(..short.max(1)).collect();
+            _ = self.requests.send(ReadRequest::Queries(group));
         }
     }
 
     /// Queues a round for evaluation. The result carries the same number.
-    pub fn evaluate(&self, number: u64, partition: PartitionId, batch: Box<evaluation::EvalRound>) {
-        self.evaluators.evaluate(number, partition, batch);
+    pub fn evaluate(&self, number: u64, partition: PartitionId, round: Box<evaluation::EvalRound>) {
+        self.evaluators.evaluate(number, partition, round);
     }
 
     /// Drops the evaluators' cached state of the partitions that the node no longer leads.
@@ -335,13 +335,13 @@ impl Store {
     }
 
     /// Sets the partitions that the scrub reads.
-    pub fn set_partitions(&self, own: Vec<PartitionId>) {
-        self.shared.own.store(Arc::new(own));
+    pub fn set_partitions(&self, own_partitions: Vec<PartitionId>) {
+        self.shared.own_partitions.store(Arc::new(own_partitions));
     }
 
     /// Counters.
     pub fn stats(&self) -> StoreStats {
-        let (counters, snapshot) = (&self.shared.counters, self.shared.published.load());
+        let (counters, snapshot) = (&self.shared.counters, self.shared.snapshots.load());
         StoreStats {
             commits: counters.commits.load(Relaxed),
             syncs: counters.syncs.load(Relaxed),
@@ -365,7 +365,7 @@ impl Store {
         keys_max: usize,
         now: Wall,
     ) -> Result<Size, StoreError> {
-        let snapshot = self.shared.published.load();
+        let snapshot = self.shared.snapshots.load();
         estimate_size(
             (partition, self.shared.partitions),
             keys_max,
@@ -446,8 +446,8 @@ impl StoreState {
         (self.on_failure)(&reason);
     }
 
-    pub(super) fn own(&self) -> Arc<Vec<PartitionId>> {
-        self.own.load_full()
+    pub(super) fn own_partitions(&self) -> Arc<Vec<PartitionId>> {
+        self.own_partitions.load_full()
     }
 
     pub(super) fn watch_thread(&self) {
@@ -460,7 +460,7 @@ impl StoreState {
         partition: PartitionId,
         on_bytes: &mut dyn FnMut(usize) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let snapshot = self.published.load();
+        let snapshot = self.snapshots.load();
         sterna_core::state::audit(partition, self.partitions, &*snapshot, on_bytes)
     }
 }

@@ -158,7 +158,7 @@ pub(super) fn options(when_damaged: WhenDamaged) -> StoreOptions {
     StoreOptions {
         node: NodeId(1),
         partitions: 16,
-        own: OWN.to_vec(),
+        own_partitions: OWN.to_vec(),
         limits: Limits::default(),
         cache: CacheSize::MIN,
         cores: Cores::detect(),

@@ -36,12 +36,12 @@ fn with_store(test: impl FnOnce(&Store, &mut Receiver<Input>)) {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::lock(directory.path()).unwrap();
     let options = StoreOptions {
-        own: partitions(),
+        own_partitions: partitions(),
         cores: Cores::for_tests(8),
         ..options(WhenDamaged::Refuse)
     };
     let files = Store::open(&data, &options).unwrap();
-    let (applier, _) = Applier::open(options.partitions, &options.own, &files).unwrap();
+    let (applier, _) = Applier::open(options.partitions, &options.own_partitions, &files).unwrap();
     let (events, mut received) = tokio::sync::mpsc::channel(100);
     let store = Store::start(&data, options, files, applier, events).unwrap();
     test(&store, &mut received);
@@ -113,7 +113,7 @@ fn an_idle_writer_converts_what_was_stored_before_head_rows() {
     with_store(|store, _| {
         store.submit(ops);
         let began = Instant::now();
-        while contents(&*store.shared.published.load()) != contents(&model) {
+        while contents(&*store.shared.snapshots.load()) != contents(&model) {
             assert!(
                 began.elapsed() < Duration::from_secs(60),
                 "nothing is converted"
@@ -161,12 +161,12 @@ fn several_threads_stage_the_same_as_one() {
             assert_eq!(describe(applied), describe(wanted));
             assert_eq!(store.stats().commits, batch);
         }
-        assert_eq!(contents(&*store.shared.published.load()), contents(&model));
+        assert_eq!(contents(&*store.shared.snapshots.load()), contents(&model));
     });
 }
 
 /// A round that increments a key. The store does not have the effects of earlier rounds.
-fn increment_batch(key: String) -> Box<EvalRound> {
+fn increment_round(key: String) -> Box<EvalRound> {
     let statement = Statement {
         database: 0,
         watched: None,
@@ -204,7 +204,7 @@ fn a_partition_stays_with_its_evaluator_until_the_node_no_longer_leads_it() {
             let mut keys = (0_u32..).map(|key| key.to_string());
             let key = keys.find(|key| Slot::of(key.as_bytes()).partition(8) == partition.number());
             number += 1;
-            store.evaluate(number, partition, increment_batch(key.unwrap()));
+            store.evaluate(number, partition, increment_round(key.unwrap()));
             match events.blocking_recv() {
                 Some(Input::Evaluated(_, _, RoundOutcome::Evaluated(found))) => found.results,
                 other => panic!("{other:?}"),

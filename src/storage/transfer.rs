@@ -40,7 +40,7 @@ impl StoreState {
         self.end_idle_transfers();
         let mut transfers = lock(&self.transfers);
         let transfer = if part == 0 {
-            let snapshot = self.published.load();
+            let snapshot = self.snapshots.load();
             let applied = State::load(partition, &*snapshot)?.last_applied.index;
             Some(SnapshotTransfer {
                 snapshot,

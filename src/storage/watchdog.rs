@@ -15,7 +15,7 @@ use super::compaction::COMPACTION_THREAD;
 use super::supervise::ENGINE_THREAD;
 
 /// How often progress is sampled during a long checkpoint.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// When a thread started its current work. `None` if it is idle.
 #[derive(Debug, Default)]
@@ -40,11 +40,11 @@ pub(super) struct Watchdog {
     pub(super) writer_stalled: BusySince,
     pub(super) log: BusySince,
     pub(super) checkpoint: BusySince,
-    last_look: Mutex<Option<Look>>,
+    last_sample: Mutex<Option<Sample>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Sample {
     at: Instant,
     /// See [`merge_calls`].
     calls: u64,
@@ -66,27 +66,27 @@ impl Watchdog {
         calls: impl FnOnce() -> u64,
     ) -> Duration {
         let busy = self.checkpoint.until(now);
-        if busy < LOOK_EVERY {
+        if busy < CHECK_EVERY {
             return busy;
         }
         let mut last = self
-            .last_look
+            .last_sample
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let look = match *last {
-            Some(look) if now < look.at + LOOK_EVERY => look,
+        let sample = match *last {
+            Some(sample) if now < sample.at + CHECK_EVERY => sample,
             _ => {
                 let calls = calls();
-                let same = last.filter(|look| look.calls == calls);
-                Look {
+                let same = last.filter(|sample| sample.calls == calls);
+                Sample {
                     at: now,
                     calls,
-                    progress_at: same.map_or(now, |look| look.progress_at),
+                    progress_at: same.map_or(now, |sample| sample.progress_at),
                 }
             }
         };
-        *last = Some(look);
-        busy.min(now.saturating_duration_since(look.progress_at))
+        *last = Some(sample);
+        busy.min(now.saturating_duration_since(sample.progress_at))
     }
 }
 

@@ -13,7 +13,7 @@ use sterna_core::PartitionId;
 use sterna_core::node::{Applier, Input, StoreOp};
 use tokio::time::Instant;
 
-use super::checkpoint::{Checkpoint, Waiting};
+use super::checkpoint::{Checkpoint, Waiters};
 use super::staged::{Batch, OrderedName, StagedStore};
 use super::stagers::Stagers;
 use super::store::StoreState;
@@ -56,7 +56,7 @@ pub(super) struct WriterThread {
     pub(super) checkpoint_at: Option<Instant>,
     /// The earliest time for the next step of the conversion to head rows.
     pub(super) convert_at: Instant,
-    pub(super) waiting: Waiting,
+    pub(super) waiters: Waiters,
     pub(super) shared: Arc<StoreState>,
 }
 
@@ -72,7 +72,7 @@ impl WriterThread {
                 match request {
                     WriteRequest::Ops(ops) => work.extend(ops),
                     WriteRequest::Flush(done) => {
-                        self.waiting.flushes.push(done);
+                        self.waiters.flushes.push(done);
                         self.checkpoint_within(Duration::ZERO);
                     }
                     WriteRequest::Stop => is_stopping = true,
@@ -122,11 +122,11 @@ impl WriterThread {
             self.convert_at = began + CONVERSION_RETRY;
             return Ok(());
         }
-        let committed = shared.published.load();
+        let committed = shared.snapshots.load();
         let mut staged = StagedStore::new(&*committed, &shared.watchdog.writer);
         self.applier.convert(CONVERTED_RECORDS, &mut staged)?;
         self.commit(vec![staged.batch]);
-        self.make_room();
+        self.checkpoint_if_full();
         self.convert_at = Instant::now() + began.elapsed() * CONVERSION_PAUSE;
         if !self.applier.is_converting() {
             tracing::info!("all Redis keys of this node have head rows");
@@ -148,7 +148,7 @@ impl WriterThread {
         self.write(group)?;
         // Register the syncs only now: a checkpoint that began in between lacks some of the writes before them.
         for sync in syncs {
-            self.waiting.syncs.push(sync);
+            self.waiters.syncs.push(sync);
             self.checkpoint_within(if sync.is_urgent {
                 Duration::ZERO
             } else {
@@ -164,7 +164,7 @@ impl WriterThread {
         if !applied.is_empty() {
             self.shared.send(Input::Applied(applied));
         }
-        self.make_room();
+        self.checkpoint_if_full();
         Ok(())
     }
 
@@ -172,11 +172,11 @@ impl WriterThread {
     fn clear(&mut self, partition: PartitionId) -> Result<(), Error> {
         let mut is_done = false;
         while !is_done {
-            let committed = self.shared.published.load();
+            let committed = self.shared.snapshots.load();
             let mut staged = StagedStore::new(&*committed, &self.shared.watchdog.writer);
             is_done = self.applier.clear(partition, &mut staged)?;
             self.commit(vec![staged.batch]);
-            self.make_room();
+            self.checkpoint_if_full();
         }
         Ok(())
     }
@@ -194,15 +194,15 @@ impl WriterThread {
             .flatten()
             .map(size)
             .sum();
-        self.shared.published.commit(parts);
+        self.shared.snapshots.commit(parts);
         self.shared.counters.bytes.fetch_add(bytes as u64, Relaxed);
         self.shared.counters.commits.fetch_add(1, Relaxed);
         self.checkpoint_within(CHECKPOINT_AFTER);
     }
 
     /// If the write buffer is full, waits for the last checkpoint and begins the next.
-    fn make_room(&mut self) {
-        let bytes = self.shared.published.load().active.bytes() as u64;
+    fn checkpoint_if_full(&mut self) {
+        let bytes = self.shared.snapshots.load().active.bytes() as u64;
         if bytes < self.buffer_bytes {
             return;
         }
@@ -227,8 +227,8 @@ impl WriterThread {
     fn begin_checkpoint(&mut self) {
         self.checkpoint_at = None;
         _ = self.checkpoints.send(Checkpoint {
-            snapshot: self.shared.published.seal(),
-            waiting: std::mem::take(&mut self.waiting),
+            snapshot: self.shared.snapshots.seal(),
+            waiters: std::mem::take(&mut self.waiters),
         });
     }
 }
@@ -255,19 +255,19 @@ impl LogThread {
         self.shared.watch_thread();
         let mut is_stopping = false;
         while !is_stopping && let Ok(first) = queue.recv() {
-            let (mut writes, mut is_trimmed) = (Vec::new(), false);
+            let (mut writes, mut must_trim) = (Vec::new(), false);
             // Group commit: everything that is queued shares one sync.
             let more = queue.try_iter().take(GROUP_COMMIT_MAX);
             for request in iter::once(first).chain(more) {
                 match request {
                     LogRequest::Append(more) => writes.extend(more),
-                    LogRequest::Trim => is_trimmed = true,
+                    LogRequest::Trim => must_trim = true,
                     LogRequest::Stop => is_stopping = true,
                 }
             }
             self.shared.watchdog.log.set(Some(Instant::now()));
             let mut result = self.append(writes);
-            if is_trimmed && result.is_ok() {
+            if must_trim && result.is_ok() {
                 result = self.wal.trim();
             }
             self.shared.watchdog.log.set(None);

@@ -16,8 +16,8 @@ pub(super) fn limits(source: &Source<'_>, raw: &RawLimits) -> Result<Limits, Top
     let at = &raw.key_bytes_max;
     source.set("key_bytes_max", at, 8 << 10, &mut to.key_bytes_max)?;
     let at = &raw.value_bytes_max;
-    let most = i64::try_from(Limits::VALUE_BYTES_MAX).unwrap_or(i64::MAX);
-    source.set("value_bytes_max", at, most, &mut to.value_bytes_max)?;
+    let limit = i64::try_from(Limits::VALUE_BYTES_MAX).unwrap_or(i64::MAX);
+    source.set("value_bytes_max", at, limit, &mut to.value_bytes_max)?;
     let at = &raw.siblings_max;
     source.set("siblings_max", at, 4096, &mut to.siblings_max)?;
     let at = &raw.parts_max;

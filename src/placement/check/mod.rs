@@ -197,19 +197,19 @@ fn keyspaces(
         if merge == MergePolicy::Redis {
             check_redis(source, raw)?;
         }
-        let mut own = keyspace_regions(source, raw, regions)?;
+        let mut listed = keyspace_regions(source, raw, regions)?;
         let replication = if is_strong {
-            strong::order(raw, &mut own);
-            strong::replication(source, raw, &own)?
+            strong::order(raw, &mut listed);
+            strong::replication(source, raw, &listed)?
         } else {
-            replication(source, raw.replication.as_ref(), &own)?
+            replication(source, raw.replication.as_ref(), &listed)?
         };
         let keyspace = Keyspace {
             id,
             name,
             merge,
             is_strong,
-            regions: own.iter().map(|region| region.id).collect(),
+            regions: listed.iter().map(|region| region.id).collect(),
             closing: Vec::new(),
             joining: Vec::new(),
             replication,
@@ -354,8 +354,8 @@ fn consistency(
         });
     };
     let error = |message: &str| source.error(at.span().start, message);
-    let cluster_version = (at.get_ref().parse()).map_err(|message: String| error(&message))?;
-    match (cluster_version, is_strong) {
+    let level = (at.get_ref().parse()).map_err(|message: String| error(&message))?;
+    match (level, is_strong) {
         (Consistency::Strong, false) => Err(error(
             "the consistency `strong` needs a strong keyspace: add `strong = true`, if the keyspace is new",
         )),
@@ -363,7 +363,7 @@ fn consistency(
             "a strong keyspace waits for a majority of its regions, not for all: use `strong` or `eventual`",
         )),
         (Consistency::Regional, true) => Ok(Consistency::Strong),
-        _ => Ok(cluster_version),
+        _ => Ok(level),
     }
 }
 

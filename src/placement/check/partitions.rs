@@ -71,9 +71,9 @@ pub(super) fn capacity(
     let Some(at) = &raw.max_bytes else {
         return Ok(None);
     };
-    let least = SHARE_BYTES_MIN * i64::from(count.unwrap_or(1));
+    let bytes_min = SHARE_BYTES_MIN * i64::from(count.unwrap_or(1));
     Ok(Some(Capacity {
-        bytes_max: source.integer("max_bytes", at, least, 1 << 60)?,
+        bytes_max: source.integer("max_bytes", at, bytes_min, 1 << 60)?,
         eviction,
     }))
 }

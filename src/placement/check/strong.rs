@@ -61,12 +61,12 @@ pub(super) fn replication(
     let wanted = wanted.transpose()?.unwrap_or(REPLICATION);
     let voters = |region: &Region| region.nodes.len().min(usize::from(wanted));
     let all: usize = regions.iter().map(|region| voters(region)).sum();
-    let most = if regions.len() == 2 {
+    let limit = if regions.len() == 2 {
         all / 2
     } else {
         (all - 1) / 2
     };
-    let message = match regions.iter().find(|region| voters(region) > most) {
+    let message = match regions.iter().find(|region| voters(region) > limit) {
         Some(region) => format!(
             "region `{}` would have {} of the {all} replicas of a partition, so the others could not make up for it: write \
              `replication = 1`, or add nodes to the other regions",
