@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, ServerConfig, TransportErrorCode};
-use rustls::pki_types::CertificateDer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -15,11 +14,11 @@ use tokio_util::task::TaskTracker;
 use sterna_core::{Duration, NodeId};
 
 use super::config::NetConfig;
-use super::connection::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, PeerConnection, PeerError};
+use super::connection::{PeerConnection, PeerError};
 use super::peer::Peer;
 use super::probe::status::{PeerStatus, answer};
-use super::tls::{CertificateError, Tls, TrustedPeers, VersionError, is_probe};
-use super::transport::{Distance, transport};
+use super::tls::{CertificateError, Tls, TrustedPeers, VersionError, certificate, is_probe};
+use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance, canonical, transport};
 
 /// Concurrent handshakes. Further connections are refused, and the peers try again.
 const HANDSHAKES_MAX: usize = 64;
@@ -342,22 +341,6 @@ async fn resolve(peers: &TrustedPeers) -> BTreeMap<SocketAddr, Distance> {
         }
     }
     join_all(lookups).await.into_iter().flatten().collect()
-}
-
-/// Converts an IPv4-mapped IPv6 address, as dual-stack sockets report it, to IPv4.
-pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
-}
-
-/// The peer's certificate, which TLS has already verified.
-pub(super) fn certificate(
-    connection: &Connection,
-) -> Result<CertificateDer<'static>, CertificateError> {
-    connection
-        .peer_identity()
-        .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok())
-        .and_then(|chain| chain.into_iter().next())
-        .ok_or(CertificateError::Unnamed)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::select_all;
-use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
+use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, WriteError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
@@ -14,19 +14,12 @@ use tokio_util::sync::CancellationToken;
 use sterna_core::node::Message;
 use sterna_core::{Duration, NodeId};
 
-use crate::net::lane::Lane;
-
 use super::config::{NetEvent, ReceivePermit};
 use super::frame::{FrameCompressor, FrameError, FrameReader};
+use super::lane::Lane;
 use super::peer::{Peer, add};
 use super::tls::common_version;
-
-/// Close codes. The other side logs the reason that is sent with them.
-pub(super) const CLOSE_STOPPING: VarInt = VarInt::from_u32(0);
-pub(super) const CLOSE_REPLACED: VarInt = VarInt::from_u32(1);
-pub(super) const CLOSE_PROTOCOL_ERROR: VarInt = VarInt::from_u32(2);
-/// The other side is no longer a node of the cluster.
-pub(super) const CLOSE_REMOVED: VarInt = VarInt::from_u32(3);
+use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REPLACED, CLOSE_STOPPING};
 
 /// Chunks of a stream that are read at once.
 const CHUNKS_MAX: usize = 32;

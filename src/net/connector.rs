@@ -15,11 +15,10 @@ use tokio_util::task::TaskTracker;
 
 use sterna_core::{Duration, NodeId};
 
-use super::connection::{
-    CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, ConnectionEnd, EventSender, PeerConnection, PeerError,
-};
+use super::connection::{ConnectionEnd, EventSender, PeerConnection, PeerError};
 use super::dial::{DialError, Dialer};
 use super::tls::{TrustedPeers, VersionError};
+use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED};
 
 /// The node with the larger id dials after this time without a connection. On most links, the other node has connected by then.
 const DIAL_AFTER: Duration = Duration::from_millis(500);

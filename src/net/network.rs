@@ -14,18 +14,17 @@ use tokio_util::task::TaskTracker;
 use sterna_core::node::Message;
 use sterna_core::{Duration, NodeId};
 
-use crate::net::lane::Lane;
-
 use super::accept::{Acceptor, Attempts, InboundPeers};
 use super::config::{NetConfig, NetEvent, NetStats, PeerInfo};
-use super::connection::{CLOSE_STOPPING, EventSender};
+use super::connection::EventSender;
 use super::connector::Connector;
 use super::dial::Dialer;
 use super::identity::{Identity, PeerName};
+use super::lane::Lane;
 use super::liveness;
 use super::peer::Peer;
 use super::tls::{Tls, TrustedPeers};
-use super::transport::endpoint;
+use super::transport::{CLOSE_STOPPING, endpoint};
 
 /// A stop waits at most this long for the peers to receive the close message.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

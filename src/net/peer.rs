@@ -11,14 +11,11 @@ use tokio_util::sync::CancellationToken;
 use sterna_core::node::Message;
 use sterna_core::{Duration, NodeId};
 
-use crate::net::lane::Lane;
-
-use super::accept::canonical;
 use super::config::{NetConfig, NetStats, PeerInfo};
-use super::connection::CLOSE_REPLACED;
 use super::frame::DropReason;
-use super::lane::LaneQueue;
+use super::lane::{Lane, LaneQueue};
 use super::tls::common_version;
+use super::transport::{CLOSE_REPLACED, canonical};
 
 #[derive(Debug)]
 pub(super) struct Peer {

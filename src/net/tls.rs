@@ -52,6 +52,17 @@ pub(super) fn is_probe(connection: &Connection) -> bool {
     protocol(connection).is_some_and(|name| name == PROBE_PROTOCOL)
 }
 
+/// The peer's certificate, which TLS has already verified.
+pub(super) fn certificate(
+    connection: &Connection,
+) -> Result<CertificateDer<'static>, CertificateError> {
+    connection
+        .peer_identity()
+        .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok())
+        .and_then(|chain| chain.into_iter().next())
+        .ok_or(CertificateError::Unnamed)
+}
+
 fn protocol(connection: &Connection) -> Option<String> {
     let data = connection.handshake_data()?;
     String::from_utf8(data.downcast::<HandshakeData>().ok()?.protocol?).ok()

@@ -14,10 +14,9 @@ use ring::hmac;
 use socket2::{Domain, Protocol, Socket, Type};
 use sterna_core::Duration;
 
-use crate::net::lane::Lane;
-
 use super::Identity;
 use super::congestion::RemoteCongestion;
+use super::lane::Lane;
 
 /// The flow control window of a lane, in bytes. Enough for 55 MB/s with a round-trip time of 150 ms.
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -31,6 +30,13 @@ const SOCKET_BUFFER: usize = 4 << 20;
 const REGION_DATAGRAM_MAX: u16 = 6500;
 /// Keep-alives per idle timeout. QUIC soon retransmits a lost one.
 const KEEP_ALIVES_PER_IDLE: u32 = 3;
+
+/// Close codes. The other side logs the reason that is sent with them.
+pub(super) const CLOSE_STOPPING: VarInt = VarInt::from_u32(0);
+pub(super) const CLOSE_REPLACED: VarInt = VarInt::from_u32(1);
+pub(super) const CLOSE_PROTOCOL_ERROR: VarInt = VarInt::from_u32(2);
+/// The other side is no longer a node of the cluster.
+pub(super) const CLOSE_REMOVED: VarInt = VarInt::from_u32(3);
 
 /// How far away a peer is. This determines the settings of QUIC.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -184,6 +190,11 @@ fn buffer_advice(size: usize) -> Option<String> {
 /// Wraps a UDP socket without emulating a link. Must be called in a tokio runtime.
 pub fn direct(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     TokioRuntime.wrap_udp_socket(socket)
+}
+
+/// Converts an IPv4-mapped IPv6 address, as dual-stack sockets report it, to IPv4.
+pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 #[cfg(test)]

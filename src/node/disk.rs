@@ -6,8 +6,7 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 
-use sterna_core::node::DiskSpace;
-use sterna_core::{Duration, Limits};
+use sterna_core::Duration;
 
 use super::handle::NodeState;
 use super::tasks::Tasks;
@@ -19,17 +18,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 pub(super) async fn free_bytes(data: PathBuf) -> Option<u64> {
     let read = move || crate::storage::free_bytes(&data);
     Tasks::blocking(read).await.flatten()
-}
-
-/// Compares the free bytes with the limits.
-pub(super) fn space(limits: &Limits, free: u64) -> DiskSpace {
-    if free < limits.disk_full_bytes {
-        DiskSpace::Full
-    } else if free < limits.disk_low_bytes {
-        DiskSpace::Low
-    } else {
-        DiskSpace::Enough
-    }
 }
 
 /// Persists which strong partitions exist on other nodes, so that even after a restart this node keeps them from being founded again.

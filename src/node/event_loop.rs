@@ -17,9 +17,8 @@ use tokio_util::sync::CancellationToken;
 use crate::net::{Lane, NetEvent};
 use crate::placement::Topology;
 
-use super::disk::space;
 use super::handle::{Call, InFlightPermit, NodeState, PartitionDigest};
-use super::ready::DiskShortage;
+use super::ready::{DiskShortage, space};
 
 /// Events that are handled before the outputs are executed.
 const EVENTS_PER_TURN_MAX: usize = 512;

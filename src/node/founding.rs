@@ -1,4 +1,4 @@
-//! How a node with an empty data directory learns the cluster version.
+//! How a node with an empty data directory learns the cluster version, and stores it with the topology.
 //!
 //! Such a node cannot tell whether it founds a cluster or joins one: the topology file is the same. So it begins without a version, accepts
 //! peers of any release, holds back the writes of clients, and asks the other nodes:
@@ -23,19 +23,40 @@ use crate::net::{Lane, Network};
 use crate::placement::Revision;
 use crate::storage::file;
 
-use super::metadata::{has_stored_revision, store_revision};
-
 /// How long a node whose partitions are available waits for absent nodes before it is ready without a cluster version.
 const ABSENT_WAIT: Duration = Duration::from_secs(5);
 /// An empty file in the data directory of a node that has no cluster version yet. It distinguishes the node's store from one of the first
 /// release, which has no stored topology either.
 const MARKER_FILE: &str = "founding";
 
+/// The file in the data directory with the newest topology that this node knows.
+const TOPOLOGY_FILE: &str = "topology.json";
+
+/// Reads the newest topology that a node knew when it stopped; blocks.
+///
+/// # Errors
+/// The file exists, but cannot be read, or is of a later release.
+pub fn stored_revision(data: &Path) -> io::Result<Option<Revision>> {
+    match std::fs::read(data.join(TOPOLOGY_FILE)) {
+        Ok(bytes) => Revision::parse(&bytes).map(Some).map_err(io::Error::other),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Stores a topology for the next start; blocks.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn store_revision(data: &Path, revision: &Revision) -> io::Result<()> {
+    file::replace(data, TOPOLOGY_FILE, &serde_json::to_vec(revision)?)
+}
+
 /// Whether the node with this data directory has yet to learn the cluster version; blocks.
 pub fn has_no_version(data: &Path) -> bool {
     let has = |name: &str| data.join(name).exists();
     let has_store = has("store") || has("tail");
-    !has_stored_revision(data) && (has(MARKER_FILE) || !has_store)
+    !has(TOPOLOGY_FILE) && (has(MARKER_FILE) || !has_store)
 }
 
 /// Call this before the store is created. Returns [`has_no_version`], which then holds until [`store_version`]; blocks.

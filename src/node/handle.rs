@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
-use sterna_core::Unavailable;
 use sterna_core::node::{Layout, View};
 use sterna_core::{
     CLUSTER_VERSION, Duration, Feature, KeyspaceId, NodeId, Outcome, PartitionId, Request, Time,
-    Wall,
+    Unavailable, Wall,
 };
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};

@@ -4,8 +4,6 @@
 //! result like any other write.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::path::Path;
 
 use bytes::Bytes;
 use sterna_core::node::METADATA;
@@ -20,7 +18,6 @@ use crate::placement::{
     ALL_REGIONS, AccessToken, ChangeEntry, ChangeError, METADATA_KEY, Revision, Topology,
     TopologyError,
 };
-use crate::storage::file;
 
 use super::handle::Handle;
 use super::ready::NotReady;
@@ -34,8 +31,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const REVISION_BYTES_MAX: usize = 4 << 20;
 /// How many epochs a forced change skips.
 const FORCED_EPOCHS: u64 = 1_000;
-/// The file in the data directory with the newest topology that this node knows.
-const FILE: &str = "topology.json";
 
 /// A change of the cluster's metadata: topology, cluster version or tokens.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -101,31 +96,6 @@ pub enum TopologyChangeError {
     /// The stored topology cannot be read.
     #[error("{0}")]
     Damaged(String),
-}
-
-/// Reads the newest topology that a node knew when it stopped; blocks.
-///
-/// # Errors
-/// The file exists, but cannot be read, or is of a later release.
-pub fn stored_revision(data: &Path) -> io::Result<Option<Revision>> {
-    match std::fs::read(data.join(FILE)) {
-        Ok(bytes) => Revision::parse(&bytes).map(Some).map_err(io::Error::other),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Whether a data directory has a stored topology; blocks.
-pub(super) fn has_stored_revision(data: &Path) -> bool {
-    data.join(FILE).exists()
-}
-
-/// Stores a topology for the next start; blocks.
-///
-/// # Errors
-/// The file cannot be written.
-pub fn store_revision(data: &Path, revision: &Revision) -> io::Result<()> {
-    file::replace(data, FILE, &serde_json::to_vec(revision)?)
 }
 
 /// The error for a change that was based on an outdated revision.

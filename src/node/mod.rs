@@ -19,12 +19,12 @@ mod trackers;
 mod watch;
 
 pub use clock::Clock;
-pub use founding::has_no_version;
+pub use founding::{has_no_version, store_revision, stored_revision};
 pub use handle::{Handle, NodeStats, PartitionDigest};
 pub use inbox::{Inbox, Stale};
 pub use inquiry::{Answered, IncomingQuestion, NoAnswer};
 pub use latency::LatencySummary;
-pub use metadata::{MetadataChange, TopologyChangeError, store_revision, stored_revision};
+pub use metadata::{MetadataChange, TopologyChangeError};
 pub use ready::{DiskShortage, NotReady};
 pub use sizes::KeyspaceSizes;
 pub use start::{RunningNode, StartError, StartMode, StartOptions};

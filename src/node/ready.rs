@@ -5,8 +5,6 @@ use std::fmt;
 use sterna_core::Limits;
 use sterna_core::node::DiskSpace;
 
-use super::disk::space;
-
 /// A reason why the node may refuse writes of clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotReady {
@@ -88,5 +86,16 @@ impl fmt::Display for NotReady {
                 "as many requests are in flight as `requests_max` allows: {requests_max}"
             ),
         }
+    }
+}
+
+/// Compares the free bytes with the limits.
+pub(super) fn space(limits: &Limits, free: u64) -> DiskSpace {
+    if free < limits.disk_full_bytes {
+        DiskSpace::Full
+    } else if free < limits.disk_low_bytes {
+        DiskSpace::Low
+    } else {
+        DiskSpace::Enough
     }
 }

@@ -1,6 +1,5 @@
 //! Starts and stops a node.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -16,7 +15,7 @@ use sterna_core::{Disk, Duration, Limits, NO_CLUSTER_VERSION, NodeId};
 use tokio::sync::{self, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use crate::net::{Identity, NetConfig, Network, PeerInfo};
+use crate::net::{Identity, NetConfig, Network};
 use crate::placement::{Revision, Topology, layout};
 use crate::storage::{CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, abort};
 
@@ -31,7 +30,7 @@ use super::pubsub::{self, PubSub};
 use super::sizes::{self, SizeEstimates};
 use super::tasks::Tasks;
 use super::trackers::Trackers;
-use super::watch;
+use super::watch::{self, peers};
 
 /// Events from the store that may wait for the event loop. When the queue is full, the store waits.
 const STORE_EVENTS_MAX: usize = 1024;
@@ -374,31 +373,4 @@ fn settings(limits: &Limits) -> Settings {
         max_offset: limits.max_offset,
         ..Settings::default()
     }
-}
-
-/// The other nodes. Their addresses are those of the topology, and those of the file if they differ.
-pub(super) fn peers(
-    topology: &Topology,
-    file: &Topology,
-    port_offset: u16,
-    me: NodeId,
-) -> BTreeMap<NodeId, PeerInfo> {
-    let own_region = topology.region_of(me).map(|region| region.id);
-    let mut file = file.clone();
-    file.move_ports(port_offset);
-    let mut peers = BTreeMap::new();
-    for region in &topology.regions {
-        for node in region.nodes.iter().filter(|node| node.id != me) {
-            let in_file = file.node(node.id).map(|listed| &listed.peer);
-            let moved = in_file.filter(|peer| **peer != node.peer);
-            let info = PeerInfo {
-                name: node.name.clone(),
-                region: region.name.clone(),
-                addresses: [&node.peer].into_iter().chain(moved).cloned().collect(),
-                is_remote: Some(region.id) != own_region,
-            };
-            peers.insert(node.id, info);
-        }
-    }
-    peers
 }

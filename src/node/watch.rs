@@ -15,12 +15,12 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::net::PeerInfo;
 use crate::placement::{METADATA_KEY, Revision, Topology, layout};
 
 use super::founding::{Decision, report_of, store_version};
 use super::handle::Handle;
 use super::metadata::{MetadataChange, TIMEOUT, TopologyChangeError, request};
-use super::start::peers;
 use super::tasks::Tasks;
 
 /// How often a node looks for a new topology.
@@ -449,4 +449,31 @@ impl Handle {
 /// The name of the field with a node's report.
 fn field(node: NodeId) -> Bytes {
     Bytes::from(format!("settled/{}", node.0))
+}
+
+/// The other nodes. Their addresses are those of the topology, and those of the file if they differ.
+pub(super) fn peers(
+    topology: &Topology,
+    file: &Topology,
+    port_offset: u16,
+    me: NodeId,
+) -> BTreeMap<NodeId, PeerInfo> {
+    let own_region = topology.region_of(me).map(|region| region.id);
+    let mut file = file.clone();
+    file.move_ports(port_offset);
+    let mut peers = BTreeMap::new();
+    for region in &topology.regions {
+        for node in region.nodes.iter().filter(|node| node.id != me) {
+            let in_file = file.node(node.id).map(|listed| &listed.peer);
+            let moved = in_file.filter(|peer| **peer != node.peer);
+            let info = PeerInfo {
+                name: node.name.clone(),
+                region: region.name.clone(),
+                addresses: [&node.peer].into_iter().chain(moved).cloned().collect(),
+                is_remote: Some(region.id) != own_region,
+            };
+            peers.insert(node.id, info);
+        }
+    }
+    peers
 }

@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use super::Region;
-
 /// Latitude, longitude, and the names that AWS, Google Cloud, Azure and people give to a region there.
 #[rustfmt::skip]
 const PLACES: &[(f64, f64, &str)] = &[
@@ -84,21 +82,18 @@ impl fmt::Display for Location {
     }
 }
 
-impl Region {
-    /// The location in the file, or else the usual one for the region's name, ignoring a prefix such as `aws-`.
-    pub fn place(&self) -> Option<Location> {
-        let mut clouds = ["aws-", "gcp-", "azure-"].into_iter();
-        let name = clouds
-            .find_map(|cloud| self.name.strip_prefix(cloud))
-            .unwrap_or(&self.name);
-        let mut places = PLACES.iter();
-        let usual = places.find(|(.., names)| names.split(' ').any(|known| known == name));
-        self.location
-            .or(usual.map(|&(latitude, longitude, _)| Location {
-                latitude,
-                longitude,
-            }))
-    }
+/// The usual location of a region with this name, ignoring a prefix such as `aws-`.
+pub(super) fn usual_location(name: &str) -> Option<Location> {
+    let mut clouds = ["aws-", "gcp-", "azure-"].into_iter();
+    let name = clouds
+        .find_map(|cloud| name.strip_prefix(cloud))
+        .unwrap_or(name);
+    let has_name = |names: &str| names.split(' ').any(|known| known == name);
+    let &(latitude, longitude, _) = PLACES.iter().find(|(.., names)| has_name(names))?;
+    Some(Location {
+        latitude,
+        longitude,
+    })
 }
 
 #[cfg(test)]

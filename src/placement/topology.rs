@@ -8,8 +8,7 @@ use sterna_core::{
     Limits, NodeId, PartitionId, RegionId, Slot, Token,
 };
 
-use super::check;
-use super::location::Location;
+use super::location::{Location, usual_location};
 
 /// The name of [`RegionId::ALL`].
 pub const ALL_REGIONS: &str = "*";
@@ -44,6 +43,13 @@ pub struct Region {
     pub location: Option<Location>,
     /// Its nodes, in the order of the file.
     pub nodes: Vec<NodeDescriptor>,
+}
+
+impl Region {
+    /// The location in the file, or else the usual one for the region's name.
+    pub fn place(&self) -> Option<Location> {
+        self.location.or_else(|| usual_location(&self.name))
+    }
 }
 
 /// A node.
@@ -267,14 +273,6 @@ pub struct TopologyError {
 }
 
 impl Topology {
-    /// Parses and checks the text of a topology file. `file` is its name, for errors.
-    ///
-    /// # Errors
-    /// The first error in the file.
-    pub fn parse(file: &str, text: &str) -> Result<Self, TopologyError> {
-        check::parse(file, text)
-    }
-
     /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
     pub fn cluster_version(&self) -> u16 {
         let has_redis = self.nodes().any(|node| node.redis_listen().is_some())

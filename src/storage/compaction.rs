@@ -10,18 +10,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, TryLockError};
 
 use fjall::compaction::Leveled;
-use fjall::{AbstractTree as _, Database, Keyspace};
+use fjall::{AbstractTree as _, Keyspace};
 use lsm_tree::compaction::{CompactionStrategy, PullDown};
 use sterna_core::Duration;
 use tokio::time::Instant;
 
 use super::Error;
-use super::engine::engine_error;
+use super::engine::{Tables, engine_error};
+use super::file::free_bytes;
 use super::scrub::Scrub;
 use super::store::StoreState;
 use super::writer::{LogRequest, WriteRequest};
 
-pub(super) const COMPACTION_THREAD: &str = "sterna-compact";
 /// How often the tables are checked.
 const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
 /// A node that has written fewer bytes since the last check is idle.
@@ -46,12 +46,6 @@ static MERGING: Mutex<()> = Mutex::new(());
 const TURN_PAUSE: Duration = Duration::from_millis(50);
 /// How often to poll whether a flush is done.
 const FLUSH_PAUSE: Duration = Duration::from_millis(10);
-
-/// The bytes that this process can still write. `None` if the system does not say.
-pub fn free_bytes(directory: &Path) -> Option<u64> {
-    let found = rustix::fs::statvfs(directory).ok()?;
-    Some(found.f_bavail.saturating_mul(found.f_frsize))
-}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FreeSpace {
@@ -139,12 +133,6 @@ impl Usage {
         let merged = all - self.last_bytes_of(self.deletions);
         merged + FREE_BYTES_MIN <= disk.free
     }
-}
-
-/// The engine's tables.
-pub(super) struct Tables {
-    pub(super) database: Database,
-    pub(super) keyspaces: [Keyspace; 3],
 }
 
 impl Tables {

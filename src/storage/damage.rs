@@ -4,14 +4,13 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::{Error, file, release};
+use super::file::{self, STORE};
+use super::{Error, release};
 
 /// The mark: a file in the data directory.
 const MARK: &str = "damage";
 /// Begins the last line of a mark if the store belongs to another build than the one that has found the damage.
 const FOUND_BY: &str = "\nfound by ";
-/// The directory of the store in the data directory.
-pub(super) const STORE: &str = "store";
 /// Damaged stores that are kept for analysis.
 const KEPT_MAX: usize = 3;
 

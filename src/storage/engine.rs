@@ -17,8 +17,8 @@ use fjall::{
 use sterna_core::{ColumnFamily, Order, Read, Span, StoreError, Visit};
 
 use super::buffer::Change;
-use super::compaction::Tables;
-use super::damage::{COMMIT, DataState, STORE};
+use super::damage::{COMMIT, DataState};
+use super::file::STORE;
 use super::tail::{Tail, TailFile};
 use super::{CacheSize, Error, journal, release};
 
@@ -41,6 +41,12 @@ pub(super) struct Engine {
     database: Database,
     keyspaces: Keyspaces,
     tail: TailFile,
+}
+
+/// The engine's tables.
+pub(super) struct Tables {
+    pub(super) database: Database,
+    pub(super) keyspaces: [Keyspace; 3],
 }
 
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! Small files that are replaced as a whole, and files whose names are numbers.
+//! File system helpers: small files that are replaced as a whole, numbered files, and free space.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -6,6 +6,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::Error;
+
+/// The directory of the store in the data directory.
+pub(super) const STORE: &str = "store";
 
 /// Replaces a file and syncs it. After a crash it has either the old or the new content.
 pub(crate) fn replace(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
@@ -54,4 +57,10 @@ pub(super) fn numbered(directory: &Path, extension: &str) -> io::Result<BTreeMap
         files.extend(number.map(|number| (number, path)));
     }
     Ok(files)
+}
+
+/// The bytes that this process can still write. `None` if the system does not say.
+pub fn free_bytes(directory: &Path) -> Option<u64> {
+    let found = rustix::fs::statvfs(directory).ok()?;
+    Some(found.f_bavail.saturating_mul(found.f_frsize))
 }

@@ -8,7 +8,7 @@ use std::thread;
 use sterna_core::Duration;
 
 use super::Error;
-use super::damage::STORE;
+use super::file::STORE;
 
 /// The file that is locked. It is empty.
 const NAME: &str = "lock";

@@ -40,9 +40,9 @@ mod wal;
 mod watchdog;
 mod writer;
 
-pub use compaction::free_bytes;
 pub use cores::Cores;
 pub use error::Error;
+pub use file::free_bytes;
 pub use lock::DataDir;
 pub use lost::remember_strong;
 pub use memory::CacheSize;

@@ -8,11 +8,12 @@ use std::path::Path;
 use sterna_core::Duration;
 use sterna_core::state::audit;
 
-use super::damage::{self, DataState, STORE};
+use super::damage::{self, DataState};
+use super::file::{self, STORE};
 use super::open::StoreFiles;
 use super::store::WhenDamaged;
 use super::tail::Tail;
-use super::{Error, StoreOptions, file, lock, lost, release, supervise};
+use super::{Error, StoreOptions, lock, lost, release, supervise};
 
 /// Time limit for opening. It includes reading the journal.
 const OPEN_MAX: Duration = Duration::from_mins(10);

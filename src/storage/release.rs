@@ -10,8 +10,8 @@ use std::sync::OnceLock;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::damage::STORE;
-use super::{Error, file};
+use super::Error;
+use super::file::{self, STORE};
 
 const NAME: &str = "release";
 

@@ -17,9 +17,10 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
 use super::checkpoint::{CheckpointThread, Waiters};
-use super::compaction::{COMPACTION_THREAD, CompactionThread};
-use super::damage::{DataState, STORE, mark};
+use super::compaction::CompactionThread;
+use super::damage::{DataState, mark};
 use super::evaluate::Evaluators;
+use super::file::STORE;
 use super::open::StoreFiles;
 use super::reader::ReadRequest;
 use super::scrub::{Scrub, ScrubStats};
@@ -27,7 +28,7 @@ use super::snapshot::SnapshotPublisher;
 use super::stagers::Stagers;
 use super::supervise::watch_thread;
 use super::transfer::SnapshotTransfer;
-use super::watchdog::{Watchdog, merge_calls};
+use super::watchdog::{COMPACTION_THREAD, Watchdog, merge_calls};
 use super::writer::{LogRequest, LogThread, WriteRequest, WriterThread};
 use super::{CacheSize, Cores, DataDir, Error, recover, release};
 

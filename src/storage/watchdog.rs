@@ -11,9 +11,9 @@ use std::time::Duration;
 use sterna_core::evaluation::WRITER_TIME_MAX;
 use tokio::time::Instant;
 
-use super::compaction::COMPACTION_THREAD;
 use super::supervise::ENGINE_THREAD;
 
+pub(super) const COMPACTION_THREAD: &str = "sterna-compact";
 /// How often progress is sampled during a long checkpoint.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 

@@ -25,11 +25,9 @@ use tokio_util::sync::CancellationToken;
 
 use sterna_core::{Duration, NodeId};
 
-use super::accept::{canonical, certificate};
-use super::connection::CLOSE_STOPPING;
 use super::dial::{ADDRESSES_MAX, SERVER_NAME};
-use super::tls::{NOT_IN_TOPOLOGY, Tls, TrustedPeers};
-use super::transport::{Distance, endpoint, transport};
+use super::tls::{NOT_IN_TOPOLOGY, Tls, TrustedPeers, certificate};
+use super::transport::{CLOSE_STOPPING, Distance, canonical, endpoint, transport};
 use super::{Identity, NetworkError, PeerInfo, liveness};
 
 pub use ping::PathQuality;

@@ -8,8 +8,8 @@ use quinn::{Connection, ServerConfig};
 use sterna_core::{Duration, RegionId};
 
 use crate::net::NetStats;
-use crate::net::connection::CLOSE_PROTOCOL_ERROR;
 use crate::net::lane::Lane;
+use crate::net::transport::CLOSE_PROTOCOL_ERROR;
 use crate::net::wan::Wan;
 use crate::placement::LinkShape;
 

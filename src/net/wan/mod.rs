@@ -21,10 +21,11 @@ use sterna_core::RegionId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::net::transport::canonical;
 use crate::placement::LinkShape;
 
 use link::Link;
-use socket::{DelayQueue, WanSocket, canonical};
+use socket::{DelayQueue, WanSocket};
 
 /// The links between regions, shared by the sockets of a process. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -123,10 +123,6 @@ impl AsyncUdpSocket for WanSocket {
     }
 }
 
-pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
-}
-
 #[derive(Debug)]
 struct Datagram {
     destination: SocketAddr,

@@ -21,26 +21,32 @@ use fields::{Source, UniqueNames, host, is_loopback};
 /// Ten years.
 const SECONDS_MAX: i64 = 315_360_000;
 
-/// See [`Topology::parse`].
-pub(super) fn parse(file: &str, text: &str) -> Result<Topology, TopologyError> {
-    let source = Source { file, text };
-    let known = without_old_limits(text);
-    let raw: RawTopology = toml::from_str(&known).map_err(|error| source.parse_error(&error))?;
-    let cluster = source.name("cluster", &raw.cluster)?;
-    let partitions = source.integer("partitions", &raw.partitions, 1, 4096)?;
-    let limits = limits::limits(&source, &raw.limits)?;
-    let regions = regions(&source, &raw.region)?;
-    let keyspaces = keyspaces(&source, &raw.keyspace, &regions)?;
-    let links = links(&source, &raw.link, &regions)?;
-    Ok(Topology {
-        cluster,
-        partitions,
-        regions,
-        keyspaces,
-        links,
-        limits,
-        has_value_limit: raw.limits.value_bytes_max.is_some(),
-    })
+impl Topology {
+    /// Parses and checks the text of a topology file. `file` is its name, for errors.
+    ///
+    /// # Errors
+    /// The first error in the file.
+    pub fn parse(file: &str, text: &str) -> Result<Self, TopologyError> {
+        let source = Source { file, text };
+        let known = without_old_limits(text);
+        let raw: RawTopology =
+            toml::from_str(&known).map_err(|error| source.parse_error(&error))?;
+        let cluster = source.name("cluster", &raw.cluster)?;
+        let partitions = source.integer("partitions", &raw.partitions, 1, 4096)?;
+        let limits = limits::limits(&source, &raw.limits)?;
+        let regions = regions(&source, &raw.region)?;
+        let keyspaces = keyspaces(&source, &raw.keyspace, &regions)?;
+        let links = links(&source, &raw.link, &regions)?;
+        Ok(Self {
+            cluster,
+            partitions,
+            regions,
+            keyspaces,
+            links,
+            limits,
+            has_value_limit: raw.limits.value_bytes_max.is_some(),
+        })
+    }
 }
 
 fn regions(source: &Source<'_>, raw: &[Spanned<RawRegion>]) -> Result<Vec<Region>, TopologyError> {
