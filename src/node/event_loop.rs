@@ -258,8 +258,9 @@ impl EventLoop {
                 Output::Evaluate(number, partition, round) => {
                     self.shared.store.evaluate(number, partition, round);
                 }
-                Output::ReadSnapshot(partition, to, part) => {
-                    self.shared.store.read_snapshot_part(partition, to, part);
+                Output::ReadSnapshot(partition, to, (part, bytes)) => {
+                    let store = &self.shared.store;
+                    store.read_snapshot_part(partition, to, part, bytes);
                 }
                 Output::Publish(publication) => {
                     self.shared.publish_evaluated(publication);

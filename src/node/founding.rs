@@ -71,10 +71,7 @@ pub(super) fn mark_if_new(data: &Path) -> io::Result<bool> {
 /// Stores a topology, and with it the cluster version; blocks.
 pub(super) fn store_version(data: &Path, revision: &Revision) -> io::Result<()> {
     store_revision(data, revision)?;
-    match std::fs::remove_file(data.join(MARKER_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    file::ignore_missing(std::fs::remove_file(data.join(MARKER_FILE)))
 }
 
 /// What a node without a cluster version does next.

@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::ops::ControlFlow;
-use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, TryLockError};
 
@@ -16,7 +15,8 @@ use sterna_core::Duration;
 use tokio::time::Instant;
 
 use super::Error;
-use super::engine::{Tables, engine_error};
+use super::engine::Tables;
+use super::error::engine_error;
 use super::file::free_bytes;
 use super::scrub::Scrub;
 use super::store::StoreState;
@@ -48,19 +48,9 @@ const TURN_PAUSE: Duration = Duration::from_millis(50);
 const FLUSH_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct FreeSpace {
+struct FreeSpace {
     free: u64,
     is_low: bool,
-}
-
-impl FreeSpace {
-    fn of(data: &Path, low: u64) -> Self {
-        let free = free_bytes(data).unwrap_or(u64::MAX);
-        Self {
-            free,
-            is_low: free < low,
-        }
-    }
 }
 
 /// What the tables of a column family contain. An entry outside the last level may replace or delete one that is there.
@@ -172,10 +162,7 @@ impl Tables {
         if merge(Arc::new(Leveled::default().with_l0_threshold(1)))? {
             return Ok(true);
         }
-        let bytes = |level: u8| match version.level(level.into()) {
-            Some(tables) => tables.size(),
-            None => 0,
-        };
+        let bytes = |level: u8| version.level(level.into()).map_or(0, |it| it.size());
         let mut tables = version.iter_levels().flat_map(|tables| tables.iter());
         let has_deletions =
             tables.any(|run| run.iter().any(|table| table.metadata.tombstone_count > 0));
@@ -263,30 +250,26 @@ impl CompactionThread {
             }
         };
         let bytes_before = self.tables.bytes();
-        for index in 0..self.left.len() {
-            let (Some(keyspace), Some(left)) =
-                (self.tables.keyspaces.get(index), self.left.get(index))
-            else {
-                continue;
-            };
+        let mut all_left = self.left;
+        for (keyspace, left) in self.tables.keyspaces.iter().zip(&mut all_left) {
             if !Usage::of(keyspace).is_worth_merging(*left, self.disk()) {
                 continue;
             }
             if self.merge(keyspace)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
-            let changes = Usage::of(keyspace).changes();
-            if let Some(left) = self.left.get_mut(index) {
-                *left = changes;
-            }
+            *left = Usage::of(keyspace).changes();
         }
+        self.left = all_left;
         let bytes = self.tables.bytes();
         tracing::info!(bytes_before, bytes, "merged tables to free disk space");
         Ok(self.flush())
     }
 
     fn disk(&self) -> FreeSpace {
-        FreeSpace::of(&self.shared.data_dir, self.shared.limits.disk_low_bytes)
+        let free = free_bytes(&self.shared.data_dir).unwrap_or(u64::MAX);
+        let is_low = free < self.shared.limits.disk_low_bytes;
+        FreeSpace { free, is_low }
     }
 
     /// Merges the tables of a column family. Merged files stay until a flush, so each step may need space for another copy.
@@ -324,6 +307,7 @@ impl CompactionThread {
 #[cfg(test)]
 mod tests {
     use std::io;
+    use std::path::Path;
 
     use bytes::Bytes;
     use sterna_core::node::{Applier, StoreOp};

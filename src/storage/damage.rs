@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use super::error::file_error;
 use super::file::{self, STORE};
 use super::{Error, release};
 
@@ -188,15 +189,8 @@ pub(super) fn set_aside(data: &Path, reason: &str) -> Result<PathBuf, Error> {
         });
     };
     let store = data.join(STORE);
-    let moved = match fs::rename(&store, &aside) {
-        Err(cause) if cause.kind() == ErrorKind::NotFound => Ok(()),
-        other => other,
-    };
-    moved.map_err(|cause| Error::File {
-        action: "set aside the damaged store",
-        path: store,
-        cause,
-    })?;
+    let moved = file::ignore_missing(fs::rename(&store, &aside));
+    moved.map_err(file_error("set aside the damaged store", &store))?;
     remove_mark(data)?;
     Ok(aside)
 }

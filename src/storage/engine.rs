@@ -5,9 +5,8 @@
 //! - After a failed sync the process aborts, and nothing is dropped.
 //! - A new database is created in a temporary directory and then renamed: fjall cannot open a half-created one.
 
-use std::fs::{self, File};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 
 use bytes::Bytes;
 use fjall::config::PartitioningPolicy;
@@ -18,7 +17,8 @@ use sterna_core::{ColumnFamily, Order, Read, Span, StoreError, Visit};
 
 use super::buffer::Change;
 use super::damage::{COMMIT, DataState};
-use super::file::STORE;
+use super::error::{engine_error, file_error};
+use super::file::{self, STORE};
 use super::tail::{Tail, TailFile};
 use super::{CacheSize, Error, journal, release};
 
@@ -57,6 +57,10 @@ struct Keyspaces {
 }
 
 impl Keyspaces {
+    fn all(&self) -> [&Keyspace; 3] {
+        [&self.records, &self.logs, &self.meta]
+    }
+
     fn get(&self, space: ColumnFamily) -> &Keyspace {
         match space {
             ColumnFamily::Records => &self.records,
@@ -71,7 +75,7 @@ impl Engine {
     pub(super) fn open(data: &Path, cache: CacheSize) -> Result<Self, Error> {
         let path = data.join(STORE);
         fs::create_dir_all(data).map_err(file_error("create the directory", data))?;
-        let exists = path.try_exists().map_err(file_error("look for", &path))?;
+        let exists = file::exists(&path)?;
         let mut tail = TailFile::open(data)?;
         if !exists {
             create(data, &path, &mut tail)?;
@@ -122,7 +126,7 @@ impl Engine {
 
     /// Rotates all memtables that are not empty. The engine flushes them in the background.
     pub(super) fn flush(&self) -> Result<(), Error> {
-        for keyspace in self.tables().keyspaces {
+        for keyspace in self.keyspaces.all() {
             keyspace.rotate_memtable().map_err(engine_error(COMMIT))?;
         }
         Ok(())
@@ -130,14 +134,9 @@ impl Engine {
 
     /// The tables, for merging.
     pub(super) fn tables(&self) -> Tables {
-        let Keyspaces {
-            records,
-            logs,
-            meta,
-        } = self.keyspaces.clone();
         Tables {
             database: self.database.clone(),
-            keyspaces: [records, logs, meta],
+            keyspaces: self.keyspaces.all().map(Keyspace::clone),
         }
     }
 
@@ -168,10 +167,7 @@ fn check_families(store: &Path) -> Result<(), Error> {
     // Keyspace 0 has the engine's own metadata.
     for index in 0..=FAMILIES.len() {
         let current = store.join(format!("keyspaces/{index}/current"));
-        if !current
-            .try_exists()
-            .map_err(file_error("look for", &current))?
-        {
+        if !file::exists(&current)? {
             let what = "a column family is missing";
             return Err(Error::Corrupt { what });
         }
@@ -182,10 +178,7 @@ fn check_families(store: &Path) -> Result<(), Error> {
 /// Creates an empty database in a temporary directory, and renames it when it is complete.
 fn create(data: &Path, path: &Path, tail: &mut TailFile) -> Result<(), Error> {
     let temporary = data.join("store.new");
-    if temporary
-        .try_exists()
-        .map_err(file_error("look for", &temporary))?
-    {
+    if file::exists(&temporary)? {
         fs::remove_dir_all(&temporary)
             .map_err(file_error("remove the unfinished directory", &temporary))?;
     }
@@ -195,9 +188,7 @@ fn create(data: &Path, path: &Path, tail: &mut TailFile) -> Result<(), Error> {
     tail.reset()
         .map_err(file_error("reset the file `tail` in", data))?;
     fs::rename(&temporary, path).map_err(file_error("rename the new directory", &temporary))?;
-    File::open(data)
-        .and_then(|directory| directory.sync_all())
-        .map_err(file_error("sync the directory", data))
+    file::sync_directory(data).map_err(file_error("sync the directory", data))
 }
 
 /// Refuses a database of a later version of the engine, before its files look like damaged ones.
@@ -267,19 +258,6 @@ fn open(path: &Path, cache: CacheSize) -> Result<(Database, Keyspaces), Error> {
     Ok((database, keyspaces))
 }
 
-pub(super) fn engine_error(action: &'static str) -> impl Fn(fjall::Error) -> Error {
-    move |cause| Error::Engine { action, cause }
-}
-
-fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
-    let path: PathBuf = path.to_owned();
-    move |cause| Error::File {
-        action,
-        path,
-        cause,
-    }
-}
-
 /// A fixed state of the database.
 pub(super) struct EngineSnapshot {
     snapshot: fjall::Snapshot,
@@ -289,12 +267,7 @@ pub(super) struct EngineSnapshot {
 impl EngineSnapshot {
     /// The size of all tables in bytes.
     pub(super) fn disk_space(&self) -> u64 {
-        let Keyspaces {
-            records,
-            logs,
-            meta,
-        } = &self.keyspaces;
-        records.disk_space() + logs.disk_space() + meta.disk_space()
+        self.keyspaces.all().map(Keyspace::disk_space).iter().sum()
     }
 }
 

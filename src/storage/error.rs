@@ -1,7 +1,7 @@
 //! Errors of the store. After any of them the node stops, so their messages tell the operator what to do.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use sterna_core::StoreError;
 
@@ -113,4 +113,16 @@ pub enum Error {
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
+}
+
+pub(super) fn engine_error(action: &'static str) -> impl Fn(fjall::Error) -> Error {
+    move |cause| Error::Engine { action, cause }
+}
+
+pub(super) fn file_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error + Copy {
+    move |cause| Error::File {
+        action,
+        path: path.to_owned(),
+        cause,
+    }
 }

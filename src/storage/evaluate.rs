@@ -13,7 +13,8 @@ use sterna_core::{PartitionId, StoreError, Time};
 use sterna_evaluator::{Discarded, Evaluator, Sizes};
 use tokio::time::Instant;
 
-use super::store::{StoreState, lock};
+use super::lock::lock;
+use super::store::StoreState;
 use super::{CacheSize, Cores};
 
 /// Work for an [`EvaluatorThread`].

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::Error;
+use super::error::file_error;
 
 /// The directory of the store in the data directory.
 pub(super) const STORE: &str = "store";
@@ -16,6 +17,10 @@ pub(crate) fn replace(directory: &Path, name: &str, content: &[u8]) -> io::Resul
     fs::write(&next, content)?;
     File::open(&next)?.sync_all()?;
     fs::rename(&next, directory.join(name))?;
+    sync_directory(directory)
+}
+
+pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
@@ -25,25 +30,26 @@ pub(super) fn read(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, Erro
     match fs::read(&path) {
         Ok(content) => Ok(Some(content)),
         Err(cause) if cause.kind() == ErrorKind::NotFound => Ok(None),
-        Err(cause) => Err(Error::File {
-            action: "read",
-            path,
-            cause,
-        }),
+        Err(cause) => Err(file_error("read", &path)(cause)),
     }
 }
 
 /// Removes a file, if it exists.
 pub(super) fn remove(directory: &Path, name: &str) -> Result<(), Error> {
     let path = directory.join(name);
-    match fs::remove_file(&path) {
-        Err(cause) if cause.kind() != ErrorKind::NotFound => Err(Error::File {
-            action: "remove",
-            path,
-            cause,
-        }),
-        Ok(()) | Err(_) => Ok(()),
+    ignore_missing(fs::remove_file(&path)).map_err(file_error("remove", &path))
+}
+
+/// Counts an operation on a file that does not exist as a success.
+pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(cause) if cause.kind() == ErrorKind::NotFound => Ok(()),
+        other => other,
     }
+}
+
+pub(super) fn exists(path: &Path) -> Result<bool, Error> {
+    path.try_exists().map_err(file_error("look for", path))
 }
 
 /// The files `<number>.<extension>` in a directory.

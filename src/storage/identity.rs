@@ -5,7 +5,7 @@ use sterna_core::{ColumnFamily, NodeId};
 
 use super::Error;
 use super::buffer::Change;
-use super::tail::Tail;
+use super::tail::{Tail, strip_checksum};
 
 /// The key of the [`StoreIdent`].
 pub(super) const IDENTITY: &[u8] = b"i";
@@ -45,13 +45,8 @@ impl StoreIdent {
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let fields = bytes
-            .split_last_chunk::<8>()
-            .filter(|(fields, sum)| u64::from_be_bytes(**sum) == xxhash_rust::xxh3::xxh3_64(fields))
-            .map(|(fields, _)| fields)
-            .ok_or(Error::Corrupt {
-                what: "the identity of the store fails its checksum",
-            })?;
+        let what = "the identity of the store fails its checksum";
+        let fields = strip_checksum(bytes).ok_or(Error::Corrupt { what })?;
         Self::parse_fields(fields).ok_or_else(|| Error::Newer {
             what: format!(
                 "the identity of the store has {} bytes, and this release reads 18",

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::Xxh3;
 
+use super::error::{engine_error, file_error};
 use super::{Error, file};
 
 const START: u8 = 1;
@@ -52,11 +53,7 @@ pub(super) fn check(store: &Path) -> Result<(), Error> {
             end = reader.stream_position().map_err(unreadable)?;
         }
         if Some(path) == journals.last() {
-            rewrite(path, end).map_err(|cause| Error::File {
-                action: "write and sync the journal",
-                path: path.clone(),
-                cause,
-            })?;
+            rewrite(path, end).map_err(file_error("write and sync the journal", path))?;
         } else if !is_zero_after(&mut reader, end).map_err(unreadable)? {
             return Err(Error::Corrupt {
                 what: "an older journal of the engine is damaged",
@@ -77,10 +74,7 @@ pub(super) fn has_batches(store: &Path) -> io::Result<bool> {
 }
 
 fn unreadable(cause: io::Error) -> Error {
-    Error::Engine {
-        action: "read the journal",
-        cause: fjall::Error::Io(cause),
-    }
+    engine_error("read the journal")(fjall::Error::Io(cause))
 }
 
 fn open(path: &Path) -> io::Result<BufReader<File>> {

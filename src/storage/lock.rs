@@ -2,12 +2,13 @@
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use sterna_core::Duration;
 
 use super::Error;
+use super::error::file_error;
 use super::file::STORE;
 
 /// The file that is locked. It is empty.
@@ -28,11 +29,7 @@ impl DataDir {
     /// # Errors
     /// Another process uses it, or the system refuses.
     pub fn lock(path: &Path) -> Result<Self, Error> {
-        let failed = |cause| Error::File {
-            action: "lock the data directory",
-            path: path.to_owned(),
-            cause,
-        };
+        let failed = file_error("lock the data directory", path);
         fs::create_dir_all(path).map_err(failed)?;
         let mut options = File::options();
         let lock = options
@@ -75,6 +72,11 @@ pub(super) fn check_database(data: &Path) -> Result<(), Error> {
         thread::park_timeout(pause);
         waited += pause;
     }
+}
+
+/// Locks a mutex, even a poisoned one.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

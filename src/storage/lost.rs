@@ -10,6 +10,7 @@ use std::path::Path;
 use sterna_core::{PartitionId, codec};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::error::file_error;
 use super::{Error, file};
 
 const NAME: &str = "lost";
@@ -81,11 +82,7 @@ fn write(data: &Path, lost: &BTreeSet<PartitionId>) -> Result<(), Error> {
             let sum = xxh3_64(&encoded).to_be_bytes();
             file::replace(data, NAME, &[&sum, encoded.as_slice()].concat())
         });
-    written.map_err(|cause| Error::File {
-        action: "write",
-        path: data.join(NAME),
-        cause,
-    })
+    written.map_err(file_error("write", &data.join(NAME)))
 }
 
 /// Removes the file: an operator has decided to go on without this data.

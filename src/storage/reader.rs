@@ -11,8 +11,8 @@ use super::store::StoreState;
 #[derive(Debug)]
 pub(super) enum ReadRequest {
     Queries(Vec<(u64, PartitionId, Query)>),
-    /// Read a part of a snapshot for another replica.
-    SnapshotPart(PartitionId, NodeId, (u32, usize)),
+    /// Read a part of a snapshot for another replica: the part's number, and its size in bytes.
+    SnapshotPart(PartitionId, NodeId, u32, usize),
     Stop,
 }
 
@@ -23,8 +23,8 @@ impl StoreState {
             match request {
                 ReadRequest::Stop => return,
                 ReadRequest::Queries(queries) => self.answer(queries),
-                ReadRequest::SnapshotPart(partition, to, part) => {
-                    match self.next_part(partition, to, part) {
+                ReadRequest::SnapshotPart(partition, to, part, bytes) => {
+                    match self.next_part(partition, to, part, bytes) {
                         Ok(Some(event)) => self.send(event),
                         Ok(None) => {}
                         Err(error) => self.fail(&error.into()),

@@ -61,12 +61,7 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
 
 /// Whether there is no store although there was one.
 fn is_store_gone(data: &Path) -> Result<bool, Error> {
-    let store = data.join(STORE);
-    let exists = store.try_exists().map_err(|cause| Error::File {
-        action: "look for",
-        path: store,
-        cause,
-    })?;
+    let exists = file::exists(&data.join(STORE))?;
     Ok(!exists && Tail::read(data)?.is_some_and(|tail| tail.position > 0))
 }
 

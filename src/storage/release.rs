@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Error;
+use super::error::file_error;
 use super::file::{self, STORE};
 
 const NAME: &str = "release";
@@ -58,9 +59,5 @@ pub(super) fn is_own(data: &Path) -> bool {
 /// From now on, the store in this directory belongs to the build that runs.
 pub(super) fn claim(store: &Path) -> Result<(), Error> {
     let content = format!("{}\n", current());
-    file::replace(store, NAME, content.as_bytes()).map_err(|cause| Error::File {
-        action: "write",
-        path: store.join(NAME),
-        cause,
-    })
+    file::replace(store, NAME, content.as_bytes()).map_err(file_error("write", &store.join(NAME)))
 }

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Condvar, Mutex, PoisonError};
 
 use sterna_core::Duration;
+use sterna_core::state::audit;
 
+use super::lock::lock;
 use super::store::StoreState;
 
 /// Pauses per second, which keep the scrub below its rate limit.
@@ -51,7 +53,7 @@ impl Scrub {
     }
 
     fn update(&self, change: impl FnOnce(&mut Signals)) {
-        change(&mut self.signals.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut lock(&self.signals));
         self.changed.notify_all();
     }
 
@@ -74,7 +76,7 @@ impl Scrub {
         let keeps_waiting = |signals: &mut Signals| {
             !(signals.is_stopped || is_between_passes && signals.is_requested)
         };
-        let signals = self.signals.lock().unwrap_or_else(PoisonError::into_inner);
+        let signals = lock(&self.signals);
         let (mut signals, _) = self
             .changed
             .wait_timeout_while(signals, time, keeps_waiting)
@@ -110,9 +112,10 @@ impl Scrub {
         self.partitions_done.store(0, Relaxed);
         let bytes_max = (shared.limits.scrub_bytes_per_second / u64::from(PAUSES)).max(1);
         let mut read = 0;
-        for &partition in shared.own_partitions().iter() {
+        for &partition in shared.own_partitions.load_full().iter() {
             let mut flow = ControlFlow::Continue(());
-            let result = shared.audit(partition, &mut |bytes| {
+            let snapshot = shared.snapshots.load();
+            let result = audit(partition, shared.partitions, &*snapshot, &mut |bytes| {
                 self.bytes.fetch_add(bytes as u64, Relaxed);
                 read += bytes as u64;
                 if read >= bytes_max {

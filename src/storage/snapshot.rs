@@ -1,7 +1,7 @@
 //! What readers see: the database with two write buffers on top, as of one batch.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use sterna_core::{ColumnFamily, Order, Read, Span, StoreError, Visit, overlay};
 
 use super::buffer::WriteBuffer;
 use super::engine::EngineSnapshot;
+use super::lock::lock;
 use super::staged::Batch;
 
 /// A fixed state of the store.
@@ -93,10 +94,7 @@ impl SnapshotPublisher {
     pub(super) fn commit(&self, parts: Vec<Batch>) {
         let last = self.load();
         let batch = *last.batch + 1;
-        let mut read = self
-            .read_batches
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut read = lock(&self.read_batches);
         read.retain(|batch| batch.strong_count() > 0);
         read.push(Arc::downgrade(&last.batch));
         let oldest_read = read
@@ -116,10 +114,7 @@ impl SnapshotPublisher {
 
     /// Seals the active write buffer and begins a new one. The last sealed buffer must be in the database. Returns the previous snapshot.
     pub(super) fn seal(&self) -> Arc<Snapshot> {
-        self.read_batches
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+        lock(&self.read_batches).clear();
         self.newest.rcu(|last| Snapshot {
             active: Arc::new(last.active.successor()),
             sealed: Arc::clone(&last.active),

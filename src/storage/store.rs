@@ -1,10 +1,9 @@
 //! The threads of the store, and the interface between them and the node's event loop.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use super::compaction::CompactionThread;
 use super::damage::{DataState, mark};
 use super::evaluate::Evaluators;
 use super::file::STORE;
+use super::lock::lock;
 use super::open::StoreFiles;
 use super::reader::ReadRequest;
 use super::scrub::{Scrub, ScrubStats};
@@ -127,7 +127,7 @@ pub(super) struct StoreState {
     /// The store after the last batch.
     pub(super) snapshots: SnapshotPublisher,
     pub(super) partitions: u16,
-    own_partitions: ArcSwap<Vec<PartitionId>>,
+    pub(super) own_partitions: ArcSwap<Vec<PartitionId>>,
     pub(super) counters: Counters,
     pub(super) watchdog: Watchdog,
     events: Sender<Input>,
@@ -317,8 +317,8 @@ impl Store {
     }
 
     /// Queues a read of a snapshot part of about `bytes` bytes, for the replica on the node `to`.
-    pub fn read_snapshot_part(&self, partition: PartitionId, to: NodeId, part: (u32, usize)) {
-        let request = ReadRequest::SnapshotPart(partition, to, part);
+    pub fn read_snapshot_part(&self, partition: PartitionId, to: NodeId, part: u32, bytes: usize) {
+        let request = ReadRequest::SnapshotPart(partition, to, part, bytes);
         _ = self.requests.send(request);
     }
 
@@ -428,10 +428,6 @@ fn spawn(
     thread.spawn(run).map_err(Error::Thread)
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl StoreState {
     /// Sends an event to the node. Waits while the queue is full.
     pub(super) fn send(&self, event: Input) {
@@ -447,21 +443,7 @@ impl StoreState {
         (self.on_failure)(&reason);
     }
 
-    pub(super) fn own_partitions(&self) -> Arc<Vec<PartitionId>> {
-        self.own_partitions.load_full()
-    }
-
     pub(super) fn watch_thread(&self) {
         watch_thread(&self.data_dir, DataState::Suspect);
-    }
-
-    /// Compares all data of a partition with its checksums.
-    pub(super) fn audit(
-        &self,
-        partition: PartitionId,
-        on_bytes: &mut dyn FnMut(usize) -> ControlFlow<()>,
-    ) -> Result<(), StoreError> {
-        let snapshot = self.snapshots.load();
-        sterna_core::state::audit(partition, self.partitions, &*snapshot, on_bytes)
     }
 }

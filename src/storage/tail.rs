@@ -10,6 +10,7 @@ use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::error::file_error;
 use super::{Error, file};
 
 const NAME: &str = "tail";
@@ -47,7 +48,7 @@ impl Tail {
     /// # Errors
     /// The bytes are intact, but of a later version, which may be longer.
     fn parse(bytes: &[u8]) -> Result<Option<Self>, Error> {
-        let version_1 = bytes.get(..BYTES).and_then(valid);
+        let version_1 = bytes.get(..BYTES).and_then(strip_checksum);
         if let Some([VERSION, fields @ ..]) = version_1
             && let Some((source, position)) = fields.split_first_chunk::<8>()
             && let Some(position) = position.first_chunk::<8>()
@@ -57,7 +58,7 @@ impl Tail {
                 position: u64::from_be_bytes(*position),
             }));
         }
-        match valid(bytes) {
+        match strip_checksum(bytes) {
             Some([version, ..]) => Err(Error::Newer {
                 what: format!(
                     "the file `{NAME}` has version {version}, and this release reads version {VERSION}"
@@ -79,7 +80,7 @@ impl Tail {
 }
 
 /// The bytes before the checksum at the end, if it is correct.
-fn valid(bytes: &[u8]) -> Option<&[u8]> {
+pub(super) fn strip_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (head, sum) = bytes.split_last_chunk::<8>()?;
     (u64::from_be_bytes(*sum) == xxh3_64(head)).then_some(head)
 }
@@ -98,14 +99,8 @@ impl TailFile {
         let path = data.join(NAME);
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false);
-        match options.open(&path) {
-            Ok(file) => Ok(Self { file, at_open }),
-            Err(cause) => Err(Error::File {
-                action: "open",
-                path,
-                cause,
-            }),
-        }
+        let file = options.open(&path).map_err(file_error("open", &path))?;
+        Ok(Self { file, at_open })
     }
 
     /// Sets the position to 0 and syncs the file, because a new database is about to be created.

@@ -7,8 +7,9 @@ use sterna_core::node::{Input, SnapshotCursor, snapshot_part};
 use sterna_core::{NodeId, PartitionId, State, StoreError};
 use tokio::time::Instant;
 
+use super::lock::lock;
 use super::snapshot::Snapshot;
-use super::store::{StoreState, lock};
+use super::store::StoreState;
 
 /// A snapshot transfer ends after this time without a request.
 const SNAPSHOT_IDLE: Duration = Duration::from_secs(60);
@@ -35,7 +36,8 @@ impl StoreState {
         &self,
         partition: PartitionId,
         to: NodeId,
-        (part, bytes): (u32, usize),
+        part: u32,
+        bytes: usize,
     ) -> Result<Option<Input>, StoreError> {
         self.end_idle_transfers();
         let mut transfers = lock(&self.transfers);

@@ -20,6 +20,7 @@ use sterna_core::{PartitionId, codec};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::damage::COMMIT;
+use super::error::{engine_error, file_error};
 use super::tail::{Tail, TailFile};
 use super::{Error, file};
 
@@ -82,17 +83,11 @@ impl Wal {
     /// # Errors
     /// The files cannot be read, are damaged, or lack synced records.
     pub(super) fn open(directory: &Path, file_bytes_full: u64) -> Result<Self, Error> {
-        let failed = |cause| Error::File {
-            action: "open the write-ahead log in",
-            path: directory.to_owned(),
-            cause,
-        };
+        let failed = file_error("open the write-ahead log in", directory);
         fs::create_dir_all(directory).map_err(failed)?;
         if let Some(parent) = directory.parent() {
             // After a power failure, a missing directory would count as a lost log.
-            File::open(parent)
-                .and_then(|parent| parent.sync_all())
-                .map_err(failed)?;
+            file::sync_directory(parent).map_err(failed)?;
         }
         let tail = TailFile::open(directory)?;
         let synced = tail.at_open.unwrap_or_default();
@@ -143,15 +138,11 @@ impl Wal {
 
     /// Whether a directory has a log.
     pub(super) fn exists(directory: &Path) -> Result<bool, Error> {
-        let found = directory.try_exists().and_then(|exists| {
-            let files = exists.then(|| files(directory)).transpose()?;
-            Ok(files.is_some_and(|files| !files.is_empty()))
-        });
-        found.map_err(|cause| Error::File {
-            action: "look for the write-ahead log in",
-            path: directory.to_owned(),
-            cause,
-        })
+        let failed = file_error("look for the write-ahead log in", directory);
+        Ok(
+            directory.try_exists().map_err(failed)?
+                && !files(directory).map_err(failed)?.is_empty(),
+        )
     }
 
     /// The Raft log of each partition that this node has a replica of.
@@ -275,7 +266,7 @@ impl Wal {
     /// Rewrites the logs that still need the oldest file, if they are small or there are too many files. Returns whether it did.
     fn rewrite_oldest(&mut self) -> Result<bool, Error> {
         let oldest = self.old_files.front().into_iter().flat_map(|(_, it)| it);
-        let needed = oldest.filter(|entry| self.is_needed(*entry));
+        let needed = oldest.filter(|(partition, last)| self.is_needed(partition, **last));
         let partitions: Vec<PartitionId> = needed.map(|(partition, _)| *partition).collect();
         if self.are_small(&partitions) {
             self.rewrite(&partitions)?;
@@ -341,22 +332,20 @@ impl Wal {
     }
 
     fn remove_spare(&self) -> io::Result<()> {
-        match fs::remove_file(self.directory.join(SPARE)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        }
+        file::ignore_missing(fs::remove_file(self.directory.join(SPARE)))
     }
 
     /// Whether a partition's log still contains entries of a file that has its entries up to `last`.
-    fn is_needed(&self, (partition, last): (&PartitionId, &LogIndex)) -> bool {
+    fn is_needed(&self, partition: &PartitionId, last: LogIndex) -> bool {
         let saved = self.groups.get(partition);
-        saved.is_none_or(|saved| saved.log_start.position.index < *last)
+        saved.is_none_or(|saved| saved.log_start.position.index < last)
     }
 
     /// Removes the oldest files that no log needs. One of them is kept for reuse.
     fn release_files(&mut self) -> io::Result<()> {
         let is_unused = |(_, last_indexes): &&(PathBuf, LastIndexes)| {
-            !last_indexes.iter().any(|entry| self.is_needed(entry))
+            let mut logs = last_indexes.iter();
+            !logs.any(|(partition, last)| self.is_needed(partition, *last))
         };
         let count = self.old_files.iter().take_while(is_unused).count();
         for (path, _) in self.old_files.drain(..count) {
@@ -373,10 +362,7 @@ impl Wal {
 
 /// A failed write or sync of a log. It does not count as damage: see [`COMMIT`].
 fn write_error(cause: io::Error) -> Error {
-    Error::Engine {
-        action: COMMIT,
-        cause: fjall::Error::Io(cause),
-    }
+    engine_error(COMMIT)(fjall::Error::Io(cause))
 }
 
 fn path(directory: &Path, number: u64) -> PathBuf {
@@ -385,17 +371,14 @@ fn path(directory: &Path, number: u64) -> PathBuf {
 
 fn create(directory: &Path, number: u64) -> io::Result<File> {
     let path = path(directory, number);
-    match fs::rename(directory.join(SPARE), &path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    file::ignore_missing(fs::rename(directory.join(SPARE), &path))?;
     let mut options = File::options();
     let file = options
         .create(true)
         .truncate(false)
         .write(true)
         .open(path)?;
-    File::open(directory)?.sync_all()?;
+    file::sync_directory(directory)?;
     Ok(file)
 }
 

@@ -5,12 +5,13 @@
 //! read or write.
 
 use std::fs;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use sterna_core::evaluation::WRITER_TIME_MAX;
 use tokio::time::Instant;
 
+use super::lock::lock;
 use super::supervise::ENGINE_THREAD;
 
 pub(super) const COMPACTION_THREAD: &str = "sterna-compact";
@@ -23,11 +24,11 @@ pub(super) struct BusySince(Mutex<Option<Instant>>);
 
 impl BusySince {
     pub(super) fn set(&self, since: Option<Instant>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = since;
+        *lock(&self.0) = since;
     }
 
     fn until(&self, now: Instant) -> Duration {
-        let since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = lock(&self.0);
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 }
@@ -69,10 +70,7 @@ impl Watchdog {
         if busy < CHECK_EVERY {
             return busy;
         }
-        let mut last = self
-            .last_sample
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last_sample);
         let sample = match *last {
             Some(sample) if now < sample.at + CHECK_EVERY => sample,
             _ => {
