@@ -15,6 +15,7 @@ use sterna_core::{Duration, NodeId};
 
 use super::config::NetConfig;
 use super::connection::{PeerConnection, PeerError};
+use super::connector::Outage;
 use super::peer::Peer;
 use super::probe::status::{PeerStatus, answer};
 use super::tls::{CertificateError, Tls, TrustedPeers, VersionError, certificate, is_probe};
@@ -158,9 +159,8 @@ impl AcceptError {
 /// A reason for which connections from a host are refused again and again.
 #[derive(Debug)]
 struct Refusal {
-    first_at: Instant,
+    outage: Outage,
     last_at: Instant,
-    is_logged: bool,
 }
 
 /// The recent refusals, by host and reason.
@@ -183,14 +183,11 @@ impl Refusals {
         }
         let key = (host, reason.to_owned());
         let refusal = self.0.entry(key).or_insert(Refusal {
-            first_at: now,
+            outage: Outage::new(now),
             last_at: now,
-            is_logged: false,
         });
         refusal.last_at = now;
-        let must_warn = !refusal.is_logged && now - refusal.first_at >= warn_after;
-        refusal.is_logged |= must_warn;
-        must_warn
+        refusal.outage.must_warn(now, warn_after)
     }
 }
 

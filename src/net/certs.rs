@@ -8,11 +8,10 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use x509_parser::prelude::GeneralName;
 
 use sterna_core::Duration;
 
-use super::identity::{PeerName, check_key};
+use super::identity::{PeerName, check_key, uris};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Validity of a CA. It should outlast the cluster, because a new CA needs new certificates for all nodes at once.
@@ -86,15 +85,9 @@ impl From<rcgen::Error> for CertError {
 pub fn make_ca(now: SystemTime, cluster: &str) -> Result<Pem, CertError> {
     check_name("cluster", cluster)?;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let mut params = CertificateParams::default();
-    params.not_before = (now - DAY).into();
-    params.not_after = (now + DAY * CA_DAYS).into();
+    let mut params = base_params(&format!("Sterna CA of {cluster}"), now, CA_DAYS);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, format!("Sterna CA of {cluster}"));
     params.subject_alt_names = vec![SanType::URI(ca_uri(cluster).as_str().try_into()?)];
     Ok(Pem {
         certificate: params.self_signed(&key)?.pem(),
@@ -139,16 +132,10 @@ pub fn make_certificate(
     check_ca(ca, cluster)?;
     let issuer = Issuer::from_ca_cert_pem(&ca.certificate, KeyPair::from_pem(&ca.key)?)?;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let mut params = CertificateParams::default();
-    params.not_before = (now - DAY).into();
-    params.not_after = (now + DAY * days).into();
+    let mut params = base_params(name, now, days);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, name.as_str());
     match subject {
         Subject::Node(peer, hosts) => {
             params
@@ -190,6 +177,16 @@ pub(super) fn admin_of(certificate: &CertificateDer<'_>, cluster: &str) -> Optio
     (found == cluster).then(|| name.to_owned())
 }
 
+fn base_params(common_name: &str, now: SystemTime, days: u32) -> CertificateParams {
+    let mut name = rcgen::DistinguishedName::new();
+    name.push(DnType::CommonName, common_name);
+    let mut params = CertificateParams::default();
+    params.distinguished_name = name;
+    params.not_before = (now - DAY).into();
+    params.not_after = (now + DAY * days).into();
+    params
+}
+
 fn ca_uri(cluster: &str) -> String {
     format!("sterna://{cluster}")
 }
@@ -224,15 +221,7 @@ fn check_ca(ca: &Pem, cluster: &str) -> Result<(), CertError> {
 
 /// The first URI among the names of a certificate.
 fn uri_of(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let names = certificate.subject_alternative_name().ok()??;
-    names.value.general_names.iter().find_map(|name| {
-        if let GeneralName::URI(uri) = name {
-            Some((*uri).to_owned())
-        } else {
-            None
-        }
-    })
+    uris(certificate)?.first().map(|uri| (*uri).to_owned())
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, Writ
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use sterna_core::node::Message;
 use sterna_core::{Duration, NodeId};
@@ -56,7 +55,8 @@ impl EventSender {
 
     async fn deliver(
         &self,
-        (from, lane): (NodeId, Lane),
+        from: NodeId,
+        lane: Lane,
         messages: Vec<Message>,
         bytes: usize,
     ) -> Result<(), PeerError> {
@@ -201,10 +201,9 @@ impl PeerConnection {
         self,
         peer: &Arc<Peer>,
         events: &EventSender,
-        stop: &CancellationToken,
         replaced: impl Future<Output = Self>,
     ) -> ConnectionEnd {
-        let connection = self.connection.clone();
+        let (connection, stop) = (self.connection.clone(), &peer.stop);
         peer.open(&connection);
         let connected = events.send(NetEvent::Connected { peer: peer.node });
         if !matches!(stop.run_until_cancelled(connected).await, Some(Ok(()))) {
@@ -214,7 +213,7 @@ impl PeerConnection {
         }
         let address = connection.remote_address();
         tracing::debug!(node = peer.own_name, peer = peer.name, %address, "connected");
-        let mut tasks = self.start(peer, events, stop);
+        let mut tasks = self.start(peer, events);
         let ended = tokio::select! {
             established = replaced => {
                 connection.close(CLOSE_REPLACED, b"there is a new connection");
@@ -237,16 +236,12 @@ impl PeerConnection {
         }
     }
 
-    fn start(
-        self,
-        peer: &Arc<Peer>,
-        events: &EventSender,
-        stop: &CancellationToken,
-    ) -> JoinSet<Result<(), PeerError>> {
+    fn start(self, peer: &Arc<Peer>, events: &EventSender) -> JoinSet<Result<(), PeerError>> {
         let mut tasks = JoinSet::new();
-        let writers = self.senders.into_iter().map(|(lane, stream)| {
-            Box::pin(write_lane(Arc::clone(peer), lane, stream, stop.clone()))
-        });
+        let writers = self
+            .senders
+            .into_iter()
+            .map(|(lane, stream)| Box::pin(write_lane(Arc::clone(peer), lane, stream)));
         // In one task, so that messages on several lanes share datagrams.
         let first_ended = select_all(writers);
         let connection = self.connection;
@@ -310,22 +305,13 @@ fn on_task_ended(connection: &Connection, result: Result<(), PeerError>) -> Conn
 
 /// Writes the queue of a lane to its stream. Messages that arrive during a write are sent together in the next one. When the network
 /// stops, only the lane `Requests` is flushed, so that the peer gets its responses.
-async fn write_lane(
-    peer: Arc<Peer>,
-    lane: Lane,
-    mut stream: SendStream,
-    stop: CancellationToken,
-) -> Result<(), PeerError> {
-    let mut compressor = if peer.is_remote {
-        Some(FrameCompressor::new()?)
-    } else {
-        None
-    };
+async fn write_lane(peer: Arc<Peer>, lane: Lane, mut stream: SendStream) -> Result<(), PeerError> {
+    let mut compressor = peer.is_remote.then(FrameCompressor::new).transpose()?;
     loop {
         let mut frames = tokio::select! {
             biased;
             frames = peer.lane(lane).take() => frames,
-            () = stop.cancelled(), if lane == Lane::Requests => {
+            () = peer.stop.cancelled(), if lane == Lane::Requests => {
                 // Fails only if the stream has already ended.
                 _ = stream.finish();
                 _ = stream.stopped().await;
@@ -376,7 +362,7 @@ async fn deliver_frames(
         if !messages.is_empty() && (read.is_none() || bytes >= EVENT_BYTES_FULL) {
             add(&peer.counters.received_messages, messages.len());
             events
-                .deliver((peer.node, lane), std::mem::take(&mut messages), bytes)
+                .deliver(peer.node, lane, std::mem::take(&mut messages), bytes)
                 .await?;
             bytes = 0;
         }

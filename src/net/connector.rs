@@ -78,7 +78,7 @@ impl Connector {
                 }
                 std::future::pending().await
             };
-            match established.run(peer, &self.events, &peer.stop, newer).await {
+            match established.run(peer, &self.events, newer).await {
                 ConnectionEnd::Stopped => return,
                 ConnectionEnd::Replaced(established) => next = Some(established),
                 ConnectionEnd::Lost(error) => {
@@ -209,13 +209,13 @@ impl Origin {
 
 /// A time without a usable connection.
 #[derive(Debug)]
-struct Outage {
+pub(super) struct Outage {
     since: Instant,
     is_logged: bool,
 }
 
 impl Outage {
-    fn new(since: Instant) -> Self {
+    pub(super) fn new(since: Instant) -> Self {
         Self {
             since,
             is_logged: false,
@@ -223,7 +223,7 @@ impl Outage {
     }
 
     /// Returns true once, at the first failure after `warn_after`.
-    fn must_warn(&mut self, now: Instant, warn_after: Duration) -> bool {
+    pub(super) fn must_warn(&mut self, now: Instant, warn_after: Duration) -> bool {
         let must_warn = !self.is_logged && now - self.since >= warn_after;
         self.is_logged |= must_warn;
         must_warn

@@ -18,7 +18,7 @@ use super::transport::{Distance, transport};
 /// If an address does not answer within this time, the next one is tried as well. Longer than most round trips.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(400);
 /// Addresses of one name that are tried.
-pub(super) const ADDRESSES_MAX: usize = 8;
+const ADDRESSES_MAX: usize = 8;
 /// The server name in the TLS handshake. It has no meaning: peers are identified by their certificates, not by host names.
 pub(super) const SERVER_NAME: &str = "sterna";
 
@@ -67,12 +67,10 @@ impl Dialer {
     }
 
     async fn connect_to_name(&self, name: String) -> Result<Connection, DialError> {
-        let lookup = tokio::net::lookup_host(name.clone());
-        let addresses = tokio::time::timeout(self.config.handshake_timeout, lookup)
-            .await
-            .unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))
+        let found = look_up(&name, self.config.handshake_timeout).await;
+        let addresses = found
             .map_err(|error| DialError::Name { name, error })?
-            .take(ADDRESSES_MAX);
+            .into_iter();
         first_success(addresses.map(|address| self.connect_to_address(address))).await
     }
 
@@ -87,6 +85,12 @@ impl Dialer {
             Err(_elapsed) => Err(DialError::Timeout { address, timeout }),
         }
     }
+}
+
+/// Resolves host:port to at most [`ADDRESSES_MAX`] addresses.
+pub(super) async fn look_up(name: &str, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
+    let addresses = tokio::time::timeout(timeout, tokio::net::lookup_host(name)).await??;
+    Ok(addresses.take(ADDRESSES_MAX).collect())
 }
 
 /// Starts the attempts [`NEXT_ADDRESS_AFTER`] apart, and cancels the others when one succeeds.

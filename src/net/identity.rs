@@ -96,15 +96,8 @@ pub enum IdentityError {
 impl PeerName {
     /// The names in a certificate. `None` if it does not have exactly one such URI.
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-        let names = certificate.subject_alternative_name().ok()??;
-        let mut ours = names.value.general_names.iter().filter_map(|name| {
-            if let GeneralName::URI(uri) = name {
-                Self::parse(uri)
-            } else {
-                None
-            }
-        });
+        let uris = uris(certificate)?;
+        let mut ours = uris.into_iter().filter_map(Self::parse);
         let name = ours.next()?;
         ours.next().is_none().then_some(name)
     }
@@ -258,6 +251,19 @@ impl Identity {
     pub fn name(&self) -> &PeerName {
         &self.name
     }
+}
+
+/// The URIs among the subject alternative names of a certificate.
+pub(super) fn uris<'a>(certificate: &'a CertificateDer<'_>) -> Option<Vec<&'a str>> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let names = certificate.subject_alternative_name().ok()??;
+    let mut uris = Vec::new();
+    for name in &names.value.general_names {
+        if let GeneralName::URI(uri) = name {
+            uris.push(*uri);
+        }
+    }
+    Some(uris)
 }
 
 fn certificates(

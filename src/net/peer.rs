@@ -68,20 +68,13 @@ impl Peer {
         config: &NetConfig,
         stop: CancellationToken,
     ) -> Self {
-        let queue = |lane| {
+        let queue = |lane| match lane {
             // Published messages are short, and clients may send many at once.
-            let is_published = lane == Lane::Published;
-            let messages_max = if is_published {
-                usize::MAX
-            } else {
-                config.lane_messages_max
-            };
-            let bytes_max = if lane == Lane::Requests {
-                config.request_bytes_max
-            } else {
-                config.lane_bytes_max
-            };
-            LaneQueue::new(bytes_max, messages_max)
+            Lane::Published => LaneQueue::new(config.lane_bytes_max, usize::MAX),
+            Lane::Requests => LaneQueue::new(config.request_bytes_max, config.lane_messages_max),
+            Lane::Control | Lane::Consensus | Lane::Changes | Lane::Bulk => {
+                LaneQueue::new(config.lane_bytes_max, config.lane_messages_max)
+            }
         };
         Self {
             node,

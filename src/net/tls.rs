@@ -34,17 +34,15 @@ const PROBE_PROTOCOL: &str = "sterna-doctor/1";
 pub(super) const NOT_IN_TOPOLOGY: &str = "not in this node's topology";
 
 fn protocols(cluster_version: u16) -> Vec<Vec<u8>> {
-    let cluster_versions = (FIRST_CLUSTER_VERSION..=cluster_version).rev();
-    cluster_versions
-        .map(|cluster_version| format!("{PROTOCOL}{cluster_version}").into_bytes())
-        .collect()
+    let versions = (FIRST_CLUSTER_VERSION..=cluster_version).rev();
+    let name = |version| format!("{PROTOCOL}{version}").into_bytes();
+    versions.map(name).collect()
 }
 
 /// The highest cluster version that both sides of a connection know.
 pub(super) fn common_version(connection: &Connection) -> u16 {
-    let cluster_version =
-        protocol(connection).and_then(|name| name.strip_prefix(PROTOCOL)?.parse().ok());
-    cluster_version.unwrap_or(FIRST_CLUSTER_VERSION)
+    let version = protocol(connection).and_then(|name| name.strip_prefix(PROTOCOL)?.parse().ok());
+    version.unwrap_or(FIRST_CLUSTER_VERSION)
 }
 
 /// Whether a doctor has opened this connection, and not a node.
@@ -145,11 +143,8 @@ impl TrustedPeers {
         if known >= cluster_version {
             return Ok(());
         }
-        let peers = self.peers.load();
-        let peer = peers.get(&node);
-        let node = peer.map_or_else(String::new, |peer| peer.name.clone());
         Err(VersionError {
-            node,
+            node: self.name_of(node),
             known,
             cluster_version,
         })
@@ -205,12 +200,13 @@ impl TrustedPeers {
             return Ok(());
         }
         let name = PeerName::of(certificate).ok_or(CertificateError::Unnamed)?;
-        let peers = self.peers.load();
-        let expected = peers.get(&expected);
-        Err(CertificateError::OtherNode {
-            name,
-            expected: expected.map_or_else(String::new, |peer| peer.name.clone()),
-        })
+        let expected = self.name_of(expected);
+        Err(CertificateError::OtherNode { name, expected })
+    }
+
+    fn name_of(&self, node: NodeId) -> String {
+        let name = self.peers.load().get(&node).map(|peer| peer.name.clone());
+        name.unwrap_or_default()
     }
 }
 
@@ -364,16 +360,11 @@ fn chain_error(error: &rustls::Error) -> rustls::Error {
 }
 
 /// Verifies the peer of an incoming connection.
+#[derive(Debug)]
 struct AcceptVerifier {
     chain: Arc<dyn ClientCertVerifier>,
     own_name: PeerName,
     trusted: Arc<TrustedPeers>,
-}
-
-impl fmt::Debug for AcceptVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AcceptVerifier").finish_non_exhaustive()
-    }
 }
 
 impl ClientCertVerifier for AcceptVerifier {

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use sterna_core::{Duration, NodeId};
 
-use super::dial::{ADDRESSES_MAX, SERVER_NAME};
+use super::dial::{SERVER_NAME, look_up};
 use super::tls::{NOT_IN_TOPOLOGY, Tls, TrustedPeers, certificate};
 use super::transport::{CLOSE_STOPPING, Distance, canonical, endpoint, transport};
 use super::{Identity, NetworkError, PeerInfo, liveness};
@@ -197,9 +197,8 @@ impl Prober {
             tcp: Tcp::Silent,
         };
         for name in names {
-            let lookup = timeout(TIMEOUT, tokio::net::lookup_host(name)).await;
-            match lookup.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(addresses) => found.addresses.extend(addresses.take(ADDRESSES_MAX)),
+            match look_up(name, TIMEOUT).await {
+                Ok(addresses) => found.addresses.extend(addresses),
                 Err(error) => found.reply = Reply::NoAddress(format!("look up {name}: {error}")),
             }
         }
@@ -208,12 +207,8 @@ impl Prober {
         let best = results.max_by_key(|(reply, _, tcp)| {
             let has_status = matches!(reply, Reply::Status(..));
             let is_usable = !matches!(reply, Reply::NoAddress(_));
-            (
-                has_status,
-                is_usable,
-                !matches!(reply, Reply::Silence),
-                *tcp,
-            )
+            let has_replied = !matches!(reply, Reply::Silence);
+            (has_status, is_usable, has_replied, *tcp)
         });
         if let Some(best) = best {
             (found.reply, found.path, found.tcp) = best;

@@ -12,7 +12,7 @@ const BUFFER: Duration = Duration::from_millis(200);
 /// The size of the IP and UDP headers, which also use bandwidth.
 const HEADER_BYTES: usize = 28;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Link {
     shape: LinkShape,
     pub(super) is_cut: bool,
@@ -36,12 +36,7 @@ impl Link {
     pub(super) fn new(shape: LinkShape) -> Self {
         Self {
             shape,
-            is_cut: false,
-            up: Direction::default(),
-            down: Direction::default(),
-            datagrams: 0,
-            lost: 0,
-            bytes: 0,
+            ..Self::default()
         }
     }
 

@@ -138,8 +138,12 @@ impl Wan {
         thread::Builder::new()
             .name("sterna-wan".to_owned())
             .spawn(move || delayed.deliver(&*sender))?;
-        let wan = self.clone();
-        Ok(Arc::new(WanSocket::new(inner, wan, own_region, queue)))
+        Ok(Arc::new(WanSocket {
+            inner,
+            wan: self.clone(),
+            own_region,
+            queue,
+        }))
     }
 
     fn set_cut(&self, a: RegionId, b: RegionId, is_cut: bool) -> bool {

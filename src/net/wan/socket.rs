@@ -1,7 +1,6 @@
 //! The socket between QUIC and UDP, and the queue in which datagrams wait for their delivery time.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -20,36 +19,15 @@ use super::{Delivery, Wan};
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// A UDP socket whose datagrams to other regions pass the emulated links.
+#[derive(Debug)]
 pub(super) struct WanSocket {
-    inner: Arc<dyn AsyncUdpSocket>,
-    wan: Wan,
-    own_region: RegionId,
-    queue: Arc<DelayQueue>,
-}
-
-impl fmt::Debug for WanSocket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WanSocket")
-            .field("own", &self.own_region)
-            .finish_non_exhaustive()
-    }
+    pub(super) inner: Arc<dyn AsyncUdpSocket>,
+    pub(super) wan: Wan,
+    pub(super) own_region: RegionId,
+    pub(super) queue: Arc<DelayQueue>,
 }
 
 impl WanSocket {
-    pub(super) fn new(
-        inner: Arc<dyn AsyncUdpSocket>,
-        wan: Wan,
-        own_region: RegionId,
-        queue: Arc<DelayQueue>,
-    ) -> Self {
-        Self {
-            inner,
-            wan,
-            own_region,
-            queue,
-        }
-    }
-
     fn pass(&self, now: Instant, to: RegionId, transmit: &Transmit<'_>, contents: &[u8]) -> bool {
         match self.wan.pass(now, self.own_region, to, contents.len()) {
             Delivery::Immediate => return false,
