@@ -19,13 +19,13 @@ pub struct Clock {
     start: Instant,
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the only place that reads the system's clocks"
+)]
 impl Clock {
     /// Monotonic time starts between zero and one second, with its full seconds aligned to the wall clock at the start of the process. So
     /// the heartbeats of other nodes tend to arrive while this node is awake to send its own.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the only place that reads the system's clocks"
-    )]
     pub fn new() -> Self {
         let created_at = Instant::now();
         let fraction = Duration::from_micros(Self::wall().0 % 1_000_000);
@@ -56,10 +56,6 @@ impl Clock {
     }
 
     /// The wall clock.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the only place that reads the system's clocks"
-    )]
     pub fn wall() -> Wall {
         let since = SystemTime::now()
             .duration_since(UNIX_EPOCH)

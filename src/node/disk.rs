@@ -27,11 +27,7 @@ pub(super) async fn remember_strong(
     stop: CancellationToken,
 ) {
     let mut stored = shared.view.load().strong_elsewhere.clone();
-    while stop
-        .run_until_cancelled(shared.clock.next_multiple_of(CHECK_EVERY))
-        .await
-        .is_some()
-    {
+    while next_check(&shared, &stop).await {
         let known = shared.view.load().strong_elsewhere.clone();
         if known == stored {
             continue;
@@ -51,13 +47,15 @@ pub(super) async fn remember_strong(
 
 /// Updates `NodeState::disk_free` until the node stops.
 pub(super) async fn watch(shared: Arc<NodeState>, data: PathBuf, stop: CancellationToken) {
-    while stop
-        .run_until_cancelled(shared.clock.next_multiple_of(CHECK_EVERY))
-        .await
-        .is_some()
-    {
+    while next_check(&shared, &stop).await {
         if let Some(free) = free_bytes(data.clone()).await {
             shared.disk_free.store(free, Ordering::Relaxed);
         }
     }
+}
+
+/// Waits until the next check is due. Returns false if the node stops first.
+async fn next_check(shared: &NodeState, stop: &CancellationToken) -> bool {
+    let due = shared.clock.next_multiple_of(CHECK_EVERY);
+    stop.run_until_cancelled(due).await.is_some()
 }

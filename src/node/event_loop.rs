@@ -351,12 +351,12 @@ impl EventLoop {
         if shared.digests.receiver_count() == 0 {
             return;
         }
-        let digest = |(partition, root): (PartitionId, u128)| {
-            let is_data = partition.keyspace != METADATA;
-            is_data.then_some(PartitionDigest { partition, root })
-        };
-        let digests = self.node.digests().filter_map(digest).collect();
-        shared.digests.send_replace(Arc::new(digests));
+        let digests = self
+            .node
+            .digests()
+            .filter(|(id, _)| id.keyspace != METADATA);
+        let digests = digests.map(|(partition, root)| PartitionDigest { partition, root });
+        shared.digests.send_replace(Arc::new(digests.collect()));
     }
 }
 

@@ -180,14 +180,9 @@ impl Founding {
         let own = state.own.filter(|own| own.epoch == 0)?;
         let reports = state.reports.values().flatten();
         // After the first change, the cluster version comes with the stored topology.
-        let founded = reports
-            .filter(|report| report.epoch == 0)
-            .map(|it| it.cluster_version);
-        founded
-            .filter(|cluster_version| {
-                Feature::Founding.is_in(*cluster_version) && *cluster_version > own.cluster_version
-            })
-            .max()
+        let founded = reports.filter(|report| report.epoch == 0);
+        let newest = founded.map(|report| report.cluster_version).max()?;
+        (Feature::Founding.is_in(newest) && newest > own.cluster_version).then_some(newest)
     }
 
     /// Sets the cluster version of this node, and tells the others.

@@ -59,12 +59,15 @@ pub struct IncomingQuestion {
     from: NodeId,
 }
 
+/// A reply to a question, and the node that has sent or relayed it.
+type Reply = (NodeId, InquiryBody);
+
 /// The questions that a node has asked, and those that it should answer.
 #[derive(Debug)]
 pub(super) struct Inquiries {
     last_id: AtomicU64,
-    /// For each open question, the channel for its replies and their senders.
-    open: Mutex<BTreeMap<u64, mpsc::Sender<(NodeId, InquiryBody)>>>,
+    /// For each open question, the channel for its replies.
+    open: Mutex<BTreeMap<u64, mpsc::Sender<Reply>>>,
     incoming: mpsc::Sender<IncomingQuestion>,
     unanswered: sync::Mutex<mpsc::Receiver<IncomingQuestion>>,
     redis_incoming: mpsc::Sender<IncomingQuestion>,
@@ -95,7 +98,7 @@ impl Inquiries {
         }
     }
 
-    fn lock_open(&self) -> MutexGuard<'_, BTreeMap<u64, mpsc::Sender<(NodeId, InquiryBody)>>> {
+    fn lock_open(&self) -> MutexGuard<'_, BTreeMap<u64, mpsc::Sender<Reply>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -128,10 +131,7 @@ impl Handle {
             && shared.send_inquiry(target, inquiry.clone())
         {
             let direct_timeout = (2 * peer.rtt + RELAY_AFTER).min(timeout / 2);
-            reply = timeout_at(began + direct_timeout, replies.recv())
-                .await
-                .ok()
-                .flatten();
+            reply = reply_before(began + direct_timeout, &mut replies).await;
             routes += 1;
         }
         if reply.is_none() {
@@ -142,10 +142,7 @@ impl Handle {
         }
         for _ in 0..routes {
             if reply.is_none() {
-                reply = timeout_at(began + timeout, replies.recv())
-                    .await
-                    .ok()
-                    .flatten();
+                reply = reply_before(began + timeout, &mut replies).await;
             }
             if let Some((from, InquiryBody::Answer(answer))) = reply.take() {
                 let via = (from != target).then_some(from);
@@ -170,8 +167,8 @@ impl Handle {
         let (inquiry, mut replies, _open) =
             shared.open_inquiry(target, InquiryBody::RedisQuestion(question));
         if shared.send_inquiry(target, inquiry)
-            && let Ok(Some((_, InquiryBody::Answer(answer)))) =
-                timeout_at(Instant::now() + timeout, replies.recv()).await
+            && let Some((_, InquiryBody::Answer(answer))) =
+                reply_before(Instant::now() + timeout, &mut replies).await
         {
             return answer.map_err(NoAnswer::Failed);
         }
@@ -213,11 +210,7 @@ impl NodeState {
         &self,
         target: NodeId,
         body: InquiryBody,
-    ) -> (
-        Inquiry,
-        mpsc::Receiver<(NodeId, InquiryBody)>,
-        OpenQuestion<'_>,
-    ) {
+    ) -> (Inquiry, mpsc::Receiver<Reply>, OpenQuestion<'_>) {
         let id = self.inquiries.last_id.fetch_add(1, Ordering::Relaxed);
         let (sender, replies) = mpsc::channel(self.topology.load().regions.len() + 1);
         self.inquiries.lock_open().insert(id, sender);
@@ -234,37 +227,29 @@ impl NodeState {
         let Inquiry {
             id, asker, target, ..
         } = inquiry;
+        let question = |body| IncomingQuestion {
+            body,
+            id,
+            asker,
+            from,
+        };
         match inquiry.body {
             InquiryBody::Question(body) if target == self.node => {
-                let question = IncomingQuestion {
-                    body,
-                    id,
-                    asker,
-                    from,
-                };
                 // If the queue is full, the asker times out.
-                _ = self.inquiries.incoming.try_send(question);
+                _ = self.inquiries.incoming.try_send(question(body));
             }
             InquiryBody::RedisQuestion(body) => {
-                _ = self.inquiries.redis_incoming.try_send(IncomingQuestion {
-                    body,
-                    id,
-                    asker,
-                    from,
-                });
+                _ = self.inquiries.redis_incoming.try_send(question(body));
             }
             InquiryBody::Question(_) => {
                 if from == asker && !self.send_inquiry(target, inquiry) {
-                    let body = InquiryBody::NoRoute;
-                    self.send_inquiry(
+                    let reply = Inquiry {
+                        id,
                         asker,
-                        Inquiry {
-                            id,
-                            asker,
-                            target,
-                            body,
-                        },
-                    );
+                        target,
+                        body: InquiryBody::NoRoute,
+                    };
+                    self.send_inquiry(asker, reply);
                 }
             }
             body @ (InquiryBody::Answer(_) | InquiryBody::NoRoute) if asker == self.node => {
@@ -309,4 +294,8 @@ impl NodeState {
 fn knows_inquiries(peer: &NetStats) -> bool {
     peer.cluster_version
         .is_some_and(|cluster_version| Feature::Inquiries.is_in(cluster_version))
+}
+
+async fn reply_before(deadline: Instant, replies: &mut mpsc::Receiver<Reply>) -> Option<Reply> {
+    timeout_at(deadline, replies.recv()).await.ok()?
 }

@@ -299,10 +299,10 @@ impl Handle {
             }
             MetadataChange::Raise {
                 cluster_version, ..
-            } if cluster_version <= current.cluster_version => return Ok(current),
-            MetadataChange::Raise {
-                cluster_version, ..
             } => {
+                if cluster_version <= current.cluster_version {
+                    return Ok(current);
+                }
                 self.check_version(&current, cluster_version)?;
                 current.raise(cluster_version, entry)
             }
@@ -363,10 +363,8 @@ impl Handle {
     /// Checks whether all nodes know a cluster version.
     fn check_version(&self, revision: &Revision, cluster_version: u16) -> Result<(), ChangeError> {
         let peers = self.shared.network.stats().into_iter();
-        let cluster_versions = peers.filter_map(|peer| Some((peer.peer, peer.cluster_version?)));
-        let known = cluster_versions
-            .chain([(self.node(), CLUSTER_VERSION)])
-            .collect();
+        let versions = peers.filter_map(|peer| Some((peer.peer, peer.cluster_version?)));
+        let known = versions.chain([(self.node(), CLUSTER_VERSION)]).collect();
         let lacking = nodes_below(&revision.topology()?, cluster_version, &known);
         if lacking.is_empty() {
             return Ok(());

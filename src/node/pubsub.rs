@@ -34,7 +34,9 @@ struct State {
 impl Handle {
     /// Sends a message to all subscribers of its channel. Returns how many there are, as far as this node knows.
     pub fn publish(&self, publication: Publication) -> usize {
-        self.shared.publish(publication)
+        let (state, layout) = (self.shared.pubsub.read(), self.shared.layout.load());
+        let audience = state.subscriptions.audience(&publication, &layout);
+        self.shared.send_to(audience, publication, &state)
     }
 
     /// Adds a client. It has no subscriptions yet.
@@ -71,14 +73,6 @@ impl Handle {
 }
 
 impl NodeState {
-    fn publish(&self, publication: Publication) -> usize {
-        let state = self.pubsub.read();
-        let audience = state
-            .subscriptions
-            .audience(&publication, &self.layout.load());
-        self.send_to(audience, publication, &state)
-    }
-
     /// Publishes a message from the evaluator. Keyspace notifications stay in the Raft group: each region's leader makes its own.
     pub(super) fn publish_evaluated(&self, publication: Publication) {
         let (state, layout) = (self.pubsub.read(), self.layout.load());

@@ -1,7 +1,5 @@
 //! The tasks of a node. They are all spawned here, so that a stop can wait for them.
 
-use std::future::Future;
-
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -14,10 +12,7 @@ pub struct Tasks {
 
 impl Tasks {
     /// Spawns a task. It must end soon after [`Self::stopping`] is cancelled.
-    pub fn spawn<F>(&self, future: F)
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
+    pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         self.tracker.spawn(future);
     }
 

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use sterna_core::node::{Layout, METADATA, SettledReport};
 use sterna_core::{
-    Data, Duration, Element, FIRST_CLUSTER_VERSION, FieldValue, NodeId, Operation, Outcome,
-    PartitionId, ReadWhat, Token, Write, WriteOp, codec,
+    Data, Duration, FIRST_CLUSTER_VERSION, FieldValue, NodeId, Operation, Outcome, PartitionId,
+    ReadWhat, Token, Write, WriteOp, codec,
 };
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -184,7 +184,7 @@ impl Watch {
                 }
             }
             Err(error) => {
-                tracing::error!(level = cluster_version, %error, "cannot use the cluster version")
+                tracing::error!(level = cluster_version, %error, "cannot use the cluster version");
             }
         }
     }
@@ -339,16 +339,9 @@ impl Handle {
     /// Whether this node is in the home region, or connected to it.
     fn is_connected_to_home(&self) -> bool {
         let (home, topology) = (self.revision().home(), self.shared.topology.load());
-        let is_home = |node| {
-            topology
-                .region_of(node)
-                .is_some_and(|region| region.id == home)
-        };
-        let peers = self.shared.network.stats().into_iter();
-        is_home(self.node())
-            || peers
-                .filter(|peer| peer.is_connected)
-                .any(|peer| is_home(peer.peer))
+        let is_home = |node| topology.region_of(node).is_some_and(|it| it.id == home);
+        let mut peers = self.shared.network.stats().into_iter();
+        is_home(self.node()) || peers.any(|peer| peer.is_connected && is_home(peer.peer))
     }
 
     /// Whether this node leads the topology's partition in the home region.
@@ -384,7 +377,7 @@ impl Handle {
         let read = Operation::Read {
             key: Bytes::from_static(METADATA_KEY),
             what: ReadWhat::Fields {
-                after: None::<Element>,
+                after: None,
                 limit: REPORTS_MAX,
                 bytes_max: REPORTS_BYTES_MAX,
             },
