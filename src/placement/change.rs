@@ -213,9 +213,8 @@ impl Topology {
                         let order = names(&keyspace.regions, &[], next);
                         lines.push(format!("lead keyspace {name} in this order: {order}"));
                     }
-                    let seconds = |time: Option<Duration>| match time {
-                        Some(time) => format!("{}s", time.as_secs()),
-                        None => "none".to_owned(),
+                    let seconds = |time: Option<Duration>| {
+                        or_none(time.map(|it| format!("{}s", it.as_secs())))
                     };
                     let limit = |it: &Keyspace| or_none(it.capacity.map(|it| it.bytes_max));
                     let eviction = |it: &Keyspace| or_none(it.capacity.map(|it| it.eviction));

@@ -7,8 +7,7 @@ use sterna_core::{
     CacheOptions, Consistency, Duration, NodeId, PartitionId, RegionId, Rules, Token,
 };
 
-use super::topology;
-use super::{MergePolicy, Placement, Topology};
+use super::{MergePolicy, Placement, Topology, topology};
 
 /// The only key of [`METADATA`].
 pub const METADATA_KEY: &[u8] = b"topology";
@@ -17,7 +16,8 @@ pub const METADATA_KEY: &[u8] = b"topology";
 pub fn layout(topology: &Topology, (epoch, cluster_version): (u64, u16), me: NodeId) -> Layout {
     let placement = Placement::new(topology);
     let region = placement.region_of(me).unwrap_or(RegionId(0));
-    let keyspaces = topology.keyspaces.iter();
+    let convert = |it| keyspace(topology, cluster_version, &placement, it);
+    let keyspaces = topology.keyspaces.iter().map(|it| (it.id, convert(it)));
     let limits = &topology.limits;
     Layout {
         epoch,
@@ -26,15 +26,7 @@ pub fn layout(topology: &Topology, (epoch, cluster_version): (u64, u16), me: Nod
         region,
         nodes: placement.nodes().clone(),
         partitions: topology.partitions,
-        keyspaces: keyspaces
-            .map(|keyspace| {
-                (
-                    keyspace.id,
-                    self::keyspace(topology, cluster_version, &placement, keyspace),
-                )
-            })
-            .chain([(METADATA, metadata(topology))])
-            .collect(),
+        keyspaces: keyspaces.chain([(METADATA, metadata(topology))]).collect(),
         limits: RequestLimits {
             key_bytes_max: limits.key_bytes_max,
             value_bytes_max: limits.value_bytes_max,

@@ -28,17 +28,11 @@ impl Placement {
     pub fn new(topology: &Topology) -> Self {
         let mut replicas = BTreeMap::new();
         let mut partitions: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
-        let rankings: Vec<(RegionId, Vec<Vec<NodeId>>)> = topology
-            .regions
-            .iter()
-            .map(|region| {
-                let indexes = 0..topology.partitions;
-                (
-                    region.id,
-                    indexes.map(|index| rank(region, index)).collect(),
-                )
-            })
-            .collect();
+        let mut rankings = Vec::new();
+        for region in &topology.regions {
+            let ranked = (0..topology.partitions).map(|index| rank(region, index));
+            rankings.push((region.id, ranked.collect()));
+        }
         let mut keyspaces: Vec<&Keyspace> = topology.keyspaces.iter().collect();
         keyspaces.sort_by_key(|keyspace| keyspace.id);
         for keyspace in keyspaces {

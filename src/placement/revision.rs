@@ -278,10 +278,8 @@ impl Revision {
             unfinished,
             removed: removed.cloned().collect(),
             dropped,
-            tokens: self.tokens.clone(),
-            history: self.history.clone(),
-            cluster_version: self.cluster_version,
             deferred_text: None,
+            ..self.clone()
         };
         Ok(revision.with_entry(ChangeEntry { changes, ..entry }))
     }
@@ -313,18 +311,12 @@ impl Revision {
                 )));
             }
         }
-        let is_gone = |name: &String| next.keyspaces.iter().all(|keyspace| keyspace.name != *name);
-        let gone = before.keyspaces.iter().filter(|old| is_gone(&old.name));
-        dropped.extend(gone.map(|old| {
-            let merge = old.kind();
-            (
-                old.name.clone(),
-                DroppedKeyspace {
-                    at_ms: now_ms,
-                    merge,
-                },
-            )
-        }));
+        for old in &before.keyspaces {
+            if next.keyspace_named(&old.name).is_none() {
+                let (at_ms, merge) = (now_ms, old.kind());
+                dropped.insert(old.name.clone(), DroppedKeyspace { at_ms, merge });
+            }
+        }
         Ok(dropped)
     }
 

@@ -275,11 +275,9 @@ pub struct TopologyError {
 impl Topology {
     /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
     pub fn cluster_version(&self) -> u16 {
+        let is_redis = |keyspace: &Keyspace| keyspace.merge == MergePolicy::Redis;
         let has_redis = self.nodes().any(|node| node.redis_listen().is_some())
-            || self
-                .keyspaces
-                .iter()
-                .any(|keyspace| keyspace.merge == MergePolicy::Redis);
+            || self.keyspaces.iter().any(is_redis);
         let has_partitions = self.keyspaces.iter().any(|it| it.own_partitions.is_some());
         if has_partitions || self.nodes().any(|it| it.redis_cluster_listen().is_some()) {
             Feature::Partitions.cluster_version()

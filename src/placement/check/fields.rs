@@ -6,7 +6,7 @@ use core::net::IpAddr;
 use sterna_core::{Duration, RegionId};
 use toml::Spanned;
 
-use super::super::topology::{Region, TopologyError};
+use crate::topology::{Region, TopologyError};
 
 /// One minute. A longer time is probably in the wrong unit.
 const RTT_MS_MAX: f64 = 60_000.0;
@@ -50,6 +50,11 @@ impl Source<'_> {
         }
     }
 
+    /// An error at the line of a value.
+    pub(super) fn error_at<T>(&self, at: &Spanned<T>, message: impl Into<String>) -> TopologyError {
+        self.error(at.span().start, message)
+    }
+
     /// An error of the TOML parser.
     pub(super) fn parse_error(&self, error: &toml::de::Error) -> TopologyError {
         let lines: Vec<&str> = error.message().lines().collect();
@@ -75,13 +80,11 @@ impl Source<'_> {
         if (1..=63).contains(&name.len()) && name.bytes().all(is_allowed) {
             return Ok(name.clone());
         }
-        Err(self.error(
-            at.span().start,
-            format!(
-                "`{}` is not a name for a {what}: use 1 to 63 characters of a-z, 0-9, - and _",
-                name.escape_debug()
-            ),
-        ))
+        let message = format!(
+            "`{}` is not a name for a {what}: use 1 to 63 characters of a-z, 0-9, - and _",
+            name.escape_debug()
+        );
+        Err(self.error_at(at, message))
     }
 
     /// Rejects a duplicate name, and a name with the same id as another.
@@ -105,7 +108,7 @@ impl Source<'_> {
                 before.get_ref()
             )
         };
-        Err(self.error(at.span().start, message))
+        Err(self.error_at(at, message))
     }
 
     pub(super) fn region(
@@ -122,7 +125,7 @@ impl Source<'_> {
                 wanted.escape_debug(),
                 names.join(", ")
             );
-            self.error(at.span().start, message)
+            self.error_at(at, message)
         })
     }
 
@@ -137,12 +140,7 @@ impl Source<'_> {
         let inside = Some(value).filter(|value| (min..=max).contains(value));
         inside
             .and_then(|value| T::try_from(value).ok())
-            .ok_or_else(|| {
-                self.error(
-                    at.span().start,
-                    format!("`{what}` is {value}: use {min} to {max}"),
-                )
-            })
+            .ok_or_else(|| self.error_at(at, format!("`{what}` is {value}: use {min} to {max}")))
     }
 
     /// Checks milliseconds of a link. Zero if absent.
@@ -174,10 +172,9 @@ impl Source<'_> {
             return Ok(None);
         };
         if mbit < 0.001 {
-            return Err(self.error(
-                at.span().start,
-                format!("`{what}` is {mbit}: use at least 0.001, or leave it out for no limit"),
-            ));
+            let message =
+                format!("`{what}` is {mbit}: use at least 0.001, or leave it out for no limit");
+            return Err(self.error_at(at, message));
         }
         #[expect(
             clippy::cast_possible_truncation,
@@ -237,7 +234,7 @@ impl Source<'_> {
             "`{what}` is `{}`: write host:port, such as 127.0.0.1:7101 or node-1.example:7101",
             text.escape_debug()
         );
-        Err(self.error(at.span().start, message))
+        Err(self.error_at(at, message))
     }
 
     /// Checks an optional number from 0 to `max`.
@@ -254,10 +251,8 @@ impl Source<'_> {
         if (0.0..=max).contains(&value) {
             return Ok(Some(value));
         }
-        Err(self.error(
-            at.span().start,
-            format!("`{what}` is {value}: use 0 to {max}"),
-        ))
+        let message = format!("`{what}` is {value}: use 0 to {max}");
+        Err(self.error_at(at, message))
     }
 }
 

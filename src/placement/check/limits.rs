@@ -3,9 +3,9 @@
 use sterna_core::{Duration, Limits};
 use toml::Spanned;
 
-use super::super::raw::RawLimits;
-use super::super::topology::TopologyError;
 use super::fields::Source;
+use crate::raw::RawLimits;
+use crate::topology::TopologyError;
 
 const DAY_MS: i64 = 86_400_000;
 

@@ -63,23 +63,18 @@ fn regions(source: &Source<'_>, raw: &[Spanned<RawRegion>]) -> Result<Vec<Region
         let id = RegionId::of(&name);
         source.unique(&mut names, id.0, &raw.name)?;
         if raw.node.is_empty() {
-            return Err(source.error(
-                at.span().start,
-                format!("region `{name}` has no nodes: add a `[[region.node]]` below it"),
-            ));
+            let message = format!("region `{name}` has no nodes: add a `[[region.node]]` below it");
+            return Err(source.error_at(at, message));
         }
         let mut members = Vec::with_capacity(raw.node.len());
         for raw in &raw.node {
             members.push(node(source, raw, &mut nodes, &mut addresses)?);
         }
+        let location = raw.location.as_ref().map(|raw| location(source, raw));
         regions.push(Region {
             id,
             name,
-            location: raw
-                .location
-                .as_ref()
-                .map(|raw| location(source, raw))
-                .transpose()?,
+            location: location.transpose()?,
             nodes: members,
         });
     }
@@ -91,8 +86,7 @@ fn regions(source: &Source<'_>, raw: &[Spanned<RawRegion>]) -> Result<Vec<Region
 fn location(source: &Source<'_>, raw: &Spanned<Vec<f64>>) -> Result<Location, TopologyError> {
     match *raw.get_ref().as_slice() {
         [latitude, longitude] if latitude.abs() <= 90.0 && longitude.abs() <= 180.0 => Ok(Location { latitude, longitude }),
-        _ => Err(source.error(
-            raw.span().start,
+        _ => Err(source.error_at(raw,
             "`location` must be a latitude from -90 to 90 and a longitude from -180 to 180: write it as [50.1, 8.7]",
         )),
     }
@@ -121,7 +115,7 @@ fn check_loopback(source: &Source<'_>, nodes: &[&RawNode]) -> Result<(), Topolog
                      write the address that they connect to. If the node listens on another one, add `{what}_listen`",
                     address = at.get_ref()
                 );
-                return Err(source.error(at.span().start, message));
+                return Err(source.error_at(at, message));
             }
         }
     }
@@ -149,7 +143,7 @@ fn node<'a>(
         (None, Some(at)) => {
             let message =
                 "clients are told where to find this node: add its address as `redis_cluster`";
-            return Err(source.error(at.span().start, message));
+            return Err(source.error_at(at, message));
         }
         (None, None) => None,
     };
@@ -271,10 +265,8 @@ fn keyspace_regions<'a>(
         return Ok(regions.iter().collect());
     };
     if list.get_ref().is_empty() {
-        return Err(source.error(
-            list.span().start,
-            "the keyspace has no region: name some, or leave `regions` out for all",
-        ));
+        let message = "the keyspace has no region: name some, or leave `regions` out for all";
+        return Err(source.error_at(list, message));
     }
     let mut names = UniqueNames::new("region");
     for name in list.get_ref() {
@@ -290,12 +282,10 @@ fn merge(source: &Source<'_>, at: &Spanned<String>) -> Result<MergePolicy, Topol
         "lww" => Ok(MergePolicy::Lww),
         "siblings" => Ok(MergePolicy::Siblings),
         "redis" => Ok(MergePolicy::Redis),
-        "strong" => Err(source.error(
-            at.span().start,
+        "strong" => Err(source.error_at(at,
             "`strong` is no merge policy, but an option: write `merge = \"redis\"` or \"lww\", and `strong = true`",
         )),
-        other => Err(source.error(
-            at.span().start,
+        other => Err(source.error_at(at,
             format!(
                 "no merge policy `{other}`: use \"lww\" (the last writer wins), \"siblings\" (concurrent writes are \
                  kept) or \"redis\" (for Redis clients)"
@@ -310,12 +300,8 @@ fn seconds(
     what: &str,
     at: Option<&Spanned<i64>>,
 ) -> Result<Option<Duration>, TopologyError> {
-    at.map(|at| {
-        source
-            .integer(what, at, 1, SECONDS_MAX)
-            .map(Duration::from_secs)
-    })
-    .transpose()
+    let seconds = at.map(|at| source.integer(what, at, 1, SECONDS_MAX));
+    Ok(seconds.transpose()?.map(Duration::from_secs))
 }
 
 fn replication(
@@ -330,14 +316,11 @@ fn replication(
     };
     let wanted: u16 = source.integer("replication", at, 1, i64::from(u16::MAX))?;
     if wanted == 2 {
-        return Err(source.error(
-            at.span().start,
-            "`replication` is 2, which is worse than 1: no write is taken while one of the two replicas is away. Use 3, or 1",
-        ));
+        let message = "`replication` is 2, which is worse than 1: no write is taken while one of the two replicas is away. Use 3, or 1";
+        return Err(source.error_at(at, message));
     }
     match smallest {
-        Some(region) if usize::from(wanted) > nodes => Err(source.error(
-            at.span().start,
+        Some(region) if usize::from(wanted) > nodes => Err(source.error_at(at,
             format!(
                 "`replication` is {wanted}, but region `{}` has {nodes} node(s): use at most {nodes}, or add nodes",
                 region.name
@@ -359,7 +342,7 @@ fn consistency(
             Consistency::Regional
         });
     };
-    let error = |message: &str| source.error(at.span().start, message);
+    let error = |message: &str| source.error_at(at, message);
     let level = (at.get_ref().parse()).map_err(|message: String| error(&message))?;
     match (level, is_strong) {
         (Consistency::Strong, false) => Err(error(
@@ -390,16 +373,14 @@ fn links(
         let b = source.region(b_name, regions)?;
         let pair = format!("`{}` and `{}`", a_name.get_ref(), b_name.get_ref());
         if a == b {
-            return Err(source.error(
-                start,
-                format!("the link {pair} leads back to itself: name two regions"),
-            ));
+            let message = format!("the link {pair} leads back to itself: name two regions");
+            return Err(source.error(start, message));
         }
         if let Some(line) = lines.insert((a.min(b), a.max(b)), source.line(start)) {
-            return Err(source.error(
-                start,
-                format!("the link between {pair} is already on line {line} (it counts both ways): remove one"),
-            ));
+            let message = format!(
+                "the link between {pair} is already on line {line} (it counts both ways): remove one"
+            );
+            return Err(source.error(start, message));
         }
         links.push(Link {
             between: (a, b),

@@ -46,7 +46,7 @@ pub(super) fn count(
             "`partitions` of a keyspace must be a power of two: use {} or {next}",
             next / 2
         );
-        return Err(source.error(at.span().start, message));
+        return Err(source.error_at(at, message));
     }
     Ok(Some(count))
 }
@@ -60,11 +60,9 @@ pub(super) fn capacity(
     let eviction = match &raw.eviction {
         Some(at) if raw.max_bytes.is_none() => {
             let message = "`eviction` has no effect without a limit: add `max_bytes`";
-            return Err(source.error(at.span().start, message));
+            return Err(source.error_at(at, message));
         }
-        Some(at) => {
-            (at.get_ref().parse()).map_err(|why: String| source.error(at.span().start, why))?
-        }
+        Some(at) => (at.get_ref().parse()).map_err(|why: String| source.error_at(at, why))?,
         // As in Redis, nothing is deleted unless the file says so.
         None => Eviction::Never,
     };
@@ -91,7 +89,7 @@ pub(super) fn check_ids<'a>(
     for id in (0..count.unwrap_or(1)).map(|number| keyspace.partition(number).records()) {
         if count.is_some() && id == METADATA {
             let message = format!("keyspace `{}` has a reserved id: rename it", keyspace.name);
-            return Err(source.error(name.span().start, message));
+            return Err(source.error_at(name, message));
         }
         source.unique(ids, id.0, name)?;
     }

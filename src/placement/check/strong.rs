@@ -2,9 +2,9 @@
 
 use toml::Spanned;
 
-use super::super::raw::RawKeyspace;
-use super::super::topology::{Region, TopologyError};
 use super::fields::Source;
+use crate::raw::RawKeyspace;
+use crate::topology::{Region, TopologyError};
 
 /// Limit of a partition's replicas in all regions together. The leader sends each write to each of them.
 const VOTERS_MAX: usize = 15;
