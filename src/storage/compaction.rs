@@ -310,17 +310,14 @@ mod tests {
     use std::path::Path;
 
     use bytes::Bytes;
-    use sterna_core::node::{Applier, StoreOp};
-    use sterna_core::{ColumnFamily, KeyspaceId, Limits, NodeId, PartitionId};
+    use sterna_core::node::StoreOp;
+    use sterna_core::{ColumnFamily, PartitionId};
 
-    use super::super::store::{Store, StoreOptions, WhenDamaged};
-    use super::super::{CacheSize, DataDir};
+    use super::super::store::{Store, WhenDamaged};
     use super::*;
+    use crate::storage::tests::{options, partition, start, wait_until};
 
-    const PARTITION: PartitionId = PartitionId {
-        keyspace: KeyspaceId(1),
-        index: 0,
-    };
+    const PARTITION: PartitionId = partition(0);
 
     #[test]
     fn tables_are_merged_if_that_frees_much() {
@@ -357,26 +354,12 @@ mod tests {
     }
 
     /// Starts a store that regards its disk as nearly full.
-    fn start(directory: &Path) -> (Store, Tables) {
-        let options = StoreOptions {
-            node: NodeId(1),
-            partitions: 1,
-            own_partitions: vec![PARTITION],
-            limits: Limits {
-                disk_low_bytes: u64::MAX,
-                ..Limits::default()
-            },
-            cache: CacheSize::MIN,
-            cores: super::super::Cores::detect(),
-            when_damaged: WhenDamaged::Refuse,
-            on_failure: Arc::new(|reason| panic!("{reason}")),
-        };
-        let data = DataDir::lock(directory).unwrap();
-        let files = Store::open(&data, &options).unwrap();
-        let tables = files.engine.tables();
-        let (writer, _) = Applier::open(1, &[PARTITION], &files).unwrap();
-        let (events, _) = tokio::sync::mpsc::channel(100);
-        let store = Store::start(&data, options, files, writer, events).unwrap();
+    fn start_nearly_full(directory: &Path) -> (Store, Tables) {
+        let mut options = options(WhenDamaged::Refuse);
+        (options.partitions, options.own_partitions) = (1, vec![PARTITION]);
+        options.limits.disk_low_bytes = u64::MAX;
+        options.on_failure = Arc::new(|reason| panic!("{reason}"));
+        let (store, tables, _) = start(directory, options);
         (store, tables)
     }
 
@@ -384,7 +367,7 @@ mod tests {
     #[test]
     fn a_flush_that_the_writer_leaves_undone_ends_with_the_store() {
         let directory = tempfile::tempdir().unwrap();
-        let (store, tables) = start(directory.path());
+        let (store, tables) = start_nearly_full(directory.path());
         let (writer, _unread) = flume::unbounded();
         let thread = CompactionThread {
             tables,
@@ -403,7 +386,7 @@ mod tests {
     #[test]
     fn deleted_data_leaves_the_disk() {
         let directory = tempfile::tempdir().unwrap();
-        let (store, _) = start(directory.path());
+        let (store, _) = start_nearly_full(directory.path());
         let mut rng = fastrand::Rng::with_seed(1);
         let mut total = 0;
         // More than the memtables hold.
@@ -418,16 +401,9 @@ mod tests {
             store.submit(vec![StoreOp::Install(PARTITION, vec![item])]);
         }
         let usage = || disk_usage(&directory.path().join("store/keyspaces")).unwrap_or(u64::MAX);
-        let deadline = Instant::now() + Duration::from_mins(5);
-        while usage() < total / 2 {
-            assert!(Instant::now() < deadline);
-            std::thread::yield_now();
-        }
+        wait_until(|| usage() >= total / 2);
         store.submit(vec![StoreOp::Clear(PARTITION)]);
-        while usage() > total / 20 {
-            assert!(Instant::now() < deadline, "{} of {total}", usage());
-            std::thread::yield_now();
-        }
+        wait_until(|| usage() <= total / 20);
         store.close();
     }
 }

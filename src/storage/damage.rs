@@ -210,22 +210,12 @@ mod tests {
             fjall::Error::Storage(fjall::LsmError::Io(io::Error::from_raw_os_error(number)))
         };
         // EINTR, EAGAIN, ENOMEM, EACCES, ENFILE, EMFILE, ENOSPC, EROFS, ETIMEDOUT, ESTALE, EDQUOT.
-        for number in [4, 11, 12, 13, 23, 24, 28, 30, 110, 116, 122] {
-            assert_eq!(engine("read", io(number)), DataState::Intact, "{number}");
-            assert_eq!(
-                engine("read", hidden(number)),
-                DataState::Intact,
-                "{number}"
-            );
-            assert_eq!(engine(COMMIT, io(number)), DataState::Intact, "{number}");
-        }
-        for number in MEDIUM_ERRORS {
-            assert_eq!(engine("read", io(number)), DataState::Damaged, "{number}");
-            assert_eq!(
-                engine("read", hidden(number)),
-                DataState::Damaged,
-                "{number}"
-            );
+        let transient =
+            [4, 11, 12, 13, 23, 24, 28, 30, 110, 116, 122].map(|it| (it, DataState::Intact));
+        let medium = MEDIUM_ERRORS.map(|it| (it, DataState::Damaged));
+        for (number, state) in transient.into_iter().chain(medium) {
+            assert_eq!(engine("read", io(number)), state, "{number}");
+            assert_eq!(engine("read", hidden(number)), state, "{number}");
             assert_eq!(engine(COMMIT, io(number)), DataState::Intact, "{number}");
         }
         // ENOENT.

@@ -94,18 +94,14 @@ pub(super) fn remove(data: &Path) -> Result<(), Error> {
 mod tests {
     use std::fs;
 
-    use sterna_core::KeyspaceId;
-
     use super::*;
+    use crate::storage::tests::partition;
 
     #[test]
     fn partitions_are_lost_until_they_have_data_again() {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path();
-        let [a, b, c] = [0, 1, 2].map(|index| PartitionId {
-            keyspace: KeyspaceId(7),
-            index,
-        });
+        let [a, b, c] = [0, 1, 2].map(partition);
         assert_eq!(read(data).unwrap(), BTreeSet::new());
         add(data, &[a, b]).unwrap();
         add(data, &[b, c]).unwrap();

@@ -138,11 +138,10 @@ mod tests {
 
     use sterna_core::{Memory, Store as _};
 
-    use super::super::CacheSize;
-    use super::super::engine::Engine;
     use super::super::tail::Tail;
     use super::*;
     use crate::storage::staged::OrderedName;
+    use crate::storage::tests::{new_engine, seeded_rng};
 
     const SPACE: ColumnFamily = ColumnFamily::Records;
 
@@ -169,8 +168,7 @@ mod tests {
 
     #[test]
     fn a_replaced_version_is_freed_when_no_snapshot_needs_it() {
-        let directory = tempfile::tempdir().unwrap();
-        let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+        let (_directory, engine) = new_engine();
         let snapshots = SnapshotPublisher::new(engine.snapshot());
         let overwrite = |times| {
             for _ in 0..times {
@@ -187,12 +185,8 @@ mod tests {
 
     #[test]
     fn snapshots_stay_as_they_were_through_batches_and_checkpoints() {
-        let seed = std::env::var("STERNA_SEED")
-            .map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
-        println!("seed {seed}");
-        let rng = &mut fastrand::Rng::with_seed(seed);
-        let directory = tempfile::tempdir().unwrap();
-        let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+        let rng = &mut seeded_rng();
+        let (_directory, engine) = new_engine();
         let snapshots = SnapshotPublisher::new(engine.snapshot());
         let mut model = Memory::default();
         let (mut readers, mut sealed) = (Vec::new(), None::<Arc<Snapshot>>);

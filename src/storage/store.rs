@@ -140,7 +140,7 @@ pub(super) struct StoreState {
 /// A running store.
 pub struct Store {
     pub(super) shared: Arc<StoreState>,
-    scrub: Arc<Scrub>,
+    pub(super) scrub: Arc<Scrub>,
     work: flume::Sender<WriteRequest>,
     log: flume::Sender<LogRequest>,
     requests: flume::Sender<ReadRequest>,

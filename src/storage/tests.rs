@@ -13,13 +13,15 @@ use fjall::AbstractTree as _;
 use proptest::prelude::{any, prop_assert_eq, proptest};
 use sterna_consensus::{Entry, LogWrite, Payload, Persist};
 use sterna_core::evaluation::WRITER_TIME_MAX;
-use sterna_core::node::{Applier, StoreOp};
+use sterna_core::node::{Applier, Input, StoreOp};
 use sterna_core::{
     ColumnFamily, KeyspaceId, Limits, Memory, NodeId, PartitionId, Read as _, Span, Store as _,
 };
+use tempfile::TempDir;
+use tokio::sync::mpsc::Receiver;
 use tokio::time::Instant;
 
-use super::engine::Engine;
+use super::engine::{Engine, Tables};
 use super::open::StoreFiles;
 use super::staged::{CHANGES_PER_STEP, StagedStore};
 use super::tail::Tail;
@@ -62,6 +64,60 @@ proptest! {
     }
 }
 
+/// Polls until a condition holds. The time limit only ends a test that hangs.
+#[track_caller]
+pub(super) fn wait_until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_mins(5);
+    while !condition() {
+        assert!(Instant::now() < deadline, "the condition never held");
+        std::thread::park_timeout(Duration::from_millis(5));
+    }
+}
+
+/// Prints its seed, which `STERNA_SEED` sets.
+pub(super) fn seeded_rng() -> fastrand::Rng {
+    let seed = std::env::var("STERNA_SEED").map_or(fastrand::u64(..), |it| it.parse().unwrap());
+    println!("seed {seed}");
+    fastrand::Rng::with_seed(seed)
+}
+
+pub(super) fn start(directory: &Path, options: StoreOptions) -> (Store, Tables, Receiver<Input>) {
+    let data = DataDir::lock(directory).unwrap();
+    let files = Store::open(&data, &options).unwrap();
+    let tables = files.engine.tables();
+    let (applier, _) = Applier::open(options.partitions, &options.own_partitions, &files).unwrap();
+    let (sender, events) = tokio::sync::mpsc::channel(100);
+    let store = Store::start(&data, options, files, applier, sender).unwrap();
+    (store, tables, events)
+}
+
+pub(super) fn new_engine() -> (TempDir, Engine) {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+    (directory, engine)
+}
+
+/// A data directory with an empty, closed store.
+fn new_store() -> TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    drop(open(directory.path(), WhenDamaged::Replace).unwrap());
+    directory
+}
+
+/// A write to a Raft log that appends one entry with a command of this size.
+pub(super) fn append_entry(after: u64, bytes: usize) -> Persist {
+    let payload = Payload::Command(vec![7; bytes].into());
+    let log = LogWrite {
+        after,
+        delete_to: 0,
+        entries: vec![Entry { term: 1, payload }],
+    };
+    Persist {
+        log: Some(log),
+        ..Persist::default()
+    }
+}
+
 fn write(engine: &Engine, name: &[u8], value: Option<&[u8]>) {
     let change = (name.into(), value.map(Into::into));
     engine
@@ -71,8 +127,7 @@ fn write(engine: &Engine, name: &[u8], value: Option<&[u8]>) {
 
 #[test]
 fn what_is_committed_is_there_after_a_start() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+    let (directory, engine) = new_engine();
     write(&engine, b"a", Some(b"1"));
     let before = engine.snapshot();
     write(&engine, b"a", None);
@@ -91,8 +146,7 @@ fn what_is_committed_is_there_after_a_start() {
 
 #[test]
 fn a_store_that_has_lost_batches_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+    let (directory, engine) = new_engine();
     write(&engine, b"a", Some(b"1"));
     let tail = Tail {
         source: 1,
@@ -107,8 +161,7 @@ fn a_store_that_has_lost_batches_is_refused() {
 /// The system writes pages in any order, so a power cut may leave a hole in a value, and later batches after it.
 #[test]
 fn a_hole_in_the_journal_ends_it() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+    let (directory, engine) = new_engine();
     // The journal compresses values, but not random ones.
     let mut value = vec![0; 1 << 20];
     fastrand::Rng::with_seed(1).fill(&mut value);
@@ -128,20 +181,15 @@ fn a_hole_in_the_journal_ends_it() {
 
 #[test]
 fn full_memtables_are_written_to_tables() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+    let (_directory, engine) = new_engine();
     let value = vec![7; 1 << 20];
     for number in 0u8..20 {
         write(&engine, &[number], Some(&value));
     }
-    let deadline = Instant::now() + Duration::from_mins(1);
-    while engine.snapshot().disk_space() == 0 {
-        assert!(Instant::now() < deadline);
-        std::thread::yield_now();
-    }
+    wait_until(|| engine.snapshot().disk_space() > 0);
 }
 
-const fn partition(index: u16) -> PartitionId {
+pub(super) const fn partition(index: u16) -> PartitionId {
     PartitionId {
         keyspace: KeyspaceId(7),
         index,
@@ -184,37 +232,25 @@ fn a_writer_that_gets_on_with_a_large_batch_is_not_slow() {
 #[test]
 fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
     let directory = tempfile::tempdir().unwrap();
-    let (data, options) = (
-        DataDir::lock(directory.path()).unwrap(),
-        options(WhenDamaged::Refuse),
-    );
-    let files = Store::open(&data, &options).unwrap();
-    let [records, ..] = files.engine.tables().keyspaces;
+    let (store, tables, _events) = start(directory.path(), options(WhenDamaged::Refuse));
+    // This also ends the compaction thread. On a slow machine, it could find the store idle, and seal one more memtable.
+    store.scrub.stop();
+    let [records, ..] = tables.keyspaces;
     let no_flush = records.tree.get_flush_lock();
-    let (applier, _) = Applier::open(options.partitions, &OWN, &files).unwrap();
-    let (events, _received) = tokio::sync::mpsc::channel(100);
-    let store = Store::start(&data, options, files, applier, events).unwrap();
-    let deadline = Instant::now() + Duration::from_mins(3);
-    let until = |condition: &dyn Fn() -> bool| {
-        while !condition() {
-            assert!(Instant::now() < deadline);
-            std::thread::park_timeout(Duration::from_millis(5));
-        }
-    };
     // Each value fills a write buffer and a memtable. The engine takes four. Then the next checkpoint waits, and after it the writer.
     let value = Bytes::from(vec![7; 17 << 20]);
     for number in 0..6 {
         let name = [OWN[0].keyspace.0, number].map(u32::to_be_bytes).concat();
         let item = (ColumnFamily::Records as u8, name.into(), value.clone());
         store.submit(vec![StoreOp::Install(OWN[0], vec![item])]);
-        until(&|| store.stats().commits > u64::from(number));
+        wait_until(|| store.stats().commits > u64::from(number));
     }
-    until(&|| records.tree.sealed_memtable_count() == 4);
+    wait_until(|| records.tree.sealed_memtable_count() == 4);
     let later = Instant::now() + Duration::from_hours(1);
-    until(&|| store.shared.watchdog.busy_for(later) == WRITER_TIME_MAX);
+    wait_until(|| store.shared.watchdog.busy_for(later) == WRITER_TIME_MAX);
     let calls = merge_calls();
     drop(no_flush);
-    until(&|| store.shared.watchdog.busy_for(later).is_zero());
+    wait_until(|| store.shared.watchdog.busy_for(later).is_zero());
     // Only Linux has these counters.
     assert!(merge_calls() != calls || !cfg!(target_os = "linux"));
     store.close();
@@ -248,25 +284,12 @@ fn a_node_remembers_what_it_has_lost_with_its_store() {
 
 #[test]
 fn what_was_copied_from_other_nodes_is_no_longer_lost() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = new_store();
     let data = directory.path();
-    drop(open(data, WhenDamaged::Replace).unwrap());
     fs::remove_dir_all(data.join("store")).unwrap();
     drop(open(data, WhenDamaged::Replace).unwrap());
-    let entry = Entry {
-        term: 1,
-        payload: Payload::Command(Bytes::new()),
-    };
-    let log = LogWrite {
-        entries: vec![entry],
-        ..LogWrite::default()
-    };
-    let persist = Persist {
-        log: Some(log),
-        ..Persist::default()
-    };
     let mut log = Wal::open(&data.join("store/consensus"), FILE_BYTES_FULL).unwrap();
-    log.append(vec![(OWN[0], persist)]).unwrap();
+    log.append(vec![(OWN[0], append_entry(0, 0))]).unwrap();
     drop(log);
     let opened = open(data, WhenDamaged::Replace).unwrap();
     assert_eq!(opened.lost, BTreeSet::from([OWN[1]]));
@@ -280,8 +303,7 @@ fn position(bytes: &[u8], wanted: &[u8]) -> usize {
 /// The engine would end an older journal at the damage, and silently lose the batches after it.
 #[test]
 fn damage_in_an_older_journal_is_found() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+    let (directory, engine) = new_engine();
     for value in [b"first", b"later", b"third"] {
         write(&engine, b"a", Some(value));
     }
@@ -311,9 +333,8 @@ fn damage_in_an_older_journal_is_found() {
 #[test]
 fn a_missing_column_family_is_found_before_the_engine_opens() {
     for index in 0..4 {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = new_store();
         let data = directory.path();
-        drop(open(data, WhenDamaged::Replace).unwrap());
         let current = format!("keyspaces/{index}/current");
         fs::remove_file(data.join("store").join(current)).unwrap();
         let opened = open(data, WhenDamaged::Replace).unwrap();
@@ -328,9 +349,8 @@ fn a_missing_column_family_is_found_before_the_engine_opens() {
 /// The log has entries, so there was data.
 #[test]
 fn a_store_without_journal_and_tail_is_not_new() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = new_store();
     let data = directory.path();
-    drop(open(data, WhenDamaged::Replace).unwrap());
     let mut wal = Wal::open(&data.join("store/consensus"), FILE_BYTES_FULL).unwrap();
     wal.append(vec![(OWN[0], Persist::default())]).unwrap();
     drop(wal);
@@ -344,8 +364,7 @@ fn a_store_without_journal_and_tail_is_not_new() {
 /// point, the file `tail` says so.
 #[test]
 fn the_last_batch_is_noted_before_a_memtable_is_flushed() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+    let (directory, engine) = new_engine();
     for position in 1..=20 {
         let tail = Tail {
             source: 1,
@@ -366,9 +385,8 @@ fn the_last_batch_is_noted_before_a_memtable_is_flushed() {
 
 #[test]
 fn a_database_of_a_later_release_is_left_as_it_is() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = new_store();
     let data = directory.path();
-    drop(open(data, WhenDamaged::Replace).unwrap());
     let is_newer = || {
         let refused = open(data, WhenDamaged::Replace).unwrap_err();
         assert!(matches!(refused, Error::Newer { .. }), "{refused}");
@@ -414,9 +432,8 @@ fn a_database_of_a_later_release_is_left_as_it_is() {
 /// A bug of a new build must not replace the stores of all nodes, one after the other.
 #[test]
 fn only_the_build_of_a_store_replaces_it() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = new_store();
     let data = directory.path();
-    drop(open(data, WhenDamaged::Replace).unwrap());
     let (build, version) = (data.join("store/release"), data.join("store/version"));
     let own = fs::read(&build).unwrap();
     fs::write(&version, "nonsense").unwrap();

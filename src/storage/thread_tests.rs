@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_consensus::{Entry, Payload};
@@ -18,11 +17,15 @@ use sterna_core::{
     Read, RegionId, Rules, Slot, Span, Timestamp, Write, WriteOp,
 };
 use tokio::sync::mpsc::Receiver;
-use tokio::time::Instant;
 
 use super::identity::IDENTITY;
-use super::tests::options;
-use super::{Cores, DataDir, Store, StoreOptions, WhenDamaged};
+use super::tests::{options, seeded_rng, start, wait_until};
+use super::{Cores, Store, StoreOptions, WhenDamaged};
+
+const ORIGIN: Origin = Origin {
+    region: RegionId(1),
+    incarnation: 1,
+};
 
 fn partitions() -> Vec<PartitionId> {
     let keyspace = KeyspaceId(7);
@@ -34,17 +37,13 @@ fn partitions() -> Vec<PartitionId> {
 /// Runs a test on a store with eight cores.
 fn with_store(test: impl FnOnce(&Store, &mut Receiver<Input>)) {
     let directory = tempfile::tempdir().unwrap();
-    let data = DataDir::lock(directory.path()).unwrap();
     let options = StoreOptions {
         own_partitions: partitions(),
         cores: Cores::for_tests(8),
         ..options(WhenDamaged::Refuse)
     };
-    let files = Store::open(&data, &options).unwrap();
-    let (applier, _) = Applier::open(options.partitions, &options.own_partitions, &files).unwrap();
-    let (events, mut received) = tokio::sync::mpsc::channel(100);
-    let store = Store::start(&data, options, files, applier, events).unwrap();
-    test(&store, &mut received);
+    let (store, _, mut events) = start(directory.path(), options);
+    test(&store, &mut events);
     store.close();
 }
 
@@ -85,16 +84,12 @@ fn contents(store: &impl Read) -> Vec<(ColumnFamily, Vec<u8>, Bytes)> {
 #[test]
 fn an_idle_writer_converts_what_was_stored_before_head_rows() {
     let (partition, rng) = (partitions()[0], &mut fastrand::Rng::with_seed(1));
-    let origin = Origin {
-        region: RegionId(1),
-        incarnation: 1,
-    };
     let entry = |command| Entry {
         term: 1,
         payload: Payload::Command(encode(&command)),
     };
     let writes = (1..50).map(|micros| random_writes(rng, micros));
-    let commands = [Command::StartIncarnation { origin }]
+    let commands = [Command::StartIncarnation { origin: ORIGIN }]
         .into_iter()
         .chain(writes);
     let entries = commands
@@ -112,35 +107,21 @@ fn an_idle_writer_converts_what_was_stored_before_head_rows() {
     applier.convert(usize::MAX, &mut model).unwrap();
     with_store(|store, _| {
         store.submit(ops);
-        let began = Instant::now();
-        while contents(&*store.shared.snapshots.load()) != contents(&model) {
-            assert!(
-                began.elapsed() < Duration::from_secs(60),
-                "nothing is converted"
-            );
-            std::thread::yield_now();
-        }
+        wait_until(|| contents(&*store.shared.snapshots.load()) == contents(&model));
     });
 }
 
 #[test]
 fn several_threads_stage_the_same_as_one() {
-    let seed = std::env::var("STERNA_SEED")
-        .map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
-    println!("seed {seed}");
-    let (rng, mut model) = (&mut fastrand::Rng::with_seed(seed), Memory::default());
+    let (rng, mut model) = (&mut seeded_rng(), Memory::default());
     let (mut serial, _) = Applier::open(16, &partitions(), &model).unwrap();
     let mut last = BTreeMap::new();
     let mut op = |rng: &mut fastrand::Rng| {
         let partition = rng.choice(partitions()).unwrap();
         let index: &mut u64 = last.entry(partition).or_default();
         *index += 1;
-        let origin = Origin {
-            region: RegionId(1),
-            incarnation: 1,
-        };
         let command = match *index {
-            1 => Command::StartIncarnation { origin },
+            1 => Command::StartIncarnation { origin: ORIGIN },
             index => random_writes(rng, index),
         };
         let payload = Payload::Command(encode(&command));
@@ -229,10 +210,6 @@ fn a_partition_stays_with_its_evaluator_until_the_node_no_longer_leads_it() {
         let used = || store.evaluators.budget.used.load(Relaxed);
         assert!(used() > 0);
         store.retain_evaluated(|_| false);
-        let deadline = Instant::now() + Duration::from_mins(1);
-        while used() > 0 {
-            assert!(Instant::now() < deadline);
-            std::thread::yield_now();
-        }
+        wait_until(|| used() == 0);
     });
 }

@@ -502,14 +502,21 @@ mod tests {
     use bytes::Bytes;
     use fastrand::Rng;
     use sterna_consensus::Position;
-    use sterna_core::KeyspaceId;
 
     use super::*;
+    use crate::storage::tests::{append_entry, partition, seeded_rng};
 
     const FULL: u64 = 2_000;
 
     fn open(directory: &Path) -> Result<Wal, Error> {
         Wal::open(directory, FULL)
+    }
+
+    fn start_at(index: LogIndex) -> LogStart {
+        LogStart {
+            position: Position { term: 1, index },
+            ..LogStart::default()
+        }
     }
 
     /// A random write that consensus could make next.
@@ -525,11 +532,7 @@ mod tests {
             1..4 => {
                 // A snapshot may begin beyond the end of the log.
                 let index = rng.u64(start..=last + 2);
-                let position = Position { term: 1, index };
-                persist.log_start = Some(LogStart {
-                    position,
-                    ..LogStart::default()
-                });
+                persist.log_start = Some(start_at(index));
                 if index > last {
                     persist.log = Some(LogWrite {
                         after: index,
@@ -562,9 +565,7 @@ mod tests {
 
     #[test]
     fn what_was_written_is_found_again() {
-        let seed = fastrand::u64(..);
-        println!("seed {seed}");
-        let mut rng = Rng::with_seed(seed);
+        let mut rng = seeded_rng();
         for _ in 0..10 {
             let directory = tempfile::tempdir().unwrap();
             let mut wal = open(directory.path()).unwrap();
@@ -572,10 +573,7 @@ mod tests {
             for _ in 0..600 {
                 // Partition 0 is written rarely, so its entries keep old files in use.
                 let index = if rng.u8(0..50) == 0 { 0 } else { rng.u16(1..4) };
-                let partition = PartitionId {
-                    keyspace: KeyspaceId(1),
-                    index,
-                };
+                let partition = partition(index);
                 let saved = groups.entry(partition).or_default();
                 let persist = write(saved, &mut rng);
                 saved.write(persist.clone());
@@ -598,28 +596,10 @@ mod tests {
     }
 
     fn append(wal: &mut Wal, count: usize) {
-        let partition = PartitionId {
-            keyspace: KeyspaceId(1),
-            index: 0,
-        };
+        let partition = partition(0);
         for _ in 0..count {
-            let after = wal
-                .groups
-                .get(&partition)
-                .map_or(0, |saved| saved.entries.len());
-            let entry = Entry {
-                term: 1,
-                payload: Payload::Command(Bytes::from(vec![7; 100])),
-            };
-            let log = LogWrite {
-                after: after as u64,
-                delete_to: 0,
-                entries: vec![entry],
-            };
-            let persist = Persist {
-                log: Some(log),
-                ..Persist::default()
-            };
+            let saved = wal.groups.get(&partition);
+            let persist = append_entry(saved.map_or(0, |it| it.entries.len() as u64), 100);
             wal.append(vec![(partition, persist)]).unwrap();
         }
     }
@@ -630,34 +610,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut wal = open(directory.path()).unwrap();
         append(&mut wal, 1);
-        let busy = PartitionId {
-            keyspace: KeyspaceId(1),
-            index: 1,
-        };
+        let busy = partition(1);
         let mut written = 0;
         for index in 0..400 {
             let (number, before) = (wal.number, wal.length);
-            let entry = Entry {
-                term: 1,
-                payload: Payload::Command(Bytes::from(vec![7; 200])),
-            };
             // The log has ten entries.
-            let position = Position {
-                term: 1,
-                index: u64::max(index, 10) - 10,
-            };
-            let persist = Persist {
-                log: Some(LogWrite {
-                    after: index,
-                    delete_to: 0,
-                    entries: vec![entry],
-                }),
-                log_start: Some(LogStart {
-                    position,
-                    ..LogStart::default()
-                }),
-                ..Persist::default()
-            };
+            let mut persist = append_entry(index, 200);
+            persist.log_start = Some(start_at(index.saturating_sub(10)));
             wal.append(vec![(busy, persist)]).unwrap();
             assert!(wal.old_files.len() <= 3, "{}", wal.old_files.len());
             written += if wal.number == number {
@@ -678,10 +637,7 @@ mod tests {
         assert!(wal.old_files.len() > 3);
         let partition = *wal.groups.keys().next().unwrap();
         let compaction = Persist {
-            log_start: Some(LogStart {
-                position: Position { term: 1, index: 99 },
-                ..LogStart::default()
-            }),
+            log_start: Some(start_at(99)),
             ..Persist::default()
         };
         wal.append(vec![(partition, compaction)]).unwrap();
@@ -695,13 +651,14 @@ mod tests {
         assert_eq!(wal.groups.values().next(), Some(&saved));
     }
 
+    fn overwrite(directory: &Path, number: u64, at: u64, bytes: &[u8]) {
+        let file = File::options().write(true).open(path(directory, number));
+        file.unwrap().write_all_at(bytes, at).unwrap();
+    }
+
     /// Overwrites a byte of a file, and opens the log again.
     fn damage(directory: &Path, number: u64, at: u64) -> Result<Wal, Error> {
-        let file = File::options()
-            .write(true)
-            .open(path(directory, number))
-            .unwrap();
-        file.write_all_at(&[0xff], at).unwrap();
+        overwrite(directory, number, at, &[0xff]);
         open(directory)
     }
 
@@ -734,11 +691,7 @@ mod tests {
         let groups = wal.groups.clone();
         let (number, length) = (wal.number, wal.length);
         drop(wal);
-        let file = File::options()
-            .write(true)
-            .open(path(directory.path(), number))
-            .unwrap();
-        file.write_all_at(&[9; 100], length).unwrap();
+        overwrite(directory.path(), number, length, &[9; 100]);
         let mut wal = open(directory.path()).unwrap();
         assert_eq!(*wal.groups(), groups);
         append(&mut wal, 3);
