@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use sterna_core::{Capacity, Duration, Eviction, Feature, NodeId, RegionId};
 
-use super::{ChangeEntry, ChangeError, Placement, Revision, Topology, layout};
+use super::tests::change;
+use super::{Placement, Revision, Topology, layout};
 
 const REDIS: &str = "merge = 'redis'\npartitions = 16";
 
@@ -34,16 +35,6 @@ fn with_cluster_port(text: &str) -> String {
 fn first(text: &str) -> Revision {
     let revision = Revision::first("file", text).unwrap();
     revision.with_version(Feature::Partitions.cluster_version())
-}
-
-fn change(from: &Revision, text: &str) -> Result<Revision, ChangeError> {
-    let entry = ChangeEntry {
-        epoch: 0,
-        at_ms: 0,
-        by: String::new(),
-        changes: Vec::new(),
-    };
-    from.change("file", text, entry, |_| true)
 }
 
 #[test]

@@ -477,6 +477,9 @@ pub enum ChangeError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{at, change};
+
+    const KEYSPACE: &str = "[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n";
 
     fn text(keyspaces: &str) -> String {
         format!(
@@ -485,31 +488,18 @@ mod tests {
         )
     }
 
-    fn at(at_ms: u64) -> ChangeEntry {
-        ChangeEntry {
-            epoch: 0,
-            at_ms,
-            by: "ada".to_owned(),
-            changes: Vec::new(),
-        }
-    }
-
     #[test]
     fn version_1_is_written_as_its_nodes_know_it() {
-        let keyspace = "[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n";
-        let first = Revision::first("test", &text(keyspace)).unwrap();
+        let first = Revision::first("test", &text(KEYSPACE)).unwrap();
         let json = serde_json::to_string(&first).unwrap();
         assert!(!json.contains("\"level\""), "{json}");
         assert_eq!(Revision::parse(json.as_bytes()).unwrap(), first);
         let raised = first.raise(CLUSTER_VERSION, at(1));
         let json = serde_json::to_string(&raised).unwrap();
         assert_eq!(Revision::parse(json.as_bytes()).unwrap(), raised);
-        let next = text(&format!("{keyspace}consistency = \"eventual\""));
+        let next = text(&format!("{KEYSPACE}consistency = \"eventual\""));
         assert_eq!(
-            raised
-                .change("test", &next, at(2), |_| true)
-                .unwrap()
-                .cluster_version,
+            change(&raised, &next).unwrap().cluster_version,
             CLUSTER_VERSION
         );
     }
@@ -535,8 +525,7 @@ mod tests {
 
     #[test]
     fn values_above_4_mib_wait_for_version_7() {
-        let keyspace = "[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n";
-        let with = |bytes: usize| text(&format!("{keyspace}[limits]\nvalue_bytes_max = {bytes}\n"));
+        let with = |bytes: usize| text(&format!("{KEYSPACE}[limits]\nvalue_bytes_max = {bytes}\n"));
         let at_6 = |text: &str| {
             Revision::first("f", text)
                 .unwrap()
@@ -545,7 +534,7 @@ mod tests {
         };
         let limit = |revision: &Revision| revision.topology().unwrap().limits.value_bytes_max;
         for (text, before, after) in [
-            (text(keyspace), 1 << 20, 8 << 20),
+            (text(KEYSPACE), 1 << 20, 8 << 20),
             (with(1 << 20), 1 << 20, 1 << 20),
             (with(6 << 20), 4 << 20, 6 << 20),
         ] {
@@ -554,12 +543,10 @@ mod tests {
             let raised = revision.raise(7, at(1));
             assert_eq!((limit(&revision), limit(&raised)), (before, after));
         }
-        let plain = at_6(&text(keyspace));
-        let refused = plain.change("f", &with(6 << 20), at(1), |_| true);
+        let plain = at_6(&text(KEYSPACE));
+        let refused = change(&plain, &with(6 << 20));
         assert!(refused.unwrap_err().to_string().contains("upgrade finish"));
-        let named = plain
-            .raise(7, at(1))
-            .change("f", &with(1 << 20), at(2), |_| true);
+        let named = change(&plain.raise(7, at(1)), &with(1 << 20));
         assert_eq!(limit(&named.unwrap()), 1 << 20);
     }
 
@@ -590,25 +577,16 @@ mod tests {
 
     #[test]
     fn old_names_need_nodes_that_know_them() {
-        let keyspace = "[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n";
-        let first = Revision::first("test", &text(keyspace)).unwrap();
-        let old = text(&format!("{keyspace}consistency = \"all\""));
-        let refused = first
-            .change("test", &old, at(1), |_| true)
-            .unwrap_err()
-            .to_string();
+        let first = Revision::first("test", &text(KEYSPACE)).unwrap();
+        let old = text(&format!("{KEYSPACE}consistency = \"all\""));
+        let refused = change(&first, &old).unwrap_err().to_string();
         assert!(refused.contains("`all_regions`"), "{refused}");
-        assert!(
-            first
-                .raise(2, at(1))
-                .change("test", &old, at(2), |_| true)
-                .is_ok()
-        );
+        assert!(change(&first.raise(2, at(1)), &old).is_ok());
     }
 
     #[test]
     fn a_dropped_keyspace_can_return_only_with_its_data() {
-        let first = text("[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n");
+        let first = text(KEYSPACE);
         let with = |merge| format!("{first}[[keyspace]]\nname = \"x\"\nmerge = \"{merge}\"\n");
         let revision = Revision::first("test", &with("lww")).unwrap();
         let change = revision.change("test", &first, at(1), |_| true).unwrap();

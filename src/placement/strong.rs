@@ -96,8 +96,9 @@ mod tests {
 
     use sterna_core::Feature;
 
-    use super::super::{ChangeEntry, ChangeError, Revision, TopologyError, layout};
+    use super::super::{Revision, TopologyError, layout};
     use super::*;
+    use crate::tests::change;
 
     /// Regions `r0`, `r1`… with these numbers of nodes, and the strong keyspace `locks` with these options.
     fn text(sizes: &[usize], options: &str) -> String {
@@ -124,16 +125,6 @@ mod tests {
 
     fn parse(sizes: &[usize], options: &str) -> Result<Topology, TopologyError> {
         Topology::parse("file", &text(sizes, options))
-    }
-
-    fn change(from: &Revision, text: &str) -> Result<Revision, ChangeError> {
-        let entry = ChangeEntry {
-            epoch: 0,
-            at_ms: 0,
-            by: String::new(),
-            changes: Vec::new(),
-        };
-        from.change("file", text, entry, |_| true)
     }
 
     /// The regions of the members of the first partition, as digits.

@@ -6,7 +6,7 @@ use proptest::prelude::{Just, Strategy, any, prop_assert, prop_oneof, proptest};
 
 use sterna_core::{Consistency, Duration, Limits, NodeId, RegionId};
 
-use super::{MergePolicy, Topology, TopologyError};
+use super::{ChangeEntry, ChangeError, MergePolicy, Revision, Topology, TopologyError};
 
 /// A correct file. Each mistake below is one edit of it.
 pub(super) const GOOD: &str = r#"cluster = "test"
@@ -153,6 +153,20 @@ const MISTAKES: &[Mistake] = &[
         &["region `eu` has no nodes", "[[region.node]]"],
     ),
 ];
+
+pub(super) fn at(at_ms: u64) -> ChangeEntry {
+    ChangeEntry {
+        epoch: 0,
+        at_ms,
+        by: "ada".to_owned(),
+        changes: Vec::new(),
+    }
+}
+
+/// The next revision, while all nodes work.
+pub(super) fn change(from: &Revision, text: &str) -> Result<Revision, ChangeError> {
+    from.change("file", text, at(0), |_| true)
+}
 
 fn refuse(text: &str) -> TopologyError {
     Topology::parse("x.toml", text).expect_err(text)
