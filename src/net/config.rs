@@ -22,6 +22,8 @@ pub struct NetConfig {
     pub idle_timeout: Duration,
     /// Time limit for the handshake and opening the lanes. Must allow a few round trips on the longest link.
     pub handshake_timeout: Duration,
+    /// A stop waits at most this long for the peers to receive the last responses and the close message.
+    pub shutdown_timeout: Duration,
     /// Connection problems are logged as warnings after this time. Shorter ones are normal while nodes start and stop, and while they learn
     /// of a new topology.
     pub warn_after: Duration,
@@ -47,6 +49,7 @@ impl NetConfig {
             cluster_version: CLUSTER_VERSION,
             idle_timeout: Duration::from_secs(3),
             handshake_timeout: Duration::from_secs(5),
+            shutdown_timeout: Duration::from_secs(1),
             warn_after: Duration::from_secs(10),
             lane_bytes_max: 16 << 20,
             request_bytes_max: 128 << 20,

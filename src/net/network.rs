@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use sterna_core::NodeId;
 use sterna_core::node::Message;
-use sterna_core::{Duration, NodeId};
 
 use super::accept::{Acceptor, Attempts, InboundPeers};
 use super::config::{NetConfig, NetEvent, NetStats, PeerInfo};
@@ -25,9 +25,6 @@ use super::liveness;
 use super::peer::Peer;
 use super::tls::{Tls, TrustedPeers};
 use super::transport::{CLOSE_STOPPING, endpoint};
-
-/// A stop waits at most this long for the peers to receive the close message.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the network did not start.
 #[derive(Debug, thiserror::Error)]
@@ -254,8 +251,8 @@ impl Network {
         all.map(|peer| peer.stats()).collect()
     }
 
-    /// Closes all connections, and waits up to a second until the peers know. Meanwhile the events must be received, or their
-    /// receiver be dropped.
+    /// Closes all connections, and waits up to [`NetConfig::shutdown_timeout`] until the peers know. Meanwhile the events must be
+    /// received, or their receiver be dropped.
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.tasks.close();
@@ -264,7 +261,7 @@ impl Network {
             self.endpoint.close(CLOSE_STOPPING, b"the node stops");
             self.endpoint.wait_idle().await;
         };
-        if tokio::time::timeout(SHUTDOWN_TIMEOUT, closed)
+        if tokio::time::timeout(self.config.shutdown_timeout, closed)
             .await
             .is_err()
         {

@@ -1,34 +1,23 @@
 //! Bursts of data over simulated links between regions. The tests print what they measure.
 
-use sterna_core::{Duration, RegionId};
+use sterna_core::Duration;
 use tokio::time::{Instant, interval};
 
 use crate::net::lane::Lane;
-use crate::net::wan::Wan;
-use crate::placement::LinkShape;
 
-use super::harness::{Cluster, TestNode, large};
+use super::harness::{Cluster, TestNode, large, shape, two_regions};
 
 const MESSAGE_BYTES: usize = 256 << 10;
 /// Messages of a burst: 8 MiB.
 const MESSAGES: usize = 32;
 
 /// Two nodes with a link between them.
-async fn pair(rtt_ms: u64, mbit: u64, loss: f64) -> (Cluster, TestNode, TestNode) {
-    let mut cluster = Cluster::new(&[("a", "eu"), ("b", "us")]);
-    let wan = Wan::new(1);
-    let shape = LinkShape {
-        rtt: Duration::from_millis(rtt_ms),
-        loss,
-        bandwidth_bits: Some(mbit * 1_000_000),
-        ..LinkShape::default()
-    };
-    wan.set(RegionId::of("eu"), RegionId::of("us"), shape);
-    let mut first = cluster.start_linked(0, &wan);
-    let mut second = cluster.start_linked(1, &wan);
-    first.connected(1).await;
-    second.connected(1).await;
-    (cluster, first, second)
+async fn pair(rtt_ms: u64, mbit: u64, loss: f64) -> (Cluster, [TestNode; 2]) {
+    let mut shape = shape(Duration::from_millis(rtt_ms), loss);
+    shape.bandwidth_bits = Some(mbit * 1_000_000);
+    let (cluster, wan) = two_regions(shape);
+    let nodes = cluster.simulated_pair(&wan).await;
+    (cluster, nodes)
 }
 
 fn random(bytes: usize) -> Vec<u8> {
@@ -52,7 +41,7 @@ async fn burst(from: &TestNode, to: &mut TestNode) -> (Duration, u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_burst_after_small_messages_does_not_flood_a_narrow_link() {
-    let (_cluster, first, mut second) = pair(70, 20, 0.0).await;
+    let (_cluster, [first, mut second]) = pair(70, 20, 0.0).await;
     let message = large(0, random(5_000));
     let mut ticks = interval(Duration::from_millis(5));
     for _ in 0..600 {
@@ -67,7 +56,7 @@ async fn a_burst_after_small_messages_does_not_flood_a_narrow_link() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_loss_does_not_slow_a_fast_link_down() {
-    let (_cluster, first, mut second) = pair(150, 1_000, 0.01).await;
+    let (_cluster, [first, mut second]) = pair(150, 1_000, 0.01).await;
     let (took, _) = burst(&first, &mut second).await;
     // With plain CUBIC, it takes a minute.
     assert!(took < Duration::from_secs(15), "{took:?}");

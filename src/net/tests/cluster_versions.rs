@@ -1,41 +1,22 @@
 //! Nodes of different releases.
 
-use crate::net::{NetConfig, Network, direct};
-
-use super::harness::{Cluster, Logs, TestNode};
+use super::harness::{Cluster, Logs, TestNode, connected};
 
 /// Starts two nodes that know different cluster versions. The first connects to the second.
-async fn start(cluster_versions: [u16; 2]) -> [TestNode; 2] {
+async fn start(versions: [u16; 2]) -> [TestNode; 2] {
     let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
-    let mut nodes = [0, 1].map(|index| {
-        let member = cluster.members[index].clone();
-        let config = NetConfig {
-            cluster_version: cluster_versions[index],
-            ..cluster.config(&member)
-        };
-        let socket = direct(cluster.take_socket(&member)).unwrap();
-        let (identity, peers) = (cluster.identity(&member), cluster.peers(&member));
-        let (network, events) = Network::start(config, socket, identity, peers).unwrap();
-        TestNode {
-            id: member.id(),
-            network,
-            events,
-        }
-    });
-    for node in &mut nodes {
-        node.connected(1).await;
-    }
-    nodes
+    let start = |at: usize| cluster.start_with(at, |it| it.cluster_version = versions[at]);
+    connected([0, 1].map(start)).await
 }
 
 #[tokio::test]
 async fn connections_have_the_highest_version_that_both_nodes_know() {
-    for (cluster_versions, common) in [([1, 2], 1), ([3, 2], 2), ([2, 2], 2)] {
-        for node in start(cluster_versions).await {
+    for (versions, common) in [([1, 2], 1), ([3, 2], 2), ([2, 2], 2)] {
+        for node in start(versions).await {
             assert_eq!(
                 node.network.stats()[0].cluster_version,
                 Some(common),
-                "{cluster_versions:?}"
+                "{versions:?}"
             );
         }
     }
@@ -44,9 +25,9 @@ async fn connections_have_the_highest_version_that_both_nodes_know() {
 /// It does not matter which node dials.
 #[tokio::test]
 async fn nodes_that_do_not_know_the_version_of_the_cluster_are_refused() {
-    for (cluster_versions, new) in [([1, 2], 1), ([2, 1], 0)] {
+    for (versions, new) in [([1, 2], 1), ([2, 1], 0)] {
         let (logs, _guard) = Logs::capture();
-        let mut nodes = start(cluster_versions).await;
+        let mut nodes = start(versions).await;
         nodes[new].network.set_version(2);
         for node in &mut nodes {
             node.disconnected().await;

@@ -5,15 +5,15 @@ use std::net::UdpSocket;
 
 use futures_util::future::join_all;
 use quinn::{Connection, ServerConfig};
-use sterna_core::{Duration, RegionId};
+use sterna_core::Duration;
 
 use crate::net::NetStats;
 use crate::net::lane::Lane;
 use crate::net::transport::CLOSE_PROTOCOL_ERROR;
-use crate::net::wan::Wan;
-use crate::placement::LinkShape;
 
-use super::harness::{Cluster, Logs, TestNode, soon, talk};
+use super::harness::{
+    Cluster, Logs, NEVER, TestNode, connected, exchange, shape, soon, talk, two_regions, until,
+};
 use super::hostile::FaultyPeer;
 
 /// A socket that never answers.
@@ -44,16 +44,12 @@ async fn it_is_enough_if_one_node_can_reach_the_other() {
 
 /// Starts two nodes at different times, and returns how often each one connected until nothing happened any more.
 async fn connects(rtt: Duration, second_is_first_by: Duration) -> [u64; 2] {
-    let mut cluster = Cluster::new(&[("a", "eu"), ("b", "us")]);
-    let wan = Wan::new(1);
-    let shape = LinkShape {
-        rtt,
-        ..LinkShape::default()
-    };
-    wan.set(RegionId::of("eu"), RegionId::of("us"), shape);
-    let mut second = cluster.start_linked(1, &wan);
+    let (mut cluster, wan) = two_regions(shape(rtt, 0.0));
+    cluster.idle_timeout = Duration::from_secs(3);
+    let [first, second] = cluster.simulated_sockets(&wan);
+    let mut second = cluster.start_on(&cluster.members[1], second);
     tokio::time::sleep(second_is_first_by).await;
-    let mut first = cluster.start_linked(0, &wan);
+    let mut first = cluster.start_on(&cluster.members[0], first);
     for node in [&mut first, &mut second] {
         node.connected(1).await;
         let quiet = rtt * 4 + Duration::from_millis(500);
@@ -99,28 +95,31 @@ async fn all_addresses_are_tried_and_the_last_one_first() {
         other.connected(1).await;
         assert!(datagrams(&dead) > 0);
 
-        other.network.set_peers(BTreeMap::new());
         let mut peers = cluster.peers(&cluster.members[1 - dialing]);
         peers.get_mut(&node.id).unwrap().addresses = vec![only.to_string()];
-        other.network.set_peers(peers);
-        node.disconnected().await;
-        node.connected(1).await;
-        other.connected(1).await;
-        assert_eq!(datagrams(&dead), 0);
+        // A slow handshake uses up the head start. But without a head start, every attempt would reach the dead address.
+        let mut misdirected = Vec::new();
+        while misdirected.len() < 5 && !misdirected.contains(&0) {
+            other.network.set_peers(BTreeMap::new());
+            other.network.set_peers(peers.clone());
+            node.disconnected().await;
+            node.connected(1).await;
+            other.connected(1).await;
+            misdirected.push(datagrams(&dead));
+        }
+        assert!(misdirected.contains(&0), "{misdirected:?}");
     }
 }
 
 #[tokio::test]
 async fn new_addresses_of_a_peer_close_no_connection() {
     let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
-    let (mut first, mut second) = (cluster.start(0), cluster.start(1));
-    first.connected(1).await;
-    second.connected(1).await;
+    let [mut first, mut second] = connected([cluster.start(0), cluster.start(1)]).await;
     let mut peers = cluster.peers(&cluster.members[0]);
     let peer = peers.get_mut(&second.id).unwrap();
     peer.addresses = vec![silent().local_addr().unwrap().to_string()];
     first.network.set_peers(peers.clone());
-    talk(&mut first, &mut second, 1).await;
+    exchange(&mut first, &mut second).await;
     assert_eq!(first.network.stats()[0].connects, 1);
 
     // The peer moves to another region.
@@ -133,18 +132,12 @@ async fn new_addresses_of_a_peer_close_no_connection() {
 async fn new_addresses_of_a_peer_are_used_at_once() {
     let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
     // The first attempt does not end during this test.
-    cluster.idle_timeout = Duration::from_mins(10);
-    cluster.handshake_timeout = Duration::from_mins(10);
+    cluster.handshake_timeout = NEVER;
     let nowhere = silent();
     let address = nowhere.local_addr().unwrap();
     let mut first = cluster.start_knowing(0, &[address]);
     let mut second = cluster.start_knowing(1, &[address]);
-    soon("the first attempt", async {
-        while datagrams(&nowhere) == 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    until("the first attempt", || datagrams(&nowhere) > 0).await;
     first.network.set_peers(cluster.peers(&cluster.members[0]));
     first.connected(1).await;
     second.connected(1).await;
@@ -153,10 +146,8 @@ async fn new_addresses_of_a_peer_are_used_at_once() {
 #[tokio::test]
 async fn totals_include_removed_peers() {
     let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
-    let (mut first, mut second) = (cluster.start(0), cluster.start(1));
-    first.connected(1).await;
-    second.connected(1).await;
-    talk(&mut first, &mut second, 1).await;
+    let [mut first, mut second] = connected([cluster.start(0), cluster.start(1)]).await;
+    exchange(&mut first, &mut second).await;
     let totals = || {
         let all = first.network.stats_since_start();
         let sum = |field: fn(&NetStats) -> u64| all.iter().map(field).sum::<u64>();

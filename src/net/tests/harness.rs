@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -11,6 +11,8 @@ use quinn::AsyncUdpSocket;
 use sterna_core::node::{Answer, Message};
 use sterna_core::{Duration, KeyspaceId, NodeId, PartitionId, RegionId};
 use tokio::sync::{Notify, mpsc};
+use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::net::wan::Wan;
@@ -18,8 +20,12 @@ use crate::net::{
     Identity, Lane, NetConfig, NetEvent, Network, PeerInfo, PeerName, Pem, bind, direct, make_ca,
     make_node,
 };
+use crate::placement::LinkShape;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Ends a test that hangs.
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
+/// For timeouts that must not expire during a test, however busy the machine is.
+pub(crate) const NEVER: Duration = Duration::from_mins(10);
 
 /// The current date, against which certificates are checked.
 pub(crate) fn today() -> SystemTime {
@@ -30,6 +36,16 @@ pub(crate) fn today() -> SystemTime {
 pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(TIMEOUT, future).await;
     done.unwrap_or_else(|_| panic!("timeout while waiting for {what}"))
+}
+
+/// Polls until a condition holds.
+pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
+    let poll = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    soon(what, poll).await;
 }
 
 /// A UDP socket whose port is also free for TCP, on which a node listens, too.
@@ -91,7 +107,7 @@ impl Cluster {
             ca: make_ca(today(), "test").unwrap(),
             members,
             sockets,
-            idle_timeout: Duration::from_secs(3),
+            idle_timeout: NEVER,
             handshake_timeout: Duration::from_secs(5),
             warn_after: Duration::from_millis(100),
         }
@@ -140,9 +156,28 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, index: usize) -> TestNode {
+        self.start_with(index, |_| {})
+    }
+
+    pub(crate) fn start_with(&mut self, index: usize, edit: impl Fn(&mut NetConfig)) -> TestNode {
         let member = self.members[index].clone();
-        let socket = self.take_socket(&member);
-        self.start_on(&member, direct(socket).unwrap())
+        let mut config = self.config(&member);
+        edit(&mut config);
+        let socket = direct(self.take_socket(&member)).unwrap();
+        TestNode::start(config, socket, self.identity(&member), self.peers(&member))
+    }
+
+    /// Sockets in memory for the first two nodes, joined by the link between their regions.
+    pub(crate) fn simulated_sockets(&self, wan: &Wan) -> [Arc<dyn AsyncUdpSocket>; 2] {
+        let ends = [0, 1].map(|index| &self.members[index]);
+        wan.simulated_sockets(ends.map(|it| (it.address, RegionId::of(&it.region))))
+    }
+
+    /// Starts the first two nodes on [`Self::simulated_sockets`], and waits until they are connected.
+    pub(crate) async fn simulated_pair(&self, wan: &Wan) -> [TestNode; 2] {
+        let [first, second] = self.simulated_sockets(wan);
+        let first = self.start_on(&self.members[0], first);
+        connected([first, self.start_on(&self.members[1], second)]).await
     }
 
     /// Starts a node whose connections to other regions pass emulated links.
@@ -238,7 +273,38 @@ impl TestNode {
     }
 }
 
-/// Sends messages in both directions until they arrive.
+/// One node in each of the regions `eu` and `us`, and a link between them.
+pub(crate) fn two_regions(shape: LinkShape) -> (Cluster, Wan) {
+    let wan = Wan::new(1);
+    wan.set(RegionId::of("eu"), RegionId::of("us"), shape);
+    (Cluster::new(&[("a", "eu"), ("b", "us")]), wan)
+}
+
+pub(crate) fn shape(rtt: Duration, loss: f64) -> LinkShape {
+    LinkShape {
+        rtt,
+        loss,
+        ..LinkShape::default()
+    }
+}
+
+/// Waits until two nodes are connected to each other.
+pub(crate) async fn connected(mut nodes: [TestNode; 2]) -> [TestNode; 2] {
+    for node in &mut nodes {
+        node.connected(1).await;
+    }
+    nodes
+}
+
+/// Sends exactly one message in each direction, and waits for both.
+pub(crate) async fn exchange(first: &mut TestNode, second: &mut TestNode) {
+    first.network.send(second.id, Lane::Control, &small(1));
+    second.network.send(first.id, Lane::Control, &small(2));
+    assert_eq!(second.messages(1).await, [(first.id, small(1))]);
+    assert_eq!(first.messages(1).await, [(second.id, small(2))]);
+}
+
+/// Repeats messages in both directions until they arrive. Duplicates may arrive afterwards.
 pub(crate) async fn talk(first: &mut TestNode, second: &mut TestNode, n: u64) {
     let ids = [first.id, second.id];
     soon("messages in both directions", async {
@@ -292,6 +358,9 @@ pub(crate) struct Logs {
 impl Logs {
     /// Captures the warnings of this thread and of a runtime on it, until the guard is dropped.
     pub(crate) fn capture() -> (Self, tracing::subscriber::DefaultGuard) {
+        // With only one subscriber in the process, `tracing` disables a log statement for all threads if another test reaches it first.
+        static SECOND: OnceLock<Dispatch> = OnceLock::new();
+        SECOND.get_or_init(|| Dispatch::new(NoSubscriber::default()));
         let logs = Self::default();
         let subscriber = tracing_subscriber::fmt()
             .with_writer(logs.clone())

@@ -5,13 +5,11 @@ use std::sync::Arc;
 
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, TokioRuntime};
 
-use sterna_core::Duration;
-
 use crate::net::direct;
 use crate::net::lane::Lane;
 use crate::net::tls::{Tls, TrustedPeers};
 
-use super::harness::{Cluster, TestNode, small, soon};
+use super::harness::{Cluster, NEVER, TestNode, small, soon};
 
 /// A misbehaving peer with the valid certificate of the first node.
 pub(super) struct FaultyPeer {
@@ -22,7 +20,7 @@ pub(super) struct FaultyPeer {
 impl FaultyPeer {
     pub(super) fn new() -> (Self, TestNode) {
         let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
-        cluster.warn_after = Duration::from_secs(10);
+        cluster.warn_after = NEVER;
         let node = cluster.start(1);
         let member = cluster.members[0].clone();
         let endpoint = Endpoint::new_with_abstract_socket(

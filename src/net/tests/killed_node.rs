@@ -1,4 +1,5 @@
 //! A killed process closes no connections. The next process of the same node ends them with stateless resets.
+//! The idle timeout never expires in these tests.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -80,8 +81,6 @@ impl AsyncUdpSocket for KillableSocket {
 #[tokio::test]
 async fn a_killed_nodes_connections_are_ended_by_its_next_process() {
     let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
-    // During this test, only a reset by the next process can end a connection.
-    cluster.idle_timeout = Duration::from_mins(10);
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let member = cluster.members[1].clone();
     let socket = cluster.take_socket(&member);
@@ -111,7 +110,6 @@ async fn a_killed_nodes_connections_are_ended_by_its_next_process() {
 async fn killed_node_connects_from_a_new_address() {
     for moved in [0, 1] {
         let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
-        cluster.idle_timeout = Duration::from_mins(10);
         let member = cluster.members[moved].clone();
         let mut socket = KillableSocket::new(cluster.take_socket(&member));
         let mut node = cluster.start_on(&member, Arc::clone(&socket) as Arc<dyn AsyncUdpSocket>);

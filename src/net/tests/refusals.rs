@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::{Duration, NodeId};
+use sterna_core::NodeId;
 
-use crate::net::{Network, NetworkError, direct, make_ca};
+use crate::net::{Network, NetworkError, direct};
 
-use super::harness::{Cluster, Logs, Member, TestNode, soon, today};
+use super::harness::{Cluster, Logs, Member, NEVER, TestNode, until};
 
 /// Starts one node normally, and in place of the other (`index`) an impostor with the certificate of `as_member`.
 fn start(
@@ -31,16 +31,11 @@ async fn check(reason: &str, change: impl Fn(&Cluster, usize) -> (Cluster, Membe
         let (impostor, as_member) = change(&cluster, index);
         let [mut correct, impostor] = start(&mut cluster, &impostor, &as_member, index);
         logs.line_with(reason).await;
-        soon("some tries", async {
-            let tries = |node: &TestNode| {
-                let stats = node.network.endpoint.stats();
-                stats.accepted_handshakes + stats.outgoing_handshakes
-            };
-            while tries(&correct) + tries(&impostor) < 12 {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        })
-        .await;
+        let tries = |node: &TestNode| {
+            let stats = node.network.endpoint.stats();
+            stats.accepted_handshakes + stats.outgoing_handshakes
+        };
+        until("some tries", || tries(&correct) + tries(&impostor) >= 12).await;
         // Each side logs it once for each connection that it opens or accepts.
         assert!(logs.lines_with(reason) <= 4, "logged more than once");
         assert!(!correct.network.stats().iter().any(|peer| peer.is_connected));
@@ -51,9 +46,7 @@ async fn check(reason: &str, change: impl Fn(&Cluster, usize) -> (Cluster, Membe
 #[tokio::test]
 async fn certificate_of_another_ca_is_refused() {
     check("not valid under this cluster's CA", |cluster, index| {
-        let mut other = Cluster::new(&[]);
-        other.ca = make_ca(today(), "test").unwrap();
-        (other, cluster.members[index].clone())
+        (Cluster::new(&[]), cluster.members[index].clone())
     })
     .await;
 }
@@ -78,7 +71,7 @@ async fn certificate_of_an_unknown_node_is_refused() {
         let mut member = cluster.members[index].clone();
         // The smallest id, so that it connects to all nodes.
         let is_smallest = |name: &String| NodeId::of(name) < cluster.members[0].id();
-        let mut names = (0..).map(|n: u32| format!("stranger{n}"));
+        let mut names = (0..).map(|n: u32| format!("unknown{n}"));
         member.name = names.find(is_smallest).unwrap();
         (same, member)
     })
@@ -105,19 +98,15 @@ async fn other_node_at_the_dialled_address_is_refused() {
 async fn node_that_is_unknown_for_a_moment_causes_no_warning() {
     for late in [0, 1] {
         let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
-        cluster.warn_after = Duration::from_secs(10);
+        cluster.warn_after = NEVER;
         let (logs, _guard) = Logs::capture();
         let member = cluster.members[late].clone();
         let peers = cluster.peers(&member);
         let mut late = cluster.start(late);
         late.network.set_peers(BTreeMap::new());
         let mut early = cluster.start(usize::from(member.name == cluster.members[0].name));
-        soon("some tries", async {
-            while late.network.endpoint.stats().accepted_handshakes < 3 {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        })
-        .await;
+        let tries = || late.network.endpoint.stats().accepted_handshakes;
+        until("some tries", || tries() >= 3).await;
         late.network.set_peers(peers);
         late.connected(1).await;
         early.connected(1).await;

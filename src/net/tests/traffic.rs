@@ -5,28 +5,20 @@ use sterna_core::Duration;
 use crate::net::lane::Lane;
 use crate::net::{NetEvent, bind, direct};
 
-use super::harness::{Cluster, TestNode, large, small, small_id, soon};
-
-async fn pair(regions: [&str; 2]) -> (Cluster, TestNode, TestNode) {
-    let mut cluster = Cluster::new(&[("a", regions[0]), ("b", regions[1])]);
-    let (mut first, mut second) = (cluster.start(0), cluster.start(1));
-    first.connected(1).await;
-    second.connected(1).await;
-    (cluster, first, second)
-}
+use super::harness::{
+    Cluster, TIMEOUT, TestNode, connected, exchange, large, small, small_id, soon,
+};
 
 #[tokio::test]
 async fn messages_keep_their_order_on_every_lane() {
     for regions in [["eu", "eu"], ["eu", "us"]] {
-        let (_cluster, mut first, mut second) = pair(regions).await;
+        let mut cluster = Cluster::new(&[("a", regions[0]), ("b", regions[1])]);
+        let [mut first, mut second] = connected([cluster.start(0), cluster.start(1)]).await;
         for n in 0..1000 {
             for (lane, base) in Lane::ALL.into_iter().zip(0..) {
-                first
-                    .network
-                    .send(second.id, lane, &small(base * 10_000 + n));
-                second
-                    .network
-                    .send(first.id, lane, &small(base * 10_000 + n));
+                let message = small(base * 10_000 + n);
+                first.network.send(second.id, lane, &message);
+                second.network.send(first.id, lane, &message);
             }
         }
         let ids = [first.id, second.id];
@@ -80,12 +72,8 @@ async fn large_messages_cross_between_three_nodes() {
 async fn restarted_node_on_its_old_port_is_found_again() {
     for restarted in [0, 1] {
         let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
-        let mut nodes = vec![cluster.start(0), cluster.start(1)];
-        for node in &mut nodes {
-            node.connected(1).await;
-        }
-        let stopped = nodes.remove(restarted);
-        let mut left = nodes.remove(0);
+        let nodes = [restarted, 1 - restarted].map(|index| cluster.start(index));
+        let [stopped, mut left] = connected(nodes).await;
         stopped.network.shutdown().await;
         drop(stopped);
         left.disconnected().await;
@@ -104,10 +92,7 @@ async fn restarted_node_on_its_old_port_is_found_again() {
         let mut again = cluster.start_on(&member, direct(socket).unwrap());
         again.connected(1).await;
         left.connected(1).await;
-        left.network.send(again.id, Lane::Control, &small(1));
-        again.network.send(left.id, Lane::Control, &small(2));
-        assert_eq!(again.messages(1).await, [(left.id, small(1))]);
-        assert_eq!(left.messages(1).await, [(again.id, small(2))]);
+        exchange(&mut left, &mut again).await;
         assert_eq!(left.network.stats()[0].connects, 2);
     }
 }
@@ -123,25 +108,18 @@ async fn messages_without_a_connection_are_dropped_and_counted() {
 }
 
 /// Two nodes. The second accepts no more messages while it holds this many bytes.
-async fn fast_and_slow(received_bytes_max: usize) -> (TestNode, TestNode) {
+async fn fast_and_slow(received_bytes_max: usize) -> [TestNode; 2] {
     let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
-    let member = cluster.members[1].clone();
-    let socket = direct(cluster.take_socket(&member)).unwrap();
-    let mut config = cluster.config(&member);
-    config.received_bytes_max = received_bytes_max;
-    let (identity, peers) = (cluster.identity(&member), cluster.peers(&member));
-    let mut slow = TestNode::start(config, socket, identity, peers);
-    let mut fast = cluster.start(0);
-    fast.connected(1).await;
-    slow.connected(1).await;
-    (fast, slow)
+    let slow = cluster.start_with(1, |config| config.received_bytes_max = received_bytes_max);
+    let fast = cluster.start_with(0, |config| config.shutdown_timeout = TIMEOUT);
+    connected([fast, slow]).await
 }
 
 /// Otherwise the outcome of writes that the node has carried out would be unknown.
 #[tokio::test]
 async fn slow_receiver_gets_all_responses_of_a_node_that_stops() {
     // One message at a time.
-    let (mut stopping, mut slow) = fast_and_slow(1).await;
+    let [mut stopping, mut slow] = fast_and_slow(1).await;
     // Its event loop has ended, and messages still arrive.
     stopping.events.close();
     slow.network.send(stopping.id, Lane::Control, &small(1));
@@ -161,7 +139,7 @@ async fn slow_receiver_gets_all_responses_of_a_node_that_stops() {
 
 #[tokio::test]
 async fn receiver_that_is_slow_holds_the_sender_back() {
-    let (fast, mut slow) = fast_and_slow(1 << 20).await;
+    let [fast, mut slow] = fast_and_slow(1 << 20).await;
 
     // Windows, queues and the receive limit hold about 30 MB. No message is received until one is dropped.
     let message = large(1, vec![1; 1 << 20]);

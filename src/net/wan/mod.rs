@@ -4,6 +4,8 @@
 //! [`Wan`] also share the bandwidth of its links.
 
 mod link;
+#[cfg(test)]
+mod simulated;
 mod socket;
 
 #[cfg(test)]

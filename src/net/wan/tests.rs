@@ -1,43 +1,23 @@
-//! The emulator under real connections.
+//! The emulator under QUIC connections, and on real sockets.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 
 use sterna_core::{Duration, RegionId};
 use tokio::time::Instant;
 
 use crate::net::lane::Lane;
-use crate::net::tests::harness::{Cluster, Logs, TestNode, small, small_id, soon};
+use crate::net::tests::harness::{Logs, connected, shape, small, small_id, soon, two_regions};
 use crate::placement::LinkShape;
 
 use super::Wan;
 
 const RTT: Duration = Duration::from_millis(120);
 
-fn shape(rtt: Duration, loss: f64) -> LinkShape {
-    LinkShape {
-        rtt,
-        loss,
-        ..LinkShape::default()
-    }
-}
-
-async fn pair(idle_timeout: Duration, wan: &Wan) -> (Cluster, TestNode, TestNode) {
-    let mut cluster = Cluster::new(&[("a", "eu"), ("b", "us")]);
-    cluster.idle_timeout = idle_timeout;
-    cluster.warn_after = Duration::from_secs(10);
-    let mut first = cluster.start_linked(0, wan);
-    let mut second = cluster.start_linked(1, wan);
-    first.connected(1).await;
-    second.connected(1).await;
-    (cluster, first, second)
-}
-
 #[tokio::test]
 async fn link_delays_by_half_its_round_trip() {
-    let wan = Wan::new(1);
-    let [eu, us] = ["eu", "us"].map(RegionId::of);
-    wan.set(eu, us, shape(RTT, 0.0));
-    let (_cluster, first, mut second) = pair(Duration::from_secs(3), &wan).await;
+    let (cluster, wan) = two_regions(shape(RTT, 0.0));
+    let [first, mut second] = cluster.simulated_pair(&wan).await;
     for n in 0..5 {
         let sent = Instant::now();
         first.network.send(second.id, Lane::Control, &small(n));
@@ -51,10 +31,11 @@ async fn link_delays_by_half_its_round_trip() {
 #[tokio::test]
 async fn cut_disconnects_and_healing_connects() {
     let (logs, _guard) = Logs::capture();
-    let wan = Wan::new(1);
+    let (mut cluster, wan) = two_regions(shape(Duration::from_millis(10), 0.0));
+    cluster.idle_timeout = Duration::from_millis(500);
+    cluster.warn_after = Duration::from_secs(10);
+    let [mut first, mut second] = cluster.simulated_pair(&wan).await;
     let [eu, us] = ["eu", "us"].map(RegionId::of);
-    wan.set(eu, us, shape(Duration::from_millis(10), 0.0));
-    let (_cluster, mut first, mut second) = pair(Duration::from_millis(500), &wan).await;
     assert!(wan.cut(eu, us));
     assert!(wan.links()[0].is_cut);
     first.disconnected().await;
@@ -83,10 +64,8 @@ async fn unknown_addresses_are_reported() {
 
 #[tokio::test]
 async fn loss_loses_no_message() {
-    let wan = Wan::new(1);
-    let [eu, us] = ["eu", "us"].map(RegionId::of);
-    wan.set(eu, us, shape(Duration::from_millis(10), 0.01));
-    let (_cluster, first, mut second) = pair(Duration::from_secs(3), &wan).await;
+    let (mut cluster, wan) = two_regions(shape(Duration::from_millis(10), 0.01));
+    let [first, mut second] = connected([0, 1].map(|it| cluster.start_linked(it, &wan))).await;
     let mut next = 0;
     for round in 0..100 {
         for n in 0..30 {
@@ -114,6 +93,10 @@ async fn send_burst(shape: LinkShape, count: u8) -> Vec<Duration> {
     wan.set_addresses(BTreeMap::from([(to, us)]));
     let udp = crate::net::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let sender = wan.socket(udp, eu).unwrap();
+    // Until the runtime has polled a new socket, sending fails, and the emulator would lose the datagram.
+    let mut poller = sender.clone().create_io_poller();
+    let writable = poll_fn(|cx| poller.as_mut().poll_writable(cx));
+    writable.await.unwrap();
     let began = Instant::now();
     for index in 0..count {
         let transmit = quinn::udp::Transmit {
