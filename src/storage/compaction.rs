@@ -162,7 +162,10 @@ impl Tables {
         if merge(Arc::new(Leveled::default().with_l0_threshold(1)))? {
             return Ok(true);
         }
-        let bytes = |level: u8| version.level(level.into()).map_or(0, |it| it.size());
+        let bytes = |level: u8| match version.level(level.into()) {
+            Some(tables) => tables.size(),
+            None => 0,
+        };
         let mut tables = version.iter_levels().flat_map(|tables| tables.iter());
         let has_deletions =
             tables.any(|run| run.iter().any(|table| table.metadata.tombstone_count > 0));

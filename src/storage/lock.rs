@@ -1,4 +1,4 @@
-//! Locks the data directory of a node. Nothing in it is read or changed without the lock.
+//! Locks the data directory of a node. Nothing in it is read or changed without the lock. Also a helper for mutexes.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
