@@ -108,7 +108,7 @@ pub(super) struct CacheBudget {
 }
 
 impl CacheBudget {
-    /// The limit of a thread that now uses `own_bytes` bytes: what the other threads leave, and at least an equal share. If it needs its share,
+    /// The limit of a thread that now uses `own_bytes`: what the other threads leave, and at least an equal share. If it needs its share,
     /// the others shrink their caches in their next rounds.
     fn limit(&self, own_bytes: usize) -> usize {
         let others = self.used.load(Relaxed).saturating_sub(own_bytes);

@@ -86,7 +86,8 @@ fn regions(source: &Source<'_>, raw: &[Spanned<RawRegion>]) -> Result<Vec<Region
 fn location(source: &Source<'_>, raw: &Spanned<Vec<f64>>) -> Result<Location, TopologyError> {
     match *raw.get_ref().as_slice() {
         [latitude, longitude] if latitude.abs() <= 90.0 && longitude.abs() <= 180.0 => Ok(Location { latitude, longitude }),
-        _ => Err(source.error_at(raw,
+        _ => Err(source.error_at(
+            raw,
             "`location` must be a latitude from -90 to 90 and a longitude from -180 to 180: write it as [50.1, 8.7]",
         )),
     }
@@ -282,10 +283,12 @@ fn merge(source: &Source<'_>, at: &Spanned<String>) -> Result<MergePolicy, Topol
         "lww" => Ok(MergePolicy::Lww),
         "siblings" => Ok(MergePolicy::Siblings),
         "redis" => Ok(MergePolicy::Redis),
-        "strong" => Err(source.error_at(at,
+        "strong" => Err(source.error_at(
+            at,
             "`strong` is no merge policy, but an option: write `merge = \"redis\"` or \"lww\", and `strong = true`",
         )),
-        other => Err(source.error_at(at,
+        other => Err(source.error_at(
+            at,
             format!(
                 "no merge policy `{other}`: use \"lww\" (the last writer wins), \"siblings\" (concurrent writes are \
                  kept) or \"redis\" (for Redis clients)"
@@ -320,7 +323,8 @@ fn replication(
         return Err(source.error_at(at, message));
     }
     match smallest {
-        Some(region) if usize::from(wanted) > nodes => Err(source.error_at(at,
+        Some(region) if usize::from(wanted) > nodes => Err(source.error_at(
+            at,
             format!(
                 "`replication` is {wanted}, but region `{}` has {nodes} node(s): use at most {nodes}, or add nodes",
                 region.name
