@@ -1,5 +1,5 @@
-//! Lists the files of the console, so that the binary contains all of them: see `src/http/console/page.rs`. Tells the
-//! binary the commit of a packaged crate.
+//! Lists the console's files so that the binary embeds them (see `src/http/console/page.rs`), and passes the commit of a
+//! packaged crate to the binary.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -27,8 +27,8 @@ fn main() -> io::Result<()> {
     fs::write(out.join("assets.rs"), code + "]")
 }
 
-/// The commit that `cargo package` has noted. Empty in other sources without a repository of their own, where git might find
-/// a foreign one above them. `None` in a checkout.
+/// The commit that `cargo package` recorded. Empty for other sources outside a repository, where git might find an unrelated
+/// one in a parent directory. `None` in a checkout.
 fn packaged_commit() -> Option<String> {
     if let Ok(info) = fs::read_to_string(".cargo_vcs_info.json") {
         let mut strings = info.split('"').skip_while(|text| *text != "sha1");

@@ -1,9 +1,10 @@
-//! Sterna: a multi-region, geo-replicated key-value store. Start with `ARCHITECTURE.md`.
+//! The inside of the Sterna server, a geo-replicated key-value store. It has no stable interface: applications use `sterna-client`.
+//! Start with `ARCHITECTURE.md`.
 
 pub mod api;
 pub mod cli;
 pub mod http;
-pub mod metrics;
+mod metrics;
 pub mod net;
 pub mod node;
 pub mod redis;

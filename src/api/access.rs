@@ -14,18 +14,15 @@ use crate::placement::{AccessToken, Permission, Revision};
 
 use super::error::{Error, ErrorKind};
 
-/// What a request needs.
+/// The permission that a request requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
-    /// Nothing.
+    /// No credentials.
     Open,
-    /// Any token.
+    /// Any valid token or certificate.
     Known,
-    /// Permission to read.
     Read,
-    /// Permission to write.
     Write,
-    /// Everything.
     Admin,
 }
 
@@ -78,7 +75,7 @@ impl Caller {
         Ok(Self::Token(name.to_owned(), Box::new(token.clone())))
     }
 
-    /// Anybody who has chosen a keyspace, where access is not controlled.
+    /// A caller who has selected a keyspace on a node without access control.
     pub(crate) fn in_keyspace(keyspace: &str) -> Self {
         let token = AccessToken {
             permissions: [Permission::Admin].into(),
@@ -136,7 +133,7 @@ impl Caller {
         Ok(())
     }
 
-    /// The prefix of the token if that begins with this one, or else this one.
+    /// Narrows `prefix` to the token's prefix if the latter begins with it.
     pub(crate) fn narrow(&self, prefix: Bytes) -> Bytes {
         if let Self::Token(_, token) = self
             && let Some(own) = &token.prefix
@@ -147,7 +144,7 @@ impl Caller {
         prefix
     }
 
-    /// A token whose rate is limited.
+    /// The caller's token, if it has a rate limit.
     pub(super) fn limited(&self) -> Option<&AccessToken> {
         match self {
             Self::Token(_, token)

@@ -7,9 +7,9 @@ use std::sync::{Mutex, PoisonError};
 
 use serde::Serialize;
 
-/// A longer file is renamed to `FILE.1`, that to `FILE.2`, and so on.
+/// Above this size the log is rotated: `FILE` becomes `FILE.1`, `FILE.1` becomes `FILE.2`, and so on.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Renamed files that are kept.
+/// How many rotated files are kept.
 const OLD_FILES_MAX: u32 = 4;
 
 /// An open audit log.
@@ -21,7 +21,7 @@ pub struct AuditLog {
     pub(crate) has_all: bool,
 }
 
-/// A request, as the protocol shows it.
+/// An entry of the audit log. Each protocol describes its requests with its own `R`.
 #[derive(Serialize)]
 pub(crate) struct Entry<'a, R> {
     pub(crate) at: String,

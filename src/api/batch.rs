@@ -38,7 +38,7 @@ impl<N: NodeHandle> Api<N> {
             .buffered(CONCURRENT_READS)
     }
 
-    /// Writes keys: those of the same key in their order, others concurrently. Returns the outcomes in the order of the writes.
+    /// Executes writes: in order for the same key, otherwise concurrently. Returns the outcomes in the order of the writes.
     pub(crate) async fn write_batch(
         &self,
         writes: Vec<ClientWrite>,

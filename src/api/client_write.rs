@@ -19,7 +19,7 @@ pub(crate) struct ClientWrite {
     pub(crate) condition: Option<Condition>,
     /// Time to live. The default is the keyspace's.
     pub(crate) ttl: Option<Duration>,
-    /// With it, the client can repeat an addition, and it counts once.
+    /// Lets the client retry an addition without counting it twice.
     pub(crate) idempotency_key: Option<Bytes>,
 }
 
@@ -35,7 +35,7 @@ impl ClientWrite {
         }
     }
 
-    /// How long what it writes should live.
+    /// The time to live of the written data.
     pub(super) fn ttl(&self, keyspace: &Keyspace) -> Option<Duration> {
         match self.op {
             WriteOp::Put { .. } | WriteOp::ChangeSet { .. } | WriteOp::ChangeMap { .. } => {
@@ -73,7 +73,7 @@ impl ClientWrite {
     }
 }
 
-/// Identifies the client's key for this key and its data type only.
+/// Hashes an idempotency key together with the written key and its data type, which are its scope.
 fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
     let data_type = match op {
         WriteOp::Put { .. }

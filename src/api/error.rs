@@ -1,4 +1,4 @@
-//! Why a request was not done: a stable kind for command batches, and a text that says what to do.
+//! Why a request failed: a stable kind for programs, and a message that says what to do.
 
 use std::borrow::Cow;
 
@@ -37,7 +37,7 @@ pub(crate) enum ErrorKind {
     Internal,
 }
 
-/// Why a request was not done, or may not have been.
+/// Why a request failed, or why its outcome is unknown.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Error {
     pub(crate) kind: ErrorKind,

@@ -15,7 +15,7 @@ use super::operations::Api;
 use super::request::RequestContext;
 
 impl<N: NodeHandle> Api<N> {
-    /// The keyspace for the command batches of this caller: that of its token, or else the first one for command batches.
+    /// The Redis keyspace of a caller: the one that its token names, or else the first in the topology.
     pub(crate) fn redis_keyspace(&self, caller: &Caller) -> Option<&Keyspace> {
         let own = caller.own_keyspace();
         self.topology.keyspaces.iter().find(|keyspace| {
@@ -23,7 +23,7 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// The same, or why there is none.
+    /// The Redis keyspace of a caller, or an error that explains why it has none.
     pub(crate) fn keyspace_for_commands(&self, caller: &Caller) -> Result<&Keyspace, Error> {
         self.redis_keyspace(caller).ok_or_else(|| {
             let message = match caller.own_keyspace() {
@@ -35,7 +35,7 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// Has the leader of a partition evaluate a command batch once, and returns the replies to its first steps. The others must be sent again.
+    /// Sends a batch once to a partition's leader. The replies may cover only its first statements; the rest must be sent again.
     pub(super) async fn evaluate(
         &self,
         partition: u16,
@@ -50,7 +50,7 @@ impl<N: NodeHandle> Api<N> {
         self.replies(operation, request).await
     }
 
-    /// The replies to a command batch in either form.
+    /// Executes a command batch, given as [`Operation::Task`] or [`Operation::Evaluate`], and returns its replies.
     pub(crate) async fn replies(
         &self,
         operation: Operation,
@@ -74,7 +74,7 @@ impl Caller {
         }
     }
 
-    /// What a command batch may do that the node has written for this caller. It may read, because the caller does not get its replies.
+    /// The permissions of the commands that restore this caller's change records. They may read: the caller gets none of their data.
     pub(crate) fn batch_access(&self) -> Access {
         Access {
             is_write_only: false,
@@ -82,7 +82,7 @@ impl Caller {
         }
     }
 
-    /// What the commands may do that this caller sends.
+    /// The permissions of the commands that this caller sends.
     pub(crate) fn command_access(&self) -> Access {
         let Self::Token(_, token) = self else {
             return Access::default();

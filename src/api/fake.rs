@@ -1,4 +1,4 @@
-//! A node in memory: the production rules on a store in memory, alone in its region.
+//! A node for tests: the real core on an in-memory store, alone in its region.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -70,7 +70,7 @@ impl MemoryNode {
             layout: layout(topology, (0, 1), NodeId::of("us-1")),
             disk: DiskId(1),
             consensus: sterna_consensus::Config::default(),
-            // It waits for no other region.
+            // Never wait for another region.
             regions: Settings {
                 silence_max: Duration::ZERO,
                 ..Settings::default()
@@ -100,7 +100,7 @@ impl MemoryNode {
         }
     }
 
-    /// Steps the rules until the request is answered.
+    /// Steps the core until the request is answered.
     fn execute(&mut self, wall: Wall, request: Request, timeout: Duration) -> Outcome {
         self.last += 1;
         let (id, deadline) = (RequestId(self.last), self.time.after(timeout));
@@ -323,7 +323,7 @@ impl NodeHandle for Arc<Fake> {
     }
 
     async fn ask(&self, _: NodeId, _: Bytes, _: Duration) -> Result<Answered<Bytes>, NoAnswer> {
-        // As the cluster version in `stats` says.
+        // The peer in `stats` has cluster version 1.
         Err(NoAnswer::EarlierRelease)
     }
 

@@ -1,4 +1,4 @@
-//! What one region has of a key, in a form that is short enough to show.
+//! One region's copy of a key, truncated for display.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,14 +17,14 @@ use super::node_handle::NodeHandle;
 use super::operations::Api;
 use super::outcome::region_name;
 
-/// The most bytes that are shown of a part, of its name and its values together.
+/// Limit of the bytes shown of an element, for its name and values together.
 const PART_BYTES_MAX: usize = 1 << 10;
-/// The most names and values that are shown of an entry of a stream.
+/// Limit of the names and values shown of a stream entry.
 const ENTRY_TEXTS_MAX: usize = 64;
-/// The id of the record that has the last id of a stream. It is no entry.
+/// The id of the record that holds a stream's last id. That record is not an entry.
 const NO_ENTRY: &str = "0-0";
 
-/// What a region has of a key, and what is needed to compare that.
+/// A preview of a region's copy of a key, with the hashes that compare it to other copies.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct KeyCopy {
     pub(crate) preview: Preview,
@@ -34,13 +34,13 @@ pub(crate) struct KeyCopy {
     leaf: u128,
 }
 
-/// The beginning of a key.
+/// The first elements of a key.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Preview {
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     key_type: Option<String>,
     size: u64,
-    /// Otherwise `size` is a lower bound.
+    /// Whether the whole key was read. If not, `size` is a lower bound.
     is_whole: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
@@ -48,7 +48,7 @@ pub(crate) struct Preview {
     conflicts: Vec<ElementPreview>,
 }
 
-/// The beginning of an element. Its JSON fields are named as in the change feed.
+/// A truncated element. Its JSON fields are named as in the change feed.
 #[derive(PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct ElementPreview {
@@ -101,7 +101,7 @@ struct Share {
 }
 
 impl<N: NodeHandle> Api<N> {
-    /// Refuses to inspect or search keys while nodes take part that do not know these operations.
+    /// Refuses to inspect or search keys while the cluster version admits nodes that cannot do that.
     pub(crate) fn check_inspection_version(&self) -> Result<(), Error> {
         if Feature::Inspection.is_in(self.node.revision().cluster_version) {
             return Ok(());
@@ -114,7 +114,7 @@ impl<N: NodeHandle> Api<N> {
 }
 
 impl KeyCopy {
-    /// Reads a stored key from any replica in the region of a node. It checks no rights. The error is the end of a sentence.
+    /// Reads a stored key from any replica in the node's region, without checking permissions. The error completes a sentence.
     pub(crate) async fn read(
         node: &impl NodeHandle,
         keyspace: KeyspaceId,
@@ -150,7 +150,7 @@ impl KeyCopy {
         }
     }
 
-    /// Whether two regions have the same writes of a key. `None` if it is too large to tell.
+    /// Whether two copies reflect the same writes. `None` if the key is too large to tell.
     pub(crate) fn is_same(&self, other: &Self) -> Option<bool> {
         if let (Some(ours), Some(theirs)) = (self.hash, other.hash) {
             return Some(ours == theirs);
@@ -208,7 +208,7 @@ impl ElementPreview {
             shares: shares.collect(),
             ..Self::default()
         };
-        // There is none if a name is longer than what was read of it.
+        // The content is missing if only part of a long name was read.
         if let Some(content) = content(found, keyspace) {
             preview.set_content(content);
         }
@@ -268,7 +268,7 @@ impl ElementPreview {
     }
 }
 
-/// The type of a key whose first part is this one.
+/// The type of a key, judged by its first element.
 pub(crate) fn type_name(keyspace: &Keyspace, part: &Element) -> &'static str {
     let is_redis = keyspace.merge == MergePolicy::Redis;
     match KeyType::of(part) {
@@ -284,7 +284,7 @@ pub(crate) fn type_name(keyspace: &Keyspace, part: &Element) -> &'static str {
     }
 }
 
-/// What clients read of a part.
+/// An element as clients read it.
 fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
     let written = found.version.as_ref().and_then(|it| it.value.clone());
     let added = found.added.as_ref().map(|added| added.whole);
@@ -312,7 +312,7 @@ fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
     })
 }
 
-/// At most so many bytes. Text stays text: it is not cut inside a character.
+/// Truncates to `bytes_max` bytes, but never inside a UTF-8 character.
 fn beginning(text: &Bytes, bytes_max: usize) -> Bytes {
     if text.len() <= bytes_max {
         return text.clone();

@@ -19,11 +19,11 @@ use crate::net::{AdminCertificate, HttpTls};
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// The first byte of a client that speaks TLS.
 const TLS_HANDSHAKE: u8 = 22;
-/// After this time without bytes, the kernel asks the client whether it is still there.
+/// The idle time before the first TCP keepalive probe.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// It asks again so often, several times within [`Protocol::STALL_MAX`], so that a lost probe ends no connection.
+/// The interval of keepalive probes. Several fit into [`Protocol::STALL_MAX`], so one lost probe ends no connection.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
-/// Without [`Protocol::STALL_MAX`], a client has vanished after so many probes: two minutes in all.
+/// Without [`Protocol::STALL_MAX`], a connection ends after this many unanswered probes: two minutes in all.
 const PROBES_MAX: u32 = 21;
 /// After the last reply, a connection is read for this long and this many bytes. Closing it with unread bytes would
 /// reset it, and the client might lose the reply.
@@ -65,7 +65,7 @@ impl Default for Connections {
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) address: SocketAddr,
-    /// Its certificate, if that is one of an administrator.
+    /// The client's certificate, if it is an administrator's.
     pub(crate) admin: Option<Box<AdminCertificate>>,
 }
 
@@ -79,7 +79,7 @@ pub(crate) enum Rejection {
 
 /// Serves connections.
 pub(crate) trait Protocol: Send + Sync + 'static {
-    /// TCP user timeout: a client that takes nothing for so long is disconnected, so that its reply does not stay in memory.
+    /// TCP user timeout: a client that reads nothing for this long is disconnected, so that its reply does not stay in memory.
     const STALL_MAX: Option<Duration> = Some(Duration::from_secs(30));
 
     /// Serves a connection until it ends, and returns it unless it can be closed at once. After `close`, it takes no further requests.
@@ -92,7 +92,7 @@ pub(crate) trait Protocol: Send + Sync + 'static {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
-    /// What a client gets whose connection is closed for this reason.
+    /// The bytes to send before closing a rejected connection.
     fn reject(&self, why: Rejection) -> Vec<u8>;
 }
 
@@ -113,9 +113,9 @@ pub(crate) struct Listener<P> {
     options: ListenOptions,
     tasks: TaskTracker,
     stop: CancellationToken,
-    /// Connections take no further requests.
+    /// Once cancelled, connections take no further requests.
     close: CancellationToken,
-    /// Connections end at once.
+    /// Once cancelled, connections end at once.
     abort: CancellationToken,
 }
 
@@ -135,7 +135,7 @@ impl<P: Protocol> Listener<P> {
     pub(crate) async fn run(self, listener: TcpListener) {
         let mut ends = pin!(async {
             self.stop.cancelled().await;
-            // It ends earlier if no connection is left.
+            // The grace period ends early if no connection is left.
             self.tasks.close();
             _ = tokio::time::timeout(LAST_REQUESTS, self.tasks.wait()).await;
         });
@@ -162,7 +162,7 @@ impl<P: Protocol> Listener<P> {
         }
     }
 
-    /// Accepts those who have connected already, and perhaps sent a request.
+    /// Accepts the connections in the listen backlog, which may already have sent a request.
     fn accept_last(&self, listener: TcpListener) {
         let Ok(listener) = listener.into_std() else {
             return;
@@ -295,7 +295,7 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin, max: Duration) 
     }
 }
 
-/// Answers without a look at the request, and closes the connection.
+/// Sends `reply` without reading the request, and closes the connection.
 async fn refuse(mut stream: TcpStream, reply: Vec<u8>) {
     match tokio::time::timeout(LINGER_SILENCE_MAX, stream.write_all(&reply)).await {
         Ok(Ok(())) => linger(stream, LINGER_SILENCE_MAX).await,

@@ -25,7 +25,7 @@ const VISITS_MAX: usize = 10_000;
 #[derive(Clone, Debug)]
 pub(crate) struct ListingQuery {
     pub(crate) listed: Listed,
-    /// The most items.
+    /// The maximum number of items.
     pub(crate) limit: usize,
     pub(crate) prefix: Bytes,
     pub(crate) cursor: Cursor,
@@ -36,7 +36,7 @@ pub(crate) struct ListingQuery {
 pub(crate) struct Cursor {
     /// The partition.
     pub(crate) index: u16,
-    /// Where to continue in it; `None` for its beginning.
+    /// Where to continue in the partition; `None` for its beginning.
     pub(crate) after: Option<After>,
 }
 
@@ -82,7 +82,7 @@ impl<N: NodeHandle> Api<N> {
         self.list_stored(query, request, convert).await
     }
 
-    /// The same for a prefix of stored keys, after the caller's rights were checked.
+    /// Like [`Self::list`], but takes a prefix of stored keys, and does not check the caller's permission for it.
     pub(crate) async fn list_stored<T>(
         &self,
         query: ListingQuery,
@@ -193,13 +193,13 @@ impl PartitionPage {
 }
 
 impl ListingQuery {
-    /// Whether nodes of every cluster version know it.
+    /// Whether every cluster version supports this query.
     fn is_plain(&self) -> bool {
         self.prefix.is_empty() && matches!(self.listed, Listed::Values | Listed::Conflicts)
     }
 
-    /// Asks for some keys of a partition: at most so many items, and about so many bytes. `is_plain`: with an operation that nodes of
-    /// every cluster version know.
+    /// The operation that lists at most `limit` items and about `bytes_max` bytes of a partition. With `is_plain`, it is one that
+    /// every cluster version supports.
     fn operation(
         &self,
         cursor: Cursor,

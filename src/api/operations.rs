@@ -66,7 +66,7 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// The same for the node's current topology. `None` if it has not changed.
+    /// A copy for the node's current topology. `None` if the topology has not changed.
     pub(crate) fn refreshed(&self) -> Option<Self> {
         let topology = self.node.topology();
         if Arc::ptr_eq(&topology, &self.topology) {
@@ -81,12 +81,12 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// Finds out who has sent this token.
+    /// Authenticates the holder of a token.
     pub(crate) fn token_holder(&self, token: &str) -> Result<Caller, Error> {
         Caller::with_token(token, &self.node.revision(), self.node.now())
     }
 
-    /// Finds out who has this certificate.
+    /// Authenticates an administrator by certificate.
     pub(crate) fn administrator(&self, certificate: &AdminCertificate) -> Result<Caller, Error> {
         Caller::with_certificate(certificate, self.node.now())
     }
@@ -217,7 +217,6 @@ impl<N: NodeHandle> Api<N> {
         self.read(op, Operation::Read { key, what }, request)
     }
 
-    /// Executes a read.
     pub(super) async fn read(
         &self,
         op: Op,
@@ -228,7 +227,7 @@ impl<N: NodeHandle> Api<N> {
             request.caller.check_key(key)?;
             self.metrics.busiest.count(request.keyspace.id, || [key]);
         }
-        // Any replica lists the keys of all types.
+        // Any replica can list the keys of all types, without an evaluator.
         let is_search =
             matches!(&operation, Operation::ListKeys { query, .. } if query.listed == Listed::Keys);
         if request.keyspace.merge == MergePolicy::Redis && !is_search {
@@ -269,7 +268,7 @@ impl<N: NodeHandle> Api<N> {
         );
     }
 
-    /// The error for an outcome that is not the success of its operation.
+    /// Converts the outcome of a failed operation into an error.
     pub(super) fn error(&self, outcome: &Outcome, request: &RequestContext<'_>) -> Error {
         if *outcome == Outcome::Unavailable(Unavailable::DiskFull)
             && let Some(shortage) = self.node.not_ready().iter().find_map(disk_shortage)

@@ -15,13 +15,13 @@ use super::sizes::{key_too_long, too_many_parts, value_too_long};
 /// The kinds of writes whose errors need different advice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WriteKind {
-    /// Repeating it is safe.
+    /// A write that is safe to retry.
     Idempotent,
-    /// It requires that there is no value.
+    /// A write that requires the key to have no value.
     IfAbsent,
-    /// It adds to counters, with an `Idempotency-Key`.
+    /// An addition to counters with an `Idempotency-Key`.
     AddOnce,
-    /// It adds to counters each time it is sent.
+    /// An addition to counters that counts each time it is sent.
     Add,
 }
 
@@ -68,7 +68,7 @@ impl WriteKind {
     }
 }
 
-/// The error for an outcome that is not the success of its operation. `here` is this region.
+/// Converts the outcome of a failed operation into an error. `here` is this node's region.
 pub(super) fn outcome_error(
     outcome: &Outcome,
     request: &RequestContext<'_>,
@@ -192,7 +192,7 @@ fn refused(refusal: Refusal, request: &RequestContext<'_>, topology: &Topology) 
     }
 }
 
-/// No leader of a strong keyspace has answered. Names the regions of which this node hears no node.
+/// The error when no leader of a strong keyspace answered. It names the regions in which no node is reachable.
 pub(super) fn no_majority(keyspace: &Keyspace, topology: &Topology, view: &View) -> Error {
     let regions = keyspace
         .regions

@@ -46,7 +46,7 @@ impl Rates {
 }
 
 impl Caller {
-    /// Whether its bytes per second have a limit.
+    /// Whether the caller's token limits its bytes per second.
     pub(crate) fn has_byte_rate(&self) -> bool {
         self.limited()
             .is_some_and(|token| token.bytes_per_second.is_some())

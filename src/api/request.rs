@@ -1,4 +1,4 @@
-//! What a client asks for beside its operation, with the defaults and limits.
+//! The options of a request, with their defaults and limits.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(crate) const DURATION_MAX: Duration = Duration::from_hours(24 * 3650);
 const TIMEOUT_REGIONAL: Duration = Duration::from_secs(2);
 /// Default timeout if the request needs other regions.
 pub(super) const TIMEOUT_ALL_REGIONS: Duration = Duration::from_secs(10);
-/// How long a read waits for changes from other regions if it does not say.
+/// Default time that a read waits for changes from other regions.
 const WAIT: Duration = Duration::from_secs(1);
 
 /// The options of a request. `None` means the default.
@@ -30,19 +30,19 @@ pub(crate) struct RequestOptions {
     pub(crate) staleness_max: Option<Duration>,
     /// How long a read waits for changes from other regions.
     pub(crate) wait: Option<Duration>,
-    /// What to do if they do not arrive in time.
+    /// What to do if the changes from other regions do not arrive in time.
     pub(crate) when_behind: WhenBehind,
     pub(crate) names: &'static OptionNames,
 }
 
-/// What a protocol calls its options, for texts that say what to do.
+/// What a protocol calls its options, for the advice in error messages.
 #[derive(Debug)]
 pub(crate) struct OptionNames {
     pub(crate) session: &'static str,
     pub(crate) staleness_max: &'static str,
     /// The option and value for the consistency level `regional`.
     pub(crate) regional: &'static str,
-    /// What a client has read of a key with several values.
+    /// The option for the causal context of a key with siblings.
     pub(crate) context: &'static str,
     pub(crate) idempotency_key: &'static str,
 }

@@ -35,7 +35,7 @@ impl SessionTokens {
         Some(URL_SAFE_NO_PAD.encode(raw).into())
     }
 
-    /// Adds tokens, between which stand commas, to a session. `None` if one is damaged, or from another cluster.
+    /// Merges comma-separated tokens into a session. `None` if one is damaged, or from another cluster.
     pub(crate) fn join(&self, tokens: &[u8], session: &mut Session) -> Option<()> {
         for token in tokens.split(|byte| *byte == b',') {
             for (region, seen) in self.parse(token.trim_ascii())?.0 {

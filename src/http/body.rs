@@ -19,9 +19,9 @@ use super::problem::{Code, Problem};
 const READ_MAX: Duration = Duration::from_secs(30);
 /// Bodies up to this size are not counted as bytes in flight: the limit of connections bounds them.
 pub(super) const SMALL_BYTES: usize = 4 << 10;
-/// The first reservation of a longer body. It then doubles.
+/// The first reservation for a body above [`SMALL_BYTES`]. Each further one doubles the total.
 const FIRST_RESERVATION_BYTES: usize = 64 << 10;
-/// The rate of a longer body is checked once per window.
+/// The rate of a body above [`SMALL_BYTES`] is checked once per window.
 const WINDOW: Duration = Duration::from_secs(3);
 /// Minimum bytes per window: 4 KiB a second.
 const WINDOW_BYTES_MIN: usize = 12 << 10;
@@ -176,7 +176,7 @@ impl BodyBuffer<'_> {
 /// A period in which a minimum of bytes must arrive.
 struct RateWindow {
     end: Instant,
-    /// Bytes that had arrived when it started.
+    /// Bytes that had arrived when the window started.
     bytes_before: usize,
 }
 

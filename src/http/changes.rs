@@ -1,4 +1,4 @@
-//! The change feed: everything that a keyspace has, then what changes. The same lines can be written.
+//! The change feed: all data of a keyspace, then its changes. Clients can also write change records back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,13 +27,13 @@ use super::options::parse_long_duration;
 use super::path::{bad_query, parse_limit, query_bytes};
 use super::problem::Problem;
 
-/// Limit of a request body. One line may have three siblings of the greatest size, or an entry of a stream with all bytes escaped.
+/// Limit of a request body. One record may hold three siblings of maximum size, or a stream entry with every byte escaped.
 const BODY_BYTES_MAX: usize = 80 << 20;
-/// Lines in a page if the client does not say.
+/// Default number of records in a page.
 const LIMIT: usize = 1000;
-/// The version of positions: keyspace, turn and the position in each partition in postcard, as base64url.
+/// Format version of a position: the keyspace, the next partition and each partition's position, in postcard and base64url.
 const VERSION: u8 = 1;
-/// The version of positions that also have changes which the region lacks.
+/// Format version of a position that also lists changes which this region lacks.
 const VERSION_AHEAD: u8 = 2;
 
 #[derive(Deserialize)]
@@ -132,7 +132,7 @@ fn remove_number(line: &mut ChangeRecord) {
     }
 }
 
-/// Writes lines, in their order.
+/// Writes change records, and answers with the status of each.
 pub(super) async fn write<N: NodeHandle>(
     http: &HttpApi<N>,
     request: RequestContext<'_>,

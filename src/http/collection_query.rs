@@ -28,9 +28,9 @@ pub(super) enum CollectionQuery {
 /// The name of a member or field in a query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Name {
-    /// With a space for each `+`.
+    /// The name with each `+` decoded as a space.
     pub(super) decoded: Bytes,
-    /// With each `+` as itself, if it has any. This is tried if the other one finds nothing.
+    /// The name with each `+` taken literally, if it has any. Tried if `decoded` is not found.
     pub(super) as_written: Option<Bytes>,
 }
 

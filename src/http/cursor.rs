@@ -6,9 +6,9 @@ use sterna_core::{KeyspaceId, RecordKey, Token, codec};
 
 use crate::api::{After, Cursor, Error};
 
-/// The version of cursors without a position: keyspace, partition and record in postcard, as base64url.
+/// Format version of a cursor with keyspace, partition and record, in postcard and base64url.
 const VERSION: u8 = 2;
-/// The version of cursors with a position in place of the record.
+/// Format version of a cursor with a position instead of a record.
 const POSITION_VERSION: u8 = 3;
 
 pub(super) fn encode(cursor: &Cursor, keyspace: KeyspaceId) -> String {

@@ -10,21 +10,21 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// Instead of a time: the connection is idle.
+/// Sentinel for [`HeadTime::since`]: the connection is idle.
 const IDLE: u64 = u64::MAX;
-/// Instead of a time: a request is being answered.
+/// Sentinel for [`HeadTime::since`]: a request is being answered.
 const BUSY: u64 = u64::MAX - 1;
 
-/// Since when the head of a request has been arriving.
+/// Tracks how long the head of the current request has been arriving.
 #[derive(Debug)]
 pub(super) struct HeadTime {
     began: Instant,
-    /// Microseconds since then, or [`IDLE`] or [`BUSY`].
+    /// When the head began to arrive, in microseconds after `began`; or [`IDLE`] or [`BUSY`].
     since: AtomicU64,
 }
 
 impl HeadTime {
-    /// A new connection. The client should send its first request soon.
+    /// The timer of a new connection runs at once: the client should send its first request soon.
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
             began: Instant::now(),
@@ -71,7 +71,7 @@ impl HeadTime {
     }
 }
 
-/// A stream that tells when bytes arrive.
+/// A stream that starts the timer when bytes arrive.
 #[derive(Debug)]
 pub(super) struct Timed<S> {
     pub(super) stream: S,

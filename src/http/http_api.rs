@@ -54,7 +54,7 @@ pub(super) struct HttpApi<N> {
     placement: OnceLock<Placement>,
 }
 
-/// What outlasts a change of the topology: see [`super::Options`], and what is kept for the console.
+/// The parts of [`super::Options`] that handlers need. They outlast changes of the topology.
 #[derive(Debug)]
 pub(super) struct Settings {
     pub(super) has_open_metrics: bool,
@@ -87,7 +87,7 @@ impl<N: NodeHandle> HttpApi<N> {
         }
     }
 
-    /// The same for the node's current topology. `None` if it has not changed.
+    /// A copy for the node's current topology. `None` if the topology has not changed.
     pub(super) fn refreshed(&self) -> Option<Self> {
         let api = self.api.refreshed()?;
         Some(Self::new(api, Arc::clone(&self.settings)))

@@ -51,7 +51,7 @@ impl<'a, N: NodeHandle> KeyRequest<'a, N> {
         read_object(limit, body, &self.http.api.budget).await
     }
 
-    /// The limit of a body that changes members or fields. One value of the greatest size fits in any encoding.
+    /// The limit of a body that changes members or fields. One value of maximum size fits in any encoding.
     pub(super) fn parts_limit(&self, what: &'static str) -> BodyLimit {
         BodyLimit {
             bytes_max: 2 * self.http.api.topology.limits.value_bytes_max + PARTS_OVERHEAD_BYTES,

@@ -32,7 +32,7 @@ pub(super) struct ListParameters {
     pub(super) query: ListingQuery,
     /// Whether to show the values of keys.
     has_values: bool,
-    /// That of Redis clients.
+    /// The number of the Redis database.
     pub(super) database: u8,
 }
 
@@ -124,7 +124,7 @@ impl ListParameters {
     }
 }
 
-/// `None` for what is no key.
+/// `None` for an item that this listing does not show.
 fn to_json(
     topology: &Topology,
     key: Bytes,

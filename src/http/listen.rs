@@ -20,13 +20,13 @@ use super::head_time::{HeadTime, Timed};
 use super::problem::Problem;
 use super::service::HttpService;
 
-/// Headers of a request. Hyper answers more with 431.
+/// Limit of headers in a request. Hyper answers 431 beyond it.
 const HEADERS_MAX: usize = 64;
 /// Bytes of request line and headers: a percent-encoded key of 8 KiB, and some headers.
 const HEAD_BYTES_MAX: usize = 40 << 10;
 /// Read and write buffer of a connection.
 const BUFFER_BYTES_MAX: usize = 128 << 10;
-/// Who has just connected to a stopping server gets this time for a request.
+/// How long a stopping server waits for the first request of a new connection.
 const FIRST_REQUEST_MAX: Duration = Duration::from_millis(500);
 
 /// Serves HTTP connections.

@@ -115,7 +115,7 @@ pub(super) async fn page<N: NodeHandle>(
     let (Data::Fields(page), session) = read.await? else {
         return Err(Error::wrong_answer().into());
     };
-    // The last value may end beyond the page. To reserve the largest one in advance would leave room for few readers.
+    // The last value may exceed the page's size. Reserving the largest possible value up front would admit few readers.
     let last_bytes = match page.items.last() {
         Some((_, FieldValue::Value(entry))) => entry.value.len(),
         Some((_, FieldValue::Counter(_))) | None => 0,

@@ -70,7 +70,7 @@ pub struct Options {
     pub security: Option<Security>,
     /// The emulated links of a development cluster; `None` elsewhere.
     pub links: Option<Arc<dyn LinkControl>>,
-    /// Only in `sterna dev`.
+    /// The controls of `sterna dev`; `None` elsewhere.
     pub playground: Option<Arc<Playground>>,
     /// Memory and time limits.
     pub limits: HttpLimits,
@@ -99,7 +99,7 @@ pub struct HttpLimits {
     /// Bytes of request bodies, and of responses over 4 KiB, in flight at one time; at most 4 GiB.
     /// Further requests are answered with 429.
     pub bytes_in_flight_max: usize,
-    /// Time from a response to the next request. After that the connection is closed. Load balancers keep theirs for up to ten minutes, and close them first.
+    /// How long a connection may be idle. Longer than the ten minutes of load balancers, so that they close it first.
     pub idle_max: Duration,
     /// Time from the first byte of a request, or from the start of the connection, to the end of the request's headers.
     pub head_max: Duration,
@@ -119,10 +119,7 @@ impl Default for HttpLimits {
 }
 
 impl Options {
-    /// What this server and others of the node share. It takes the audit log.
-    ///
-    /// # Errors
-    /// Two metrics have the same name.
+    /// Creates the API that all servers of the node share, and moves the audit log into it. Fails if two metrics have the same name.
     pub(crate) fn api<N: NodeHandle>(&mut self, node: N) -> Result<Api<N>, prometheus::Error> {
         let security = self.security.as_mut();
         let is_controlled = security.as_ref().is_some_and(|all| all.is_controlled);

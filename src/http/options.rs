@@ -251,7 +251,7 @@ fn standard_option(name: &HeaderName) -> Result<Option<OptionHeader>, Problem> {
     Ok((name.as_str() == names::IDEMPOTENCY_KEY).then_some(OptionHeader::IdempotencyKey))
 }
 
-/// Refuses a compressed body. Its reader would not learn that it is one.
+/// Refuses a compressed body: whoever reads the value later could not tell that it is compressed.
 fn refuse_encoding(name: &HeaderName, value: &HeaderValue) -> Result<(), Problem> {
     let is_plain = |plain: &[u8]| value.as_bytes().eq_ignore_ascii_case(plain);
     if is_plain(b"identity") || is_plain(b"chunked") {

@@ -29,7 +29,7 @@ pub(super) enum DataType {
 pub(super) struct KeyPath<'a> {
     pub(super) data_type: DataType,
     pub(super) keyspace: &'a str,
-    /// A raw `/` in it is refused by [`KeyPath::key`].
+    /// [`KeyPath::key`] refuses a key with a raw `/`.
     pub(super) key: &'a str,
 }
 
@@ -111,7 +111,7 @@ pub(super) fn query_bytes(uri: &Uri) -> Result<Vec<(String, Vec<u8>)>, Problem> 
     decode_query(&uri.query().unwrap_or_default().replace('+', " "))
 }
 
-/// The value of a parameter with each `+` as itself, as the first release took it.
+/// The value of a parameter with each `+` taken literally, as in the first release.
 pub(super) fn value_as_written(uri: &Uri, name: &str) -> Option<Vec<u8>> {
     let pairs = decode_query(uri.query()?).ok()?;
     let mut pairs = pairs.into_iter();

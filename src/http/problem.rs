@@ -87,12 +87,12 @@ impl Code {
         }
     }
 
-    /// The header with which the client learns how to go on.
+    /// The header that tells the client how to proceed.
     pub(super) fn required_header(self) -> Option<(HeaderName, &'static str)> {
         Some(match self.status() {
             StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, "Bearer"),
             StatusCode::UNSUPPORTED_MEDIA_TYPE => (header::ACCEPT_ENCODING, "identity"),
-            // A write of unknown outcome must not be repeated without a thought.
+            // A write with an unknown outcome must not be retried blindly.
             _ if self == Self::Api(ErrorKind::UnknownOutcome) => return None,
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
                 (header::RETRY_AFTER, "1")

@@ -13,15 +13,15 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::oneshot;
 
-/// Most bytes to read and drop. Reconnecting costs less than reading more.
+/// Limit of bytes to read and drop. Reconnecting costs less than reading more.
 const DRAIN_BYTES_MAX: u64 = 64 << 10;
-/// Longest delay of a response by that.
+/// How long draining may delay the response.
 const DRAIN_MAX: Duration = Duration::from_millis(100);
 
 /// A request's body for handlers. When it is dropped, it passes the unread part to its [`UnreadBody`].
 #[derive(Debug)]
 pub(super) struct RequestBody {
-    /// `None` once it was read to the end.
+    /// `None` once the body has been read to its end.
     incoming: Option<Incoming>,
     bytes_read: u64,
     unread: Option<oneshot::Sender<(u64, Option<Incoming>)>>,

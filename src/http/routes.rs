@@ -37,7 +37,7 @@ pub(super) enum Verb {
 /// What a route does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Endpoint {
-    /// A key's value, counter, set or map. [`super::service`] answers these without the router.
+    /// A key's value, counter, set or map. The service answers these without the router.
     Key,
     List(Listed),
     Compare,
@@ -235,7 +235,7 @@ pub(super) fn router<N: NodeHandle>(http: &Arc<HttpApi<N>>) -> Router {
 }
 
 impl Endpoint {
-    /// What a request needs. Those of keys need permission to read or write, see [`super::service`].
+    /// The permission that an endpoint requires. The service checks requests for keys itself.
     fn need<N: NodeHandle>(self, http: &HttpApi<N>) -> Need {
         match self {
             Self::Health | Self::Ready | Self::OpenApi | Self::Access => Need::Open,

@@ -39,7 +39,7 @@ pub(super) const NOT_STORED: HeaderValue = HeaderValue::from_static("no-store");
 #[derive(Debug)]
 pub(super) struct HttpService<N> {
     current: ArcSwap<Dispatcher<N>>,
-    /// Each connection takes only one more request.
+    /// Once cancelled, each connection closes after its next response.
     stop: CancellationToken,
 }
 
@@ -143,7 +143,7 @@ impl<N: NodeHandle> Dispatcher<N> {
         Self { http, router }
     }
 
-    /// Finds out who has sent a request.
+    /// Authenticates a request, and checks its host and origin.
     fn caller(&self, request: &Request<RequestBody>, client: &Client) -> Result<Caller, Error> {
         let headers = request.headers();
         let caller = if self.http.api.is_controlled {
@@ -166,7 +166,7 @@ impl<N: NodeHandle> Dispatcher<N> {
         })
     }
 
-    /// Finds out who has sent a request by its certificate or its token.
+    /// Authenticates a request by its certificate or token.
     fn identify(
         &self,
         headers: &HeaderMap,

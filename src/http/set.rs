@@ -22,7 +22,7 @@ use super::path::bad_query;
 use super::problem::Problem;
 use super::request_body::RequestBody;
 
-/// Most members or fields of a body to keep in memory. No topology allows a greater `parts_max`.
+/// Limit of the members or fields of a body that are kept in memory. No topology allows a greater `parts_max`.
 pub(super) const PARTS_KEPT_MAX: usize = 16_384;
 
 #[derive(Deserialize)]

@@ -23,7 +23,7 @@ use super::problem::{Code, Problem};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// Starts a scrub if none is running, and answers with the state before.
+/// Starts a scrub unless one is running, and answers with the previous state.
 pub(super) fn scrub<N: NodeHandle>(api: &Api<N>) -> Response {
     let stats = api.node.scrub();
     json(&ScrubState {
@@ -33,7 +33,7 @@ pub(super) fn scrub<N: NodeHandle>(api: &Api<N>) -> Response {
     })
 }
 
-/// Answers while the process works.
+/// The liveness probe.
 pub(super) fn health() -> Response {
     with_type(Body::from("ok\n"), TEXT)
 }
@@ -111,7 +111,7 @@ pub(super) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
     })
 }
 
-/// Any node says so, because the operator who replaces a disk may ask any.
+/// Warns about incomplete strong replicas. Every node does, because an operator may ask any node before replacing a disk.
 fn strong_warning(topology: &Topology, view: &sterna_core::node::View) -> Option<String> {
     let nodes = view
         .strong_incomplete
@@ -237,7 +237,7 @@ fn keyspace_name(topology: &Topology, id: KeyspaceId) -> Option<String> {
 pub(super) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
     let topology = &*api.topology;
     let digests = api.node.digests().await;
-    // Without those of keyspaces that were just dropped.
+    // Skip the partitions of keyspaces that were just dropped.
     let partitions = digests.iter().filter_map(|digest| {
         Some(PartitionDigest {
             keyspace: keyspace_name(topology, digest.partition.keyspace)?,

@@ -18,10 +18,10 @@ use super::problem::{Code, Problem};
 
 /// Enough for thousands of nodes.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// The most characters in the name of whoever makes a change.
+/// Limit of characters in the name of a change's author.
 const NAME_MAX: usize = 100;
 
-/// A change of the topology or of the cluster version. Without both, the last change is completed: what was leaving is removed.
+/// Changes the topology or the cluster version. With neither, completes the last change by removing what was leaving.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Change {
@@ -118,7 +118,7 @@ pub(super) async fn change<N: NodeHandle>(
     Ok(answer(api, caller, &revision, None))
 }
 
-/// The answer to a change that was not made.
+/// The error response for a failed change.
 pub(super) fn problem(error: &TopologyChangeError) -> Problem {
     let code: Code = match error {
         TopologyChangeError::Change(_) => Code::BadTopology,

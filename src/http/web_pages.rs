@@ -1,7 +1,7 @@
-//! Keeps the web pages of others away from a node that asks for no token, or for a certificate that a browser sends by itself.
+//! Protects a node from other sites' web pages if it requires no token, or accepts a certificate that browsers send automatically.
 //!
-//! A browser on this machine sends any page's requests to any address. Those that change something name the page in `Origin`. And the
-//! owner of a host name can let it point to this node, so that the browser takes the node for a part of the page (DNS rebinding).
+//! A browser sends any page's requests to any address; requests that change something name the page in `Origin`. And the owner
+//! of a host name can point it at this node, so that the browser treats the node as the page's origin (DNS rebinding).
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -29,9 +29,9 @@ const PRIVATE: [&str; 10] = [
 /// The host names, from [`host_name`], that a node trusts beside those of the topology.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AllowedHosts {
-    /// Their web pages may use the node, and requests may be for them.
+    /// Hosts whose web pages may use the node, and to which requests may be addressed.
     pub names: BTreeSet<String>,
-    /// Requests may be for any host name.
+    /// Whether requests may be addressed to any host name.
     pub serves_any: bool,
 }
 
@@ -53,7 +53,7 @@ pub fn host_name(address: &str) -> Result<String, String> {
     host.ok_or_else(|| format!("`{address}` is no host name: write it as shop.example"))
 }
 
-/// The address that a request is for. Every browser names it.
+/// The host and port to which a request is addressed. Browsers always send it.
 pub(super) fn target<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
     let authority = uri.authority().map(Authority::as_str);
     authority.or_else(|| text(headers, header::HOST))
@@ -94,7 +94,7 @@ pub(super) fn refuse_page(
             Ok(())
         };
     };
-    // It is `null` for pages that hide where they come from, which any page can do.
+    // The origin is `null` if a page hides it, which any page can do.
     let Some((_, page)) = origin.split_once("://") else {
         return Err(forbidden(
             "a web page of unknown origin has sent the request",

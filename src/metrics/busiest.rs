@@ -12,17 +12,17 @@ use super::float;
 
 /// Rates are those of the last complete window and the current one.
 const WINDOW: Duration = Duration::from_secs(10);
-/// After so many samples in a window, half as many requests are sampled.
+/// The sampling rate halves each time a window has taken this many samples.
 const SAMPLES_PER_STEP: u32 = 2000;
-/// The keys of a keyspace that a window counts.
+/// Limit of the keys that a window counts for each keyspace.
 const KEYS_MAX: usize = 256;
-/// Longer keys are cut.
+/// Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 256;
 
-/// See the module.
+/// Estimates the request rates of each keyspace's hot keys.
 #[derive(Debug)]
 pub(crate) struct BusiestKeys {
-    /// One of so many requests is sampled.
+    /// One in this many requests is sampled.
     interval: AtomicU32,
     /// The last complete window, and the current one.
     windows: Mutex<[Window; 2]>,

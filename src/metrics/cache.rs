@@ -8,21 +8,21 @@ use crate::placement::{Keyspace, MergePolicy};
 
 use super::{Lookups, RedisStats};
 
-/// See the module. The counters begin when the node starts. A later release may only add fields that have a default.
+/// The counters begin when the node starts. Nodes exchange this, so a later release may only add fields that have a default.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CacheStats {
     /// The live data in the partitions that the node leads, in bytes.
     pub(crate) led_bytes: u64,
-    /// That in all partitions, judging by those that the node holds. `None` if it holds none.
+    /// The live bytes in all partitions, extrapolated from those on this node. `None` if it holds none.
     pub(crate) all_bytes: Option<u64>,
-    /// The keys that it has evicted.
+    /// The number of keys that the node has evicted.
     pub(crate) evicted: u64,
-    /// Those of its own clients.
+    /// The hits and misses of the node's own clients.
     pub(crate) lookups: Lookups,
 }
 
 impl CacheStats {
-    /// `None` for other keyspaces.
+    /// `None` unless the keyspace is a Redis keyspace with `partitions`.
     pub(crate) fn of(
         keyspace: &Keyspace,
         (me, view): (NodeId, &View),

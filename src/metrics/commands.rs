@@ -37,7 +37,7 @@ pub(crate) struct CommandCounters {
     pub(crate) calls: Count,
     /// Calls whose reply was an error.
     pub(crate) failed: Count,
-    /// The time until the replies. Commands that are sent to the leader together share theirs.
+    /// The total latency. Commands that are sent to the leader together share one latency.
     pub(crate) micros: Count,
 }
 
@@ -59,7 +59,7 @@ impl Lookups {
 }
 
 impl RedisStats {
-    /// Sets the names of all commands, once. So a client cannot add any.
+    /// Registers the names of all commands once, so that clients cannot create new series.
     pub(crate) fn set_commands(&self, names: impl IntoIterator<Item = &'static str>) {
         let counters = names
             .into_iter()
@@ -67,7 +67,7 @@ impl RedisStats {
         self.commands.get_or_init(|| counters.collect());
     }
 
-    /// The counters of a command, by its name in small or capital letters.
+    /// The counters of a command, by its case-insensitive name.
     pub(crate) fn command(&self, name: &[u8]) -> Option<&CommandCounters> {
         self.commands.get()?.get(name)
     }
@@ -80,14 +80,14 @@ impl RedisStats {
             .collect()
     }
 
-    /// Counts reads.
+    /// Counts hits and misses.
     pub(crate) fn on_lookups(&self, keyspace: KeyspaceId, more: Lookups) {
         self.hits.inc_by(more.hits);
         self.misses.inc_by(more.misses);
         self.lock().entry(keyspace).or_default().add(more);
     }
 
-    /// Those in one keyspace.
+    /// The hits and misses in one keyspace.
     pub(crate) fn lookups(&self, keyspace: KeyspaceId) -> Lookups {
         self.lock().get(&keyspace).copied().unwrap_or_default()
     }

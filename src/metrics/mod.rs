@@ -39,8 +39,7 @@ const SIBLING_BUCKETS: [f64; 8] = [0.0, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0];
 
 /// The operations that clients request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[expect(missing_docs, reason = "the names say it")]
-pub enum Op {
+pub(crate) enum Op {
     Get,
     Put,
     Delete,
@@ -58,21 +57,19 @@ pub enum Op {
 
 /// The outcome of an operation, as a label.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum OutcomeLabel {
-    /// It succeeded.
+pub(crate) enum OutcomeLabel {
     Ok,
     /// The request is wrong, or the stored data does not allow it.
     Refused,
-    /// It did not happen.
+    /// The operation had no effect.
     Unavailable,
-    /// It did not happen, because too much was in flight.
+    /// The operation had no effect, because too much was in flight.
     Overloaded,
     /// The write may be seen later.
     Unknown,
 }
 
 impl Op {
-    /// All operations with their labels.
     const LABELS: [(Self, &str); 13] = [
         (Self::Get, "get"),
         (Self::Put, "put"),
@@ -91,7 +88,6 @@ impl Op {
 }
 
 impl OutcomeLabel {
-    /// All outcomes with their labels.
     const LABELS: [(Self, &str); 5] = [
         (Self::Ok, "ok"),
         (Self::Refused, "refused"),
@@ -103,42 +99,38 @@ impl OutcomeLabel {
 
 /// What the API and its endpoints count. All series exist from the start, so that counting takes no lock and no memory.
 #[derive(Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     registry: Registry,
     latencies: BTreeMap<(Op, OutcomeLabel), Histogram>,
     siblings: Histogram,
     /// Connections refused because too many were open.
-    pub connections_refused: IntCounter,
-    /// Open connections.
-    pub connections: IntGauge,
+    pub(crate) connections_refused: IntCounter,
+    pub(crate) connections: IntGauge,
     pub(crate) redis: RedisStats,
     pub(crate) busiest: BusiestKeys,
 }
 
 /// The state of a node at the time of a scrape.
 #[derive(Clone, Copy, Debug)]
-pub struct ScrapeData<'a> {
-    /// For the names of regions and nodes.
-    pub topology: &'a Topology,
-    /// This node.
-    pub node: NodeId,
-    /// Whether it takes all writes.
-    pub is_ready: bool,
+pub(crate) struct ScrapeData<'a> {
+    pub(crate) topology: &'a Topology,
+    pub(crate) node: NodeId,
+    /// Whether the node accepts all writes.
+    pub(crate) is_ready: bool,
     /// Partitions and replication.
-    pub view: &'a View,
+    pub(crate) view: &'a View,
     /// Disk and network.
-    pub stats: &'a NodeStats,
+    pub(crate) stats: &'a NodeStats,
     /// The sizes of the partitions that the node leads.
-    pub sizes: &'a KeyspaceSizes,
-    /// Time since the start.
-    pub uptime: Duration,
+    pub(crate) sizes: &'a KeyspaceSizes,
+    pub(crate) uptime: Duration,
     /// Bytes of requests and responses in flight.
-    pub bytes_in_flight: usize,
+    pub(crate) bytes_in_flight: usize,
 }
 
 impl Metrics {
     /// Creates all series with zero. Fails only if two series have the same name.
-    pub fn new() -> Result<Self, prometheus::Error> {
+    pub(crate) fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         let mut latencies = BTreeMap::new();
         for (op, op_label) in Op::LABELS {
@@ -180,19 +172,19 @@ impl Metrics {
     }
 
     /// Records the latency of an operation.
-    pub fn observe(&self, op: Op, outcome: OutcomeLabel, latency: Duration) {
+    pub(crate) fn observe(&self, op: Op, outcome: OutcomeLabel, latency: Duration) {
         if let Some(histogram) = self.latencies.get(&(op, outcome)) {
             histogram.observe(latency.as_secs_f64());
         }
     }
 
     /// Records the number of concurrent values that a read found.
-    pub fn on_siblings(&self, count: usize) {
+    pub(crate) fn on_siblings(&self, count: usize) {
         self.siblings.observe(float(size(count)));
     }
 
     /// All metrics as Prometheus text. What cannot be shown is left out, so that monitoring never loses the rest.
-    pub fn text(&self, data: &ScrapeData<'_>) -> Vec<u8> {
+    pub(crate) fn text(&self, data: &ScrapeData<'_>) -> Vec<u8> {
         let scrape = Scrape {
             registry: Registry::new(),
         };
@@ -207,7 +199,7 @@ impl Metrics {
         }
         let mut text = Vec::new();
         for registry in [&self.registry, &scrape.registry] {
-            // It stops at a family that it cannot write.
+            // The encoder stops at a family that it cannot write.
             _ = TextEncoder::new().encode(&registry.gather(), &mut text);
         }
         _ = TextEncoder::new().encode(&[stages::family(&data.view.stages)], &mut text);
@@ -343,7 +335,7 @@ impl Scrape {
             let leads =
                 leaders.any(|(it, leader)| it.keyspace == keyspace.id && *leader == data.node);
             if size.is_none() && (leads || keyspace.is_strong) {
-                // It is not known yet, or counted in another region, and 0 would look like a loss of keys.
+                // The size is not known yet, or is counted in another region, and 0 would look like a loss of keys.
                 continue;
             }
             let size = size.unwrap_or_default();
@@ -501,7 +493,7 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 /// The time that this process has spent in its own code, and in the kernel. `None` unless the system is Linux.
 pub(crate) fn processor_time() -> Option<[Duration; 2]> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The 14th and 15th field, in hundredths of a second. The second one is a name in brackets.
+    // Fields 14 and 15, in hundredths of a second. Field 2 is a name in parentheses, which may contain spaces.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut next = || {
         Some(Duration::from_millis(

@@ -10,7 +10,7 @@ use super::{BUCKETS, Metrics, Op, OutcomeLabel, float};
 pub(crate) struct Traffic {
     pub(crate) requests: u64,
     pub(crate) errors: u64,
-    /// For each bound in [`BUCKETS`], the operations that took at most so long.
+    /// For each bound in [`BUCKETS`], the number of operations that took no longer.
     latencies: [u64; BUCKETS.len()],
 }
 

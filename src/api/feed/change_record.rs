@@ -1,4 +1,4 @@
-//! Items of the feed as lines.
+//! Converts stored elements into change records, in keyspaces without an evaluator.
 
 use sterna_core::{Collection, Element, LiveValue, RecordKey, VisibleValue, Wall};
 use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion, Version};
@@ -6,7 +6,7 @@ use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion, Versio
 use crate::api::region_name;
 use crate::placement::Topology;
 
-/// The line for what an element of a key has, in a keyspace that is not for Redis clients. `None` if clients do not see it.
+/// The change record for an element's value. `None` if clients do not see the element.
 pub(super) fn of(
     topology: &Topology,
     key: &RecordKey,
@@ -44,7 +44,7 @@ fn put(topology: &Topology, element: &Element, values: &[LiveValue]) -> Option<C
     } else {
         Content::Value(latest.value.clone())
     };
-    // As long as one of them is there, the line counts.
+    // The record expires with its last sibling.
     let expires: Option<Vec<Wall>> = values.iter().map(|value| value.expires).collect();
     Some(Change::Put {
         content,

@@ -1,4 +1,4 @@
-//! The change feed of a keyspace: all data, then what changes, as lines that can also be written.
+//! The change feed of a keyspace: all data, then its changes, as change records that can also be written back.
 
 mod change_record;
 mod object_write;
@@ -28,29 +28,29 @@ use super::request::RequestContext;
 
 /// A page ends when its items have this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// Partitions that are asked at the same time whether they have anything new.
+/// How many partitions are polled concurrently.
 const CONCURRENCY: usize = 8;
-/// Lines that one step of a scan reads at most, so that clients need not wait long for a reader thread.
+/// Limit of change records in one query of a scan, so that clients do not wait long for a reader thread.
 const SCANNED_LINES: usize = 50;
-/// The same in bytes.
+/// Limit of bytes in one query of a scan.
 const SCANNED_BYTES: usize = 512 << 10;
 /// Records that one query of a partition reads at most.
 const VISITS_MAX: usize = 1_000;
-/// How often a waiting reader looks for changes.
+/// How often a waiting reader polls for changes.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long to wait until a region has the changes that a reader has from another one.
+/// The pause between attempts while this region lacks changes that the reader has seen elsewhere.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
-/// How long to wait for them if the reader prefers to go on.
+/// How long a reader that may rewind waits for changes that this region lacks.
 const REWIND_AFTER: Duration = Duration::from_secs(1);
 
-/// What a reader has of a keyspace.
+/// A reader's position in a keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct KeyspacePosition {
     /// The partition to read next.
     pub(crate) turn: u16,
-    /// What it has of each partition.
+    /// The position in each partition.
     pub(crate) partitions: Vec<FeedPosition>,
-    /// By partition, the changes that it has seen in another region and gets again when they arrive here; see [`rewind`].
+    /// By partition, the changes that the reader saw in another region, and gets again when they arrive here; see [`rewind`].
     pub(crate) ahead: BTreeMap<usize, VersionVector>,
 }
 
@@ -74,13 +74,13 @@ impl KeyspacePosition {
 #[derive(Clone, Debug)]
 pub(crate) struct ChangesQuery {
     pub(crate) position: KeyspacePosition,
-    /// The page ends after about so many lines.
+    /// The approximate limit of records in the page.
     pub(crate) limit: usize,
     pub(crate) prefix: Bytes,
     pub(crate) expiry: FeedExpiry,
-    /// How long to wait if there is nothing.
+    /// How long to wait if there are no changes.
     pub(crate) wait: Duration,
-    /// Whether to go on if this region lacks changes that the reader has.
+    /// Whether to rewind if this region lacks changes that the reader has seen.
     pub(crate) may_rewind: bool,
 }
 
@@ -96,21 +96,21 @@ impl ChangesQuery {
     }
 }
 
-/// Numbers of lines and of bytes.
+/// A limit of change records and of their bytes.
 type PageSize = (usize, usize);
 
 /// How far a reader is after a page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Progress {
-    /// It has the state of the keyspace.
+    /// The reader has the current state of the keyspace.
     Current,
-    /// It lacks only data that the scan has not reached.
+    /// The reader lacks only data that the scan has not reached.
     Scanning,
-    /// It lacks changes for which the page had no room.
+    /// The reader lacks changes that did not fit into the page.
     Behind,
 }
 
-/// The lines of a page, while it is being read.
+/// A page that is being filled.
 #[derive(Default)]
 struct PageLines {
     lines: Vec<ChangeRecord>,
@@ -119,7 +119,7 @@ struct PageLines {
 }
 
 impl PageLines {
-    /// What is left of some room, if anything.
+    /// What still fits within `limit`. `None` if the page is full.
     fn left(&self, (lines, bytes): PageSize) -> Option<PageSize> {
         let is_left = self.lines.len() < lines && self.bytes < bytes;
         is_left.then(|| (lines - self.lines.len(), bytes - self.bytes))
@@ -132,14 +132,14 @@ pub(crate) struct ChangesPage {
     pub(crate) lines: Vec<ChangeRecord>,
     pub(crate) next: KeyspacePosition,
     pub(crate) progress: Progress,
-    /// Includes what was read.
+    /// The request's session, extended by what was read.
     pub(crate) session: Session,
     /// Reserves the page's memory.
     pub(crate) permit: OwnedSemaphorePermit,
 }
 
 impl<N: NodeHandle> Api<N> {
-    /// Reads what the reader lacks. While there is nothing, waits, and looks again.
+    /// Reads the next page. If there are no changes, polls until `query.wait` has passed.
     pub(crate) async fn changes(
         &self,
         query: ChangesQuery,
@@ -160,7 +160,7 @@ impl<N: NodeHandle> Api<N> {
             let mut next = position.clone();
             let progress = match self.read_page(&mut page, &mut next, &query, request).await {
                 Err(error) if error.kind == ErrorKind::NotYet => {
-                    // Other readers, too, must learn if they wait in vain.
+                    // Readers that may not rewind must also learn if their position is lost.
                     let all = 0..position.partitions.len();
                     if self.rewind(&mut position, all, request).await? && query.may_rewind {
                         continue;
@@ -207,7 +207,7 @@ impl<N: NodeHandle> Api<N> {
         ))
     }
 
-    /// Reads what has changed, and then goes on with the scan of one partition after the other, until the page is full.
+    /// Reads the changes, then continues the scan partition by partition until the page is full.
     async fn read_page(
         &self,
         page: &mut PageLines,
@@ -237,7 +237,7 @@ impl<N: NodeHandle> Api<N> {
             let step = query.of_partition(partition.clone(), step);
             let (answer, seen) = match self.read_partition(index, step, query, request).await {
                 Ok(answer) => answer,
-                // Changes alone would hide that the scan does not go on.
+                // Returning only changes would hide that the scan is stuck.
                 Err(_) if page.lines.len() > changes => break,
                 Err(error) => return Err(error),
             };
@@ -252,7 +252,7 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    /// Reads what has changed in the partitions of which the reader has anything. Returns whether there was room for all of it.
+    /// Reads the changes of the partitions that the reader has begun. Returns whether all of them fitted.
     async fn read_changes(
         &self,
         page: &mut PageLines,
@@ -286,7 +286,7 @@ impl<N: NodeHandle> Api<N> {
         Ok(has_all)
     }
 
-    /// Adds what was found in a partition.
+    /// Appends a partition's answer to the page, and advances the position.
     fn add(
         &self,
         page: &mut PageLines,
@@ -315,7 +315,7 @@ impl<N: NodeHandle> Api<N> {
         }
     }
 
-    /// Reads a page of a partition, from any replica that has what the reader has.
+    /// Reads a page of a partition from any replica that has reached the reader's position.
     async fn read_partition(
         &self,
         index: usize,
@@ -324,7 +324,7 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Result<(FeedPage, Session), Error> {
         let (index, query) = (u16::try_from(index).unwrap_or(u16::MAX), Box::new(query));
-        // Below that cluster version, the reader gets more lines than it needs.
+        // Without this feature, the reader gets more records than it needs.
         let operation = if reader.expiry == FeedExpiry::Key
             && request.keyspace.merge == MergePolicy::Redis
             && Feature::FeedKeyExpiry.is_in(self.node.revision().cluster_version)
@@ -365,7 +365,7 @@ impl<N: NodeHandle> Api<N> {
             if start.elapsed() + RETRY_EVERY > patience {
                 return Err(self.error(&Outcome::NotYet, &request));
             }
-            // The leader has more than its followers.
+            // The leader may be ahead of its followers.
             if consistency == Consistency::Eventual {
                 consistency = Consistency::Regional;
             } else {

@@ -1,4 +1,4 @@
-//! Writes lines to keyspaces for Redis clients, as commands.
+//! Writes change records to Redis keyspaces by turning them into commands.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +16,15 @@ use crate::api::request::RequestContext;
 
 use super::write::{IndexedLine, Outcomes};
 
-/// A command batch gets no further lines after so many commands, or bytes.
+/// A command batch is sent once it has this many commands.
 const COMMANDS_FULL: usize = 500;
-/// See [`COMMANDS_FULL`].
+/// A command batch is sent once it has this many bytes.
 const BYTES_FULL: usize = 2 << 20;
 /// Partitions that are written at the same time.
 const CONCURRENCY: usize = 64;
 
 impl<N: NodeHandle> Api<N> {
-    /// Writes lines: those of a partition in their order, others concurrently.
+    /// Writes records: in order within a partition, and to different partitions concurrently.
     pub(super) async fn write_object_lines(
         &self,
         lines: Vec<IndexedLine>,
@@ -41,7 +41,7 @@ impl<N: NodeHandle> Api<N> {
         written.into_iter().flatten().collect()
     }
 
-    /// Writes the lines of a partition, some with each command batch.
+    /// Writes the records of one partition, in as many command batches as they need.
     async fn write_partition_lines(
         &self,
         (partition, lines): (u16, Vec<IndexedLine>),
@@ -82,7 +82,7 @@ impl<N: NodeHandle> Api<N> {
         outcomes
     }
 
-    /// `owners` has the line of each statement, and whether it deletes something.
+    /// For each statement, `owners` has the index of its record, and whether that record is a deletion.
     async fn write_statements(
         &self,
         (partition, statements): (u16, Vec<Statement>),
@@ -109,9 +109,9 @@ impl<N: NodeHandle> Api<N> {
                 }
             };
             for (reply, (index, is_deletion)) in replies.into_iter().zip(&mut owners) {
-                // A line may need several commands.
+                // A record may need several commands.
                 let outcome = outcomes.entry(index).or_insert(Ok(()));
-                // What is of another type is not there.
+                // If the key has another type, the element to delete is already gone.
                 if let Reply::Error(text) = &reply
                     && outcome.is_ok()
                     && !(is_deletion && reply.is_error("WRONGTYPE"))

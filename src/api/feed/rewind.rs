@@ -1,4 +1,4 @@
-//! Lets a reader go on in a region that lacks changes which the reader has, because the region that made them is down.
+//! Lets a reader continue in a region that lacks changes which the reader has seen, because their origin is down.
 //!
 //! The position goes back to what this region has, so these changes come again when they arrive. It also remembers them: if they
 //! never arrive, the reader has data that the cluster lacks, and must begin again.
@@ -57,7 +57,7 @@ impl<N: NodeHandle> Api<N> {
         Ok(went_back)
     }
 
-    /// What the leader of a partition answers to a reader that has these changes.
+    /// Asks a partition's leader for a minimal page after `since`, to learn whether it can serve that position.
     async fn probe(
         &self,
         index: usize,

@@ -1,4 +1,4 @@
-//! Writes lines as new writes. To write a line again changes nothing, so clients may repeat them.
+//! Applies change records as new writes. That is idempotent, so clients may retry.
 
 use std::collections::BTreeMap;
 
@@ -20,27 +20,27 @@ use crate::placement::MergePolicy;
 
 /// Keys that are written at the same time.
 const CONCURRENT_KEYS: usize = 256;
-/// Lines are joined to a write of at most this size, so that it fits into a page for other regions, and into a strong keyspace.
+/// Records are combined into writes of at most this size, which fit a replication batch and the limit of strong keyspaces.
 const WRITE_BYTES_FULL: usize = 1 << 20;
 
-/// A line, and its index in the request.
+/// A change record with its index in the request.
 pub(super) type IndexedLine = (usize, ChangeRecord);
 
-/// The outcomes of lines, by their indices.
+/// The outcome of each record, by its index.
 pub(super) type Outcomes = BTreeMap<usize, Result<(), Error>>;
 
-/// What to write for one or more lines of a key, in a keyspace that is not for Redis clients.
+/// The write for one or more change records of a key, in a keyspace without an evaluator.
 struct LineWrite {
     indices: Vec<usize>,
-    /// One, or one for each sibling.
+    /// One operation, or one for each sibling.
     ops: Vec<WriteOp>,
-    /// Of their names and values.
+    /// The size of the names and values in `ops`.
     bytes: usize,
     expires: Option<Wall>,
 }
 
 impl<N: NodeHandle> Api<N> {
-    /// Writes lines: those of the same key in their order, others concurrently. Returns the outcomes in the order of the lines.
+    /// Writes records: in order for the same key, otherwise concurrently. Returns the outcomes in the order of the records.
     pub(crate) async fn write_lines(
         &self,
         lines: Vec<Result<ChangeRecord, ChangeRecordError>>,
@@ -94,7 +94,7 @@ impl<N: NodeHandle> Api<N> {
         outcomes
     }
 
-    /// Checks a line, and says what to write for it.
+    /// Validates a change record, and converts it into a write.
     fn line_write(&self, index: usize, line: &ChangeRecord, now: Wall) -> Result<LineWrite, Error> {
         let (ops, expires) = match &line.change {
             _ if line.database > 0 => return Err(ChangeRecordError::OnlyRedis.into()),
@@ -104,7 +104,7 @@ impl<N: NodeHandle> Api<N> {
             } => {
                 let ops = put(content)?;
                 if expires.is_some_and(|at| at <= now) {
-                    // What was there before must go, too.
+                    // An expired record still replaces the previous value.
                     (vec![delete(content.deletion())?], None)
                 } else {
                     (ops, *expires)
@@ -174,7 +174,7 @@ impl<N: NodeHandle> Api<N> {
         Ok(())
     }
 
-    /// What a write must replace in a `siblings` keyspace.
+    /// Reads the causal context that a write needs to replace all siblings. `None` in other keyspaces.
     async fn context(
         &self,
         key: &Bytes,
@@ -196,7 +196,7 @@ impl<N: NodeHandle> Api<N> {
 }
 
 impl LineWrite {
-    /// Adds the next line of the key, if both add members, remove members, or put fields. Returns whether it did.
+    /// Absorbs the key's next write if both add members, remove members, or put fields. Returns whether it did.
     fn join(&mut self, next: &Self) -> bool {
         match (self.ops.as_mut_slice(), next.ops.as_slice()) {
             _ if self.expires != next.expires => return false,
@@ -250,7 +250,7 @@ fn put(content: &Content) -> Result<Vec<WriteOp>, Error> {
 }
 
 fn delete(deletion: Deletion) -> Result<WriteOp, ChangeRecordError> {
-    // Only one of the two things that a field may have.
+    // A field may have both a value and a counter. Remove only one of them.
     let remove = |part| {
         WriteOp::Change(Box::new(KeyChange {
             remove: vec![part],

@@ -1,4 +1,4 @@
-//! Keyspaces for Redis clients. Reads and writes go to the evaluator there, so that all clients follow the same rules.
+//! Reads and writes in keyspaces that have an evaluator. They go through it, so that all protocols follow the same rules.
 
 mod legacy;
 
@@ -32,7 +32,6 @@ type Latest = BTreeMap<RegionId, Timestamp>;
 const CONCURRENCY: usize = 64;
 
 impl<N: NodeHandle> Api<N> {
-    /// Executes a read.
     pub(super) async fn read_object(
         &self,
         op: Op,
@@ -61,7 +60,7 @@ impl<N: NodeHandle> Api<N> {
         }
     }
 
-    /// Counts some keys of each database in a partition, from a token on. Returns the token to go on with, if there may be more.
+    /// Counts a slice of a partition's keys by database, starting at `from`. Also returns where to continue, if there may be more.
     pub(crate) async fn count_keys(
         &self,
         (partition, from): (u16, Token),
@@ -79,7 +78,7 @@ impl<N: NodeHandle> Api<N> {
     /// Waits until this region has what the session of a request has seen. Returns the session with all that the region has.
     pub(crate) async fn catch_up(&self, mut request: RequestContext<'_>) -> Result<Session, Error> {
         request.consistency = Some(Consistency::Regional);
-        // It reads next to nothing.
+        // Counting from the last token reads almost nothing.
         let asked = |partition| (partition, KeyRequest::Count(Token(u64::MAX)));
         let mut answers = stream::iter(0..self.partition_count(request.keyspace))
             .map(|partition| self.read_only(Op::Wait, asked(partition), &request))
@@ -98,7 +97,7 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Result<(KeyAnswer, Session), Error> {
         match self.ask(op, asked, request).await {
-            // It was evaluated together with writes.
+            // The read shared a round with writes, but has no effect itself.
             Err(why) if why.kind == ErrorKind::UnknownOutcome => {
                 Err(unavailable(Unavailable::NoLeader))
             }
@@ -106,7 +105,6 @@ impl<N: NodeHandle> Api<N> {
         }
     }
 
-    /// Executes a write.
     pub(super) async fn write_object(
         &self,
         op: Op,
@@ -140,7 +138,7 @@ impl<N: NodeHandle> Api<N> {
         }
     }
 
-    /// Has the leader of a partition evaluate a request. The session includes what the answer shows, unless there is no other region.
+    /// Evaluates a request at a partition's leader. The returned session covers the answer, unless there is only one region.
     async fn ask(
         &self,
         op: Op,

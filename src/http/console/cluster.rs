@@ -1,4 +1,4 @@
-//! What follows from a survey and the topology: the states of regions, and that of an upgrade.
+//! Derives the state of each region, and of an upgrade, from a survey and the topology.
 
 use serde::Serialize;
 use sterna_core::{CLUSTER_VERSION, NodeId};
@@ -22,7 +22,7 @@ pub(super) enum RegionState {
     Ok,
     /// A node does not answer, or is not ready.
     Degraded,
-    /// A partition has lost the majority of its replicas. Strong ones do not count.
+    /// A partition has lost its quorum. Strong partitions do not count.
     Down,
     /// No node answers.
     Unreachable,
@@ -32,11 +32,11 @@ pub(super) enum RegionState {
 pub(super) struct Upgrade {
     #[serde(rename = "level")]
     pub(super) cluster_version: u16,
-    /// The highest cluster version that a node knows.
+    /// The highest cluster version that any node supports.
     #[serde(rename = "level_known")]
     known_version: u16,
     pub(super) nodes: usize,
-    /// Those that have reported that cluster version.
+    /// The number of nodes that support `known_version`.
     pub(super) nodes_upgraded: usize,
 }
 
@@ -79,7 +79,7 @@ impl Cluster<'_> {
         })
     }
 
-    /// The upgrade that has begun, if a node knows a higher cluster version than the cluster has.
+    /// The upgrade in progress, if any node supports a cluster version above the active one.
     pub(super) fn upgrade(&self) -> Option<Upgrade> {
         let nodes = self
             .topology

@@ -14,7 +14,7 @@ use crate::placement::Region;
 use super::recorder::{STEP_MS, STEPS, Sample, per_second, rounded};
 use super::survey::{self, Survey};
 
-/// All nodes have taken their samples so long after the end of a step.
+/// By this long after the end of a step, every node has taken its sample.
 const SETTLED_MS: u64 = 500;
 
 /// `GET /v1/cluster/history`.

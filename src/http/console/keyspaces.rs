@@ -23,20 +23,20 @@ use super::recorder::{millis, rounded};
 use super::strong::StrongRegion;
 use super::survey::{self, ANSWER_TIMEOUT, CURRENT_FOR};
 
-/// The busiest keys of a keyspace that are shown.
+/// How many of a keyspace's busiest keys are shown.
 const BUSIEST_SHOWN: usize = 10;
-/// Those that a node reports. They are more, because the nodes' sums may have another order, and a token may hide some.
+/// Each node reports more keys than are shown: summing over nodes may change their order, and a token may hide some.
 const BUSIEST_REPORTED: usize = 30;
 
 /// What a node knows about a keyspace.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct KeyspaceReport {
     id: KeyspaceId,
-    /// The partitions that it leads.
+    /// The indexes of the partitions that the node leads.
     leading: Vec<u16>,
-    /// Their keys and bytes.
+    /// The number of keys and bytes in the partitions that the node leads.
     size: Option<(u64, u64)>,
-    /// Of its own clients.
+    /// The keys that the node's own clients request most.
     busiest: Vec<BusyKey>,
     #[serde(default)]
     cache: Option<CacheStats>,
@@ -51,7 +51,7 @@ pub(in crate::http) struct KeyspaceSurvey {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct BusyKey {
-    /// In a report, as it is stored.
+    /// The stored key in a node's report; the key as clients name it in a response.
     key: Blob,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     database: Option<u8>,
@@ -78,7 +78,7 @@ struct KeyspaceEntry<'a> {
     eviction: Option<String>,
     ttl_ms: Option<u64>,
     regions: Vec<RegionEntry<'a>>,
-    /// Empty unless it is strong.
+    /// Empty unless the keyspace is strong.
     strong_regions: Vec<StrongRegion>,
     busiest: Vec<BusyKey>,
 }
@@ -153,7 +153,7 @@ pub(in crate::http) async fn show<N: NodeHandle>(http: &HttpApi<N>, caller: &Cal
     })
 }
 
-/// The survey, which is made anew unless it is current.
+/// Returns the cached survey, or asks all nodes again if it is stale.
 async fn current<N: NodeHandle>(http: &HttpApi<N>) -> MutexGuard<'_, KeyspaceSurvey> {
     let topology = &*http.api.topology;
     let mut survey = http.settings.keyspace_survey.lock().await;
@@ -310,7 +310,7 @@ impl KeyspaceSurvey {
             }
         });
         let partitions: Vec<PartitionEntry<'a>> = partitions.collect();
-        // The sum of some partitions would look like a loss of keys.
+        // A sum over only some partitions would look like a loss of keys.
         let size = size.filter(|_| leaders.len() == partitions.len());
         if let Some(cache) = cache.as_mut().filter(|_| leaders.len() < partitions.len()) {
             cache.live_bytes = None;

@@ -8,7 +8,7 @@ use crate::placement::{Region, Topology};
 use super::recorder::{per_second, rounded};
 use super::survey::Survey;
 
-/// A region that has not been heard for so long over a connected link is not just about to be cut off, or to be back.
+/// A connected link counts as one-way after this much silence. Shorter silence also occurs around a cut.
 const ONE_WAY_AFTER_MS: u64 = 5000;
 
 #[derive(Serialize)]
@@ -17,7 +17,7 @@ pub(super) struct Link<'a> {
     pub(super) b: &'a str,
     pub(super) state: LinkState,
     rtt_ms: Option<f64>,
-    /// Whether both regions have one of the keyspaces that merge.
+    /// Whether the regions share a keyspace that is not strong.
     pub(super) replicates: bool,
     /// The regions that can pass the changes on while the link is cut.
     pub(super) relays: Vec<&'a str>,
@@ -40,7 +40,7 @@ pub(super) struct Flow {
     pub(super) lag_ms: Option<u64>,
     backlog: Option<u64>,
     bytes_per_second: Option<f64>,
-    /// Whether the receiver hears the sender.
+    /// Whether the sender's messages reach the receiver.
     #[serde(skip)]
     pub(super) is_heard: Option<bool>,
 }
@@ -116,7 +116,7 @@ fn flow(survey: &Survey, from: &Region, to: &Region) -> Flow {
     }
 }
 
-/// Whether no end that answers has lost all connections to the other. `None` if neither answers.
+/// Whether each region that answers has a connection to the other. `None` if neither answers.
 fn is_connected(survey: &Survey, a: &Region, b: &Region) -> Option<bool> {
     let ends = [(a, b), (b, a)]
         .into_iter()

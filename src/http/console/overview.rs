@@ -68,7 +68,7 @@ struct NodeReport<'a> {
 #[derive(Serialize)]
 struct Change<'a> {
     epoch: u64,
-    /// Those of each region count, and strong ones once.
+    /// The number of Raft groups: one per partition and region, but only one for a strong partition.
     partitions: usize,
     unsettled: BTreeMap<String, usize>,
     waiting_for: &'a [String],

@@ -38,7 +38,7 @@ const HEADERS: [(&str, &str); 6] = [
     ("x-content-type-options", "nosniff"),
     ("cross-origin-resource-policy", "same-origin"),
     ("referrer-policy", "same-origin"),
-    // Browsers ask whether their copy is current, so they notice an upgrade.
+    // Browsers revalidate their copy, so they notice an upgrade.
     ("cache-control", "no-cache"),
 ];
 
@@ -64,7 +64,7 @@ static FILES: LazyLock<BTreeMap<&str, File>> = LazyLock::new(|| {
     files.collect()
 });
 
-/// Answers a request for a file of the console, and that of a browser for `/`. `None` for all others.
+/// Serves a file of the console, or redirects a browser from `/` to it. `None` for any other request.
 pub(in crate::http) fn answer(
     request: &Parts,
     caller: &Caller,

@@ -1,4 +1,4 @@
-//! What one node can ask another for its console. The asking node has checked the rights of its caller.
+//! The console's requests between nodes. The asking node has already checked its caller's permissions.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -15,18 +15,18 @@ use crate::node::{Answered, NoAnswer};
 use super::keyspaces;
 use super::report::Report;
 
-/// Questions that are answered at the same time.
+/// How many questions a node answers concurrently.
 const CONCURRENT_MAX: usize = 32;
 
-/// A question. It may arrive several times, so it must only read.
+/// A question may be delivered more than once, so it must have no side effects.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::http) enum Question {
-    /// The state of the node, with its samples after this time.
+    /// The state of the node, with its samples after `after_ms`.
     Report { after_ms: u64 },
     /// The leaders, sizes and busiest keys that the node knows.
     Keyspaces,
-    /// What the region of the node has of a key.
+    /// The copy of a key in the node's region.
     Key(KeyQuestion),
 }
 

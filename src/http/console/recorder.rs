@@ -13,20 +13,20 @@ use crate::api::{Api, NodeHandle};
 use crate::http::service::HttpService;
 use crate::metrics::{Traffic, float};
 
-/// The time of one sample. Samples of all nodes end at multiples of it.
+/// The sampling interval, called a step as in Prometheus. On every node, steps end at multiples of it.
 pub(super) const STEP_MS: u64 = 5000;
-/// The samples that are kept.
+/// The number of steps in a history.
 pub(super) const STEPS: u64 = 180;
 
-/// What has happened at a node in one step.
+/// A node's activity during one step.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sample {
-    /// Its end.
+    /// The end of the step.
     pub(super) at_ms: u64,
     pub(super) http: Traffic,
     pub(super) redis: Traffic,
     pub(super) conflicts: u64,
-    /// The greatest lag behind another region, at its end.
+    /// The greatest lag behind another region at the end of the step.
     pub(super) lag_ms: Option<u64>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Sample {
 #[derive(Debug, Default)]
 pub(super) struct Samples(VecDeque<Sample>);
 
-/// See the module.
+/// Records the samples of this node.
 #[derive(Debug, Default)]
 pub(in crate::http) struct Recorder(Mutex<Recorded>);
 
@@ -122,7 +122,7 @@ pub(in crate::http) async fn record_all<N: NodeHandle>(service: &HttpService<N>)
     let node = service.http().api.node.clone();
     let now_ms = || node.now().0 / 1000;
     loop {
-        // The region's clock moves a little, so that a step may seem to have not quite ended.
+        // The region's clock is adjusted slightly, so the last step may not seem to have ended yet.
         let end = (now_ms() + STEP_MS / 10).next_multiple_of(STEP_MS);
         sleep(Duration::from_millis(
             end.saturating_sub(now_ms()).min(2 * STEP_MS),
@@ -138,12 +138,12 @@ pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The rate of what was counted in one step.
+/// Converts a count per step into a rate.
 pub(super) fn per_second(count: u64) -> f64 {
     float(count) / float(STEP_MS / 1000)
 }
 
-/// Without digits that say nothing, which would make up most of a response.
+/// Rounds to two decimals. Further digits are noise, and would make up most of a response.
 pub(super) fn rounded(number: f64) -> f64 {
     (number * 100.0).round() / 100.0
 }

@@ -16,16 +16,16 @@ use super::recorder::{Sample, millis};
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Report {
     pub(super) state: NodeState,
-    /// By topic.
+    /// The node's warnings, by topic.
     pub(super) warnings: BTreeMap<String, String>,
-    /// The nodes to which it is connected, with their round-trip times in microseconds.
+    /// The connected peers, with their round-trip times in microseconds.
     pub(super) peers: Vec<(NodeId, u64)>,
-    /// Other regions, if it leads a partition that they have.
+    /// The other regions that replicate a partition which the node leads.
     pub(super) regions: Vec<RegionReport>,
-    /// Bytes that it has sent to each region in the last step.
+    /// Bytes sent to each region in the last step.
     pub(super) sent: Vec<(RegionId, u64)>,
     pub(super) samples: Vec<Sample>,
-    /// The strong partitions that it leads.
+    /// The strong partitions that the node leads.
     #[serde(default)]
     pub(super) strong_leading: Vec<(KeyspaceId, u16)>,
     /// The stages of writes in the last 10 to 15 seconds.
@@ -56,16 +56,16 @@ pub(super) struct NodeState {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RegionReport {
     pub(super) region: RegionId,
-    /// Whether its messages arrive.
+    /// Whether the region's messages arrive.
     pub(super) is_heard: bool,
-    /// How far the node is behind it.
+    /// How far the node is behind the region.
     pub(super) lag_ms: Option<u64>,
-    /// Changes that it has not acknowledged.
+    /// Changes that the region has not acknowledged.
     pub(super) backlog: u64,
 }
 
 impl Report {
-    /// The report of this node, with its samples after a time.
+    /// The report of this node, with its samples after `after_ms`.
     pub(super) fn new<N: NodeHandle>(http: &HttpApi<N>, after_ms: u64) -> Self {
         let api = &http.api;
         let (view, stats) = (api.node.view(), api.node.stats());

@@ -1,4 +1,4 @@
-//! Where the partitions of strong keyspaces are led, and what a write costs, from the round trips that the nodes have measured.
+//! Finds the leaders of strong partitions, and estimates write latency from the round trips that the nodes have measured.
 
 use serde::Serialize;
 use sterna_core::{NodeId, PartitionId};
@@ -13,7 +13,7 @@ use super::recorder::rounded;
 #[derive(Serialize)]
 pub(super) struct StrongRegion {
     name: String,
-    /// In the slowest partition. `None` if the region does not answer, or reaches no leader that has a majority.
+    /// The write latency of the slowest partition. `None` if the region does not answer, or reaches no leader with a quorum.
     pub(super) write_ms: Option<f64>,
     if_lost: &'static str,
 }
@@ -46,7 +46,7 @@ impl Cluster<'_> {
         indexes.map(move |index| PartitionId { keyspace, index })
     }
 
-    /// The node that leads a strong partition and is connected to a majority, with its round trip to the nearest one.
+    /// The leader of a strong partition and its round trip to the nearest quorum. `None` if it is not connected to a quorum.
     pub(super) fn strong_leader(&self, partition: PartitionId) -> Option<(NodeId, u64)> {
         let members = self.placement.members(partition);
         self.topology.nodes().find_map(|node| {
@@ -61,7 +61,7 @@ impl Cluster<'_> {
         })
     }
 
-    /// The way to the leader, through another replica if the link is cut, and the leader's way to a majority.
+    /// The round trip to the leader (through another replica if the link is cut), plus the leader's round trip to a quorum.
     fn write_micros(&self, partition: PartitionId, region: &Region) -> Option<u64> {
         let (leader, commit) = self.strong_leader(partition)?;
         let to = |target| {

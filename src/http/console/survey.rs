@@ -16,9 +16,9 @@ use super::questions::{Question, ask};
 use super::recorder::Samples;
 use super::report::Report;
 
-/// How long a node may take to answer. This is enough for a way around the earth through a relay.
+/// How long a node may take to answer: enough for a relayed round trip around the world.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Answers are used again for so long.
+/// How long answers are cached.
 pub(super) const CURRENT_FOR: Duration = Duration::from_millis(500);
 
 /// What this node knows about all nodes.
@@ -28,21 +28,21 @@ pub(in crate::http) struct Survey {
     pub(super) at_ms: u64,
     ended: Option<Instant>,
     nodes: BTreeMap<NodeId, Surveyed>,
-    /// What holds up a change of the topology, if there is one and this region can read it.
+    /// What delays the topology change in progress, if there is one and this region can read its state.
     pub(super) change: Option<ChangeProgress>,
 }
 
 /// What is known about one node.
 #[derive(Debug)]
 pub(super) struct Surveyed {
-    /// The relay of its answer, or why there is none.
+    /// The node that relayed the latest answer, if any, or why no answer came.
     pub(super) contact: Result<Option<NodeId>, NoAnswer>,
-    /// Its last report, and the [`Survey::at_ms`] of that.
+    /// The node's last report, with the [`Survey::at_ms`] of the survey that got it.
     pub(super) last: Option<(Report, u64)>,
     pub(super) samples: Samples,
 }
 
-/// The survey, which is made anew unless it is current.
+/// Returns the cached survey, or asks all nodes again if it is stale.
 pub(super) async fn current<N: NodeHandle>(http: &HttpApi<N>) -> MutexGuard<'_, Survey> {
     let mut survey = http.settings.survey.lock().await;
     let (node, topology) = (&http.api.node, &http.api.topology);
@@ -110,13 +110,13 @@ impl Survey {
         self.nodes.get(&node)
     }
 
-    /// The report of a node, if it has answered this time.
+    /// The report of a node, if it answered the latest survey.
     pub(super) fn report(&self, node: NodeId) -> Option<&Report> {
         let known = self.node(node).filter(|known| known.contact.is_ok())?;
         known.last.as_ref().map(|(report, _)| report)
     }
 
-    /// The reports of those nodes of a region that have answered this time.
+    /// The reports of a region's nodes that answered the latest survey.
     pub(super) fn reports<'a>(
         &'a self,
         region: &'a Region,

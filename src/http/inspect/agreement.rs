@@ -1,4 +1,4 @@
-//! Whether regions agree, if it may not be known for each pair.
+//! Decides whether regions agree on a key, even if some copies cannot be compared.
 
 use serde::Serialize;
 
@@ -10,8 +10,8 @@ pub(super) enum Agreement {
     Unknown,
 }
 
-/// Compares the copies of all regions; `None` is that of a region that has not answered. Also gives equal copies the same number,
-/// and different ones different numbers.
+/// Compares the copies of all regions; `None` stands for a region that did not answer. Also numbers the variants, so that
+/// equal copies get the same number.
 pub(super) fn judge<T>(
     copies: &[Option<T>],
     is_same: impl Fn(&T, &T) -> Option<bool>,

@@ -1,4 +1,4 @@
-//! Asks every region what it has of one key.
+//! Compares the copies of one key in all regions.
 
 use std::time::Duration;
 
@@ -25,16 +25,16 @@ use super::agreement::{Agreement, judge};
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// If a replica has not answered after this time, the next one is asked, too.
 const NEXT_AFTER: Duration = Duration::from_millis(300);
-/// The time that a replica has for the read.
+/// The timeout of the read at a replica.
 const READ_TIME_MAX: Duration = Duration::from_millis(700);
 /// Why a region may not answer.
 const SILENT: &str = "it is down, cut off or slow";
 
-/// Asks a node what its region has of a key.
+/// Asks a node for its region's copy of a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::http) struct KeyQuestion {
     keyspace: KeyspaceId,
-    /// As it is stored.
+    /// The key in its stored form.
     key: Blob,
 }
 
@@ -69,7 +69,7 @@ enum State<'a> {
     },
 }
 
-/// `path` has the keyspace, which the caller may read, and the key.
+/// Reads a key in every region, after [`check_comparison`] has passed.
 pub(in crate::http) async fn compare<N: NodeHandle>(
     http: &HttpApi<N>,
     caller: &Caller,
@@ -134,14 +134,14 @@ pub(in crate::http) async fn compare<N: NodeHandle>(
 }
 
 impl KeyQuestion {
-    /// The answer of a node.
+    /// Reads the key through `node`.
     pub(in crate::http) async fn answer(&self, node: &impl NodeHandle) -> Result<KeyCopy, String> {
         let read = KeyCopy::read(node, self.keyspace, self.key.0.clone(), READ_TIME_MAX);
         Ok(read.await?)
     }
 }
 
-/// The first answer of any replica. Those that are known to run are asked first, and always in the same order.
+/// Returns the first answer of any replica. Replicas known to be running are asked first, always in the same order.
 async fn ask_region<N: NodeHandle>(
     http: &HttpApi<N>,
     replicas: &[NodeId],
@@ -154,7 +154,7 @@ async fn ask_region<N: NodeHandle>(
     };
     let mut replicas = replicas.to_vec();
     replicas.sort_by_key(|node| (*node != me, !runs(*node)));
-    // If none is known to run, all are asked at once, because a relay takes time.
+    // If no replica is known to be running, ask all at once, because relaying takes time.
     let running = replicas.iter().filter(|node| runs(**node)).count();
     let asked = replicas.iter().enumerate().map(|(turn, node)| {
         Box::pin(async move {

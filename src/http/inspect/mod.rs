@@ -1,4 +1,4 @@
-//! Keys of all types, for people: a search by prefix, and one key side by side in every region.
+//! The key browser: a search by prefix over all types, and one key side by side in every region.
 
 mod agreement;
 mod compare;

@@ -31,7 +31,7 @@ struct Item {
     key_type: &'static str,
 }
 
-/// Answers with one page. Pages work as in a listing of values.
+/// Lists one page of the keys in a database. Paging works as in [`Api::list`].
 pub(in crate::http) async fn search<N: NodeHandle>(
     http: &HttpApi<N>,
     uri: &Uri,
@@ -58,7 +58,7 @@ pub(in crate::http) async fn search<N: NodeHandle>(
             return None;
         };
         let bytes = key.len() + OVERHEAD_BYTES;
-        // Stored keys of Redis clients may begin with a prefix that their names do not have.
+        // A stored Redis key may match the prefix even though the name that clients see does not.
         let is_wanted = found_in == database && (!is_redis || key.starts_with(&prefix));
         let key_type = type_name(keyspace, &first);
         let key = Blob(key);

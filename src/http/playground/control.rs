@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::Handle;
 
-/// The most orders that wait.
+/// Limit of queued requests to start or stop nodes.
 const ORDERS_MAX: usize = 16;
 
 /// The running nodes of a development cluster, and the switches of its playground.
@@ -23,7 +23,7 @@ pub struct Playground {
 pub(crate) struct NodeOrder {
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) should_run: bool,
-    /// Gets the reason if a node has not started.
+    /// Receives the result, with the reason if a node failed to start.
     pub(crate) done: oneshot::Sender<Result<(), String>>,
 }
 
@@ -53,12 +53,12 @@ impl Playground {
         self.nodes.send_replace(nodes.collect());
     }
 
-    /// Whether the load should run.
+    /// Whether the load generator should run.
     pub(crate) fn load(&self) -> &watch::Sender<bool> {
         &self.load
     }
 
-    /// Returns when the nodes have started or stopped.
+    /// Starts or stops nodes, and waits until that is done.
     pub(super) async fn order(&self, nodes: Vec<NodeId>, should_run: bool) -> Result<(), String> {
         let (done, result) = oneshot::channel();
         let order = NodeOrder {

@@ -1,4 +1,4 @@
-//! The playground of `sterna dev`: stops and starts nodes and some load. Other clusters answer 404.
+//! The playground of `sterna dev`: starts and stops nodes and a load generator, and has a prompt for Redis commands.
 
 mod control;
 mod prompt;
@@ -23,7 +23,7 @@ use super::problem::{Code, Problem};
 pub(crate) use control::NodeOrder;
 pub use control::Playground;
 
-/// Below the longest inline command of Redis.
+/// Less than the limit of an inline command in Redis.
 const BODY_BYTES_MAX: usize = 60 << 10;
 
 #[derive(Serialize)]
@@ -47,7 +47,7 @@ struct NodeState<'a> {
 struct Link {
     #[serde(flatten)]
     state: LinkState,
-    /// That of the topology.
+    /// The round-trip time that the topology specifies.
     normal_rtt_ms: Option<f64>,
 }
 
@@ -67,7 +67,7 @@ pub(super) enum Action {
     Prompt,
 }
 
-/// `name` is that of the node or region in the path.
+/// `name` is the node or region in the path.
 pub(super) async fn answer<N: NodeHandle>(
     http: &HttpApi<N>,
     action: Action,

@@ -1,4 +1,4 @@
-//! Passes a typed command to the Redis endpoint of a region, and prints the reply as `redis-cli` does.
+//! Sends a command line to the Redis endpoint of a region, and formats the reply as `redis-cli` does.
 
 use std::io;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(super) struct Typed {
     command: String,
     #[serde(default)]
     database: u8,
-    /// `None` is that of clients that do not log in.
+    /// `None` selects the keyspace of clients that do not authenticate.
     keyspace: Option<String>,
 }
 
@@ -45,9 +45,9 @@ struct Printed<'a> {
     node: &'a str,
     text: String,
     is_error: bool,
-    /// For the next command.
+    /// The database for the next command.
     database: u8,
-    /// For the next command.
+    /// The keyspace for the next command.
     keyspace: Option<&'a str>,
 }
 

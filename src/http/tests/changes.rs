@@ -224,7 +224,7 @@ async fn what_cannot_be_read_or_written_is_refused() {
     assert_eq!(read(&server, "").await.0, [""; 0]);
 }
 
-/// Its deletion is shown entry by entry. A stream that is only empty has a line that says so.
+/// The feed shows a stream's deletion entry by entry. A stream that is merely empty has a record that says so.
 #[tokio::test]
 async fn a_deleted_stream_does_not_come_back_empty() {
     const REDIS: &str = "/v1/changes/redis";

@@ -53,7 +53,7 @@ async fn start(cluster_version: u16) -> Server {
     server
 }
 
-/// Does a command as a Redis client, and returns the reply with spaces for line breaks.
+/// Runs a command as a Redis client, and returns the reply with spaces for line breaks.
 async fn redis(server: &Server, command: &str) -> String {
     let words = command.split(' ').map(|word| Bytes::from(word.to_owned()));
     let statement = Statement {
@@ -212,7 +212,7 @@ async fn sets_have_members(server: Server) {
     ok(&server, "DELETE /v1/set/redis/s").await;
     assert_eq!(redis(&server, "EXISTS s").await, ":0");
 
-    // So many are read with several commands.
+    // A set of this size is read with several commands.
     let names: Vec<String> = (0..1000).map(|number| format!("m{number:03}")).collect();
     let body = json!({"add": names});
     ok(&server, &format!("POST /v1/set/redis/s {body}")).await;

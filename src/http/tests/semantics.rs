@@ -188,7 +188,7 @@ async fn a_stopping_server_answers_every_request() {
             tokio::task::yield_now().await;
         }
         server.stop.cancel();
-        // It has connected in time.
+        // This client connects within the grace period.
         server.client().await.get("/readyz").await
     };
     let (rest, last) = tokio::join!(join_all(busy), stop);

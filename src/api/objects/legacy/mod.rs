@@ -26,7 +26,7 @@ use super::Latest;
 type Command = Vec<Bytes>;
 
 impl<N: NodeHandle> Api<N> {
-    /// Has a request done by commands.
+    /// Executes a request as Redis commands.
     pub(super) async fn ask_by_commands(
         &self,
         asked: KeyRequest,
@@ -95,7 +95,7 @@ impl<N: NodeHandle> Api<N> {
         answer.ok_or_else(Error::wrong_answer)
     }
 
-    /// What this region has now. With [`Consistency::AllRegions`], first waits until it has what all others have now.
+    /// The latest changes that this region has. With [`Consistency::AllRegions`], first catches up with all other regions.
     async fn latest(&self, request: &RequestContext<'_>) -> Result<Latest, Error> {
         if request.keyspace.regions.len() == 1 {
             return Ok(BTreeMap::new());
@@ -112,7 +112,7 @@ impl<N: NodeHandle> Api<N> {
     }
 }
 
-/// The error for the text of an error, and the reply to `TYPE`.
+/// Converts an error reply. `key_type` is the reply to `TYPE`.
 fn failure(text: &str, key_type: &Reply) -> KeyError {
     let is = |name: &'static str| *key_type == Reply::Status(name.into());
     if text.starts_with("WRONGTYPE") {

@@ -10,11 +10,11 @@ use sterna_evaluator::{PagePosition, etag, parse_integer};
 
 use super::Command;
 
-/// The most bytes of members in a page.
+/// Limit of the bytes of members in a page.
 const MEMBERS_BYTES_MAX: usize = 4 << 20;
 
 /// Lists keys of a type that match a pattern, with the texts of strings, and when they expire. The arguments are a cursor, the type,
-/// the pattern, the most keys, and the bytes after which to stop. It visits at most 1000 keys, so that others need not wait.
+/// the pattern, a limit of keys, and a limit of bytes. The script visits at most 1000 keys, so that other clients need not wait.
 const LIST: &str = "
 local cursor, keys, bytes = ARGV[1], {}, 0
 local most, bytes_max = tonumber(ARGV[4]), tonumber(ARGV[5])

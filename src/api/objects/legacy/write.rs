@@ -9,19 +9,19 @@ use sterna_evaluator::etag;
 
 use super::Command;
 
-/// Does the command in the arguments if the value has the ETag before it. Otherwise returns a list with the ETag of the value.
+/// Runs the command in `ARGV[2..]` if the value has the ETag `ARGV[1]`. Otherwise returns a list with the value's ETag.
 const IF_MATCH: &str = "
 local value = redis.call('GET', KEYS[1])
 local etag = value and string.sub(redis.sha1hex(value), 1, 16)
 if etag ~= ARGV[1] then return { etag } end
 return redis.call(unpack(ARGV, 2))";
 
-/// Deletes a key if the command in the arguments does not fail, as it does if the key has another type.
+/// Deletes a key unless the command in `ARGV` fails, which it does if the key has another type.
 const CLEAR: &str = "
 redis.call(unpack(ARGV))
 return redis.call('DEL', KEYS[1])";
 
-/// Does all of several changes, or none. Each is a command with two arguments. Only additions can fail after others, so they come first.
+/// Applies all changes or none. Each is a command with two arguments. Only additions can fail after others, so they come first.
 const CHANGE: &str = "
 local old = {}
 for i = 1, #ARGV, 3 do
@@ -57,7 +57,7 @@ pub(super) fn answer(write: &KeyWrite, reply: &Reply) -> KeyAnswer {
     }
 }
 
-/// Whether the answer says that the condition does not hold.
+/// The denial, if the reply shows that the condition failed.
 fn denied(condition: Condition, answer: &Reply) -> Option<Denied> {
     let current = match (condition, answer) {
         (Condition::Absent, Reply::Bulk(current)) => Some(etag(current)),
@@ -102,7 +102,7 @@ pub(super) fn command(write: KeyWrite) -> Option<Command> {
             }
         }
         (WriteOp::Delete { .. }, None) => about_key("DEL"),
-        // There is nothing to delete, or it is denied.
+        // Either there is nothing to delete, or the condition fails.
         (WriteOp::Delete { .. }, Some(Condition::Absent)) => about_key("GET"),
         (WriteOp::Delete { .. }, Some(Condition::Matches(etag))) => {
             if_match(etag, about_key("DEL"))
@@ -134,7 +134,7 @@ pub(super) fn command(write: KeyWrite) -> Option<Command> {
     })
 }
 
-/// Changes for [`CHANGE`] that need only one argument. A member may be named twice.
+/// Pads one-argument commands for [`CHANGE`] by repeating the name, which is harmless.
 fn twice(command: &'static str, names: Vec<Bytes>) -> Command {
     let names = names.into_iter();
     names

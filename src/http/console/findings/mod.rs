@@ -1,4 +1,4 @@
-//! Says in words what is wrong with the cluster, and what to do. A cause is named once, without all that follows from it.
+//! Explains what is wrong with the cluster, and what to do. Each root cause is reported once, without its consequences.
 
 mod strong;
 
@@ -12,9 +12,9 @@ use crate::placement::{NodeDescriptor, Region};
 use super::cluster::{Cluster, RegionState};
 use super::links::{Link, LinkState};
 
-/// A greater lag over a link that works is a finding.
+/// Lag above this on a working link is reported.
 const LAG_MAX_MS: u64 = 5000;
-/// A disk is named when its free space is less than so many times `disk_low_bytes`.
+/// A disk is reported when its free space falls below this multiple of `disk_low_bytes`.
 const DISK_WARNING_FACTOR: u64 = 2;
 
 #[derive(Debug, Serialize)]
@@ -107,7 +107,7 @@ impl Finding {
     }
 }
 
-/// A node that reaches neither its own region nor another one can tell nothing about them.
+/// A node that reaches no other node knows nothing about them, so it reports only its own isolation.
 fn of_isolated_node(cluster: &Cluster<'_>) -> Option<Finding> {
     let (topology, me) = (cluster.topology, cluster.me);
     let mut others = topology.nodes().filter(|node| node.id != me);
@@ -387,7 +387,7 @@ fn of_change(cluster: &Cluster<'_>) -> Option<Finding> {
         .then(|| Finding::new(Severity::Info, "topology_change", summary, advice))
 }
 
-/// The first few names.
+/// Lists the first few nodes by name, and counts the rest.
 fn names(nodes: &[&NodeDescriptor]) -> String {
     const NAMES_MAX: usize = 3;
     let first: Vec<&str> = nodes
@@ -401,7 +401,7 @@ fn names(nodes: &[&NodeDescriptor]) -> String {
     }
 }
 
-/// A message of a node as a sentence.
+/// Capitalizes a message and ends it with a full stop.
 fn sentence(message: &str) -> String {
     let mut letters = message.chars();
     let first = letters.next().map(|first| first.to_ascii_uppercase());

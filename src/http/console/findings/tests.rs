@@ -77,7 +77,7 @@ fn with_cluster<T>(
     look(&cluster)
 }
 
-/// The reports of the nodes whose names begin like this.
+/// The reports of the nodes whose names begin with `prefix`.
 fn reports<'a>(answers: &'a mut Answers, prefix: &'a str) -> impl Iterator<Item = &'a mut Report> {
     let matching = answers
         .iter_mut()
