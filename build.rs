@@ -1,11 +1,11 @@
-//! Lists the console's files so that the binary embeds them (see `src/http/console/page.rs`), and passes the commit of a
+//! Lists the console's files so that the binary embeds them (see `src/console/files.rs`), and passes the commit of a
 //! packaged crate to the binary.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-const ASSETS: &str = "src/http/console/assets";
+const ASSETS: &str = "src/console/assets";
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed={ASSETS}");

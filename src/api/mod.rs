@@ -42,7 +42,9 @@ pub(crate) use listing::{After, Cursor, Listing, ListingQuery};
 pub(crate) use node_handle::NodeHandle;
 pub(crate) use operations::Api;
 pub(crate) use outcome::region_name;
-pub(crate) use request::{DURATION_MAX, OptionNames, RequestContext, RequestOptions, TIMEOUT_MAX};
+pub(crate) use request::{
+    DURATION_MAX, OptionNames, RequestContext, RequestOptions, TIMEOUT_MAX, micros,
+};
 pub(crate) use session_token::SessionTokens;
 pub(crate) use sizes::{check_sizes, too_many_parts};
 pub(crate) use sterna_evaluator::parse_integer as integer;

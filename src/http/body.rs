@@ -18,7 +18,7 @@ use super::problem::{Code, Problem};
 /// Time limit for receiving a whole body.
 const READ_MAX: Duration = Duration::from_secs(30);
 /// Bodies up to this size are not counted as bytes in flight: the limit of connections bounds them.
-pub(super) const SMALL_BYTES: usize = 4 << 10;
+pub(crate) const SMALL_BYTES: usize = 4 << 10;
 /// The first reservation for a body above [`SMALL_BYTES`]. Each further one doubles the total.
 const FIRST_RESERVATION_BYTES: usize = 64 << 10;
 /// The rate of a body above [`SMALL_BYTES`] is checked once per window.
@@ -30,23 +30,23 @@ const WINDOW_BYTES_MIN_SCARCE: usize = 192 << 10;
 
 /// The size limit of a body.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BodyLimit {
-    pub(super) bytes_max: usize,
+pub(crate) struct BodyLimit {
+    pub(crate) bytes_max: usize,
     /// What the body is, for error messages.
-    pub(super) what: &'static str,
+    pub(crate) what: &'static str,
 }
 
 /// A received body with its share of the memory budget.
 #[derive(Debug)]
-pub(super) struct Received {
-    pub(super) bytes: Bytes,
+pub(crate) struct Received {
+    pub(crate) bytes: Bytes,
     /// `None` if the body is small.
-    pub(super) permit: Option<OwnedSemaphorePermit>,
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Received {
     /// Reserves the body's size again, for the values parsed from it.
-    pub(super) fn reserve_parsed(&mut self, budget: &Budget) -> Result<(), Problem> {
+    pub(crate) fn reserve_parsed(&mut self, budget: &Budget) -> Result<(), Problem> {
         if let Some(permit) = &mut self.permit {
             permit.merge(budget.reserve(self.bytes.len())?);
         }
@@ -57,7 +57,7 @@ impl Received {
 impl BodyLimit {
     /// Reads a whole body into memory of exactly its size, so that a small value does not keep a connection's read
     /// buffer alive. Stops at the limit.
-    pub(super) async fn read<B>(self, body: B, budget: &Budget) -> Result<Received, Problem>
+    pub(crate) async fn read<B>(self, body: B, budget: &Budget) -> Result<Received, Problem>
     where
         B: Body<Data = Bytes> + Unpin,
         B::Error: std::fmt::Display,
@@ -212,7 +212,7 @@ impl RateWindow {
 }
 
 /// Response bytes that count as in flight until the socket has taken them.
-pub(super) fn with_permit(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Bytes {
+pub(crate) fn with_permit(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Bytes {
     match permit {
         None => bytes,
         Some(permit) => Bytes::from_owner(BytesWithPermit {

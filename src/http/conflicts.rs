@@ -4,7 +4,6 @@ use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-
 use sterna_core::{Conflict, ListItem, Listed};
 use sterna_wire::{Blob, Utc, json};
 
@@ -32,12 +31,7 @@ pub(super) async fn list<N: NodeHandle>(
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
     let topology = &http.api.topology;
-    let parameters = ListParameters::parse(
-        uri,
-        Listed::Conflicts,
-        &request,
-        request.keyspace.partition_count(topology.partitions),
-    )?;
+    let parameters = ListParameters::parse(&http.api, uri, Listed::Conflicts, &request)?;
     let page = http.api.list(parameters.query, &request, |key, item| {
         let ListItem::Conflict(conflict) = item else {
             return None;

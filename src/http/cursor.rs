@@ -11,7 +11,7 @@ const VERSION: u8 = 2;
 /// Format version of a cursor with a position instead of a record.
 const POSITION_VERSION: u8 = 3;
 
-pub(super) fn encode(cursor: &Cursor, keyspace: KeyspaceId) -> String {
+pub(crate) fn encode(cursor: &Cursor, keyspace: KeyspaceId) -> String {
     let place = (keyspace, cursor.index);
     let form = match &cursor.after {
         None => codec::encode(VERSION, &(place, None::<RecordKey>)),
@@ -23,7 +23,7 @@ pub(super) fn encode(cursor: &Cursor, keyspace: KeyspaceId) -> String {
 }
 
 /// `partitions` is the keyspace's number of partitions.
-pub(super) fn decode(text: &[u8], keyspace: KeyspaceId, partitions: u16) -> Result<Cursor, Error> {
+pub(crate) fn decode(text: &[u8], keyspace: KeyspaceId, partitions: u16) -> Result<Cursor, Error> {
     let parse = || {
         let form = URL_SAFE_NO_PAD.decode(text).ok()?;
         let ((found, index), after): ((KeyspaceId, u16), _) =

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::Response;
@@ -10,22 +10,18 @@ use bytes::BytesMut;
 use serde::Serialize;
 use sterna_core::{Etag, RegionId, Session, Timestamp};
 use sterna_wire::header as names;
-use tokio::sync::Mutex;
 
 use crate::api::{
     Api, Caller, ErrorKind, Need, NodeHandle, OptionNames, RequestContext, RequestOptions,
     SessionTokens,
 };
-use crate::placement::{ALL_REGIONS, Placement};
+use crate::console::Console;
+use crate::placement::ALL_REGIONS;
 
-use super::console::keyspaces::KeyspaceSurvey;
-use super::console::recorder::Recorder;
-use super::console::survey::Survey;
 use super::json::json;
 use super::links::LinkControl;
 use super::options::{OptionHeader, OptionHeaders};
 use super::path::decode_name;
-use super::playground::Playground;
 use super::problem::{EtagHex, Problem};
 use super::web_pages::{self, AllowedHosts};
 
@@ -43,31 +39,27 @@ const OPTION_NAMES: OptionNames = OptionNames {
 
 /// Answers HTTP requests with one version of the topology.
 #[derive(Debug)]
-pub(super) struct HttpApi<N> {
-    pub(super) api: Api<N>,
-    pub(super) settings: Arc<Settings>,
+pub(crate) struct HttpApi<N> {
+    pub(crate) api: Api<N>,
+    pub(crate) console: Console<N>,
+    pub(crate) settings: Arc<Settings>,
     /// The host names of all nodes.
-    pub(super) own_hosts: BTreeSet<String>,
+    pub(crate) own_hosts: BTreeSet<String>,
     /// The names of all regions.
     region_headers: BTreeMap<RegionId, HeaderValue>,
     session_tokens: SessionTokens,
-    placement: OnceLock<Placement>,
 }
 
 /// The parts of [`super::Options`] that handlers need. They outlast changes of the topology.
 #[derive(Debug)]
-pub(super) struct Settings {
-    pub(super) has_open_metrics: bool,
-    pub(super) allowed_hosts: AllowedHosts,
-    pub(super) links: Option<Arc<dyn LinkControl>>,
-    pub(super) playground: Option<Arc<Playground>>,
-    pub(super) recorder: Recorder,
-    pub(super) survey: Mutex<Survey>,
-    pub(super) keyspace_survey: Mutex<KeyspaceSurvey>,
+pub(crate) struct Settings {
+    pub(crate) has_open_metrics: bool,
+    pub(crate) allowed_hosts: AllowedHosts,
+    pub(crate) links: Option<Arc<dyn LinkControl>>,
 }
 
 impl<N: NodeHandle> HttpApi<N> {
-    pub(super) fn new(api: Api<N>, settings: Arc<Settings>) -> Self {
+    pub(crate) fn new(api: Api<N>, console: &Console<N>, settings: Arc<Settings>) -> Self {
         let regions = api.topology.regions.iter().map(|region| {
             let name = HeaderValue::from_str(&region.name);
             (
@@ -81,25 +73,20 @@ impl<N: NodeHandle> HttpApi<N> {
                 .collect(),
             own_hosts: web_pages::hosts_of(&api.topology),
             session_tokens: SessionTokens::new(&api.topology.cluster),
-            placement: OnceLock::new(),
+            console: console.with_api(api.clone()),
             settings,
             api,
         }
     }
 
     /// A copy for the node's current topology. `None` if the topology has not changed.
-    pub(super) fn refreshed(&self) -> Option<Self> {
+    pub(crate) fn refreshed(&self) -> Option<Self> {
         let api = self.api.refreshed()?;
-        Some(Self::new(api, Arc::clone(&self.settings)))
-    }
-
-    pub(super) fn placement(&self) -> &Placement {
-        self.placement
-            .get_or_init(|| Placement::new(&self.api.topology))
+        Some(Self::new(api, &self.console, Arc::clone(&self.settings)))
     }
 
     /// Looks up the keyspace of a path segment and checks the request's headers. Those that are not `allowed` are refused.
-    pub(super) fn request_context<'a>(
+    pub(crate) fn request_context<'a>(
         &'a self,
         caller: &'a Caller,
         segment: &str,
@@ -127,7 +114,7 @@ impl<N: NodeHandle> HttpApi<N> {
     }
 
     /// Decodes `Sterna-Session` and joins its tokens; without the header the session is empty.
-    pub(super) fn session(&self, options: &OptionHeaders) -> Result<Session, Problem> {
+    pub(crate) fn session(&self, options: &OptionHeaders) -> Result<Session, Problem> {
         let mut session = Session::default();
         for value in options.all(OptionHeader::Session) {
             let joined = self.session_tokens.join(value.as_bytes(), &mut session);
@@ -142,14 +129,14 @@ impl<N: NodeHandle> HttpApi<N> {
     }
 
     /// A response with status 200, this value as JSON, and the session.
-    pub(super) fn json<T: Serialize>(&self, value: &T, session: &Session) -> Response {
+    pub(crate) fn json<T: Serialize>(&self, value: &T, session: &Session) -> Response {
         let mut response = json(value);
         self.put_session(response.headers_mut(), session);
         response
     }
 
     /// Sets `Sterna-Session`, unless the session is empty.
-    pub(super) fn put_session(&self, headers: &mut HeaderMap, session: &Session) {
+    pub(crate) fn put_session(&self, headers: &mut HeaderMap, session: &Session) {
         if !session.0.is_empty()
             && let Some(token) = self.session_tokens.encode(session)
             && let Ok(token) = HeaderValue::from_maybe_shared(token)
@@ -159,7 +146,7 @@ impl<N: NodeHandle> HttpApi<N> {
     }
 
     /// Sets the headers that identify a version: timestamp, region and `ETag`. In `redis` keyspaces, only the `ETag` is known.
-    pub(super) fn put_version(
+    pub(crate) fn put_version(
         &self,
         headers: &mut HeaderMap,
         (timestamp, region): (Timestamp, RegionId),

@@ -11,26 +11,26 @@ use crate::api::ErrorKind;
 use super::problem::Problem;
 
 /// A response with status 200 and this value as JSON.
-pub(super) fn json<T: Serialize>(value: &T) -> Response {
+pub(crate) fn json<T: Serialize>(value: &T) -> Response {
     match encode(value) {
         Ok(bytes) => json_bytes(bytes),
         Err(problem) => problem.into_response(),
     }
 }
 
-pub(super) fn encode<T: Serialize>(value: &T) -> Result<Bytes, Problem> {
+pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, Problem> {
     serde_json::to_vec(value)
         .map(Bytes::from)
         .map_err(|error| Problem::new(ErrorKind::Internal, format!("encode the response: {error}")))
 }
 
 /// A response with status 200 and this JSON.
-pub(super) fn json_bytes(bytes: Bytes) -> Response {
+pub(crate) fn json_bytes(bytes: Bytes) -> Response {
     with_type(Body::from(bytes), "application/json")
 }
 
 /// A response with status 200 and this content type.
-pub(super) fn with_type(body: Body, content_type: &'static str) -> Response {
+pub(crate) fn with_type(body: Body, content_type: &'static str) -> Response {
     let mut response = Response::new(body);
     response
         .headers_mut()

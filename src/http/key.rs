@@ -10,14 +10,13 @@ use sterna_wire::{Utc, header as names};
 use crate::api::{ClientWrite, Error, NodeHandle, RequestContext};
 
 use super::body::{BodyLimit, Received, SMALL_BYTES, with_permit};
-use super::causal_context;
 use super::http_api::HttpApi;
 use super::key_request::{KeyRequest, bad_method, no_content};
 use super::options::{OptionHeader, READ_OPTIONS};
 use super::path::{bad_query, query_pairs, refuse_query};
 use super::problem::{Code, Problem};
 use super::request_body::RequestBody;
-use super::siblings;
+use super::{causal_context, siblings};
 
 static CONTEXT: HeaderName = HeaderName::from_static(names::CONTEXT);
 static EXPIRES: HeaderName = HeaderName::from_static(names::EXPIRES);

@@ -22,27 +22,27 @@ use super::request_body::RequestBody;
 const PARTS_OVERHEAD_BYTES: usize = 1 << 20;
 
 /// A request for a key, without its body.
-pub(super) struct KeyRequest<'a, N> {
-    pub(super) http: &'a HttpApi<N>,
-    pub(super) caller: &'a Caller,
-    pub(super) parts: &'a Parts,
-    pub(super) path: KeyPath<'a>,
-    pub(super) options: &'a OptionHeaders,
+pub(crate) struct KeyRequest<'a, N> {
+    pub(crate) http: &'a HttpApi<N>,
+    pub(crate) caller: &'a Caller,
+    pub(crate) parts: &'a Parts,
+    pub(crate) path: KeyPath<'a>,
+    pub(crate) options: &'a OptionHeaders,
 }
 
 impl<'a, N: NodeHandle> KeyRequest<'a, N> {
     /// See [`HttpApi::request_context`].
-    pub(super) fn context(&self, allowed: &[OptionHeader]) -> Result<RequestContext<'a>, Problem> {
+    pub(crate) fn context(&self, allowed: &[OptionHeader]) -> Result<RequestContext<'a>, Problem> {
         self.http
             .request_context(self.caller, self.path.keyspace, self.options, allowed)
     }
 
-    pub(super) fn key(&self) -> Result<Bytes, Problem> {
+    pub(crate) fn key(&self) -> Result<Bytes, Problem> {
         Ok(Bytes::from(self.path.key()?.into_owned()))
     }
 
     /// Parses a JSON body; see [`read_object`].
-    pub(super) async fn json<T: DeserializeOwned>(
+    pub(crate) async fn json<T: DeserializeOwned>(
         &self,
         body: RequestBody,
         limit: BodyLimit,
@@ -52,7 +52,7 @@ impl<'a, N: NodeHandle> KeyRequest<'a, N> {
     }
 
     /// The limit of a body that changes members or fields. One value of maximum size fits in any encoding.
-    pub(super) fn parts_limit(&self, what: &'static str) -> BodyLimit {
+    pub(crate) fn parts_limit(&self, what: &'static str) -> BodyLimit {
         BodyLimit {
             bytes_max: 2 * self.http.api.topology.limits.value_bytes_max + PARTS_OVERHEAD_BYTES,
             what,
@@ -60,7 +60,7 @@ impl<'a, N: NodeHandle> KeyRequest<'a, N> {
     }
 
     /// Executes a write and answers 204 with the session.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &self,
         write: ClientWrite,
         request: &RequestContext<'_>,
@@ -78,7 +78,7 @@ impl<'a, N: NodeHandle> KeyRequest<'a, N> {
     }
 
     /// Deletes a key's counter, set or map.
-    pub(super) async fn delete(&self, op: WriteOp) -> Result<Response, Problem> {
+    pub(crate) async fn delete(&self, op: WriteOp) -> Result<Response, Problem> {
         refuse_query(&self.parts.uri)?;
         let request = self.context(&[OptionHeader::Session])?;
         self.write(ClientWrite::new(self.key()?, op), &request)
@@ -88,7 +88,7 @@ impl<'a, N: NodeHandle> KeyRequest<'a, N> {
 
 /// Reads and parses a body that must be a JSON object. The permit holds memory for the body and for the values parsed
 /// from it.
-pub(super) async fn read_object<T: DeserializeOwned, B>(
+pub(crate) async fn read_object<T: DeserializeOwned, B>(
     limit: BodyLimit,
     body: B,
     budget: &Budget,
@@ -115,14 +115,14 @@ fn parse_object<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, Prob
 }
 
 /// An empty response with status 204.
-pub(super) fn no_content() -> Response {
+pub(crate) fn no_content() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }
 
 /// The response to a method that the path does not take.
-pub(super) fn bad_method(allowed: &'static str) -> Response {
+pub(crate) fn bad_method(allowed: &'static str) -> Response {
     let message = format!("this path takes {allowed}");
     let mut response = Problem::new(Code::BadMethod, message).into_response();
     let allowed = HeaderValue::from_static(allowed);

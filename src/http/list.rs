@@ -9,7 +9,7 @@ use sterna_wire::json::Item;
 use sterna_wire::{Blob, Utc};
 
 use crate::api::{
-    Cursor, ErrorKind, Listing, ListingQuery, NodeHandle, RequestContext, region_name,
+    Api, Cursor, ErrorKind, Listing, ListingQuery, NodeHandle, RequestContext, region_name,
 };
 use crate::placement::Topology;
 
@@ -22,58 +22,55 @@ use super::problem::{EtagHex, Problem};
 const OVERHEAD_BYTES: usize = 96;
 
 #[derive(Serialize)]
-struct PageJson<'a> {
-    items: Vec<Item<&'a str>>,
+struct PageJson<T> {
+    items: Vec<T>,
     next: Option<String>,
 }
 
 /// The query parameters of a listing.
-pub(super) struct ListParameters {
-    pub(super) query: ListingQuery,
+pub(crate) struct ListParameters {
+    pub(crate) query: ListingQuery,
     /// Whether to show the values of keys.
     has_values: bool,
     /// The number of the Redis database.
-    pub(super) database: u8,
+    pub(crate) database: u8,
 }
 
 /// Answers with one page of values, counters, sets or maps.
-pub(super) async fn list<N: NodeHandle>(
+pub(crate) async fn list<N: NodeHandle>(
     http: &HttpApi<N>,
     listed: Listed,
     uri: &Uri,
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
     let topology = &http.api.topology;
-    let ListParameters {
-        query, has_values, ..
-    } = ListParameters::parse(
-        uri,
-        listed,
-        &request,
-        request.keyspace.partition_count(topology.partitions),
-    )?;
-    let page = http.api.list(query, &request, |key, item| {
-        let item = to_json(topology, key, item, has_values)?;
+    let parameters = ListParameters::parse(&http.api, uri, listed, &request)?;
+    let page = http.api.list(parameters.query, &request, |key, item| {
+        let item = to_json(topology, key, item, parameters.has_values)?;
         let value_bytes = item.value.as_ref().map_or(0, |value| value.0.len());
         let bytes = item.key.0.len() + value_bytes + OVERHEAD_BYTES;
         Some((item, bytes))
     });
-    let Listing {
-        items,
-        next,
-        session,
-        permit: _permit,
-    } = page.await?;
+    Ok(page_response(http, page.await?, &request))
+}
+
+/// A response with the items of a page, and the cursor of the next one.
+pub(crate) fn page_response<N: NodeHandle>(
+    http: &HttpApi<N>,
+    page: Listing<impl Serialize>,
+    request: &RequestContext<'_>,
+) -> Response {
+    let Listing { items, next, .. } = page;
     let next = next.map(|next| cursor::encode(&next, request.keyspace.id));
-    Ok(http.json(&PageJson { items, next }, &session))
+    http.json(&PageJson { items, next }, &page.session)
 }
 
 impl ListParameters {
-    pub(super) fn parse(
+    pub(crate) fn parse<N: NodeHandle>(
+        api: &Api<N>,
         uri: &Uri,
         listed: Listed,
         request: &RequestContext<'_>,
-        partitions: u16,
     ) -> Result<Self, Problem> {
         if request.consistency == Some(Consistency::AllRegions) {
             let message =
@@ -92,6 +89,7 @@ impl ListParameters {
                 ("limit", text) => query.limit = parse_limit(text)?,
                 ("prefix", _) => query.prefix = value.into(),
                 ("cursor", text) => {
+                    let partitions = api.partition_count(request.keyspace);
                     query.cursor = cursor::decode(text, request.keyspace.id, partitions)?;
                 }
                 ("values", text) if listed == Listed::Values => {

@@ -17,7 +17,6 @@ mod cursor;
 mod dev;
 mod head_time;
 mod http_api;
-mod inspect;
 mod json;
 mod key;
 mod key_request;
@@ -46,21 +45,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, AuditLog, Connections, ListenOptions, Listener, NodeHandle};
+use crate::console::{Console, Playground};
 use crate::net::HttpTls;
 
-use console::questions::answer_all;
-use console::recorder::{Recorder, record_all};
 use http_api::{HttpApi, Settings};
 use listen::HttpServer;
 use service::HttpService;
 
 pub use links::{LinkControl, NoLink};
-pub(crate) use playground::NodeOrder;
-pub use playground::Playground;
 pub use web_pages::{AllowedHosts, host_name};
 
 /// Settings of the HTTP server.
@@ -146,19 +141,13 @@ pub(crate) async fn serve<N: NodeHandle>(
         has_open_metrics: security.has_open_metrics,
         allowed_hosts: options.allowed_hosts,
         links: options.links,
-        playground: options.playground,
-        recorder: Recorder::default(),
-        survey: Mutex::default(),
-        keyspace_survey: Mutex::default(),
     };
-    let http = HttpApi::new(api, Arc::new(settings));
-    let service = Arc::new(HttpService::new(http, stop.clone()));
+    let console = Console::new(api.clone(), options.playground);
+    let http = HttpApi::new(api, &console, Arc::new(settings));
     let server = HttpServer {
-        service: Arc::clone(&service),
+        service: Arc::new(HttpService::new(http, stop.clone())),
         limits: options.limits,
     };
-    let for_consoles = stop
-        .run_until_cancelled(async { tokio::join!(answer_all(&service), record_all(&service)) });
     let for_clients = Listener::new(server, listen, stop.clone()).run(listener);
-    tokio::join!(for_clients, for_consoles);
+    tokio::join!(for_clients, stop.run_until_cancelled(console.run()));
 }

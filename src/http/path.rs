@@ -12,12 +12,12 @@ use crate::placement::{Keyspace, MergePolicy};
 use super::problem::{Code, Problem};
 
 /// Default number of items on a page.
-pub(super) const PAGE_LIMIT: usize = 100;
+pub(crate) const PAGE_LIMIT: usize = 100;
 const PAGE_LIMIT_MAX: usize = 10_000;
 
 /// The data types of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum DataType {
+pub(crate) enum DataType {
     Value,
     Counter,
     Set,
@@ -26,15 +26,15 @@ pub(super) enum DataType {
 
 /// A path of the form `/v1/kv/{keyspace}/{key}`, or `counter`, `set` or `map` for `kv`, still percent-encoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct KeyPath<'a> {
-    pub(super) data_type: DataType,
-    pub(super) keyspace: &'a str,
+pub(crate) struct KeyPath<'a> {
+    pub(crate) data_type: DataType,
+    pub(crate) keyspace: &'a str,
     /// [`KeyPath::key`] refuses a key with a raw `/`.
-    pub(super) key: &'a str,
+    pub(crate) key: &'a str,
 }
 
 impl<'a> KeyPath<'a> {
-    pub(super) fn parse(path: &'a str) -> Option<Self> {
+    pub(crate) fn parse(path: &'a str) -> Option<Self> {
         let (data_type, rest) = path.strip_prefix("/v1/")?.split_once('/')?;
         let data_type = match data_type {
             "kv" => DataType::Value,
@@ -52,7 +52,7 @@ impl<'a> KeyPath<'a> {
     }
 
     /// Decodes the key.
-    pub(super) fn key(self) -> Result<Cow<'a, [u8]>, Problem> {
+    pub(crate) fn key(self) -> Result<Cow<'a, [u8]>, Problem> {
         if self.key.contains('/') {
             return Err(Problem::new(
                 Code::NoRoute,
@@ -68,7 +68,7 @@ impl<'a> KeyPath<'a> {
 }
 
 /// Decodes a percent-encoded segment.
-pub(super) fn decode(segment: &str) -> Result<Cow<'_, [u8]>, Problem> {
+pub(crate) fn decode(segment: &str) -> Result<Cow<'_, [u8]>, Problem> {
     let is_hex = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_hexdigit());
     let mut bytes = segment.bytes();
     while let Some(byte) = bytes.next() {
@@ -83,7 +83,7 @@ pub(super) fn decode(segment: &str) -> Result<Cow<'_, [u8]>, Problem> {
 }
 
 /// Decodes a percent-encoded name, which must be UTF-8.
-pub(super) fn decode_name(segment: &str) -> Result<Cow<'_, str>, Problem> {
+pub(crate) fn decode_name(segment: &str) -> Result<Cow<'_, str>, Problem> {
     let problem = |_: std::str::Utf8Error| Problem::new(Code::BadKey, "a name is not UTF-8");
     match decode(segment)? {
         Cow::Borrowed(bytes) => std::str::from_utf8(bytes)
@@ -96,7 +96,7 @@ pub(super) fn decode_name(segment: &str) -> Result<Cow<'_, str>, Problem> {
 }
 
 /// Decodes the parameters of a query as text.
-pub(super) fn query_pairs(uri: &Uri) -> Result<Vec<(String, String)>, Problem> {
+pub(crate) fn query_pairs(uri: &Uri) -> Result<Vec<(String, String)>, Problem> {
     let text = |(name, value): (String, Vec<u8>)| {
         let problem = |_| bad_query(format!("`{name}` is not UTF-8"));
         let value = String::from_utf8(value).map_err(problem)?;
@@ -106,13 +106,13 @@ pub(super) fn query_pairs(uri: &Uri) -> Result<Vec<(String, String)>, Problem> {
 }
 
 /// Decodes the parameters of a query. Values are any bytes.
-pub(super) fn query_bytes(uri: &Uri) -> Result<Vec<(String, Vec<u8>)>, Problem> {
+pub(crate) fn query_bytes(uri: &Uri) -> Result<Vec<(String, Vec<u8>)>, Problem> {
     // In a query, unlike in a path, a `+` is a space.
     decode_query(&uri.query().unwrap_or_default().replace('+', " "))
 }
 
 /// The value of a parameter with each `+` taken literally, as in the first release.
-pub(super) fn value_as_written(uri: &Uri, name: &str) -> Option<Vec<u8>> {
+pub(crate) fn value_as_written(uri: &Uri, name: &str) -> Option<Vec<u8>> {
     let pairs = decode_query(uri.query()?).ok()?;
     let mut pairs = pairs.into_iter();
     pairs.find_map(|(found, value)| (found == name).then_some(value))
@@ -134,7 +134,7 @@ fn decode_query(query: &str) -> Result<Vec<(String, Vec<u8>)>, Problem> {
 }
 
 /// Parses the parameter `limit` of a page.
-pub(super) fn parse_limit(text: &[u8]) -> Result<usize, Problem> {
+pub(crate) fn parse_limit(text: &[u8]) -> Result<usize, Problem> {
     // The sign in `limit=+5` has become a space.
     let text = std::str::from_utf8(text.strip_prefix(b" ").unwrap_or(text)).ok();
     let number = text.and_then(|text| text.parse().ok());
@@ -144,7 +144,7 @@ pub(super) fn parse_limit(text: &[u8]) -> Result<usize, Problem> {
 }
 
 /// Parses the parameter `database`.
-pub(super) fn parse_database(text: &[u8], keyspace: &Keyspace) -> Result<u8, Problem> {
+pub(crate) fn parse_database(text: &[u8], keyspace: &Keyspace) -> Result<u8, Problem> {
     let number = std::str::from_utf8(text).ok();
     match number.and_then(|text| text.parse().ok()) {
         Some(0) => Ok(0),
@@ -160,7 +160,7 @@ fn query_problem(problem: Problem) -> Problem {
 }
 
 /// Refuses a query on a route that takes none.
-pub(super) fn refuse_query(uri: &Uri) -> Result<(), Problem> {
+pub(crate) fn refuse_query(uri: &Uri) -> Result<(), Problem> {
     match uri.query() {
         None | Some("") => Ok(()),
         Some(_) => Err(bad_query(
@@ -169,7 +169,7 @@ pub(super) fn refuse_query(uri: &Uri) -> Result<(), Problem> {
     }
 }
 
-pub(super) fn bad_query(message: impl Into<Cow<'static, str>>) -> Problem {
+pub(crate) fn bad_query(message: impl Into<Cow<'static, str>>) -> Problem {
     Problem::new(Code::BadQuery, message)
 }
 

@@ -18,7 +18,7 @@ const MESSAGE_BYTES_MAX: usize = 2 << 10;
 /// The stable codes: those of HTTP, and all kinds of errors of the API. A code never changes its meaning.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Code {
+pub(crate) enum Code {
     NotFound,
     NoLink,
     NoRoute,
@@ -45,7 +45,7 @@ impl From<ErrorKind> for Code {
 }
 
 impl Code {
-    pub(super) fn status(self) -> StatusCode {
+    pub(crate) fn status(self) -> StatusCode {
         match self {
             Self::NotFound | Self::NoLink | Self::NoRoute | Self::Api(ErrorKind::NoKeyspace) => {
                 StatusCode::NOT_FOUND
@@ -88,7 +88,7 @@ impl Code {
     }
 
     /// The header that tells the client how to proceed.
-    pub(super) fn required_header(self) -> Option<(HeaderName, &'static str)> {
+    pub(crate) fn required_header(self) -> Option<(HeaderName, &'static str)> {
         Some(match self.status() {
             StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, "Bearer"),
             StatusCode::UNSUPPORTED_MEDIA_TYPE => (header::ACCEPT_ENCODING, "identity"),
@@ -104,9 +104,9 @@ impl Code {
 
 /// An error response. In batches, the JSON of an item has one, too.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(super) struct Problem {
-    pub(super) code: Code,
-    pub(super) message: Cow<'static, str>,
+pub(crate) struct Problem {
+    pub(crate) code: Code,
+    pub(crate) message: Cow<'static, str>,
     /// The ETag of the present value, if a condition failed.
     #[serde(skip)]
     etag: Option<Etag>,
@@ -114,7 +114,7 @@ pub(super) struct Problem {
 
 /// An ETag as hex digits, without quotes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct EtagHex(pub(super) Etag);
+pub(crate) struct EtagHex(pub(crate) Etag);
 
 impl fmt::Display for EtagHex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -132,7 +132,7 @@ impl From<Error> for Problem {
 }
 
 impl Problem {
-    pub(super) fn new(code: impl Into<Code>, message: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn new(code: impl Into<Code>, message: impl Into<Cow<'static, str>>) -> Self {
         Self {
             code: code.into(),
             message: truncate(message.into()),
@@ -141,7 +141,7 @@ impl Problem {
     }
 
     /// The response body.
-    pub(super) fn body(&self) -> Vec<u8> {
+    pub(crate) fn body(&self) -> Vec<u8> {
         // Strings always serialize. If not, an empty body still has the status.
         serde_json::to_vec(&ErrorBody { error: self }).unwrap_or_default()
     }

@@ -11,15 +11,17 @@ use bytes::Bytes;
 use sterna_core::{Collection, Listed};
 
 use crate::api::{Caller, ErrorKind, Need, NodeHandle};
+use crate::console;
 
-use super::console::{access, history, keyspaces, overview};
+use super::console::{compare, search};
 use super::http_api::HttpApi;
-use super::json::json_bytes;
+use super::json::{json, json_bytes};
 use super::options::{OptionHeader, OptionHeaders, READ_OPTIONS};
 use super::path::{decode_name, refuse_query};
 use super::playground::{self, Action};
 use super::problem::{Code, Problem};
-use super::{batch, changes, conflicts, dev, inspect, list, status, tokens, topology, wait};
+use super::web_pages::refuse_foreign;
+use super::{batch, changes, conflicts, dev, list, status, tokens, topology, wait};
 
 /// The OpenAPI document.
 pub(super) const OPENAPI: &str = include_str!("openapi.json");
@@ -326,14 +328,21 @@ impl Route {
                 let request = context(READ_OPTIONS)?;
                 match listed {
                     Listed::Conflicts => conflicts::list(http, uri, request).await,
-                    Listed::Keys => inspect::search(http, uri, request).await,
+                    Listed::Keys => search(http, uri, request).await,
                     Listed::Values | Listed::Counters | Listed::Collections(_) => {
                         list::list(http, listed, uri, request).await
                     }
                 }
             }
             Endpoint::Compare => {
-                inspect::compare(http, caller, ["{keyspace}", "{key}"].map(parameter), uri).await
+                compare(
+                    http,
+                    caller,
+                    parameter("{keyspace}"),
+                    parameter("{key}"),
+                    uri,
+                )
+                .await
             }
             Endpoint::Wait => wait::wait(http, uri, &options).await,
             Endpoint::BatchGet => batch::get(http, context(READ_OPTIONS)?, body).await,
@@ -343,10 +352,13 @@ impl Route {
             Endpoint::Health => Ok(status::health()),
             Endpoint::Ready => Ok(status::ready(api)),
             Endpoint::Status => Ok(status::status(api)),
-            Endpoint::Access => access::show(http, caller),
-            Endpoint::Cluster => Ok(overview::show(http).await),
-            Endpoint::History => Ok(history::show(http).await),
-            Endpoint::Keyspaces => Ok(keyspaces::show(http, caller).await),
+            Endpoint::Access => {
+                refuse_foreign(caller)?;
+                Ok(json(&console::access(&http.console, caller)))
+            }
+            Endpoint::Cluster => Ok(json(&console::overview(&http.console).await)),
+            Endpoint::History => Ok(json(&console::history(&http.console).await)),
+            Endpoint::Keyspaces => Ok(json(&console::keyspaces(&http.console, caller).await)),
             Endpoint::Regions => Ok(status::regions(api)),
             Endpoint::Region => status::region(api, parameter("{region}")),
             Endpoint::Digests => Ok(status::digests(api).await),

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Caller, Client, Entry, Error, ErrorKind, Need, NodeHandle};
 use crate::net::AdminCertificate;
 
-use super::console::page;
+use super::console::serve_page;
 use super::http_api::HttpApi;
 use super::key_request::KeyRequest;
 use super::options::OptionHeaders;
@@ -33,11 +33,11 @@ use super::web_pages::{refuse_host, refuse_page, target};
 use super::{collection, counter, key};
 
 /// A cache would return old values, and the session token of one client to others.
-pub(super) const NOT_STORED: HeaderValue = HeaderValue::from_static("no-store");
+pub(crate) const NOT_STORED: HeaderValue = HeaderValue::from_static("no-store");
 
 /// Answers the requests of all connections.
 #[derive(Debug)]
-pub(super) struct HttpService<N> {
+pub(crate) struct HttpService<N> {
     current: ArcSwap<Dispatcher<N>>,
     /// Once cancelled, each connection closes after its next response.
     stop: CancellationToken,
@@ -51,16 +51,11 @@ struct Dispatcher<N> {
 }
 
 impl<N: NodeHandle> HttpService<N> {
-    pub(super) fn new(http: HttpApi<N>, stop: CancellationToken) -> Self {
+    pub(crate) fn new(http: HttpApi<N>, stop: CancellationToken) -> Self {
         Self {
             current: ArcSwap::from_pointee(Dispatcher::new(http)),
             stop,
         }
-    }
-
-    /// The API with the node's current topology.
-    pub(super) fn http(&self) -> Arc<HttpApi<N>> {
-        Arc::clone(&self.dispatcher().http)
     }
 
     fn dispatcher(&self) -> Arc<Dispatcher<N>> {
@@ -73,7 +68,7 @@ impl<N: NodeHandle> HttpService<N> {
         next
     }
 
-    pub(super) async fn answer(&self, request: Request<Incoming>, client: &Client) -> Response {
+    pub(crate) async fn answer(&self, request: Request<Incoming>, client: &Client) -> Response {
         let (parts, body) = request.into_parts();
         let is_head = parts.method == Method::HEAD;
         let (body, unread) = RequestBody::new(body, &parts.headers);
@@ -205,7 +200,7 @@ impl<N: NodeHandle> Dispatcher<N> {
         caller: Caller,
     ) -> Result<Response, Problem> {
         let (mut parts, body) = request.into_parts();
-        if let Some(answer) = page::answer(&parts, &caller) {
+        if let Some(answer) = serve_page(&parts, &caller) {
             return answer;
         }
         let options = OptionHeaders::parse(&parts.method, &parts.headers)?;

@@ -9,7 +9,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use serde::Serialize;
-
 use sterna_core::LiveValue;
 use sterna_wire::Utc;
 

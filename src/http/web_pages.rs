@@ -36,7 +36,7 @@ pub struct AllowedHosts {
 }
 
 /// The host names of the nodes, in lower case.
-pub(super) fn hosts_of(topology: &Topology) -> BTreeSet<String> {
+pub(crate) fn hosts_of(topology: &Topology) -> BTreeSet<String> {
     let addresses = topology
         .nodes()
         .flat_map(|node| [node.http.as_str(), node.http_listen(), &node.peer]);
@@ -54,13 +54,13 @@ pub fn host_name(address: &str) -> Result<String, String> {
 }
 
 /// The host and port to which a request is addressed. Browsers always send it.
-pub(super) fn target<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
+pub(crate) fn target<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
     let authority = uri.authority().map(Authority::as_str);
     authority.or_else(|| text(headers, header::HOST))
 }
 
 /// Refuses a request for a host name that is not one of `own` or `allowed`.
-pub(super) fn refuse_host(
+pub(crate) fn refuse_host(
     target: &str,
     own: &BTreeSet<String>,
     allowed: &AllowedHosts,
@@ -76,7 +76,7 @@ pub(super) fn refuse_host(
 }
 
 /// Refuses a request from a page of another site, unless its host is `allowed`.
-pub(super) fn refuse_page(
+pub(crate) fn refuse_page(
     method: &Method,
     target: &str,
     headers: &HeaderMap,
@@ -110,7 +110,7 @@ pub(super) fn refuse_page(
 }
 
 /// Refuses a request that needs no token, if it is for a foreign host name or comes from a foreign page.
-pub(super) fn refuse_foreign(caller: &Caller) -> Result<(), Error> {
+pub(crate) fn refuse_foreign(caller: &Caller) -> Result<(), Error> {
     match caller {
         Caller::Unauthenticated(why) if why.kind == ErrorKind::Forbidden => Err(Error::clone(why)),
         Caller::Anybody | Caller::Unauthenticated(_) | Caller::Admin(_) | Caller::Token(..) => {

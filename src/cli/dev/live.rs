@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::cli::CommandError;
 use crate::cli::table;
-use crate::http::NodeOrder;
+use crate::console::NodeOrder;
 use crate::node::{Handle, RunningNode};
 use crate::placement::{Keyspace, Region, Topology};
 

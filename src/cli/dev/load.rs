@@ -7,7 +7,7 @@ use futures_util::future::{join, join_all};
 use sterna_client::{Client, RedisConnection};
 use tokio::time::{Interval, MissedTickBehavior};
 
-use crate::http::Playground;
+use crate::console::Playground;
 use crate::placement::{MergePolicy, NodeDescriptor, Region, Topology};
 
 /// Time between two requests of a client.

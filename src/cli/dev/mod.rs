@@ -15,7 +15,7 @@ use sterna_core::{CLUSTER_VERSION, Eviction};
 
 use crate::api::Connections;
 use crate::cli::Exit;
-use crate::http::Playground;
+use crate::console::Playground;
 use crate::net::make_ca;
 use crate::node::{RunningNode, StartMode};
 use crate::placement::{MergePolicy, NodeDescriptor, Revision, Topology};

@@ -9,9 +9,9 @@ use crate::cli::CommandError;
 const PAGE: &str = include_str!("page.html");
 const SCRIPT: &str = include_str!("page.js");
 /// uPlot 1.6.32 by Leon Sorokin, MIT licence.
-const PLOT_SCRIPT: &str = include_str!("../../http/console/assets/vendor/uplot.js");
+const PLOT_SCRIPT: &str = include_str!("../../console/assets/vendor/uplot.js");
 /// The style sheet of uPlot.
-const PLOT_STYLE: &str = include_str!("../../http/console/assets/vendor/uplot.css");
+const PLOT_STYLE: &str = include_str!("../../console/assets/vendor/uplot.css");
 
 /// Writes `report.html` to a directory.
 pub(super) fn write(dir: &Path, results: &[Results]) -> Result<PathBuf, CommandError> {

@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use sterna_core::Limits;
 use sterna_wire::hash_token;
 
-use crate::api::{Need, NodeHandle as _};
-use crate::node::MetadataChange;
-use crate::placement::{AccessToken, Permission};
-
 use super::super::routes::{ROUTES, Route, Verb};
 use super::super::{Options, Security};
 use super::client::Server;
 use super::listing::raise_version;
+use crate::api::{Need, NodeHandle as _};
+use crate::node::MetadataChange;
+use crate::placement::{AccessToken, Permission};
 
 /// What each route must need. A new route has to be added here.
 fn need(route: &Route) -> Need {

@@ -1,7 +1,6 @@
 //! Batches of reads and writes.
 
 use serde_json::json;
-
 use sterna_core::{Limits, Outcome, Unavailable};
 
 use super::super::{HttpLimits, Options};

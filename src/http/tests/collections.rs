@@ -1,7 +1,6 @@
 //! Counters, sets and maps, and their limits.
 
 use serde_json::{Value, json};
-
 use sterna_core::{Denied, Limits, Operation, Outcome};
 
 use super::super::Options;

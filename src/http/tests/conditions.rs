@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use serde_json::json;
-
 use sterna_core::{
     Conflict, Data, Denied, Dot, ListPage, Operation, Origin, Outcome, RegionId, Timestamp,
     Version, Wall,

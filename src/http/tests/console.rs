@@ -2,10 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::placement::{AccessToken, Permission};
-
 use super::access::{add, server, token};
 use super::client::{Response, Server};
+use crate::placement::{AccessToken, Permission};
 
 async fn get(server: &Server, path: &str, headers: &[(&str, &str)]) -> Response {
     server

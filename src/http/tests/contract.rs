@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::api::ErrorKind;
-
 use super::super::problem::Code;
 use super::super::routes::{OPENAPI, ROUTES, Verb};
 use super::client::Server;
 use super::listing::raise_version;
+use crate::api::ErrorKind;
 
 /// All codes with names of their own.
 const CODES: [Code; 34] = [

@@ -2,10 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use sterna_core::{Duration, Limits};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-
-use sterna_core::{Duration, Limits};
 
 use super::super::{HttpLimits, Options};
 use super::client::Server;

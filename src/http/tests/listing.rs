@@ -9,11 +9,10 @@ use sterna_core::{
     Value,
 };
 
+use super::client::Server;
 use crate::api::NodeHandle as _;
 use crate::api::fake::PARTITIONS;
 use crate::node::MetadataChange;
-
-use super::client::Server;
 
 #[tokio::test]
 async fn pages_contain_every_key_once() {

@@ -9,9 +9,8 @@ use sterna_core::{
     VersionVector, Wall, WhenBehind,
 };
 
-use crate::api::SessionTokens;
-
 use super::client::Server;
+use crate::api::SessionTokens;
 
 const PATH: &str = "/v1/kv/default/k";
 

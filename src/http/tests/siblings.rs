@@ -3,7 +3,6 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
-
 use sterna_core::Limits;
 
 use super::super::Options;

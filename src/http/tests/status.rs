@@ -3,14 +3,12 @@
 use std::sync::{Arc, Mutex};
 
 use serde_json::json;
-
 use sterna_core::{CLUSTER_VERSION, Limits, Outcome, Unavailable};
 use sterna_wire::json::{LinkChange, LinkState};
 
-use crate::node::{DiskShortage, NotReady};
-
 use super::super::{LinkControl, NoLink, Options};
 use super::client::Server;
+use crate::node::{DiskShortage, NotReady};
 
 #[tokio::test]
 async fn health_and_readiness_differ() {

@@ -6,11 +6,11 @@ import globals from "globals";
 const HTML_SINKS = ["innerHTML", "outerHTML", "insertAdjacentHTML", "setHTMLUnsafe", "createContextualFragment", "srcdoc"];
 
 export default [
-  { ignores: ["src/http/console/assets/vendor"] },
+  { ignores: ["src/console/assets/vendor"] },
   js.configs.recommended,
   { rules: { eqeqeq: "error", "prefer-const": "error", "no-var": "error" } },
   {
-    files: ["src/http/console/assets/**"],
+    files: ["src/console/assets/**"],
     languageOptions: { globals: globals.browser },
     rules: {
       "no-restricted-properties": ["error", ...HTML_SINKS.map((property) => ({ property, message: "Keys and values must stay text: use dom.js." }))],

@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, RegionId};
-use sterna_wire::StageTotals;
+use sterna_wire::{Blob, StageTotals};
+use tokio::time::Instant;
 
-use crate::api::NodeHandle;
-use crate::http::http_api::HttpApi;
-use crate::metrics::resident_bytes;
+use crate::api::{Api, NodeHandle, micros};
+use crate::metrics::{CacheStats, resident_bytes};
+use crate::placement::Keyspace;
 
-use super::recorder::{Sample, millis};
+use super::recorder::{Recorder, Sample, millis};
+
+/// Each node reports more keys than are shown: summing over nodes may change their order, and a token may hide some.
+const BUSIEST_REPORTED: usize = 30;
 
 /// The answer to [`Question::Report`](super::questions::Question::Report).
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -34,7 +38,7 @@ pub(super) struct Report {
 }
 
 /// The part of a report that `GET /v1/cluster` shows as it is.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct NodeState {
     pub(super) version: String,
     #[serde(rename = "level_known")]
@@ -64,10 +68,32 @@ pub(super) struct RegionReport {
     pub(super) backlog: u64,
 }
 
+/// What a node knows about a keyspace.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct KeyspaceReport {
+    pub(super) id: KeyspaceId,
+    /// The indexes of the partitions that the node leads.
+    pub(super) leading: Vec<u16>,
+    /// The number of keys and bytes in the partitions that the node leads.
+    pub(super) size: Option<(u64, u64)>,
+    /// The keys that the node's own clients request most.
+    pub(super) busiest: Vec<BusyKey>,
+    #[serde(default)]
+    pub(super) cache: Option<CacheStats>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct BusyKey {
+    /// The stored key in a node's report; the key as clients name it in a response.
+    pub(super) key: Blob,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) database: Option<u8>,
+    pub(super) requests_per_second: f64,
+}
+
 impl Report {
     /// The report of this node, with its samples after `after_ms`.
-    pub(super) fn new<N: NodeHandle>(http: &HttpApi<N>, after_ms: u64) -> Self {
-        let api = &http.api;
+    pub(super) fn new<N: NodeHandle>(api: &Api<N>, recorder: &Recorder, after_ms: u64) -> Self {
         let (view, stats) = (api.node.view(), api.node.stats());
         let state = NodeState {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -90,31 +116,24 @@ impl Report {
         };
         let warnings = api.node.warnings().into_iter();
         let peers = stats.peers.iter().filter(|peer| peer.is_connected);
-        let regions = view.regions.iter().map(|(region, seen)| RegionReport {
+        let regions = view.regions.iter().map(|(region, other)| RegionReport {
             region: *region,
-            is_heard: seen.is_reachable,
-            lag_ms: seen.lag.map(millis),
-            backlog: seen.backlog,
+            is_heard: other.is_reachable,
+            lag_ms: other.lag.map(millis),
+            backlog: other.backlog,
         });
         let strong_leading = view.leaders.iter().filter(|(partition, leader)| {
             let keyspace = api.topology.keyspace(partition.keyspace);
             **leader == api.node.node() && keyspace.is_some_and(|it| it.is_strong)
         });
-        let recorded = http.settings.recorder.lock();
+        let recorded = recorder.lock();
         let [earlier_stages, ..] = &recorded.stages;
         Self {
             state,
             warnings: warnings
                 .map(|(topic, text)| (topic.to_owned(), text))
                 .collect(),
-            peers: peers
-                .map(|peer| {
-                    (
-                        peer.peer,
-                        u64::try_from(peer.rtt.as_micros()).unwrap_or(u64::MAX),
-                    )
-                })
-                .collect(),
+            peers: peers.map(|peer| (peer.peer, micros(peer.rtt))).collect(),
             regions: regions.collect(),
             sent: recorded.sent.clone().into_iter().collect(),
             samples: recorded.samples.after(after_ms).cloned().collect(),
@@ -128,4 +147,35 @@ impl Report {
     pub(super) fn region(&self, region: RegionId) -> Option<&RegionReport> {
         self.regions.iter().find(|known| known.region == region)
     }
+}
+
+/// The report of this node on each keyspace.
+pub(super) async fn keyspace_reports<N: NodeHandle>(api: &Api<N>) -> Vec<KeyspaceReport> {
+    let sizes = api.node.keyspace_sizes().await;
+    let (view, me) = (api.node.view(), api.node.node());
+    let of_keyspace = |keyspace: &Keyspace| {
+        let id = keyspace.id;
+        let led = view
+            .leaders
+            .iter()
+            .filter(|(partition, leader)| partition.keyspace == id && **leader == me);
+        let busiest = api
+            .metrics
+            .busiest
+            .top(id, BUSIEST_REPORTED, Instant::now())
+            .into_iter();
+        let busiest = busiest.map(|(key, requests_per_second)| BusyKey {
+            key: Blob(key.into()),
+            database: None,
+            requests_per_second,
+        });
+        KeyspaceReport {
+            id,
+            leading: led.map(|(partition, _)| partition.index).collect(),
+            size: sizes.get(&id).map(|size| (size.keys, size.bytes)),
+            busiest: busiest.collect(),
+            cache: CacheStats::of(keyspace, (me, &view), &api.metrics.redis),
+        }
+    };
+    api.topology.keyspaces.iter().map(of_keyspace).collect()
 }

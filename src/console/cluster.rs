@@ -1,17 +1,21 @@
 //! Derives the state of each region, and of an upgrade, from a survey and the topology.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 use sterna_core::{CLUSTER_VERSION, NodeId};
 
+use crate::api::NodeHandle;
 use crate::placement::{Placement, Region, Revision, Topology};
 
+use super::Console;
 use super::survey::Survey;
 
 /// The cluster as the node `me` sees it.
 pub(super) struct Cluster<'a> {
     pub(super) topology: &'a Topology,
     pub(super) placement: &'a Placement,
-    pub(super) revision: &'a Revision,
+    pub(super) revision: Arc<Revision>,
     pub(super) me: NodeId,
     pub(super) survey: &'a Survey,
 }
@@ -40,7 +44,17 @@ pub(super) struct Upgrade {
     pub(super) nodes_upgraded: usize,
 }
 
-impl Cluster<'_> {
+impl<'a> Cluster<'a> {
+    pub(super) fn new<N: NodeHandle>(console: &'a Console<N>, survey: &'a Survey) -> Self {
+        Self {
+            topology: &console.api.topology,
+            placement: console.placement(),
+            revision: console.api.node.revision(),
+            me: console.api.node.node(),
+            survey,
+        }
+    }
+
     pub(super) fn state_of(&self, region: &Region) -> RegionState {
         let survey = self.survey;
         let silent = region
@@ -86,21 +100,14 @@ impl Cluster<'_> {
             .nodes()
             .filter(|node| !self.survey.has_earlier_release(node.id));
         let reports = nodes.filter_map(|node| self.survey.node(node.id)?.last.as_ref());
-        let cluster_versions: Vec<u16> = reports
-            .map(|(report, _)| report.state.known_version)
-            .collect();
-        let known_version = cluster_versions
-            .iter()
-            .copied()
-            .fold(CLUSTER_VERSION, u16::max);
+        let versions = reports.map(|(report, _)| report.state.known_version);
+        let versions: Vec<u16> = versions.collect();
+        let known_version = versions.iter().copied().fold(CLUSTER_VERSION, u16::max);
         (self.revision.cluster_version < known_version).then(|| Upgrade {
             cluster_version: self.revision.cluster_version,
             known_version,
             nodes: self.topology.nodes().count(),
-            nodes_upgraded: cluster_versions
-                .iter()
-                .filter(|cluster_version| **cluster_version == known_version)
-                .count(),
+            nodes_upgraded: versions.iter().filter(|it| **it == known_version).count(),
         })
     }
 }

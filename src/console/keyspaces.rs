@@ -2,60 +2,34 @@
 
 use std::collections::BTreeMap;
 
-use axum::response::Response;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use sterna_core::{KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_evaluator::client_key;
 use sterna_wire::Blob;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
-use crate::api::{Api, Caller, Need, NodeHandle, region_name};
-use crate::http::http_api::HttpApi;
-use crate::http::json::json;
+use crate::api::{Caller, Need, NodeHandle, region_name};
 use crate::metrics::{CacheStats, Lookups};
 use crate::placement::{Keyspace, MergePolicy};
 
+use super::Console;
 use super::cluster::Cluster;
 use super::questions::{Question, ask};
 use super::recorder::{millis, rounded};
+use super::report::{BusyKey, KeyspaceReport};
 use super::strong::StrongRegion;
 use super::survey::{self, ANSWER_TIMEOUT, CURRENT_FOR};
 
 /// How many of a keyspace's busiest keys are shown.
 const BUSIEST_SHOWN: usize = 10;
-/// Each node reports more keys than are shown: summing over nodes may change their order, and a token may hide some.
-const BUSIEST_REPORTED: usize = 30;
-
-/// What a node knows about a keyspace.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct KeyspaceReport {
-    id: KeyspaceId,
-    /// The indexes of the partitions that the node leads.
-    leading: Vec<u16>,
-    /// The number of keys and bytes in the partitions that the node leads.
-    size: Option<(u64, u64)>,
-    /// The keys that the node's own clients request most.
-    busiest: Vec<BusyKey>,
-    #[serde(default)]
-    cache: Option<CacheStats>,
-}
 
 /// The last answers to [`Question::Keyspaces`].
 #[derive(Debug, Default)]
-pub(in crate::http) struct KeyspaceSurvey {
+pub(super) struct KeyspaceSurvey {
     ended: Option<Instant>,
     reports: BTreeMap<NodeId, Vec<KeyspaceReport>>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct BusyKey {
-    /// The stored key in a node's report; the key as clients name it in a response.
-    key: Blob,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    database: Option<u8>,
-    requests_per_second: f64,
 }
 
 /// `GET /v1/cluster/keyspaces`.
@@ -108,61 +82,33 @@ struct PartitionEntry<'a> {
     replicas: Vec<&'a str>,
 }
 
-/// The answer of this node to [`Question::Keyspaces`].
-pub(super) async fn report<N: NodeHandle>(api: &Api<N>) -> Vec<KeyspaceReport> {
-    let sizes = api.node.keyspace_sizes().await;
-    let (view, me) = (api.node.view(), api.node.node());
-    let of_keyspace = |keyspace: &Keyspace| {
-        let id = keyspace.id;
-        let led = view
-            .leaders
-            .iter()
-            .filter(|(partition, leader)| partition.keyspace == id && **leader == me);
-        let busiest = api
-            .metrics
-            .busiest
-            .top(id, BUSIEST_REPORTED, Instant::now())
-            .into_iter();
-        let busiest = busiest.map(|(key, requests_per_second)| BusyKey {
-            key: Blob(key.into()),
-            database: None,
-            requests_per_second,
-        });
-        KeyspaceReport {
-            id,
-            leading: led.map(|(partition, _)| partition.index).collect(),
-            size: sizes.get(&id).map(|size| (size.keys, size.bytes)),
-            busiest: busiest.collect(),
-            cache: CacheStats::of(keyspace, (me, &view), &api.metrics.redis),
-        }
-    };
-    api.topology.keyspaces.iter().map(of_keyspace).collect()
-}
-
-pub(in crate::http) async fn show<N: NodeHandle>(http: &HttpApi<N>, caller: &Caller) -> Response {
-    let (survey, mut strong) = tokio::join!(current(http), strong_regions(http));
-    let keyspaces = http.api.topology.keyspaces.iter();
+pub(crate) async fn keyspaces<N: NodeHandle>(
+    console: &Console<N>,
+    caller: &Caller,
+) -> impl Serialize {
+    let (survey, mut strong) = tokio::join!(current(console), strong_regions(console));
+    let keyspaces = console.api.topology.keyspaces.iter();
     let allowed =
         keyspaces.filter(|keyspace| caller.check(Need::Known, Some(&keyspace.name)).is_ok());
     let entries = allowed.map(|keyspace| KeyspaceEntry {
         strong_regions: strong.remove(&keyspace.id).unwrap_or_default(),
-        ..survey.entry(http, keyspace, caller)
+        ..survey.entry(console, keyspace, caller)
     });
-    json(&Keyspaces {
+    Keyspaces {
         keyspaces: entries.collect(),
-    })
+    }
 }
 
 /// Returns the cached survey, or asks all nodes again if it is stale.
-async fn current<N: NodeHandle>(http: &HttpApi<N>) -> MutexGuard<'_, KeyspaceSurvey> {
-    let topology = &*http.api.topology;
-    let mut survey = http.settings.keyspace_survey.lock().await;
+async fn current<N: NodeHandle>(console: &Console<N>) -> MutexGuard<'_, KeyspaceSurvey> {
+    let topology = &*console.api.topology;
+    let mut survey = console.state.keyspace_survey.lock().await;
     if survey
         .ended
         .is_none_or(|ended| ended.elapsed() >= CURRENT_FOR)
     {
         let answers = topology.nodes().map(|node| async move {
-            let answer = ask(http, node.id, &Question::Keyspaces, ANSWER_TIMEOUT).await;
+            let answer = ask(console, node.id, &Question::Keyspaces, ANSWER_TIMEOUT).await;
             Some((node.id, answer.ok()?.value))
         });
         survey.reports = join_all(answers).await.into_iter().flatten().collect();
@@ -172,21 +118,15 @@ async fn current<N: NodeHandle>(http: &HttpApi<N>) -> MutexGuard<'_, KeyspaceSur
 }
 
 async fn strong_regions<N: NodeHandle>(
-    http: &HttpApi<N>,
+    console: &Console<N>,
 ) -> BTreeMap<KeyspaceId, Vec<StrongRegion>> {
-    let topology = &*http.api.topology;
+    let topology = &*console.api.topology;
     let strong = topology.keyspaces.iter().filter(|it| it.is_strong);
     if strong.clone().next().is_none() {
         return BTreeMap::new();
     }
-    let survey = survey::current(http).await;
-    let cluster = Cluster {
-        topology,
-        placement: http.placement(),
-        revision: &http.api.node.revision(),
-        me: http.api.node.node(),
-        survey: &survey,
-    };
+    let survey = survey::current(console).await;
+    let cluster = Cluster::new(console, &survey);
     strong
         .map(|it| (it.id, cluster.strong_regions(it)))
         .collect()
@@ -206,7 +146,7 @@ impl CacheEntry {
 impl KeyspaceSurvey {
     fn entry<'a, N: NodeHandle>(
         &self,
-        http: &'a HttpApi<N>,
+        console: &'a Console<N>,
         keyspace: &'a Keyspace,
         caller: &Caller,
     ) -> KeyspaceEntry<'a> {
@@ -215,7 +155,7 @@ impl KeyspaceSurvey {
         let regions = keyspace
             .regions
             .iter()
-            .map(|region| self.in_region(http, keyspace, *region));
+            .map(|region| self.in_region(console, keyspace, *region));
         let mut regions: Vec<RegionEntry<'a>> = regions.collect();
         if !may_read(b"") {
             for region in &mut regions {
@@ -253,7 +193,7 @@ impl KeyspaceSurvey {
             strong: keyspace.is_strong,
             consistency: keyspace.consistency.to_string(),
             replication: keyspace.replication.into(),
-            partitions: keyspace.partition_count(http.api.topology.partitions),
+            partitions: keyspace.partition_count(console.api.topology.partitions),
             keys: regions.iter().filter_map(|region| region.keys).max(),
             bytes: regions.iter().filter_map(|region| region.bytes).max(),
             max_bytes: keyspace.capacity.map(|it| it.bytes_max),
@@ -267,11 +207,11 @@ impl KeyspaceSurvey {
 
     fn in_region<'a, N: NodeHandle>(
         &self,
-        http: &'a HttpApi<N>,
+        console: &'a Console<N>,
         keyspace: &Keyspace,
         region: RegionId,
     ) -> RegionEntry<'a> {
-        let topology = &*http.api.topology;
+        let topology = &*console.api.topology;
         let name = |node: &NodeId| Some(topology.node(*node)?.name.as_str());
         // A strong partition has one leader for all regions.
         let regions = topology.regions.iter();
@@ -301,7 +241,7 @@ impl KeyspaceSurvey {
             PartitionEntry {
                 index: partition.number(),
                 leader: leaders.get(&index).and_then(name),
-                replicas: http
+                replicas: console
                     .placement()
                     .replicas(partition, region)
                     .iter()

@@ -3,18 +3,14 @@
 use std::io;
 use std::time::Duration;
 
-use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sterna_client::RedisConnection;
 use sterna_core::evaluation::Reply;
 use sterna_wire::resp::format_float;
 
-use crate::api::ErrorKind;
-use crate::http::json::json;
-use crate::http::problem::{Code, Problem};
 use crate::placement::{Region, Topology};
 
-use super::Playground;
+use super::{Playground, PlaygroundError};
 
 /// The longest wait for a reply.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -32,7 +28,7 @@ const PRINTED_RAW: [&str; 2] = ["info", "lolwut"];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Typed {
+pub(crate) struct PromptInput {
     command: String,
     #[serde(default)]
     database: u8,
@@ -41,7 +37,7 @@ pub(super) struct Typed {
 }
 
 #[derive(Serialize)]
-struct Printed<'a> {
+pub(crate) struct PromptOutput<'a> {
     node: &'a str,
     text: String,
     is_error: bool,
@@ -51,21 +47,21 @@ struct Printed<'a> {
     keyspace: Option<&'a str>,
 }
 
-pub(super) async fn answer(
+pub(crate) async fn run_command<'a>(
     playground: &Playground,
-    topology: &Topology,
-    region: &Region,
-    typed: Typed,
-) -> Result<Response, Problem> {
-    let line = typed.command.trim();
+    topology: &'a Topology,
+    region: &'a Region,
+    input: PromptInput,
+) -> Result<PromptOutput<'a>, PlaygroundError> {
+    let line = input.command.trim();
     if line.is_empty() || line.contains(['\r', '\n']) || line.starts_with('*') {
         let message = "`command` must be one line with a command, such as INCR likes";
-        return Err(Problem::new(Code::BadBody, message));
+        return Err(PlaygroundError::Invalid(message.to_owned()));
     }
     let known = |name: &str| Some(topology.keyspace_named(name)?.name.as_str());
-    let keyspace = typed.keyspace.as_deref().map(|name| {
+    let keyspace = input.keyspace.as_deref().map(|name| {
         let message = || format!("no keyspace `{name}`: GET /v1/status lists all");
-        known(name).ok_or_else(|| Problem::new(Code::BadBody, message()))
+        known(name).ok_or_else(|| PlaygroundError::Invalid(message()))
     });
     let keyspace = keyspace.transpose()?;
     let mut nodes = region.nodes.iter();
@@ -80,7 +76,7 @@ pub(super) async fn answer(
         } else {
             format!("no node of {name} has a `redis` address: add one to the topology")
         };
-        return Err(Problem::new(ErrorKind::Unavailable, message));
+        return Err(PlaygroundError::Unavailable(message));
     };
     let mut words = line.split_ascii_whitespace();
     let mut word = || words.next().unwrap_or_default().trim_matches(['"', '\'']);
@@ -91,7 +87,7 @@ pub(super) async fn answer(
             "this prompt keeps no connection: type it in redis-cli -h {host} -p {port}"
         ))
     } else {
-        match tokio::time::timeout(WAIT_MAX, call(address, keyspace, typed.database, line)).await {
+        match tokio::time::timeout(WAIT_MAX, call(address, keyspace, input.database, line)).await {
             Ok(reply) => reply.unwrap_or_else(error),
             Err(_elapsed) => error(format!(
                 "no reply within {WAIT_MAX:?}, and this prompt waits no longer; a write may still take effect"
@@ -109,13 +105,13 @@ pub(super) async fn answer(
     } else {
         print(&reply)
     };
-    Ok(json(&Printed {
+    Ok(PromptOutput {
         node: &node.name,
         text,
         is_error: matches!(reply, Reply::Error(_)),
-        database: selected.unwrap_or(typed.database),
+        database: selected.unwrap_or(input.database),
         keyspace,
-    }))
+    })
 }
 
 async fn call(

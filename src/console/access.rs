@@ -1,13 +1,10 @@
 //! Tells a caller what its token allows.
 
-use axum::response::Response;
 use serde::Serialize;
 
 use crate::api::{Caller, Need, NodeHandle};
-use crate::http::http_api::HttpApi;
-use crate::http::json::json;
-use crate::http::problem::Problem;
-use crate::http::web_pages::refuse_foreign;
+
+use super::Console;
 
 /// `GET /v1/access`.
 #[derive(Serialize)]
@@ -25,18 +22,14 @@ struct Access<'a> {
     dev: bool,
 }
 
-pub(in crate::http) fn show<N: NodeHandle>(
-    http: &HttpApi<N>,
-    caller: &Caller,
-) -> Result<Response, Problem> {
-    refuse_foreign(caller)?;
+pub(crate) fn access<N: NodeHandle>(console: &Console<N>, caller: &Caller) -> impl Serialize {
     let may = |need| caller.check(need, None).is_ok();
     let token = match caller {
         Caller::Token(_, token) => Some(token),
         Caller::Anybody | Caller::Unauthenticated(_) | Caller::Admin(_) => None,
     };
-    Ok(json(&Access {
-        controlled: http.api.is_controlled,
+    Access {
+        controlled: console.api.is_controlled,
         authenticated: may(Need::Known),
         name: caller.name(),
         read: may(Need::Read),
@@ -45,6 +38,6 @@ pub(in crate::http) fn show<N: NodeHandle>(
         keyspace: token.and_then(|token| token.keyspace.as_deref()),
         prefix: token.and_then(|token| token.prefix.as_deref()),
         expires_at_ms: token.and_then(|token| token.expires_ms),
-        dev: may(Need::Known) && http.settings.playground.is_some(),
-    }))
+        dev: may(Need::Known) && console.playground.is_some(),
+    }
 }

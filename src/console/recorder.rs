@@ -10,7 +10,6 @@ use sterna_wire::StageTotals;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, NodeHandle};
-use crate::http::service::HttpService;
 use crate::metrics::{Traffic, float};
 
 /// The sampling interval, called a step as in Prometheus. On every node, steps end at multiples of it.
@@ -36,7 +35,7 @@ pub(super) struct Samples(VecDeque<Sample>);
 
 /// Records the samples of this node.
 #[derive(Debug, Default)]
-pub(in crate::http) struct Recorder(Mutex<Recorded>);
+pub(super) struct Recorder(Mutex<Recorded>);
 
 #[derive(Debug, Default)]
 pub(super) struct Recorded {
@@ -118,19 +117,17 @@ impl Recorder {
 
 /// Takes a sample at the end of each step, for as long as it is polled.
 #[expect(clippy::infinite_loop, reason = "its caller drops it")]
-pub(in crate::http) async fn record_all<N: NodeHandle>(service: &HttpService<N>) -> Infallible {
-    let node = service.http().api.node.clone();
+pub(super) async fn record_all<N: NodeHandle>(mut api: Api<N>, recorder: &Recorder) -> Infallible {
+    let node = api.node.clone();
     let now_ms = || node.now().0 / 1000;
     loop {
         // The region's clock is adjusted slightly, so the last step may not seem to have ended yet.
         let end = (now_ms() + STEP_MS / 10).next_multiple_of(STEP_MS);
-        sleep(Duration::from_millis(
-            end.saturating_sub(now_ms()).min(2 * STEP_MS),
-        ))
-        .await;
-        let http = service.http();
-        http.settings.recorder.record(&http.api, end);
-        http.api.metrics.busiest.on_tick(Instant::now());
+        let wait_ms = end.saturating_sub(now_ms()).min(2 * STEP_MS);
+        sleep(Duration::from_millis(wait_ms)).await;
+        api = api.refreshed().unwrap_or(api);
+        recorder.record(&api, end);
+        api.metrics.busiest.on_tick(Instant::now());
     }
 }
 

@@ -2,15 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use axum::response::Response;
 use serde::Serialize;
 
 use crate::api::NodeHandle;
-use crate::http::http_api::HttpApi;
-use crate::http::json::json;
 use crate::metrics::Traffic;
 use crate::placement::Region;
 
+use super::Console;
 use super::recorder::{STEP_MS, STEPS, Sample, per_second, rounded};
 use super::survey::{self, Survey};
 
@@ -21,7 +19,7 @@ const SETTLED_MS: u64 = 500;
 #[derive(Serialize)]
 struct History<'a> {
     step_ms: u64,
-    at_ms: &'a [u64],
+    at_ms: Vec<u64>,
     regions: Vec<RegionHistory<'a>>,
 }
 
@@ -45,19 +43,18 @@ struct TrafficHistory {
     p99_ms: Column,
 }
 
-pub(in crate::http) async fn show<N: NodeHandle>(http: &HttpApi<N>) -> Response {
-    let survey = survey::current(http).await;
+pub(crate) async fn history<N: NodeHandle>(console: &Console<N>) -> impl Serialize {
+    let survey = survey::current(console).await;
     let last = survey.at_ms.saturating_sub(SETTLED_MS) / STEP_MS;
     let steps = last.saturating_sub(STEPS - 1)..=last;
     let at_ms: Vec<u64> = steps.map(|step| step * STEP_MS).collect();
-    let regions = http.api.topology.regions.iter();
-    json(&History {
+    let regions = console.api.topology.regions.iter();
+    let regions = regions.map(|region| of_region(&survey, region, &at_ms));
+    History {
         step_ms: STEP_MS,
-        at_ms: &at_ms,
-        regions: regions
-            .map(|region| of_region(&survey, region, &at_ms))
-            .collect(),
-    })
+        regions: regions.collect(),
+        at_ms,
+    }
 }
 
 fn of_region<'a>(survey: &Survey, region: &'a Region, at_ms: &[u64]) -> RegionHistory<'a> {

@@ -2,13 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use axum::response::Response;
 use serde::Serialize;
 use sterna_wire::StageTotals;
 
 use crate::api::NodeHandle;
-use crate::http::http_api::HttpApi;
-use crate::http::json::json;
 use crate::metrics::{Traffic, float};
 use crate::placement::{NodeDescriptor, Region};
 
@@ -17,7 +14,7 @@ use super::findings::{Finding, findings};
 use super::links::{Link, links};
 use super::recorder::{per_second, rounded};
 use super::report::NodeState;
-use super::survey;
+use super::{Console, survey};
 
 /// `GET /v1/cluster`.
 #[derive(Serialize)]
@@ -29,7 +26,7 @@ struct Overview<'a> {
     regions: Vec<RegionEntry<'a>>,
     findings: Vec<Finding>,
     links: Vec<Link<'a>>,
-    change: Option<Change<'a>>,
+    change: Option<Change>,
     upgrade: Option<Upgrade>,
 }
 
@@ -53,40 +50,34 @@ struct NodeEntry<'a> {
     redis: Option<&'a str>,
     redis_cluster: Option<&'a str>,
     state: &'static str,
-    via: Option<&'a str>,
+    via: Option<String>,
     report_age_ms: Option<u64>,
-    report: Option<NodeReport<'a>>,
+    report: Option<NodeReport>,
 }
 
 #[derive(Serialize)]
-struct NodeReport<'a> {
+struct NodeReport {
     #[serde(flatten)]
-    state: &'a NodeState,
-    warnings: Vec<&'a String>,
+    state: NodeState,
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
-struct Change<'a> {
+struct Change {
     epoch: u64,
     /// The number of Raft groups: one per partition and region, but only one for a strong partition.
     partitions: usize,
     unsettled: BTreeMap<String, usize>,
-    waiting_for: &'a [String],
+    waiting_for: Vec<String>,
     progress: Option<f64>,
 }
 
-pub(in crate::http) async fn show<N: NodeHandle>(http: &HttpApi<N>) -> Response {
-    let survey = survey::current(http).await;
-    let topology = &*http.api.topology;
-    let cluster = Cluster {
-        topology,
-        placement: http.placement(),
-        revision: &http.api.node.revision(),
-        me: http.api.node.node(),
-        survey: &survey,
-    };
+pub(crate) async fn overview<N: NodeHandle>(console: &Console<N>) -> impl Serialize {
+    let survey = survey::current(console).await;
+    let topology = &*console.api.topology;
+    let cluster = Cluster::new(console, &survey);
     let links = links(topology, &survey);
-    json(&Overview {
+    Overview {
         cluster: &topology.cluster,
         node: topology.node(cluster.me).map(|node| node.name.as_str()),
         region: topology
@@ -102,10 +93,10 @@ pub(in crate::http) async fn show<N: NodeHandle>(http: &HttpApi<N>) -> Response 
         links,
         change: change(&cluster),
         upgrade: cluster.upgrade(),
-    })
+    }
 }
 
-fn region_entry<'a>(cluster: &Cluster<'a>, region: &'a Region) -> RegionEntry<'a> {
+fn region_entry<'a>(cluster: &Cluster<'_>, region: &'a Region) -> RegionEntry<'a> {
     let survey = cluster.survey;
     let answering = region
         .nodes
@@ -138,7 +129,7 @@ fn region_entry<'a>(cluster: &Cluster<'a>, region: &'a Region) -> RegionEntry<'a
     }
 }
 
-fn node_entry<'a>(cluster: &Cluster<'a>, node: &'a NodeDescriptor) -> NodeEntry<'a> {
+fn node_entry<'a>(cluster: &Cluster<'_>, node: &'a NodeDescriptor) -> NodeEntry<'a> {
     let survey = cluster.survey;
     let known = survey.node(node.id);
     let last = known.and_then(|known| known.last.as_ref());
@@ -155,16 +146,16 @@ fn node_entry<'a>(cluster: &Cluster<'a>, node: &'a NodeDescriptor) -> NodeEntry<
             None if survey.has_earlier_release(node.id) => "earlier_release",
             None => "unreachable",
         },
-        via: via.and_then(|via| Some(cluster.topology.node(via)?.name.as_str())),
+        via: via.and_then(|via| Some(cluster.topology.node(via)?.name.clone())),
         report_age_ms: last.map(|(_, at_ms)| survey.at_ms.saturating_sub(*at_ms)),
         report: last.map(|(report, _)| NodeReport {
-            state: &report.state,
-            warnings: report.warnings.values().collect(),
+            state: report.state.clone(),
+            warnings: report.warnings.values().cloned().collect(),
         }),
     }
 }
 
-fn change<'a>(cluster: &Cluster<'a>) -> Option<Change<'a>> {
+fn change(cluster: &Cluster<'_>) -> Option<Change> {
     let Cluster {
         topology, revision, ..
     } = cluster;
@@ -194,10 +185,8 @@ fn change<'a>(cluster: &Cluster<'a>) -> Option<Change<'a>> {
     Some(Change {
         epoch: revision.epoch,
         partitions,
-        unsettled: known
-            .map(|known| known.unsettled.clone())
-            .unwrap_or_default(),
-        waiting_for: known.map_or(&[], |known| &known.silent),
+        unsettled: known.map_or_else(BTreeMap::new, |known| known.unsettled.clone()),
+        waiting_for: known.map_or_else(Vec::new, |known| known.silent.clone()),
         progress,
     })
 }

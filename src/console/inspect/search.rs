@@ -1,28 +1,16 @@
 //! Lists the keys of all types that begin with a prefix.
 
-use axum::http::Uri;
-use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use sterna_core::{ListItem, Listed};
+use sterna_core::ListItem;
 use sterna_evaluator::{client_key, stored_key};
 use sterna_wire::Blob;
 
-use crate::api::{Listing, NodeHandle, RequestContext, type_name};
-use crate::http::cursor;
-use crate::http::http_api::HttpApi;
-use crate::http::list::ListParameters;
-use crate::http::problem::Problem;
+use crate::api::{Api, Error, Listing, ListingQuery, NodeHandle, RequestContext, type_name};
 use crate::placement::MergePolicy;
 
 /// Bytes of an item beside its key.
 const OVERHEAD_BYTES: usize = 32;
-
-#[derive(Serialize)]
-struct Page {
-    items: Vec<Item>,
-    next: Option<String>,
-}
 
 #[derive(Serialize)]
 struct Item {
@@ -32,19 +20,13 @@ struct Item {
 }
 
 /// Lists one page of the keys in a database. Paging works as in [`Api::list`].
-pub(in crate::http) async fn search<N: NodeHandle>(
-    http: &HttpApi<N>,
-    uri: &Uri,
-    request: RequestContext<'_>,
-) -> Result<Response, Problem> {
-    let (api, keyspace) = (&http.api, request.keyspace);
-    api.check_inspection_version()?;
-    let partitions = keyspace.partition_count(api.topology.partitions);
-    let ListParameters {
-        mut query,
-        database,
-        ..
-    } = ListParameters::parse(uri, Listed::Keys, &request, partitions)?;
+pub(crate) async fn search<N: NodeHandle>(
+    api: &Api<N>,
+    mut query: ListingQuery,
+    database: u8,
+    request: &RequestContext<'_>,
+) -> Result<Listing<impl Serialize>, Error> {
+    let keyspace = request.keyspace;
     query.prefix = request.caller.narrow(query.prefix);
     request.caller.check_key(&query.prefix)?;
     let is_redis = keyspace.merge == MergePolicy::Redis;
@@ -64,12 +46,5 @@ pub(in crate::http) async fn search<N: NodeHandle>(
         let key = Blob(key);
         is_wanted.then_some((Item { key, key_type }, bytes))
     };
-    let Listing {
-        items,
-        next,
-        session,
-        permit: _permit,
-    } = api.list_stored(query, &request, convert).await?;
-    let next = next.map(|next| cursor::encode(&next, keyspace.id));
-    Ok(http.json(&Page { items, next }, &session))
+    api.list_stored(query, request, convert).await
 }

@@ -4,5 +4,5 @@ mod agreement;
 mod compare;
 mod search;
 
-pub(super) use compare::{KeyQuestion, compare};
-pub(super) use search::search;
+pub(crate) use compare::{check_comparison, compare};
+pub(crate) use search::search;

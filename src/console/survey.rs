@@ -8,10 +8,10 @@ use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 
 use crate::api::NodeHandle;
-use crate::http::http_api::HttpApi;
 use crate::node::{Answered, ChangeProgress, NoAnswer};
 use crate::placement::Region;
 
+use super::Console;
 use super::questions::{Question, ask};
 use super::recorder::Samples;
 use super::report::Report;
@@ -23,7 +23,7 @@ pub(super) const CURRENT_FOR: Duration = Duration::from_millis(500);
 
 /// What this node knows about all nodes.
 #[derive(Debug, Default)]
-pub(in crate::http) struct Survey {
+pub(super) struct Survey {
     /// When the nodes were asked.
     pub(super) at_ms: u64,
     ended: Option<Instant>,
@@ -43,9 +43,9 @@ pub(super) struct Surveyed {
 }
 
 /// Returns the cached survey, or asks all nodes again if it is stale.
-pub(super) async fn current<N: NodeHandle>(http: &HttpApi<N>) -> MutexGuard<'_, Survey> {
-    let mut survey = http.settings.survey.lock().await;
-    let (node, topology) = (&http.api.node, &http.api.topology);
+pub(super) async fn current<N: NodeHandle>(console: &Console<N>) -> MutexGuard<'_, Survey> {
+    let mut survey = console.state.survey.lock().await;
+    let (node, topology) = (&console.api.node, &console.api.topology);
     let is_complete = topology.nodes().all(|node| survey.node(node.id).is_some());
     if is_complete
         && survey
@@ -58,16 +58,11 @@ pub(super) async fn current<N: NodeHandle>(http: &HttpApi<N>) -> MutexGuard<'_, 
     let reports = join_all(topology.nodes().map(|node| {
         let last = survey.node(node.id).and_then(|known| known.samples.last());
         let after_ms = last.map_or(0, |sample| sample.at_ms.min(at_ms));
+        let question = Question::Report { after_ms };
         async move {
             (
                 node.id,
-                ask(
-                    http,
-                    node.id,
-                    &Question::Report { after_ms },
-                    ANSWER_TIMEOUT,
-                )
-                .await,
+                ask(console, node.id, &question, ANSWER_TIMEOUT).await,
             )
         }
     }));
@@ -75,10 +70,7 @@ pub(super) async fn current<N: NodeHandle>(http: &HttpApi<N>) -> MutexGuard<'_, 
         if node.revision().unfinished.is_empty() {
             return None;
         }
-        timeout(ANSWER_TIMEOUT, node.change_progress())
-            .await
-            .ok()
-            .flatten()
+        timeout(ANSWER_TIMEOUT, node.change_progress()).await.ok()?
     };
     let (reports, change) = tokio::join!(reports, change);
     (survey.at_ms, survey.ended, survey.change) = (at_ms, Some(Instant::now()), change);

@@ -40,7 +40,7 @@ fn with_cluster<T>(
     change: impl FnOnce(&mut Answers),
     look: impl FnOnce(&Cluster<'_>) -> T,
 ) -> T {
-    let text = include_str!("../../../../regions/local.toml");
+    let text = include_str!("../../../regions/local.toml");
     let revision = Revision::first("local.toml", text)
         .unwrap()
         .with_version(cluster_version);
@@ -70,7 +70,7 @@ fn with_cluster<T>(
     let cluster = Cluster {
         topology: &topology,
         placement: &Placement::new(&topology),
-        revision: &revision,
+        revision: revision.into(),
         me: NodeId::of("us-east-1"),
         survey: &survey,
     };

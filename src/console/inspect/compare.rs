@@ -2,22 +2,17 @@
 
 use std::time::Duration;
 
-use axum::http::Uri;
-use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
-use serde::{Deserialize, Serialize};
-use sterna_core::{KeyspaceId, NodeId};
+use serde::Serialize;
+use sterna_core::NodeId;
 use sterna_wire::Blob;
 
-use crate::api::{Caller, KeyCopy, NodeHandle, Preview, check_sizes};
-use crate::http::console::questions::{Question, ask};
-use crate::http::http_api::HttpApi;
-use crate::http::json::json;
-use crate::http::path::{bad_query, decode, decode_name, parse_database, query_bytes};
-use crate::http::problem::Problem;
+use crate::api::{Api, Caller, Error, KeyCopy, NodeHandle, Preview, check_sizes};
+use crate::console::Console;
+use crate::console::questions::{KeyQuestion, Question, ask};
 use crate::node::NoAnswer;
-use crate::placement::MergePolicy;
+use crate::placement::{Keyspace, MergePolicy};
 
 use super::agreement::{Agreement, judge};
 
@@ -25,18 +20,8 @@ use super::agreement::{Agreement, judge};
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// If a replica has not answered after this time, the next one is asked, too.
 const NEXT_AFTER: Duration = Duration::from_millis(300);
-/// The timeout of the read at a replica.
-const READ_TIME_MAX: Duration = Duration::from_millis(700);
 /// Why a region may not answer.
 const SILENT: &str = "it is down, cut off or slow";
-
-/// Asks a node for its region's copy of a key.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::http) struct KeyQuestion {
-    keyspace: KeyspaceId,
-    /// The key in its stored form.
-    key: Blob,
-}
 
 #[derive(Serialize)]
 struct Comparison<'a> {
@@ -49,17 +34,17 @@ struct Comparison<'a> {
 struct RegionView<'a> {
     region: &'a str,
     #[serde(flatten)]
-    state: State<'a>,
+    state: State,
 }
 
 #[derive(Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
-enum State<'a> {
+enum State {
     Answered {
         #[serde(skip_serializing_if = "Option::is_none")]
         variant: Option<usize>,
         #[serde(flatten)]
-        preview: &'a Preview,
+        preview: Preview,
     },
     NoAnswer {
         message: String,
@@ -69,27 +54,25 @@ enum State<'a> {
     },
 }
 
-/// Reads a key in every region, after [`check_comparison`] has passed.
-pub(in crate::http) async fn compare<N: NodeHandle>(
-    http: &HttpApi<N>,
+/// Checks that the caller may compare a key, and that the cluster can. The caller must be allowed to read the keyspace.
+pub(crate) fn check_comparison<N: NodeHandle>(
+    api: &Api<N>,
     caller: &Caller,
-    path: [&str; 2],
-    uri: &Uri,
-) -> Result<Response, Problem> {
-    let (api, [keyspace, key]) = (&http.api, path);
-    let keyspace = api.keyspace(&decode_name(keyspace)?)?;
-    let key = Bytes::from(decode(key)?.into_owned());
-    caller.check_key(&key)?;
-    check_sizes(&api.topology.limits, &key, 0)?;
-    api.check_inspection_version()?;
-    let mut database = 0;
-    for (name, value) in query_bytes(uri)? {
-        if name != "database" {
-            let message = format!("unknown parameter `{name}`: this route takes database");
-            return Err(bad_query(message));
-        }
-        database = parse_database(&value, keyspace)?;
-    }
+    key: &[u8],
+) -> Result<(), Error> {
+    caller.check_key(key)?;
+    check_sizes(&api.topology.limits, key, 0)?;
+    api.check_inspection_version()
+}
+
+/// Reads a key in every region, after [`check_comparison`] has passed.
+pub(crate) async fn compare<N: NodeHandle>(
+    console: &Console<N>,
+    keyspace: &Keyspace,
+    database: u8,
+    key: Bytes,
+) -> impl Serialize {
+    let api = &console.api;
     let stored = if keyspace.merge == MergePolicy::Redis {
         sterna_evaluator::stored_key(database, &key)
     } else {
@@ -100,17 +83,17 @@ pub(in crate::http) async fn compare<N: NodeHandle>(
         key: Blob(stored),
     };
     let partition = keyspace.partition(api.partition_of(keyspace, &key));
-    let placement = http.placement();
+    let placement = console.placement();
     let regions = api.topology.regions.iter();
     let (storing, others): (Vec<_>, Vec<_>) =
         regions.partition(|region| !placement.replicas(partition, region.id).is_empty());
-    let asked = storing
+    let requests = storing
         .iter()
-        .map(|region| ask_region(http, placement.replicas(partition, region.id), &question));
-    let answers = join_all(asked).await;
+        .map(|region| ask_region(console, placement.replicas(partition, region.id), &question));
+    let answers = join_all(requests).await;
     let copies: Vec<_> = answers.iter().map(|answer| answer.as_ref().ok()).collect();
     let (agreement, variants) = judge(&copies, |a, b| a.is_same(b));
-    let answers = storing.iter().zip(&answers).zip(variants);
+    let answers = storing.iter().zip(answers).zip(variants);
     let answers = answers.map(|((region, answer), variant)| RegionView {
         region: &region.name,
         state: match answer {
@@ -126,29 +109,21 @@ pub(in crate::http) async fn compare<N: NodeHandle>(
             message: format!("{} does not store `{}`", region.name, keyspace.name),
         },
     });
-    Ok(json(&Comparison {
+    Comparison {
         key: Blob(key),
         agreement,
         regions: answers.chain(others).collect(),
-    }))
-}
-
-impl KeyQuestion {
-    /// Reads the key through `node`.
-    pub(in crate::http) async fn answer(&self, node: &impl NodeHandle) -> Result<KeyCopy, String> {
-        let read = KeyCopy::read(node, self.keyspace, self.key.0.clone(), READ_TIME_MAX);
-        Ok(read.await?)
     }
 }
 
 /// Returns the first answer of any replica. Replicas known to be running are asked first, always in the same order.
 async fn ask_region<N: NodeHandle>(
-    http: &HttpApi<N>,
+    console: &Console<N>,
     replicas: &[NodeId],
     question: &KeyQuestion,
 ) -> Result<KeyCopy, String> {
-    let (me, peers) = (http.api.node.node(), http.api.node.stats().peers);
-    let runs = |node: NodeId| match &http.settings.playground {
+    let (me, peers) = (console.api.node.node(), console.api.node.stats().peers);
+    let runs = |node: NodeId| match &console.playground {
         Some(playground) => playground.node(node).is_some(),
         None => node == me || peers.iter().any(|it| it.peer == node && it.is_connected),
     };
@@ -156,31 +131,31 @@ async fn ask_region<N: NodeHandle>(
     replicas.sort_by_key(|node| (*node != me, !runs(*node)));
     // If no replica is known to be running, ask all at once, because relaying takes time.
     let running = replicas.iter().filter(|node| runs(**node)).count();
-    let asked = replicas.iter().enumerate().map(|(turn, node)| {
+    let requests = replicas.iter().enumerate().map(|(turn, node)| {
         Box::pin(async move {
             let turn = if running > 0 { turn.min(2) } else { 0 };
             tokio::time::sleep(NEXT_AFTER * u32::try_from(turn).unwrap_or(0)).await;
-            ask_node(http, *node, question).await
+            ask_node(console, *node, question).await
         })
     });
-    match tokio::time::timeout(WAIT_MAX, select_ok(asked)).await {
+    match tokio::time::timeout(WAIT_MAX, select_ok(requests)).await {
         Ok(answer) => answer.map(|(copy, _)| copy),
         Err(_elapsed) => Err(SILENT.to_owned()),
     }
 }
 
 async fn ask_node<N: NodeHandle>(
-    http: &HttpApi<N>,
+    console: &Console<N>,
     node: NodeId,
     question: &KeyQuestion,
 ) -> Result<KeyCopy, String> {
     // The nodes of `sterna dev` are in this process. So its user sees both sides of an emulated cut.
-    if let Some(playground) = &http.settings.playground {
+    if let Some(playground) = &console.playground {
         let node = playground.node(node).ok_or("its nodes are stopped")?;
         return question.answer(&node).await;
     }
     let question = Question::Key(question.clone());
-    let answer = ask(http, node, &question, WAIT_MAX).await;
+    let answer = ask(console, node, &question, WAIT_MAX).await;
     answer.map(|it| it.value).map_err(|why| match why {
         NoAnswer::Unreachable => SILENT.to_owned(),
         NoAnswer::EarlierRelease | NoAnswer::Failed(_) => why.to_string(),

@@ -1,32 +1,21 @@
-//! Serves the files of the console, which are in the binary. They hold no data, so they need no token.
-
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
+//! Serves the files of the console, which hold no data and so need no token, and parses the requests of its key browser.
 
 use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::Response;
-use xxhash_rust::xxh3::xxh3_64;
+use bytes::Bytes;
+use sterna_core::Listed;
 
-use crate::api::Caller;
-use crate::http::json::with_type;
-use crate::http::problem::{Code, Problem};
-use crate::http::web_pages::refuse_foreign;
+use crate::api::{Caller, NodeHandle, RequestContext};
+use crate::console::{FILES, inspect};
 
-/// The files in `assets`, from `build.rs`.
-const ASSETS: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
-
-/// Files with other endings are not served.
-const TYPES: [(&str, &str); 7] = [
-    (".html", "text/html; charset=utf-8"),
-    (".css", "text/css; charset=utf-8"),
-    (".js", "text/javascript; charset=utf-8"),
-    (".json", "application/json"),
-    (".svg", "image/svg+xml"),
-    (".png", "image/png"),
-    (".txt", "text/plain; charset=utf-8"),
-];
+use super::http_api::HttpApi;
+use super::json::{json, with_type};
+use super::list::{ListParameters, page_response};
+use super::path::{bad_query, decode, decode_name, parse_database, query_bytes};
+use super::problem::{Code, Problem};
+use super::web_pages::refuse_foreign;
 
 const HEADERS: [(&str, &str); 6] = [
     (
@@ -42,33 +31,8 @@ const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-cache"),
 ];
 
-struct File {
-    bytes: &'static [u8],
-    content_type: &'static str,
-    etag: String,
-}
-
-static FILES: LazyLock<BTreeMap<&str, File>> = LazyLock::new(|| {
-    let files = ASSETS.iter().filter_map(|&(name, bytes)| {
-        let &(_, content_type) = TYPES.iter().find(|(ending, _)| name.ends_with(ending))?;
-        let etag = format!("\"{:016x}\"", xxh3_64(bytes));
-        Some((
-            name,
-            File {
-                bytes,
-                content_type,
-                etag,
-            },
-        ))
-    });
-    files.collect()
-});
-
 /// Serves a file of the console, or redirects a browser from `/` to it. `None` for any other request.
-pub(in crate::http) fn answer(
-    request: &Parts,
-    caller: &Caller,
-) -> Option<Result<Response, Problem>> {
+pub(super) fn serve_page(request: &Parts, caller: &Caller) -> Option<Result<Response, Problem>> {
     if ![Method::GET, Method::HEAD].contains(&request.method) {
         return None;
     }
@@ -115,4 +79,39 @@ fn file(name: &str, request: &Parts, caller: &Caller) -> Result<Response, Proble
 fn has(request: &Parts, name: &HeaderName, text: &str) -> bool {
     let mut values = request.headers.get_all(name).iter();
     values.any(|value| value.to_str().is_ok_and(|value| value.contains(text)))
+}
+
+/// `GET /v1/keys/{keyspace}`.
+pub(super) async fn search<N: NodeHandle>(
+    http: &HttpApi<N>,
+    uri: &Uri,
+    request: RequestContext<'_>,
+) -> Result<Response, Problem> {
+    http.api.check_inspection_version()?;
+    let parameters = ListParameters::parse(&http.api, uri, Listed::Keys, &request)?;
+    let page = inspect::search(&http.api, parameters.query, parameters.database, &request);
+    Ok(page_response(http, page.await?, &request))
+}
+
+/// `GET /v1/keys/{keyspace}/{key}`. Both segments are still percent-encoded.
+pub(super) async fn compare<N: NodeHandle>(
+    http: &HttpApi<N>,
+    caller: &Caller,
+    keyspace: &str,
+    key: &str,
+    uri: &Uri,
+) -> Result<Response, Problem> {
+    let keyspace = http.api.keyspace(&decode_name(keyspace)?)?;
+    let key = Bytes::from(decode(key)?.into_owned());
+    inspect::check_comparison(&http.api, caller, &key)?;
+    let mut database = 0;
+    for (name, value) in query_bytes(uri)? {
+        if name != "database" {
+            let message = format!("unknown parameter `{name}`: this route takes database");
+            return Err(bad_query(message));
+        }
+        database = parse_database(&value, keyspace)?;
+    }
+    let comparison = inspect::compare(&http.console, keyspace, database, key).await;
+    Ok(json(&comparison))
 }

@@ -1,0 +1,109 @@
+//! The console's requests between nodes. The asking node has already checked its caller's permissions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sterna_core::{Duration, KeyspaceId, NodeId};
+use sterna_wire::Blob;
+
+use crate::api::{Api, KeyCopy, NodeHandle};
+use crate::node::{Answered, NoAnswer};
+
+use super::Console;
+use super::recorder::Recorder;
+use super::report::{Report, keyspace_reports};
+
+/// How many questions a node answers concurrently.
+const CONCURRENT_MAX: usize = 32;
+/// The timeout of the read at a replica.
+const READ_TIME_MAX: Duration = Duration::from_millis(700);
+
+/// A question may be delivered more than once, so it must have no side effects.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Question {
+    /// The state of the node, with its samples after `after_ms`.
+    Report { after_ms: u64 },
+    /// The leaders, sizes and busiest keys that the node knows.
+    Keyspaces,
+    /// The copy of a key in the node's region.
+    Key(KeyQuestion),
+}
+
+/// Asks a node for its region's copy of a key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct KeyQuestion {
+    pub(super) keyspace: KeyspaceId,
+    /// The key in its stored form.
+    pub(super) key: Blob,
+}
+
+impl KeyQuestion {
+    /// Reads the key through `node`.
+    pub(super) async fn answer(&self, node: &impl NodeHandle) -> Result<KeyCopy, String> {
+        let read = KeyCopy::read(node, self.keyspace, self.key.0.clone(), READ_TIME_MAX);
+        Ok(read.await?)
+    }
+}
+
+/// Asks a node, which may be this one.
+pub(super) async fn ask<N: NodeHandle, T: DeserializeOwned>(
+    console: &Console<N>,
+    node: NodeId,
+    question: &Question,
+    timeout: Duration,
+) -> Result<Answered<T>, NoAnswer> {
+    let question = encode(question).map_err(NoAnswer::Failed)?;
+    let Answered { value, via } = if node == console.api.node.node() {
+        let answer = answer(&console.api, &console.state.recorder, &question);
+        let answer = tokio::time::timeout(timeout, answer).await;
+        let answer = answer.map_err(|_elapsed| NoAnswer::Unreachable)?;
+        Answered {
+            value: answer.map_err(NoAnswer::Failed)?,
+            via: None,
+        }
+    } else {
+        console.api.node.ask(node, question, timeout).await?
+    };
+    let value = serde_json::from_slice(&value).map_err(|error| {
+        NoAnswer::Failed(format!("its answer is that of another release: {error}"))
+    })?;
+    Ok(Answered { value, via })
+}
+
+/// Answers the questions of other nodes for as long as it is polled.
+pub(super) async fn answer_all<N: NodeHandle>(api: Api<N>, recorder: &Recorder) {
+    let questions = stream::unfold(Arc::new(api), |api| async move {
+        let question = api.node.next_question().await?;
+        let api = api.refreshed().map_or(api, Arc::new);
+        Some(((question, Arc::clone(&api)), api))
+    });
+    let answering = questions.for_each_concurrent(CONCURRENT_MAX, |(question, api)| async move {
+        let answer = answer(&api, recorder, &question.body).await;
+        api.node.answer(&question, answer);
+    });
+    answering.await;
+}
+
+/// The answer of this node as JSON, or why it has none.
+async fn answer<N: NodeHandle>(
+    api: &Api<N>,
+    recorder: &Recorder,
+    question: &[u8],
+) -> Result<Bytes, String> {
+    let question = serde_json::from_slice(question)
+        .map_err(|error| format!("its release does not know the question: {error}"))?;
+    match question {
+        Question::Report { after_ms } => encode(&Report::new(api, recorder, after_ms)),
+        Question::Keyspaces => encode(&keyspace_reports(api).await),
+        Question::Key(key) => encode(&key.answer(&api.node).await?),
+    }
+}
+
+fn encode<T: Serialize>(value: &T) -> Result<Bytes, String> {
+    let json = serde_json::to_vec(value);
+    json.map(Bytes::from).map_err(|error| error.to_string())
+}
