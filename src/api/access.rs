@@ -113,8 +113,8 @@ impl Caller {
             return Err(forbidden(format!("the token `{name}` does not allow this")));
         }
         match (&token.keyspace, keyspace) {
-            (Some(own), Some(wanted)) if own != wanted => {
-                Err(forbidden(format!("the token is for keyspace `{own}`")))
+            (Some(allowed), Some(wanted)) if allowed != wanted => {
+                Err(forbidden(format!("the token is for keyspace `{allowed}`")))
             }
             _ => Ok(()),
         }
@@ -136,16 +136,16 @@ impl Caller {
     /// Narrows `prefix` to the token's prefix if the latter begins with it.
     pub(crate) fn narrow(&self, prefix: Bytes) -> Bytes {
         if let Self::Token(_, token) = self
-            && let Some(own) = &token.prefix
-            && own.as_bytes().starts_with(&prefix)
+            && let Some(allowed) = &token.prefix
+            && allowed.as_bytes().starts_with(&prefix)
         {
-            return own.clone().into();
+            return allowed.clone().into();
         }
         prefix
     }
 
     /// The caller's token, if it has a rate limit.
-    pub(super) fn limited(&self) -> Option<&AccessToken> {
+    pub(super) fn limited_token(&self) -> Option<&AccessToken> {
         match self {
             Self::Token(_, token)
                 if token.requests_per_second.is_some() || token.bytes_per_second.is_some() =>

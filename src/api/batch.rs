@@ -7,12 +7,8 @@ use futures_util::stream::{self, Stream, StreamExt as _};
 use sterna_core::{Data, ReadWhat, Session, Unavailable, Written};
 use tokio::time::Instant;
 
-use super::client_write::ClientWrite;
-use super::error::Error;
-use super::node_handle::NodeHandle;
-use super::operations::Api;
 use super::outcome::unavailable;
-use super::request::RequestContext;
+use super::{Api, ClientWrite, Error, NodeHandle, RequestContext};
 
 /// Concurrent reads of one batch. Their values are in memory before they are counted.
 const CONCURRENT_READS: usize = 32;

@@ -28,6 +28,20 @@ impl Budget {
         permit.map_err(|_full| Self::refusal())
     }
 
+    /// Reserves bytes in addition to those that `permit` holds.
+    pub(crate) fn reserve_more(
+        &self,
+        permit: &mut Option<OwnedSemaphorePermit>,
+        bytes: usize,
+    ) -> Result<(), Error> {
+        let more = self.reserve(bytes)?;
+        match permit {
+            Some(permit) => permit.merge(more),
+            None => *permit = Some(more),
+        }
+        Ok(())
+    }
+
     /// Refuses bytes that would not fit now, without reserving anything.
     pub(crate) fn check(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.free.available_permits() {

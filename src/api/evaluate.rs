@@ -8,27 +8,23 @@ use sterna_dispatch::replies_of;
 use crate::metrics::Op;
 use crate::placement::{Keyspace, MergePolicy, Permission};
 
-use super::access::Caller;
-use super::error::{Error, ErrorKind};
-use super::node_handle::NodeHandle;
-use super::operations::Api;
-use super::request::RequestContext;
+use super::{Api, Caller, Error, ErrorKind, NodeHandle, RequestContext};
 
 impl<N: NodeHandle> Api<N> {
     /// The Redis keyspace of a caller: the one that its token names, or else the first in the topology.
     pub(crate) fn redis_keyspace(&self, caller: &Caller) -> Option<&Keyspace> {
-        let own = caller.own_keyspace();
+        let name = caller.token_keyspace();
         self.topology.keyspaces.iter().find(|keyspace| {
-            keyspace.merge == MergePolicy::Redis && own.is_none_or(|own| own == keyspace.name)
+            keyspace.merge == MergePolicy::Redis && name.is_none_or(|name| name == keyspace.name)
         })
     }
 
     /// The Redis keyspace of a caller, or an error that explains why it has none.
     pub(crate) fn keyspace_for_commands(&self, caller: &Caller) -> Result<&Keyspace, Error> {
         self.redis_keyspace(caller).ok_or_else(|| {
-            let message = match caller.own_keyspace() {
-                Some(own) => format!("the token is for keyspace `{own}`, which is not for Redis clients"),
-                None if !Feature::Redis.is_in(self.node.revision().cluster_version) => "the cluster has no keyspace for Redis clients, and its cluster version allows none: type `sterna upgrade finish`".to_owned(),
+            let message = match caller.token_keyspace() {
+                Some(name) => format!("the token is for keyspace `{name}`, which is not for Redis clients"),
+                None if !self.supports(Feature::Redis) => "the cluster has no keyspace for Redis clients, and its cluster version allows none: type `sterna upgrade finish`".to_owned(),
                 None => "the cluster has no keyspace for Redis clients: add one with merge = \"redis\" to its topology".to_owned(),
             };
             Error::new(ErrorKind::NoKeyspace, message)
@@ -42,7 +38,7 @@ impl<N: NodeHandle> Api<N> {
         batch: CommandBatch,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Reply>, Error> {
-        let operation = if Feature::Tasks.is_in(self.node.revision().cluster_version) {
+        let operation = if self.supports(Feature::Tasks) {
             Operation::Task(partition, Box::new(Task::commands(batch)))
         } else {
             Operation::Evaluate(Box::new(batch))
@@ -67,7 +63,7 @@ impl<N: NodeHandle> Api<N> {
 }
 
 impl Caller {
-    fn own_keyspace(&self) -> Option<&str> {
+    fn token_keyspace(&self) -> Option<&str> {
         match self {
             Self::Token(_, token) => token.keyspace.as_deref(),
             Self::Anybody | Self::Unauthenticated(_) | Self::Admin(_) => None,
@@ -75,7 +71,7 @@ impl Caller {
     }
 
     /// The permissions of the commands that restore this caller's change records. They may read: the caller gets none of their data.
-    pub(crate) fn batch_access(&self) -> Access {
+    pub(super) fn restore_access(&self) -> Access {
         Access {
             is_write_only: false,
             ..self.command_access()

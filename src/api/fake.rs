@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use sterna_core::evaluation::Evaluate as _;
 use sterna_core::node::{
-    self, Applier, DiskId, Input, Node as Rules, NodeConfig, Output, Present, ProcessId,
-    Publication, RegionView, RequestId, SettledReport, Stages, StoreOp, Topic, TopicKind, View,
+    self, Applier, DiskId, Input, Node, NodeConfig, Output, Present, ProcessId, Publication,
+    RegionView, RequestId, SettledReport, StoreOp, Topic, TopicKind, View,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::Size;
@@ -55,7 +55,7 @@ pub(crate) struct Fake {
 }
 
 struct MemoryNode {
-    rules: Rules,
+    core: Node,
     applier: Applier,
     evaluator: Evaluator,
     store: Memory,
@@ -88,9 +88,9 @@ impl MemoryNode {
             time: Time(0),
             wall: Wall(1_000_000),
         };
-        let (rules, applier) = Rules::open(present, config, &store).unwrap();
+        let (core, applier) = Node::open(present, config, &store).unwrap();
         Self {
-            rules,
+            core,
             applier,
             evaluator: Evaluator::default(),
             store,
@@ -133,9 +133,9 @@ impl MemoryNode {
                 time: self.time,
                 wall,
             };
-            self.rules.step(present, input);
+            self.core.step(present, input);
             let mut work = Vec::new();
-            for output in self.rules.flush(present) {
+            for output in self.core.flush(present) {
                 match output {
                     Output::Reply(found, outcome) if found == id => answer = Some(outcome),
                     Output::WriteLog(partition, write) => {
@@ -146,10 +146,10 @@ impl MemoryNode {
                         let answer = node::answer(partition, PARTITIONS, query, &self.store);
                         inputs.push_back(Input::Answered(number, partition, answer));
                     }
-                    Output::Evaluate(number, partition, batch) => {
+                    Output::Evaluate(number, partition, round) => {
                         let found = self
                             .evaluator
-                            .evaluate(partition, number, *batch, &self.store);
+                            .evaluate(partition, number, *round, &self.store);
                         let found = found.unwrap();
                         inputs.push_back(Input::Evaluated(number, partition, found));
                     }
@@ -261,29 +261,18 @@ impl NodeHandle for Arc<Fake> {
             complete_until: BTreeMap::from([(partition, Wall(1_764_000_000_123_456))]),
         };
         Arc::new(View {
-            live_bytes: BTreeMap::new(),
-            evicted: BTreeMap::new(),
-            lowest_version: None,
             partitions: 8,
             with_leader: 7,
-            strong_unavailable: 0,
-            is_isolated: false,
-            strong_elsewhere: [].into(),
-            strong_incomplete: [].into(),
-            silent: BTreeSet::new(),
             leading: 6,
-            moving: 0,
             settled: SettledReport {
                 epoch: 0,
                 partitions: BTreeSet::from([partition]),
             },
             leaders: BTreeMap::from([(partition, NodeId::of("eu-1"))]),
-            steady_leaders: BTreeMap::new(),
             metadata_version: Some(3),
-            stages: Stages::default(),
             requests: 1,
             regions: BTreeMap::from([(RegionId::of("eu"), eu)]),
-            lost: BTreeMap::new(),
+            ..View::default()
         })
     }
 

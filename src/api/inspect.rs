@@ -12,13 +12,11 @@ use sterna_wire::{Blob, Utc};
 
 use crate::placement::{Keyspace, MergePolicy, Topology};
 
-use super::error::{Error, ErrorKind};
-use super::node_handle::NodeHandle;
-use super::operations::Api;
 use super::outcome::region_name;
+use super::{Api, Error, NodeHandle};
 
 /// Limit of the bytes shown of an element, for its name and values together.
-const PART_BYTES_MAX: usize = 1 << 10;
+const ELEMENT_BYTES_MAX: usize = 1 << 10;
 /// Limit of the names and values shown of a stream entry.
 const ENTRY_TEXTS_MAX: usize = 64;
 /// The id of the record that holds a stream's last id. That record is not an entry.
@@ -103,13 +101,7 @@ struct Share {
 impl<N: NodeHandle> Api<N> {
     /// Refuses to inspect or search keys while the cluster version admits nodes that cannot do that.
     pub(crate) fn check_inspection_version(&self) -> Result<(), Error> {
-        if Feature::Inspection.is_in(self.node.revision().cluster_version) {
-            return Ok(());
-        }
-        Err(Error::new(
-            ErrorKind::Unavailable,
-            "this cluster still lets nodes of earlier releases take part, which cannot show keys of all types. If there are none, type `sterna upgrade finish`",
-        ))
+        self.require(Feature::Inspection, "cannot show keys of all types")
     }
 }
 
@@ -171,9 +163,9 @@ impl KeyCopy {
         let key_type = first.map(|first| type_name(keyspace, &first.element).to_owned());
         let parts = found.elements.iter();
         let mut parts: Vec<_> = parts
-            .map(|part| ElementPreview::new(part, keyspace, topology))
+            .map(|element| ElementPreview::new(element, keyspace, topology))
             .collect();
-        parts.retain(|part| part.id.as_deref() != Some(NO_ENTRY));
+        parts.retain(|element| element.id.as_deref() != Some(NO_ENTRY));
         let conflicts = found.conflicts.iter().map(|version| {
             let mut lost = ElementPreview::default();
             match &version.value {
@@ -231,49 +223,55 @@ impl ElementPreview {
     }
 
     fn set_content(&mut self, content: Content) {
-        let (mut room, mut is_cut) = (PART_BYTES_MAX, false);
-        let mut short = |text: &Bytes| {
-            let shown = beginning(text, room);
-            is_cut |= shown.len() < text.len();
-            room -= shown.len();
-            Blob(shown)
+        let (mut bytes_left, mut is_cut) = (ELEMENT_BYTES_MAX, false);
+        let mut shorten = |text: &Bytes| {
+            let visible = truncate(text, bytes_left);
+            is_cut |= visible.len() < text.len();
+            bytes_left -= visible.len();
+            Blob(visible)
         };
         let mut value = None;
         match content {
             Content::Value(text) => value = Some(text),
             Content::Siblings(all) => value = all.into_iter().next(),
             Content::Counter(sum) => self.counter = Some(sum),
-            Content::Field(name, text) => (self.field, value) = (Some(short(&name)), Some(text)),
+            Content::Field(name, text) => (self.field, value) = (Some(shorten(&name)), Some(text)),
             Content::FieldCounter(name, sum) => {
-                (self.field, self.counter) = (Some(short(&name)), Some(sum));
+                (self.field, self.counter) = (Some(shorten(&name)), Some(sum));
             }
-            Content::Member(name) => self.member = Some(short(&name)),
+            Content::Member(name) => self.member = Some(shorten(&name)),
             Content::Score(name, score) => {
-                (self.member, self.score) = (Some(short(&name)), Some(score));
+                (self.member, self.score) = (Some(shorten(&name)), Some(score));
             }
             Content::Item(at, text) => (self.at, value) = (Some(at), Some(text)),
             Content::Entry(id, texts, _) => {
                 (self.id, self.origin) = (Some(id.id), id.origin);
-                self.entry = Some(texts.iter().take(ENTRY_TEXTS_MAX).map(&mut short).collect());
+                self.entry = Some(
+                    texts
+                        .iter()
+                        .take(ENTRY_TEXTS_MAX)
+                        .map(&mut shorten)
+                        .collect(),
+                );
                 self.is_cut = texts.len() > ENTRY_TEXTS_MAX;
             }
             Content::Group(name, texts) => {
-                (self.group, self.part) = (Some(short(&name.group)), Some(short(&name.part)));
-                self.state = Some(texts.iter().map(&mut short).collect());
+                (self.group, self.part) = (Some(shorten(&name.group)), Some(shorten(&name.part)));
+                self.state = Some(texts.iter().map(&mut shorten).collect());
             }
         }
         self.bytes = value.as_ref().map(Bytes::len);
-        self.value = value.as_ref().map(short);
+        self.value = value.as_ref().map(shorten);
         self.is_cut |= is_cut;
     }
 }
 
 /// The type of a key, judged by its first element.
-pub(crate) fn type_name(keyspace: &Keyspace, part: &Element) -> &'static str {
+pub(crate) fn type_name(keyspace: &Keyspace, element: &Element) -> &'static str {
     let is_redis = keyspace.merge == MergePolicy::Redis;
-    match KeyType::of(part) {
+    match KeyType::of(element) {
         Some(KeyType::String) | None if is_redis => "string",
-        Some(KeyType::String) if *part == Element::Counter => "counter",
+        Some(KeyType::String) if *element == Element::Counter => "counter",
         Some(KeyType::String) | None => "value",
         Some(KeyType::Hash) if is_redis => "hash",
         Some(KeyType::Hash) => "map",
@@ -289,9 +287,9 @@ fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
     let written = found.version.as_ref().and_then(|it| it.value.clone());
     let added = found.added.as_ref().map(|added| added.whole);
     if keyspace.merge == MergePolicy::Redis {
-        let shown = VisibleValue::object(written, found.added.clone(), None);
+        let visible = VisibleValue::object(written, found.added.clone(), None);
         let record = RecordKey::new(Bytes::new(), found.element.clone());
-        return sterna_evaluator::change_record_of(&record, shown)?
+        return sterna_evaluator::change_record_of(&record, visible)?
             .content()
             .cloned();
     }
@@ -313,7 +311,7 @@ fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
 }
 
 /// Truncates to `bytes_max` bytes, but never inside a UTF-8 character.
-fn beginning(text: &Bytes, bytes_max: usize) -> Bytes {
+fn truncate(text: &Bytes, bytes_max: usize) -> Bytes {
     if text.len() <= bytes_max {
         return text.clone();
     }

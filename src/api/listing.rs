@@ -9,12 +9,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::metrics::Op;
-use crate::placement::MergePolicy;
 
-use super::error::{Error, ErrorKind};
-use super::node_handle::NodeHandle;
-use super::operations::Api;
-use super::request::RequestContext;
+use super::objects::has_evaluator;
+use super::{Api, Error, NodeHandle, RequestContext};
 
 /// A page ends when its items have this many bytes. Their text is a few times as long at most.
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -89,7 +86,7 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
         convert: impl Fn(Bytes, ListItem) -> Option<(T, usize)>,
     ) -> Result<Listing<T>, Error> {
-        let is_plain = query.is_plain() && request.keyspace.merge != MergePolicy::Redis;
+        let is_plain = query.is_plain() && !has_evaluator(request.keyspace);
         let is_other_cursor = match &query.cursor.after {
             Some(After::Record(_)) => !is_plain,
             Some(After::Position(_)) => is_plain,
@@ -98,14 +95,12 @@ impl<N: NodeHandle> Api<N> {
         if is_other_cursor {
             return Err(Error::bad_cursor());
         }
-        if !is_plain && !Feature::ListKeys.is_in(self.node.revision().cluster_version) {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                "this cluster still lets nodes of earlier releases take part, which cannot list by prefix, nor counters, sets and maps. If there are none, type `sterna upgrade finish`",
-            ));
+        if !is_plain {
+            let lack = "cannot list by prefix, nor counters, sets and maps";
+            self.require(Feature::ListKeys, lack)?;
         }
         let permit = self.budget.reserve(PAGE_BYTES_MAX)?;
-        let partitions = request.keyspace.partition_count(self.topology.partitions);
+        let partitions = self.partition_count(request.keyspace);
         let mut session = request.session.clone();
         let (mut items, mut bytes) = (Vec::new(), 0);
         let mut next = Some(query.cursor.clone());
@@ -122,8 +117,8 @@ impl<N: NodeHandle> Api<N> {
                 ..request.clone()
             };
             let index = cursor.index;
-            let left = (query.limit - items.len(), PAGE_BYTES_MAX - bytes);
-            let operation = query.operation(cursor, left, is_plain);
+            let (limit, bytes_max) = (query.limit - items.len(), PAGE_BYTES_MAX - bytes);
+            let operation = query.operation(cursor, limit, bytes_max, is_plain);
             let (data, seen) = match self.read(Op::List, operation, &page_request).await {
                 Ok(answer) => answer,
                 // Return what was found. If the error persists, the next page reports it.
@@ -203,7 +198,8 @@ impl ListingQuery {
     fn operation(
         &self,
         cursor: Cursor,
-        (limit, bytes_max): (usize, usize),
+        limit: usize,
+        bytes_max: usize,
         is_plain: bool,
     ) -> Operation {
         let index = cursor.index;

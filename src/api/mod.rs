@@ -43,8 +43,7 @@ pub(crate) use node_handle::NodeHandle;
 pub(crate) use operations::Api;
 pub(crate) use outcome::region_name;
 pub(crate) use request::{
-    DURATION_MAX, OptionNames, RequestContext, RequestOptions, TIMEOUT_MAX, micros,
+    DURATION_MAX, OptionNames, RequestContext, RequestOptions, TIMEOUT_MAX, micros, millis,
 };
 pub(crate) use session_token::SessionTokens;
-pub(crate) use sizes::{check_sizes, too_many_parts};
-pub(crate) use sterna_evaluator::parse_integer as integer;
+pub(crate) use sizes::{check_sizes, too_many_elements};

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sterna_core::{
-    Collection, Consistency, Data, Duration, Listed, Operation, Outcome, ReadWhat, RegionId,
-    Session, Unavailable, Written,
+    Collection, Consistency, Data, Duration, Feature, Listed, Operation, Outcome, ReadWhat,
+    RegionId, Session, Unavailable, Written,
 };
 use tokio::time::Instant;
 
 use crate::metrics::{Metrics, Op, ScrapeData};
 use crate::net::AdminCertificate;
 use crate::node::{DiskShortage, NotReady};
-use crate::placement::{Keyspace, MergePolicy, Topology};
+use crate::placement::{Keyspace, Topology};
 
 use super::access::{Caller, Need};
 use super::audit::AuditLog;
@@ -21,10 +21,11 @@ use super::budget::Budget;
 use super::client_write::{ClientWrite, write_label};
 use super::error::{Error, ErrorKind};
 use super::node_handle::NodeHandle;
+use super::objects::has_evaluator;
 use super::outcome::{WriteKind, no_majority, outcome_error, outcome_label, unavailable};
 use super::rates::Rates;
 use super::request::{RequestContext, RequestOptions};
-use super::sizes::check_parts;
+use super::sizes::check_elements;
 
 /// Executes the requests of clients, with one version of the topology. All clones share limits and metrics.
 #[derive(Clone, Debug)]
@@ -97,6 +98,22 @@ impl<N: NodeHandle> Api<N> {
             let message = format!("no keyspace `{name}`: use one of {}", known.join(", "));
             Error::new(ErrorKind::NoKeyspace, message)
         })
+    }
+
+    /// Whether the cluster version includes a feature.
+    pub(super) fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.node.revision().cluster_version)
+    }
+
+    /// Refuses a request unless the cluster version includes a feature. `lack` says what earlier releases cannot do.
+    pub(super) fn require(&self, feature: Feature, lack: &str) -> Result<(), Error> {
+        if self.supports(feature) {
+            return Ok(());
+        }
+        let message = format!(
+            "this cluster still lets nodes of earlier releases take part, which {lack}. If there are none, type `sterna upgrade finish`"
+        );
+        Err(Error::new(ErrorKind::Unavailable, message))
     }
 
     /// The number of partitions of a keyspace.
@@ -172,12 +189,12 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Result<(Written, Session), Error> {
         request.caller.check_key(&write.key)?;
-        check_parts(&self.topology.limits, &write.op)?;
+        check_elements(&self.topology.limits, &write.op)?;
         self.metrics
             .busiest
             .count(request.keyspace.id, || [&write.key]);
         let label = write_label(&write.op);
-        if request.keyspace.merge == MergePolicy::Redis {
+        if has_evaluator(request.keyspace) {
             return Box::pin(self.write_object(label, write, request)).await;
         }
         let ttl = write.ttl(request.keyspace);
@@ -230,7 +247,7 @@ impl<N: NodeHandle> Api<N> {
         // Any replica can list the keys of all types, without an evaluator.
         let is_search =
             matches!(&operation, Operation::ListKeys { query, .. } if query.listed == Listed::Keys);
-        if request.keyspace.merge == MergePolicy::Redis && !is_search {
+        if has_evaluator(request.keyspace) && !is_search {
             return Box::pin(self.read_object(op, operation, request)).await;
         }
         let outcome = self.call(op, operation, request).await;

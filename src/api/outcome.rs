@@ -10,7 +10,7 @@ use crate::placement::{Keyspace, Topology};
 
 use super::error::{Error, ErrorKind};
 use super::request::{OptionNames, RequestContext};
-use super::sizes::{key_too_long, too_many_parts, value_too_long};
+use super::sizes::{key_too_long, too_many_elements, value_too_long};
 
 /// The kinds of writes whose errors need different advice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -173,7 +173,7 @@ fn refused(refusal: Refusal, request: &RequestContext<'_>, topology: &Topology) 
             )
         }
         Refusal::ValueSize => value_too_long(limits),
-        Refusal::TooManyParts => too_many_parts(limits),
+        Refusal::TooManyParts => too_many_elements(limits),
         Refusal::Consistency => Error::new(
             ErrorKind::BadLevel,
             "conditions are checked within one region: use `regional` instead of `all_regions`",

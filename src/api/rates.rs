@@ -19,7 +19,7 @@ pub(crate) struct Rates(Mutex<BTreeMap<String, [Option<Instant>; 2]>>);
 impl Rates {
     /// Counts a request, or refuses it.
     pub(crate) fn count_request(&self, caller: &Caller) -> Result<(), Error> {
-        let Some(token) = caller.limited() else {
+        let Some(token) = caller.limited_token() else {
             return Ok(());
         };
         let now = Instant::now();
@@ -37,7 +37,7 @@ impl Rates {
 
     /// Counts the bytes of a request and its response.
     pub(crate) fn count_bytes(&self, caller: &Caller, bytes: u64) {
-        if let Some(token) = caller.limited() {
+        if let Some(token) = caller.limited_token() {
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let [_requests, filled] = all.entry(token.hash.clone()).or_default();
             fill(filled, Instant::now(), token.bytes_per_second, bytes);
@@ -48,7 +48,7 @@ impl Rates {
 impl Caller {
     /// Whether the caller's token limits its bytes per second.
     pub(crate) fn has_byte_rate(&self) -> bool {
-        self.limited()
+        self.limited_token()
             .is_some_and(|token| token.bytes_per_second.is_some())
     }
 }
@@ -62,21 +62,16 @@ fn fill(empty_at: &mut Option<Instant>, now: Instant, limit: Option<u32>, count:
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
-    use crate::placement::{AccessToken, Permission};
+    use crate::placement::AccessToken;
 
     use super::*;
 
     fn token(hash: &str, requests_per_second: Option<u32>) -> Caller {
         let token = AccessToken {
             hash: hash.to_owned(),
-            permissions: BTreeSet::from([Permission::Read]),
-            keyspace: None,
-            prefix: None,
-            expires_ms: None,
             requests_per_second,
-            bytes_per_second: None,
+            ..AccessToken::default()
         };
         Caller::Token("shop".to_owned(), Box::new(token))
     }

@@ -103,6 +103,14 @@ impl<'a> RequestContext<'a> {
         }
     }
 
+    /// A copy with the consistency level `regional`.
+    pub(super) fn regional(&self) -> Self {
+        Self {
+            consistency: Some(Consistency::Regional),
+            ..self.clone()
+        }
+    }
+
     pub(super) fn to_request(&self, operation: Operation) -> Request {
         Request {
             region: None,
@@ -119,4 +127,8 @@ impl<'a> RequestContext<'a> {
 
 pub(crate) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

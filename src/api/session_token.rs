@@ -30,8 +30,8 @@ impl SessionTokens {
 
     /// The token, in ASCII.
     pub(crate) fn encode(&self, session: &Session) -> Option<Bytes> {
-        let form = codec::encode(VERSION, session).ok()?;
-        let raw = [self.checksum(&form).as_slice(), &form].concat();
+        let payload = codec::encode(VERSION, session).ok()?;
+        let raw = [self.checksum(&payload).as_slice(), &payload].concat();
         Some(URL_SAFE_NO_PAD.encode(raw).into())
     }
 
@@ -50,15 +50,15 @@ impl SessionTokens {
             return None;
         }
         let raw = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (checksum, form) = raw.split_first_chunk::<CHECKSUM_BYTES>()?;
-        if *checksum != self.checksum(form) {
+        let (checksum, payload) = raw.split_first_chunk::<CHECKSUM_BYTES>()?;
+        if *checksum != self.checksum(payload) {
             return None;
         }
-        codec::decode(VERSION, form).ok()
+        codec::decode(VERSION, payload).ok()
     }
 
-    fn checksum(&self, form: &[u8]) -> [u8; CHECKSUM_BYTES] {
-        let [a, b, c, d, ..] = xxh3_64_with_seed(form, self.seed).to_be_bytes();
+    fn checksum(&self, payload: &[u8]) -> [u8; CHECKSUM_BYTES] {
+        let [a, b, c, d, ..] = xxh3_64_with_seed(payload, self.seed).to_be_bytes();
         [a, b, c, d]
     }
 }

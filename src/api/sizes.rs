@@ -19,9 +19,9 @@ pub(crate) fn check_sizes(limits: &Limits, key: &[u8], value_bytes: usize) -> Re
 }
 
 /// Checks the number of members or fields of a write, and the lengths of their names.
-pub(super) fn check_parts(limits: &Limits, op: &WriteOp) -> Result<(), Error> {
+pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error> {
     if op.elements() > limits.parts_max {
-        return Err(too_many_parts(limits));
+        return Err(too_many_elements(limits));
     }
     let check = |name: &Bytes| check_name(limits, name);
     match op {
@@ -58,7 +58,7 @@ pub(super) fn check_name(limits: &Limits, name: &[u8]) -> Result<(), Error> {
     }
 }
 
-pub(crate) fn too_many_parts(limits: &Limits) -> Error {
+pub(crate) fn too_many_elements(limits: &Limits) -> Error {
     let parts_max = limits.parts_max;
     Error::new(
         ErrorKind::TooManyParts,

@@ -11,11 +11,9 @@ use tokio::time::Instant;
 use crate::metrics::{Op, OutcomeLabel};
 use crate::placement::Keyspace;
 
-use super::error::Error;
-use super::node_handle::NodeHandle;
-use super::operations::Api;
 use super::outcome::{outcome_label, plain_error};
 use super::request::TIMEOUT_ALL_REGIONS;
+use super::{Api, Error, NodeHandle};
 
 /// Partitions asked at the same time.
 const CONCURRENCY: usize = 64;

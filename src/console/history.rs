@@ -13,7 +13,7 @@ use super::recorder::{STEP_MS, STEPS, Sample, per_second, rounded};
 use super::survey::{self, Survey};
 
 /// By this long after the end of a step, every node has taken its sample.
-const SETTLED_MS: u64 = 500;
+const SAMPLE_DELAY_MS: u64 = 500;
 
 /// `GET /v1/cluster/history`.
 #[derive(Serialize)]
@@ -45,7 +45,7 @@ struct TrafficHistory {
 
 pub(crate) async fn history<N: NodeHandle>(console: &Console<N>) -> impl Serialize {
     let survey = survey::current(console).await;
-    let last = survey.at_ms.saturating_sub(SETTLED_MS) / STEP_MS;
+    let last = survey.at_ms.saturating_sub(SAMPLE_DELAY_MS) / STEP_MS;
     let steps = last.saturating_sub(STEPS - 1)..=last;
     let at_ms: Vec<u64> = steps.map(|step| step * STEP_MS).collect();
     let regions = console.api.topology.regions.iter();

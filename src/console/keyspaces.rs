@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use serde::Serialize;
-use sterna_core::{KeyspaceId, NodeId, PartitionId, RegionId};
+use sterna_core::{KeyspaceId, NodeId, RegionId};
 use sterna_evaluator::client_key;
 use sterna_wire::Blob;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
-use crate::api::{Caller, Need, NodeHandle, region_name};
+use crate::api::{Caller, Need, NodeHandle, millis, region_name};
 use crate::metrics::{CacheStats, Lookups};
 use crate::placement::{Keyspace, MergePolicy};
 
 use super::Console;
 use super::cluster::Cluster;
 use super::questions::{Question, ask};
-use super::recorder::{millis, rounded};
+use super::recorder::rounded;
 use super::report::{BusyKey, KeyspaceReport};
 use super::strong::StrongRegion;
-use super::survey::{self, ANSWER_TIMEOUT, CURRENT_FOR};
+use super::survey::{self, ANSWER_TIMEOUT, CACHE_TTL};
 
 /// How many of a keyspace's busiest keys are shown.
 const BUSIEST_SHOWN: usize = 10;
@@ -105,7 +105,7 @@ async fn current<N: NodeHandle>(console: &Console<N>) -> MutexGuard<'_, Keyspace
     let mut survey = console.state.keyspace_survey.lock().await;
     if survey
         .ended
-        .is_none_or(|ended| ended.elapsed() >= CURRENT_FOR)
+        .is_none_or(|ended| ended.elapsed() >= CACHE_TTL)
     {
         let answers = topology.nodes().map(|node| async move {
             let answer = ask(console, node.id, &Question::Keyspaces, ANSWER_TIMEOUT).await;
@@ -233,20 +233,13 @@ impl KeyspaceSurvey {
                 .zip(report.size)
                 .map(|(sum, more)| (sum.0.saturating_add(more.0), sum.1.saturating_add(more.1)));
         }
-        let partitions = keyspace.partitions(topology.partitions).map(|index| {
-            let partition = PartitionId {
-                keyspace: keyspace.id,
-                index,
-            };
+        let partitions = (0..console.api.partition_count(keyspace)).map(|number| {
+            let partition = keyspace.partition(number);
+            let replicas = console.placement().replicas(partition, region);
             PartitionEntry {
-                index: partition.number(),
-                leader: leaders.get(&index).and_then(name),
-                replicas: console
-                    .placement()
-                    .replicas(partition, region)
-                    .iter()
-                    .filter_map(name)
-                    .collect(),
+                index: number,
+                leader: leaders.get(&partition.index).and_then(name),
+                replicas: replicas.iter().filter_map(name).collect(),
             }
         });
         let partitions: Vec<PartitionEntry<'a>> = partitions.collect();

@@ -106,13 +106,13 @@ fn flow(survey: &Survey, from: &Region, to: &Region) -> Flow {
         .flat_map(|report| &report.sent)
         .filter(|(region, _)| *region == to.id);
     Flow {
-        lag_ms: received.clone().filter_map(|seen| seen.lag_ms).max(),
-        backlog: sending.map(|seen| seen.backlog).reduce(u64::saturating_add),
+        lag_ms: received.clone().filter_map(|it| it.lag_ms).max(),
+        backlog: sending.map(|it| it.backlog).reduce(u64::saturating_add),
         bytes_per_second: sent
             .map(|(_, bytes)| *bytes)
             .reduce(u64::saturating_add)
             .map(per_second),
-        is_heard: received.map(|seen| seen.is_heard).max(),
+        is_heard: received.map(|it| it.is_heard).max(),
     }
 }
 

@@ -9,7 +9,7 @@ use sterna_core::{Duration, NodeId, RegionId};
 use sterna_wire::StageTotals;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Api, NodeHandle};
+use crate::api::{Api, NodeHandle, millis};
 use crate::metrics::{Traffic, float};
 
 /// The sampling interval, called a step as in Prometheus. On every node, steps end at multiples of it.
@@ -35,10 +35,10 @@ pub(super) struct Samples(VecDeque<Sample>);
 
 /// Records the samples of this node.
 #[derive(Debug, Default)]
-pub(super) struct Recorder(Mutex<Recorded>);
+pub(super) struct Recorder(Mutex<Recording>);
 
 #[derive(Debug, Default)]
-pub(super) struct Recorded {
+pub(super) struct Recording {
     pub(super) samples: Samples,
     /// Bytes that were sent to each region in the last step.
     pub(super) sent: BTreeMap<RegionId, u64>,
@@ -74,7 +74,7 @@ impl Samples {
 }
 
 impl Recorder {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Recorded> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Recording> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -94,21 +94,21 @@ impl Recorder {
                 .max()
                 .map(millis),
         };
-        let recorded = &mut *self.lock();
-        let before = std::mem::replace(&mut recorded.totals, totals.clone());
-        recorded.samples.push(Sample {
+        let recording = &mut *self.lock();
+        let before = std::mem::replace(&mut recording.totals, totals.clone());
+        recording.samples.push(Sample {
             http: totals.http.since(&before.http),
             redis: totals.redis.since(&before.redis),
             conflicts: totals.conflicts.saturating_sub(before.conflicts),
             ..totals
         });
-        let [_, second, third] = std::mem::take(&mut recorded.stages);
-        recorded.stages = [second, third, StageTotals::of(&view.stages)];
-        recorded.sent.clear();
+        let [_, second, third] = std::mem::take(&mut recording.stages);
+        recording.stages = [second, third, StageTotals::of(&view.stages)];
+        recording.sent.clear();
         for peer in peers {
-            let before = recorded.sent_totals.insert(peer.peer, peer.sent_bytes);
+            let before = recording.sent_totals.insert(peer.peer, peer.sent_bytes);
             if let Some(region) = api.topology.region_of(peer.peer) {
-                *recorded.sent.entry(region.id).or_default() +=
+                *recording.sent.entry(region.id).or_default() +=
                     peer.sent_bytes.saturating_sub(before.unwrap_or(0));
             }
         }
@@ -129,10 +129,6 @@ pub(super) async fn record_all<N: NodeHandle>(mut api: Api<N>, recorder: &Record
         recorder.record(&api, end);
         api.metrics.busiest.on_tick(Instant::now());
     }
-}
-
-pub(super) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Converts a count per step into a rate.

@@ -7,11 +7,11 @@ use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, RegionId};
 use sterna_wire::{Blob, StageTotals};
 use tokio::time::Instant;
 
-use crate::api::{Api, NodeHandle, micros};
+use crate::api::{Api, NodeHandle, micros, millis};
 use crate::metrics::{CacheStats, resident_bytes};
 use crate::placement::Keyspace;
 
-use super::recorder::{Recorder, Sample, millis};
+use super::recorder::{Recorder, Sample};
 
 /// Each node reports more keys than are shown: summing over nodes may change their order, and a token may hide some.
 const BUSIEST_REPORTED: usize = 30;
@@ -126,8 +126,8 @@ impl Report {
             let keyspace = api.topology.keyspace(partition.keyspace);
             **leader == api.node.node() && keyspace.is_some_and(|it| it.is_strong)
         });
-        let recorded = recorder.lock();
-        let [earlier_stages, ..] = &recorded.stages;
+        let recording = recorder.lock();
+        let [earlier_stages, ..] = &recording.stages;
         Self {
             state,
             warnings: warnings
@@ -135,8 +135,8 @@ impl Report {
                 .collect(),
             peers: peers.map(|peer| (peer.peer, micros(peer.rtt))).collect(),
             regions: regions.collect(),
-            sent: recorded.sent.clone().into_iter().collect(),
-            samples: recorded.samples.after(after_ms).cloned().collect(),
+            sent: recording.sent.clone().into_iter().collect(),
+            samples: recording.samples.after(after_ms).cloned().collect(),
             stages: StageTotals::of(&view.stages).since(earlier_stages),
             strong_leading: strong_leading
                 .map(|(it, _)| (it.keyspace, it.index))

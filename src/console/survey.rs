@@ -19,7 +19,7 @@ use super::report::Report;
 /// How long a node may take to answer: enough for a relayed round trip around the world.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long answers are cached.
-pub(super) const CURRENT_FOR: Duration = Duration::from_millis(500);
+pub(super) const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// What this node knows about all nodes.
 #[derive(Debug, Default)]
@@ -27,14 +27,14 @@ pub(super) struct Survey {
     /// When the nodes were asked.
     pub(super) at_ms: u64,
     ended: Option<Instant>,
-    nodes: BTreeMap<NodeId, Surveyed>,
+    nodes: BTreeMap<NodeId, NodeRecord>,
     /// What delays the topology change in progress, if there is one and this region can read its state.
     pub(super) change: Option<ChangeProgress>,
 }
 
 /// What is known about one node.
 #[derive(Debug)]
-pub(super) struct Surveyed {
+pub(super) struct NodeRecord {
     /// The node that relayed the latest answer, if any, or why no answer came.
     pub(super) contact: Result<Option<NodeId>, NoAnswer>,
     /// The node's last report, with the [`Survey::at_ms`] of the survey that got it.
@@ -50,7 +50,7 @@ pub(super) async fn current<N: NodeHandle>(console: &Console<N>) -> MutexGuard<'
     if is_complete
         && survey
             .ended
-            .is_some_and(|ended| ended.elapsed() < CURRENT_FOR)
+            .is_some_and(|ended| ended.elapsed() < CACHE_TTL)
     {
         return survey;
     }
@@ -83,7 +83,7 @@ pub(super) async fn current<N: NodeHandle>(console: &Console<N>) -> MutexGuard<'
 
 impl Survey {
     pub(super) fn on_answer(&mut self, node: NodeId, answer: Result<Answered<Report>, NoAnswer>) {
-        let known = self.nodes.entry(node).or_insert_with(|| Surveyed {
+        let known = self.nodes.entry(node).or_insert_with(|| NodeRecord {
             contact: Ok(None),
             last: None,
             samples: Samples::default(),
@@ -98,7 +98,7 @@ impl Survey {
         });
     }
 
-    pub(super) fn node(&self, node: NodeId) -> Option<&Surveyed> {
+    pub(super) fn node(&self, node: NodeId) -> Option<&NodeRecord> {
         self.nodes.get(&node)
     }
 

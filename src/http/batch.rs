@@ -24,7 +24,6 @@ use super::bounded_list::BoundedList;
 use super::causal_context;
 use super::http_api::HttpApi;
 use super::json::{encode, json_bytes};
-use super::key_request::read_object;
 use super::options::{LONG_DURATIONS, parse_long_duration};
 use super::problem::{Code, EtagHex, Problem};
 use super::siblings::{self, SiblingJson};
@@ -115,11 +114,8 @@ pub(super) async fn put<N: NodeHandle>(
             Ok((written, seen)) => {
                 http.api.extend_session(&mut session, &seen);
                 let mut result = ItemResult::new(key, 204);
-                let version = (
-                    written.timestamp,
-                    request.keyspace.origin(http.api.own_region),
-                );
-                result.set_version(&http.api.topology, version, written.etag);
+                let origin = request.keyspace.origin(http.api.own_region);
+                result.set_version(&http.api.topology, written.timestamp, origin, written.etag);
                 result
             }
             Err(error) => ItemResult::failed(key, error.into()),
@@ -177,12 +173,7 @@ fn reserve<N: NodeHandle>(
         let message = "the response is full: read the remaining keys in another batch";
         return Err(Problem::new(ErrorKind::Overloaded, message));
     }
-    let more = http.api.budget.reserve(bytes)?;
-    match permit {
-        Some(permit) => permit.merge(more),
-        None => *permit = Some(more),
-    }
-    Ok(())
+    Ok(http.api.budget.reserve_more(permit, bytes)?)
 }
 
 impl<'a> ItemResult<'a> {
@@ -217,18 +208,15 @@ impl<'a> ItemResult<'a> {
             return Ok(result);
         };
         reserve(http, permit, siblings::size(&value.live))?;
-        result.set_version(
-            &http.api.topology,
-            (first.timestamp, first.region),
-            value.etag,
-        );
+        let topology = &http.api.topology;
+        result.set_version(topology, first.timestamp, first.region, value.etag);
         if value.live.len() == 1 {
             result.status = 200;
             result.value = Some(Blob(first.value.clone()));
             result.expires = first.expires.map(|at| Utc(at).to_string());
         } else {
             result.status = 300;
-            result.siblings = Some(siblings::to_json(&http.api.topology, &value.live));
+            result.siblings = Some(siblings::to_json(topology, &value.live));
         }
         Ok(result)
     }
@@ -236,7 +224,8 @@ impl<'a> ItemResult<'a> {
     fn set_version(
         &mut self,
         topology: &'a Topology,
-        (timestamp, region): (Timestamp, RegionId),
+        timestamp: Timestamp,
+        region: RegionId,
         etag: Option<Etag>,
     ) {
         if timestamp != Timestamp::ZERO {
@@ -252,12 +241,9 @@ pub(super) async fn read_batch<T: DeserializeOwned, N: NodeHandle>(
     body: Body,
     bytes_max: usize,
 ) -> Result<(T, Option<OwnedSemaphorePermit>), Problem> {
-    let limit = BodyLimit {
-        bytes_max,
-        what: "batch",
-    };
+    let limit = BodyLimit::new(bytes_max, "batch");
     http.api.refuse_if_full()?;
-    read_object(limit, body, &http.api.budget).await
+    limit.read_json(body, &http.api.budget).await
 }
 
 pub(super) fn check_count(items: usize) -> Result<(), Problem> {

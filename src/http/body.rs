@@ -3,11 +3,13 @@
 //! A body reserves memory for what has arrived, not for the length that it declares, and a long one must arrive at a
 //! minimum rate. So slow clients cannot keep others out.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -31,37 +33,44 @@ const WINDOW_BYTES_MIN_SCARCE: usize = 192 << 10;
 /// The size limit of a body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BodyLimit {
-    pub(crate) bytes_max: usize,
+    bytes_max: usize,
     /// What the body is, for error messages.
-    pub(crate) what: &'static str,
+    what: &'static str,
 }
 
 /// A received body with its share of the memory budget.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct BufferedBody {
     pub(crate) bytes: Bytes,
     /// `None` if the body is small.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Received {
-    /// Reserves the body's size again, for the values parsed from it.
-    pub(crate) fn reserve_parsed(&mut self, budget: &Budget) -> Result<(), Problem> {
-        if let Some(permit) = &mut self.permit {
-            permit.merge(budget.reserve(self.bytes.len())?);
-        }
-        Ok(())
-    }
-}
-
 impl BodyLimit {
+    pub(crate) const fn new(bytes_max: usize, what: &'static str) -> Self {
+        Self { bytes_max, what }
+    }
+
+    /// Reads and parses a body that must be a JSON object. The permit covers both the body and the values parsed from it.
+    pub(crate) async fn read_json<T: DeserializeOwned>(
+        self,
+        body: impl Body<Data = Bytes, Error: Display> + Unpin,
+        budget: &Budget,
+    ) -> Result<(T, Option<OwnedSemaphorePermit>), Problem> {
+        let BufferedBody { bytes, mut permit } = self.read(body, budget).await?;
+        if let Some(permit) = &mut permit {
+            permit.merge(budget.reserve(bytes.len())?);
+        }
+        Ok((parse_object(&bytes, self.what)?, permit))
+    }
+
     /// Reads a whole body into memory of exactly its size, so that a small value does not keep a connection's read
     /// buffer alive. Stops at the limit.
-    pub(crate) async fn read<B>(self, body: B, budget: &Budget) -> Result<Received, Problem>
-    where
-        B: Body<Data = Bytes> + Unpin,
-        B::Error: std::fmt::Display,
-    {
+    pub(crate) async fn read(
+        self,
+        body: impl Body<Data = Bytes, Error: Display> + Unpin,
+        budget: &Budget,
+    ) -> Result<BufferedBody, Problem> {
         let declared = self.declared_length(&body)?;
         if let Some(declared) = declared
             && declared > SMALL_BYTES
@@ -92,15 +101,11 @@ impl BodyLimit {
         }
     }
 
-    async fn read_frames<B>(
+    async fn read_frames(
         self,
-        mut body: B,
+        mut body: impl Body<Data = Bytes, Error: Display> + Unpin,
         mut buffer: BodyBuffer<'_>,
-    ) -> Result<Received, Problem>
-    where
-        B: Body<Data = Bytes> + Unpin,
-        B::Error: std::fmt::Display,
-    {
+    ) -> Result<BufferedBody, Problem> {
         let mut window = RateWindow::start(0);
         loop {
             let frame = match tokio::time::timeout_at(window.end, body.frame()).await {
@@ -126,7 +131,7 @@ impl BodyLimit {
             }
         }
         buffer.bytes.shrink_to_fit();
-        Ok(Received {
+        Ok(BufferedBody {
             bytes: Bytes::from(buffer.bytes),
             permit: buffer.permit,
         })
@@ -138,6 +143,17 @@ impl BodyLimit {
             format!("the {} is longer than {} bytes", self.what, self.bytes_max),
         )
     }
+}
+
+/// Parses a JSON object. Serde would accept a list, too. A byte order mark is skipped.
+fn parse_object<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, Problem> {
+    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+    if bytes.trim_ascii_start().first() != Some(&b'{') {
+        let message = format!("the body is not a {what}: it must be a JSON object");
+        return Err(Problem::new(Code::BadBody, message));
+    }
+    serde_json::from_slice(bytes)
+        .map_err(|error| Problem::new(Code::BadBody, format!("the body is not a {what}: {error}")))
 }
 
 /// The part of a body that has arrived.
@@ -160,11 +176,8 @@ impl BodyBuffer<'_> {
                 .max(length);
             let permit = self.permit.as_ref();
             let reserved = permit.map_or(0, OwnedSemaphorePermit::num_permits);
-            let more = self.budget.reserve(capacity.saturating_sub(reserved))?;
-            match &mut self.permit {
-                Some(permit) => permit.merge(more),
-                None => self.permit = Some(more),
-            }
+            let more = capacity.saturating_sub(reserved);
+            self.budget.reserve_more(&mut self.permit, more)?;
             self.bytes
                 .reserve_exact(capacity.saturating_sub(self.bytes.len()));
         }

@@ -26,8 +26,8 @@ pub(super) fn encode(keyspace: KeyspaceId, key: &[u8], context: &VersionVector) 
     if context.is_empty() {
         return None;
     }
-    let form = codec::encode(VERSION, context).ok()?;
-    let raw = [checksum(keyspace, key, &form).as_slice(), &form].concat();
+    let payload = codec::encode(VERSION, context).ok()?;
+    let raw = [checksum(keyspace, key, &payload).as_slice(), &payload].concat();
     Some(URL_SAFE_NO_PAD.encode(raw))
 }
 
@@ -74,17 +74,15 @@ pub(super) fn decode(
 
 fn parse(keyspace: KeyspaceId, key: &[u8], text: &[u8]) -> Option<VersionVector> {
     let raw = URL_SAFE_NO_PAD.decode(text).ok()?;
-    let (found, form) = raw.split_first_chunk::<CHECKSUM_BYTES>()?;
-    let is_valid = *found == checksum(keyspace, key, form);
-    is_valid
-        .then(|| codec::decode(VERSION, form).ok())
-        .flatten()
+    let (found, payload) = raw.split_first_chunk::<CHECKSUM_BYTES>()?;
+    let is_valid = *found == checksum(keyspace, key, payload);
+    is_valid.then(|| codec::decode(VERSION, payload).ok())?
 }
 
-fn checksum(keyspace: KeyspaceId, key: &[u8], form: &[u8]) -> [u8; CHECKSUM_BYTES] {
+fn checksum(keyspace: KeyspaceId, key: &[u8], payload: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let [a, b, c, d, e, f, g, h, ..] = xxh3_128(key).to_be_bytes();
     let seed = u64::from_be_bytes([a, b, c, d, e, f, g, h]) ^ u64::from(keyspace.0);
-    xxh3_64_with_seed(form, seed).to_be_bytes()
+    xxh3_64_with_seed(payload, seed).to_be_bytes()
 }
 
 #[cfg(test)]

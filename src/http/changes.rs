@@ -38,12 +38,12 @@ const VERSION_AHEAD: u8 = 2;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct NewLinesJson {
+struct RecordsJson {
     items: BoundedList<ChangeRecordJson, ITEMS_MAX>,
 }
 
 #[derive(Serialize)]
-struct LineResult {
+struct RecordResult {
     key: Blob,
     status: u16,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,9 +56,7 @@ pub(super) async fn read<N: NodeHandle>(
     uri: &Uri,
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
-    let partitions = request
-        .keyspace
-        .partition_count(http.api.topology.partitions);
+    let partitions = http.api.partition_count(request.keyspace);
     let mut query = ChangesQuery {
         position: KeyspacePosition::new(partitions, &FeedPosition::START),
         limit: LIMIT,
@@ -104,17 +102,17 @@ pub(super) async fn read<N: NodeHandle>(
         }
     }
     let ChangesPage {
-        mut lines,
+        mut records,
         next,
         progress,
         session,
         permit: _permit,
     } = http.api.changes(query, &request).await?;
     if !has_numbers {
-        lines.iter_mut().for_each(remove_number);
+        records.iter_mut().for_each(remove_number);
     }
     let page = Changes {
-        items: lines,
+        items: records,
         next: encode(&next, request.keyspace.id),
         is_current: progress == Progress::Current,
         is_behind: progress == Progress::Behind,
@@ -122,11 +120,11 @@ pub(super) async fn read<N: NodeHandle>(
     Ok(http.json(&page, &session))
 }
 
-fn remove_number(line: &mut ChangeRecord) {
+fn remove_number(record: &mut ChangeRecord) {
     if let Change::Put {
         content: Content::Entry(_, _, number),
         ..
-    } = &mut line.change
+    } = &mut record.change
     {
         *number = None;
     }
@@ -138,18 +136,18 @@ pub(super) async fn write<N: NodeHandle>(
     request: RequestContext<'_>,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (lines, _permit) = read_batch::<NewLinesJson, N>(http, body, BODY_BYTES_MAX).await?;
-    check_count(lines.items.count)?;
-    let lines = lines.items.items;
-    let keys: Vec<Blob> = lines.iter().map(|line| line.key.clone()).collect();
-    let lines = lines.into_iter().map(ChangeRecord::try_from).collect();
-    let outcomes = http.api.write_lines(lines, &request).await?;
+    let (records, _permit) = read_batch::<RecordsJson, N>(http, body, BODY_BYTES_MAX).await?;
+    check_count(records.items.count)?;
+    let records = records.items.items;
+    let keys: Vec<Blob> = records.iter().map(|record| record.key.clone()).collect();
+    let records = records.into_iter().map(ChangeRecord::try_from).collect();
+    let outcomes = http.api.write_changes(records, &request).await?;
     let results = keys.into_iter().zip(outcomes).map(|(key, outcome)| {
         let error = outcome.err().map(Problem::from);
         let status = error
             .as_ref()
             .map_or(204, |error| error.code.status().as_u16());
-        LineResult { key, status, error }
+        RecordResult { key, status, error }
     });
     Ok(json(&Results {
         results: results.collect(),
@@ -157,26 +155,27 @@ pub(super) async fn write<N: NodeHandle>(
 }
 
 fn encode(position: &KeyspacePosition, keyspace: KeyspaceId) -> String {
-    let common = (keyspace, position.turn, &position.partitions);
-    let form = if position.ahead.is_empty() {
+    let common = (keyspace, position.next_partition, &position.partitions);
+    let payload = if position.ahead.is_empty() {
         codec::encode(VERSION, &common)
     } else {
         codec::encode(VERSION_AHEAD, &(common, &position.ahead))
     };
     // Encoding cannot fail. An empty position would be refused.
-    URL_SAFE_NO_PAD.encode(form.unwrap_or_default())
+    URL_SAFE_NO_PAD.encode(payload.unwrap_or_default())
 }
 
 fn decode(text: &[u8], keyspace: KeyspaceId, partitions: u16) -> Option<KeyspacePosition> {
-    let form = URL_SAFE_NO_PAD.decode(text).ok()?;
-    let ((found, turn, each), ahead): ((KeyspaceId, u16, Vec<FeedPosition>), _) =
-        match codec::decode(VERSION, &form) {
+    let payload = URL_SAFE_NO_PAD.decode(text).ok()?;
+    let ((found, next_partition, each), ahead): ((KeyspaceId, u16, Vec<FeedPosition>), _) =
+        match codec::decode(VERSION, &payload) {
             Ok(common) => (common, BTreeMap::new()),
-            Err(_) => codec::decode(VERSION_AHEAD, &form).ok()?,
+            Err(_) => codec::decode(VERSION_AHEAD, &payload).ok()?,
         };
-    let is_valid = found == keyspace && each.len() == usize::from(partitions) && turn < partitions;
+    let is_valid =
+        found == keyspace && each.len() == usize::from(partitions) && next_partition < partitions;
     is_valid.then_some(KeyspacePosition {
-        turn,
+        next_partition,
         partitions: each,
         ahead,
     })

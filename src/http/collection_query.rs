@@ -90,8 +90,8 @@ impl CollectionQuery {
 /// The cursor of the page after this member or field.
 pub(super) fn encode_cursor(after: &Element, keyspace: KeyspaceId, key: &[u8]) -> String {
     // Encoding cannot fail. An empty cursor would be refused.
-    let form = codec::encode(VERSION, after).unwrap_or_default();
-    let raw = [checksum(&form, keyspace, key).as_slice(), &form].concat();
+    let payload = codec::encode(VERSION, after).unwrap_or_default();
+    let raw = [checksum(&payload, keyspace, key).as_slice(), &payload].concat();
     URL_SAFE_NO_PAD.encode(raw)
 }
 
@@ -103,23 +103,13 @@ fn decode_cursor(
 ) -> Result<Element, Problem> {
     let parse = || {
         let raw = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (found, form) = raw.split_first_chunk::<CHECKSUM_BYTES>()?;
-        let part: Element = codec::decode(VERSION, form).ok()?;
-        let is_in_collection = match &part {
-            Element::Member(_) => collection == Collection::Set,
-            Element::Field(_) | Element::FieldCounter(_) => collection == Collection::Map,
-            Element::Value
-            | Element::Clear(_)
-            | Element::Counter
-            | Element::Conflict(_)
-            | Element::Expiry
-            | Element::Floor
-            | Element::Birth(_)
-            | Element::AddedScore(_)
-            | Element::Score(_)
-            | Element::Item(_) => false,
+        let (found, payload) = raw.split_first_chunk::<CHECKSUM_BYTES>()?;
+        let element: Element = codec::decode(VERSION, payload).ok()?;
+        let is_in_collection = match collection {
+            Collection::Set => matches!(element, Element::Member(_)),
+            Collection::Map => matches!(element, Element::Field(_) | Element::FieldCounter(_)),
         };
-        (is_in_collection && *found == checksum(form, keyspace, key)).then_some(part)
+        (is_in_collection && *found == checksum(payload, keyspace, key)).then_some(element)
     };
     parse().ok_or_else(|| {
         Problem::new(
@@ -129,10 +119,10 @@ fn decode_cursor(
     })
 }
 
-fn checksum(form: &[u8], keyspace: KeyspaceId, key: &[u8]) -> [u8; CHECKSUM_BYTES] {
+fn checksum(payload: &[u8], keyspace: KeyspaceId, key: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = Xxh3::with_seed(u64::from(keyspace.0));
     hasher.update(key);
-    hasher.update(form);
+    hasher.update(payload);
     let [a, b, c, d, ..] = hasher.digest().to_be_bytes();
     [a, b, c, d]
 }
@@ -182,11 +172,11 @@ mod tests {
 
     #[test]
     fn a_cursor_belongs_to_one_collection() {
-        let part = Element::Member(Bytes::from_static(b"\0milk"));
-        let text = encode_cursor(&part, KEYSPACE, b"cart");
+        let element = Element::Member(Bytes::from_static(b"\0milk"));
+        let text = encode_cursor(&element, KEYSPACE, b"cart");
         let read =
             |key: &[u8], collection| decode_cursor(text.as_bytes(), KEYSPACE, key, collection).ok();
-        assert_eq!(read(b"cart", Collection::Set), Some(part));
+        assert_eq!(read(b"cart", Collection::Set), Some(element));
         assert_eq!(read(b"cart", Collection::Map), None);
         assert_eq!(read(b"car", Collection::Set), None);
     }

@@ -11,7 +11,7 @@ use crate::api::{Caller, NodeHandle, RequestContext};
 use crate::console::{FILES, inspect};
 
 use super::http_api::HttpApi;
-use super::json::{json, with_type};
+use super::json::{empty, json, with_type};
 use super::list::{ListParameters, page_response};
 use super::path::{bad_query, decode, decode_name, parse_database, query_bytes};
 use super::problem::{Code, Problem};
@@ -45,8 +45,7 @@ pub(super) fn serve_page(request: &Parts, caller: &Caller) -> Option<Result<Resp
 }
 
 fn redirect() -> Response {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::FOUND;
+    let mut response = empty(StatusCode::FOUND);
     let location = HeaderValue::from_static("/ui");
     response.headers_mut().insert(header::LOCATION, location);
     response
@@ -62,8 +61,7 @@ fn file(name: &str, request: &Parts, caller: &Caller) -> Result<Response, Proble
     };
     let mut response = with_type(Body::from(file.bytes), file.content_type);
     if has(request, &header::IF_NONE_MATCH, &file.etag) {
-        response = Response::new(Body::empty());
-        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        response = empty(StatusCode::NOT_MODIFIED);
     }
     let headers = response.headers_mut();
     for (name, value) in HEADERS {

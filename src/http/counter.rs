@@ -15,10 +15,7 @@ use super::path::refuse_query;
 use super::problem::Problem;
 use super::request_body::RequestBody;
 
-const BODY_LIMIT: BodyLimit = BodyLimit {
-    bytes_max: 4 << 10,
-    what: "change of a counter",
-};
+const BODY_LIMIT: BodyLimit = BodyLimit::new(4 << 10, "change of a counter");
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -13,27 +13,28 @@ const POSITION_VERSION: u8 = 3;
 
 pub(crate) fn encode(cursor: &Cursor, keyspace: KeyspaceId) -> String {
     let place = (keyspace, cursor.index);
-    let form = match &cursor.after {
+    let payload = match &cursor.after {
         None => codec::encode(VERSION, &(place, None::<RecordKey>)),
         Some(After::Record(record)) => codec::encode(VERSION, &(place, Some(record))),
         Some(After::Position(position)) => codec::encode(POSITION_VERSION, &(place, position)),
     };
     // Encoding cannot fail. An empty cursor would be refused.
-    URL_SAFE_NO_PAD.encode(form.unwrap_or_default())
+    URL_SAFE_NO_PAD.encode(payload.unwrap_or_default())
 }
 
 /// `partitions` is the keyspace's number of partitions.
 pub(crate) fn decode(text: &[u8], keyspace: KeyspaceId, partitions: u16) -> Result<Cursor, Error> {
     let parse = || {
-        let form = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let ((found, index), after): ((KeyspaceId, u16), _) =
-            if form.first() == Some(&POSITION_VERSION) {
-                let (place, position) = codec::decode(POSITION_VERSION, &form).ok()?;
-                (place, Some(After::Position(position)))
-            } else {
-                let (place, record): (_, Option<RecordKey>) = codec::decode(VERSION, &form).ok()?;
-                (place, record.map(After::Record))
-            };
+        let payload = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let ((found, index), after): ((KeyspaceId, u16), _) = if payload.first()
+            == Some(&POSITION_VERSION)
+        {
+            let (place, position) = codec::decode(POSITION_VERSION, &payload).ok()?;
+            (place, Some(After::Position(position)))
+        } else {
+            let (place, record): (_, Option<RecordKey>) = codec::decode(VERSION, &payload).ok()?;
+            (place, record.map(After::Record))
+        };
         let is_in_partition = match &after {
             Some(After::Record(record)) => {
                 Token::of(&record.key).partition_index(partitions) == index

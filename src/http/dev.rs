@@ -11,7 +11,6 @@ use crate::node::Clock;
 use super::body::BodyLimit;
 use super::http_api::HttpApi;
 use super::json::json;
-use super::key_request::read_object;
 use super::links::{LinkControl, NoLink, parse_change};
 use super::path::decode_name;
 use super::problem::{Code, Problem};
@@ -27,16 +26,13 @@ pub(super) fn links<N: NodeHandle>(http: &HttpApi<N>) -> Result<Response, Proble
 /// Changes one link, or all links of region `a` if `b` is `*`.
 pub(super) async fn change_link<N: NodeHandle>(
     http: &HttpApi<N>,
-    path: [&str; 2],
+    a: &str,
+    b: &str,
     body: Body,
 ) -> Result<Response, Problem> {
     let control = control(http)?;
-    let [a, b] = path;
     let (a, b) = (decode_name(a)?, decode_name(b)?);
-    let limit = BodyLimit {
-        bytes_max: BODY_BYTES_MAX,
-        what: "link change",
-    };
+    let limit = BodyLimit::new(BODY_BYTES_MAX, "link change");
     let received = limit.read(body, &http.api.budget).await?;
     let change = parse_change(&received.bytes)?;
     if b != "*" {
@@ -67,11 +63,8 @@ pub(super) async fn set_clock<N: NodeHandle>(
     body: Body,
 ) -> Result<Response, Problem> {
     control(http)?;
-    let limit = BodyLimit {
-        bytes_max: BODY_BYTES_MAX,
-        what: "clock change",
-    };
-    let (change, _): (ClockChange, _) = read_object(limit, body, &http.api.budget).await?;
+    let limit = BodyLimit::new(BODY_BYTES_MAX, "clock change");
+    let (change, _): (ClockChange, _) = limit.read_json(body, &http.api.budget).await?;
     Clock::set_wall_offset(i64::from(change.offset_ms) * 1_000);
     tracing::warn!(
         offset_ms = change.offset_ms,

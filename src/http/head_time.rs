@@ -10,20 +10,20 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// Sentinel for [`HeadTime::since`]: the connection is idle.
+/// Sentinel for [`HeadTimer::since`]: the connection is idle.
 const IDLE: u64 = u64::MAX;
-/// Sentinel for [`HeadTime::since`]: a request is being answered.
+/// Sentinel for [`HeadTimer::since`]: a request is being answered.
 const BUSY: u64 = u64::MAX - 1;
 
 /// Tracks how long the head of the current request has been arriving.
 #[derive(Debug)]
-pub(super) struct HeadTime {
+pub(super) struct HeadTimer {
     began: Instant,
     /// When the head began to arrive, in microseconds after `began`; or [`IDLE`] or [`BUSY`].
     since: AtomicU64,
 }
 
-impl HeadTime {
+impl HeadTimer {
     /// The timer of a new connection runs at once: the client should send its first request soon.
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
@@ -73,12 +73,12 @@ impl HeadTime {
 
 /// A stream that starts the timer when bytes arrive.
 #[derive(Debug)]
-pub(super) struct Timed<S> {
+pub(super) struct TimedStream<S> {
     pub(super) stream: S,
-    pub(super) head: Arc<HeadTime>,
+    pub(super) head: Arc<HeadTimer>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Timed<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TimedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -93,7 +93,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Timed<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Timed<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

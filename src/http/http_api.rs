@@ -29,6 +29,8 @@ static TIMESTAMP: HeaderName = HeaderName::from_static(names::TIMESTAMP);
 static REGION: HeaderName = HeaderName::from_static(names::REGION);
 static SESSION: HeaderName = HeaderName::from_static(names::SESSION);
 
+const UNKNOWN_REGION: HeaderValue = HeaderValue::from_static("unknown");
+
 const OPTION_NAMES: OptionNames = OptionNames {
     session: "Sterna-Session",
     staleness_max: "Sterna-Max-Staleness",
@@ -60,13 +62,8 @@ pub(crate) struct Settings {
 
 impl<N: NodeHandle> HttpApi<N> {
     pub(crate) fn new(api: Api<N>, console: &Console<N>, settings: Arc<Settings>) -> Self {
-        let regions = api.topology.regions.iter().map(|region| {
-            let name = HeaderValue::from_str(&region.name);
-            (
-                region.id,
-                name.unwrap_or_else(|_not_ascii| unknown_region()),
-            )
-        });
+        let regions = api.topology.regions.iter();
+        let regions = regions.filter_map(|it| Some((it.id, HeaderValue::from_str(&it.name).ok()?)));
         Self {
             region_headers: regions
                 .chain([(RegionId::ALL, HeaderValue::from_static(ALL_REGIONS))])
@@ -149,7 +146,8 @@ impl<N: NodeHandle> HttpApi<N> {
     pub(crate) fn put_version(
         &self,
         headers: &mut HeaderMap,
-        (timestamp, region): (Timestamp, RegionId),
+        timestamp: Timestamp,
+        region: RegionId,
         etag: Option<Etag>,
     ) {
         let mut text = BytesMut::with_capacity(64);
@@ -169,10 +167,6 @@ impl<N: NodeHandle> HttpApi<N> {
         }
         put(TIMESTAMP.clone(), format_args!("{timestamp}"));
         let known = self.region_headers.get(&region).cloned();
-        headers.insert(REGION.clone(), known.unwrap_or_else(unknown_region));
+        headers.insert(REGION.clone(), known.unwrap_or(UNKNOWN_REGION));
     }
-}
-
-fn unknown_region() -> HeaderValue {
-    HeaderValue::from_static("unknown")
 }

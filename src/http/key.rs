@@ -1,7 +1,7 @@
 //! Reads, writes and deletes a key's plain value. This is the hot path: no JSON, no router, few allocations.
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use sterna_core::{Data, Etag, LiveValue, ReadWhat, Value, Wall, WriteOp};
@@ -9,9 +9,10 @@ use sterna_wire::{Utc, header as names};
 
 use crate::api::{ClientWrite, Error, NodeHandle, RequestContext};
 
-use super::body::{BodyLimit, Received, SMALL_BYTES, with_permit};
+use super::body::{BodyLimit, BufferedBody, SMALL_BYTES, with_permit};
 use super::http_api::HttpApi;
-use super::key_request::{KeyRequest, bad_method, no_content};
+use super::json::empty;
+use super::key_request::{KeyRequest, bad_method};
 use super::options::{OptionHeader, READ_OPTIONS};
 use super::path::{bad_query, query_pairs, refuse_query};
 use super::problem::{Code, Problem};
@@ -42,23 +43,20 @@ pub(super) async fn answer<N: NodeHandle>(
     let (api, options) = (&key_request.http.api, key_request.options);
     match key_request.parts.method {
         Method::GET | Method::HEAD => {
-            let shown = shown_siblings(&key_request.parts.uri)?;
+            let mode = sibling_mode(&key_request.parts.uri)?;
             let request = key_request.context(READ_OPTIONS)?;
-            read(&key_request, request, shown).await
+            read(&key_request, request, mode).await
         }
         Method::PUT => {
             refuse_query(&key_request.parts.uri)?;
             let request = key_request.context(PUT_OPTIONS)?;
             let key = key_request.key()?;
-            let limit = BodyLimit {
-                bytes_max: api.topology.limits.value_bytes_max,
-                what: "value",
-            };
+            let limit = BodyLimit::new(api.topology.limits.value_bytes_max, "value");
             api.refuse_if_full()?;
             let context = causal_context::of_write(request.keyspace, &key, options)?;
             let ttl = options.ttl()?;
             let condition = options.condition()?;
-            let Received {
+            let BufferedBody {
                 bytes,
                 permit: _permit,
             } = limit.read(body, &api.budget).await?;
@@ -90,19 +88,19 @@ pub(super) async fn answer<N: NodeHandle>(
 
 /// The query parameter `siblings`: which of several concurrent values to return.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ShownSiblings {
+enum SiblingMode {
     All,
     Winner,
 }
 
-fn shown_siblings(uri: &Uri) -> Result<ShownSiblings, Problem> {
+fn sibling_mode(uri: &Uri) -> Result<SiblingMode, Problem> {
     if uri.query().is_none() {
-        return Ok(ShownSiblings::All);
+        return Ok(SiblingMode::All);
     }
     match query_pairs(uri)?.as_slice() {
-        [] => Ok(ShownSiblings::All),
-        [(name, value)] if name == "siblings" && value == "winner" => Ok(ShownSiblings::Winner),
-        [(name, value)] if name == "siblings" && value == "all" => Ok(ShownSiblings::All),
+        [] => Ok(SiblingMode::All),
+        [(name, value)] if name == "siblings" && value == "winner" => Ok(SiblingMode::Winner),
+        [(name, value)] if name == "siblings" && value == "all" => Ok(SiblingMode::All),
         _ => Err(bad_query(
             "a read takes only siblings=winner or siblings=all; write a ? in a key as %3F",
         )),
@@ -112,7 +110,7 @@ fn shown_siblings(uri: &Uri) -> Result<ShownSiblings, Problem> {
 async fn read<N: NodeHandle>(
     key_request: &KeyRequest<'_, N>,
     request: RequestContext<'_>,
-    shown: ShownSiblings,
+    mode: SiblingMode,
 ) -> Result<Response, Problem> {
     let http = key_request.http;
     let key = key_request.key()?;
@@ -135,15 +133,14 @@ async fn read<N: NodeHandle>(
             let problem = Problem::new(Code::NotFound, "there is no value under this key");
             let mut response = problem.into_response();
             // The version of the delete distinguishes a deleted key from one that was never written.
-            if let Some(deleted) = deleted {
-                http.put_version(response.headers_mut(), deleted, etag);
+            if let Some((timestamp, region)) = deleted {
+                http.put_version(response.headers_mut(), timestamp, region, etag);
             }
             response
         }
-        [first, _, ..] if shown == ShownSiblings::All => {
+        [first, _, ..] if mode == SiblingMode::All => {
             let mut response = siblings::response(http, &key_request.parts.headers, &live)?;
-            let version = (first.timestamp, first.region);
-            http.put_version(response.headers_mut(), version, etag);
+            http.put_version(response.headers_mut(), first.timestamp, first.region, etag);
             response
         }
         [first, ..] => value_response(http, first.clone(), etag)?,
@@ -172,7 +169,7 @@ fn value_response<N: NodeHandle>(
     let headers = response.headers_mut();
     // Enough for all headers, so that the map does not grow.
     *headers = HeaderMap::with_capacity(8);
-    http.put_version(headers, (entry.timestamp, entry.region), etag);
+    http.put_version(headers, entry.timestamp, entry.region, etag);
     put_expires(headers, entry.expires);
     headers.insert(
         header::CONTENT_TYPE,
@@ -196,14 +193,11 @@ async fn execute<N: NodeHandle>(
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
     let (written, session) = http.api.write(write, &request).await?;
-    let mut response = no_content();
+    let mut response = empty(StatusCode::NO_CONTENT);
     let headers = response.headers_mut();
     *headers = HeaderMap::with_capacity(8);
-    let version = (
-        written.timestamp,
-        request.keyspace.origin(http.api.own_region),
-    );
-    http.put_version(headers, version, written.etag);
+    let origin = request.keyspace.origin(http.api.own_region);
+    http.put_version(headers, written.timestamp, origin, written.etag);
     http.put_session(headers, &session);
     Ok(response)
 }

@@ -1,8 +1,8 @@
 //! The interface to the emulated links of a development cluster. The command line implements it.
 
+use std::borrow::Cow;
 use std::fmt::Debug;
 
-use axum::body::Bytes;
 use sterna_wire::json::{LinkChange, LinkState};
 
 use super::problem::{Code, Problem};
@@ -25,13 +25,9 @@ pub trait LinkControl: Send + Sync + Debug {
 pub struct NoLink;
 
 /// Parses and checks a change of a link.
-pub(super) fn parse_change(body: &Bytes) -> Result<LinkChange, Problem> {
-    let change: LinkChange = serde_json::from_slice(body).map_err(|error| {
-        Problem::new(
-            Code::BadBody,
-            format!("the body is not a link change: {error}"),
-        )
-    })?;
+pub(super) fn parse_change(body: &[u8]) -> Result<LinkChange, Problem> {
+    let change: LinkChange = serde_json::from_slice(body)
+        .map_err(|error| bad(format!("the body is not a link change: {error}")))?;
     if change == LinkChange::default() {
         return Err(bad(
             "nothing to change: set cut, rtt_ms, jitter_ms, loss or bandwidth_mbit",
@@ -52,6 +48,6 @@ pub(super) fn parse_change(body: &Bytes) -> Result<LinkChange, Problem> {
     Ok(change)
 }
 
-fn bad(message: &'static str) -> Problem {
+fn bad(message: impl Into<Cow<'static, str>>) -> Problem {
     Problem::new(Code::BadBody, message)
 }

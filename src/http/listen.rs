@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Client, ErrorKind, NodeHandle, Protocol, Rejection};
 
 use super::HttpLimits;
-use super::head_time::{HeadTime, Timed};
+use super::head_time::{HeadTimer, TimedStream};
 use super::problem::Problem;
 use super::service::HttpService;
 
@@ -41,8 +41,8 @@ impl<N: NodeHandle> Protocol for HttpServer<N> {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let (service, client) = (&self.service, Arc::new(client));
-        let head = HeadTime::new();
-        let stream = Timed {
+        let head = HeadTimer::new();
+        let stream = TimedStream {
             stream,
             head: Arc::clone(&head),
         };

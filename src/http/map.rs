@@ -10,10 +10,11 @@ use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use sterna_core::{Data, FieldValue, ReadWhat, WriteOp};
+use sterna_evaluator::parse_integer;
 use sterna_wire::Blob;
 use sterna_wire::json::Field;
 
-use crate::api::{ClientWrite, Error, NodeHandle, RequestContext, integer, too_many_parts};
+use crate::api::{ClientWrite, Error, NodeHandle, RequestContext, too_many_elements};
 use crate::placement::MergePolicy;
 
 use super::bounded_list::BoundedList;
@@ -26,7 +27,7 @@ use super::options::OptionHeader;
 use super::path::bad_query;
 use super::problem::{Code, Problem};
 use super::request_body::RequestBody;
-use super::set::{NameList, PARTS_KEPT_MAX, unique_names};
+use super::set::{ELEMENTS_KEPT_MAX, NameList, unique_names};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -40,7 +41,7 @@ struct ChangeJson {
 }
 
 /// Names of fields with their values or additions.
-type FieldList<T> = BoundedList<(Bytes, T), PARTS_KEPT_MAX>;
+type FieldList<T> = BoundedList<(Bytes, T), ELEMENTS_KEPT_MAX>;
 
 #[derive(Serialize)]
 struct PageJson {
@@ -60,14 +61,14 @@ pub(super) async fn change<N: NodeHandle>(
     let key = key_request.key()?;
     let ttl = key_request.options.ttl()?;
     let idempotency_key = key_request.options.idempotency_key()?;
-    let limit = key_request.parts_limit("change of a map");
+    let limit = key_request.elements_limit("change of a map");
     let (change, _permit) = key_request.json::<ChangeJson>(body, limit).await?;
     if ttl.is_some() && !change.add.items.is_empty() {
         let message = "counters never expire: leave out Sterna-TTL, or change registers and counters in two requests";
         return Err(Problem::new(Code::BadHeader, message));
     }
     if change.put.is_truncated() || change.add.is_truncated() || change.remove.is_truncated() {
-        return Err(too_many_parts(&key_request.http.api.topology.limits).into());
+        return Err(too_many_elements(&key_request.http.api.topology.limits).into());
     }
     let remove = unique_names(change.remove);
     refuse_repeated(&change.put.items, &remove)?;
@@ -126,7 +127,7 @@ pub(super) async fn page<N: NodeHandle>(
         let (value, counter) = match value {
             // In Redis, each field that is an integer is also a counter.
             FieldValue::Value(entry) => {
-                let number = is_redis.then(|| integer(&entry.value)).flatten();
+                let number = is_redis.then(|| parse_integer(&entry.value)).flatten();
                 (Some(Blob(entry.value)), number.map(i128::from))
             }
             FieldValue::Counter(value) => (None, Some(value)),
@@ -140,7 +141,7 @@ pub(super) async fn page<N: NodeHandle>(
     let next = page.next;
     let json = PageJson {
         fields: page.items.into_iter().map(field_json).collect(),
-        next: next.map(|part| encode_cursor(&part, request.keyspace.id, &key)),
+        next: next.map(|element| encode_cursor(&element, request.keyspace.id, &key)),
     };
     Ok(http.json(&json, &session))
 }
@@ -206,13 +207,13 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for FieldListVisitor<T> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<FieldList<T>, A::Error> {
         let mut items = Vec::new();
-        while items.len() < PARTS_KEPT_MAX
+        while items.len() < ELEMENTS_KEPT_MAX
             && let Some((name, value)) = map.next_entry::<String, T>()?
         {
             items.push((Bytes::from(name), value));
         }
         let mut count = items.len();
-        while count >= PARTS_KEPT_MAX && map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {
+        while count >= ELEMENTS_KEPT_MAX && map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {
             count += 1;
         }
         Ok(FieldList { items, count })
@@ -220,7 +221,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for FieldListVisitor<T> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<FieldList<T>, A::Error> {
         let deserializer = SeqAccessDeserializer::new(seq);
-        let pairs = BoundedList::<(Blob, T), PARTS_KEPT_MAX>::deserialize(deserializer)?;
+        let pairs = BoundedList::<(Blob, T), ELEMENTS_KEPT_MAX>::deserialize(deserializer)?;
         let items = pairs.items.into_iter();
         Ok(FieldList {
             items: items.map(|(name, value)| (name.0, value)).collect(),

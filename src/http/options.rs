@@ -273,9 +273,7 @@ fn etag(value: &HeaderValue) -> Result<Etag, Problem> {
         let text = value.to_str().ok()?;
         let digits = text.strip_prefix('"')?.strip_suffix('"')?;
         let is_hex = digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-        is_hex
-            .then(|| u64::from_str_radix(digits, 16).ok())
-            .flatten()
+        u64::from_str_radix(digits, 16).ok().filter(|_| is_hex)
     };
     parse().map(Etag).ok_or_else(|| {
         bad_header(

@@ -84,15 +84,11 @@ pub(crate) fn decode(segment: &str) -> Result<Cow<'_, [u8]>, Problem> {
 
 /// Decodes a percent-encoded name, which must be UTF-8.
 pub(crate) fn decode_name(segment: &str) -> Result<Cow<'_, str>, Problem> {
-    let problem = |_: std::str::Utf8Error| Problem::new(Code::BadKey, "a name is not UTF-8");
-    match decode(segment)? {
-        Cow::Borrowed(bytes) => std::str::from_utf8(bytes)
-            .map(Cow::Borrowed)
-            .map_err(problem),
-        Cow::Owned(bytes) => String::from_utf8(bytes)
-            .map(Cow::Owned)
-            .map_err(|error| problem(error.utf8_error())),
-    }
+    let name = match decode(segment)? {
+        Cow::Borrowed(bytes) => str::from_utf8(bytes).ok().map(Cow::Borrowed),
+        Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
+    };
+    name.ok_or_else(|| Problem::new(Code::BadKey, "a name is not UTF-8"))
 }
 
 /// Decodes the parameters of a query as text.

@@ -12,7 +12,6 @@ use crate::placement::Region;
 use super::body::BodyLimit;
 use super::http_api::HttpApi;
 use super::json::json;
-use super::key_request::read_object;
 use super::path::decode_name;
 use super::problem::{Code, Problem};
 
@@ -87,11 +86,8 @@ fn not_found(what: &str, name: &str) -> Problem {
 }
 
 async fn read<N, T: DeserializeOwned>(http: &HttpApi<N>, body: Body) -> Result<T, Problem> {
-    let limit = BodyLimit {
-        bytes_max: BODY_BYTES_MAX,
-        what: "request to the playground",
-    };
-    Ok(read_object(limit, body, &http.api.budget).await?.0)
+    let limit = BodyLimit::new(BODY_BYTES_MAX, "request to the playground");
+    Ok(limit.read_json(body, &http.api.budget).await?.0)
 }
 
 impl From<PlaygroundError> for Problem {

@@ -47,7 +47,7 @@ pub(super) enum Endpoint {
     BatchGet,
     BatchPut,
     Changes,
-    WriteLines,
+    WriteChanges,
     Health,
     Ready,
     Status,
@@ -89,6 +89,14 @@ const fn route(verb: Verb, path: &'static str, endpoint: Endpoint) -> Route {
     }
 }
 
+const fn listing(path: &'static str, listed: Listed) -> Route {
+    route(Verb::Get, path, Endpoint::List(listed))
+}
+
+const fn action(verb: Verb, path: &'static str, action: Action) -> Route {
+    route(verb, path, Endpoint::Playground(action))
+}
+
 const KEY: &str = "/v1/kv/{keyspace}/{key}";
 const COUNTER: &str = "/v1/counter/{keyspace}/{key}";
 const SET: &str = "/v1/set/{keyspace}/{key}";
@@ -111,42 +119,18 @@ pub(super) const ROUTES: [Route; 55] = [
     route(Verb::Head, MAP, Endpoint::Key),
     route(Verb::Post, MAP, Endpoint::Key),
     route(Verb::Delete, MAP, Endpoint::Key),
-    route(
-        Verb::Get,
-        "/v1/kv/{keyspace}",
-        Endpoint::List(Listed::Values),
-    ),
-    route(
-        Verb::Get,
-        "/v1/counter/{keyspace}",
-        Endpoint::List(Listed::Counters),
-    ),
-    route(
-        Verb::Get,
-        "/v1/set/{keyspace}",
-        Endpoint::List(Listed::Collections(Collection::Set)),
-    ),
-    route(
-        Verb::Get,
-        "/v1/map/{keyspace}",
-        Endpoint::List(Listed::Collections(Collection::Map)),
-    ),
-    route(
-        Verb::Get,
-        "/v1/conflicts/{keyspace}",
-        Endpoint::List(Listed::Conflicts),
-    ),
-    route(
-        Verb::Get,
-        "/v1/keys/{keyspace}",
-        Endpoint::List(Listed::Keys),
-    ),
+    listing("/v1/kv/{keyspace}", Listed::Values),
+    listing("/v1/counter/{keyspace}", Listed::Counters),
+    listing("/v1/set/{keyspace}", Listed::Collections(Collection::Set)),
+    listing("/v1/map/{keyspace}", Listed::Collections(Collection::Map)),
+    listing("/v1/conflicts/{keyspace}", Listed::Conflicts),
+    listing("/v1/keys/{keyspace}", Listed::Keys),
     route(Verb::Get, "/v1/keys/{keyspace}/{key}", Endpoint::Compare),
     route(Verb::Get, "/v1/wait", Endpoint::Wait),
     route(Verb::Post, "/v1/batch/{keyspace}/get", Endpoint::BatchGet),
     route(Verb::Post, "/v1/batch/{keyspace}/put", Endpoint::BatchPut),
     route(Verb::Get, "/v1/changes/{keyspace}", Endpoint::Changes),
-    route(Verb::Post, "/v1/changes/{keyspace}", Endpoint::WriteLines),
+    route(Verb::Post, "/v1/changes/{keyspace}", Endpoint::WriteChanges),
     route(Verb::Get, "/healthz", Endpoint::Health),
     route(Verb::Get, "/readyz", Endpoint::Ready),
     route(Verb::Get, "/v1/status", Endpoint::Status),
@@ -169,31 +153,11 @@ pub(super) const ROUTES: [Route; 55] = [
     route(Verb::Get, "/v1/dev/links", Endpoint::Links),
     route(Verb::Post, "/v1/dev/links/{a}/{b}", Endpoint::ChangeLink),
     route(Verb::Post, "/v1/dev/clock", Endpoint::Clock),
-    route(
-        Verb::Get,
-        "/v1/dev/playground",
-        Endpoint::Playground(Action::Show),
-    ),
-    route(
-        Verb::Post,
-        "/v1/dev/nodes/{node}",
-        Endpoint::Playground(Action::SwitchNode),
-    ),
-    route(
-        Verb::Post,
-        "/v1/dev/regions/{region}",
-        Endpoint::Playground(Action::SwitchRegion),
-    ),
-    route(
-        Verb::Post,
-        "/v1/dev/load",
-        Endpoint::Playground(Action::SwitchLoad),
-    ),
-    route(
-        Verb::Post,
-        "/v1/dev/redis/{region}",
-        Endpoint::Playground(Action::Prompt),
-    ),
+    action(Verb::Get, "/v1/dev/playground", Action::Show),
+    action(Verb::Post, "/v1/dev/nodes/{node}", Action::SwitchNode),
+    action(Verb::Post, "/v1/dev/regions/{region}", Action::SwitchRegion),
+    action(Verb::Post, "/v1/dev/load", Action::SwitchLoad),
+    action(Verb::Post, "/v1/dev/redis/{region}", Action::Prompt),
 ];
 
 impl Verb {
@@ -218,12 +182,7 @@ pub(super) fn router<N: NodeHandle>(http: &Arc<HttpApi<N>>) -> Router {
         let http = Arc::clone(http);
         let handler = move |request: Request| {
             let http = Arc::clone(&http);
-            async move {
-                route
-                    .answer(&http, request)
-                    .await
-                    .unwrap_or_else(IntoResponse::into_response)
-            }
+            async move { route.answer(&http, request).await.into_response() }
         };
         router = router.route(route.path, on(route.verb.filter(), handler));
     }
@@ -255,7 +214,7 @@ impl Endpoint {
             Self::Key | Self::List(_) | Self::Compare | Self::BatchGet | Self::Changes => {
                 Need::Read
             }
-            Self::BatchPut | Self::WriteLines => Need::Write,
+            Self::BatchPut | Self::WriteChanges => Need::Write,
             Self::Topology
             | Self::ChangeTopology
             | Self::Tokens
@@ -311,7 +270,7 @@ impl Route {
                 | Endpoint::BatchGet
                 | Endpoint::BatchPut
                 | Endpoint::Changes
-                | Endpoint::WriteLines
+                | Endpoint::WriteChanges
         ) {
             options.allow_only(&[])?;
         }
@@ -324,16 +283,11 @@ impl Route {
                 ErrorKind::Internal,
                 "the router got a key's path",
             )),
-            Endpoint::List(listed) => {
-                let request = context(READ_OPTIONS)?;
-                match listed {
-                    Listed::Conflicts => conflicts::list(http, uri, request).await,
-                    Listed::Keys => search(http, uri, request).await,
-                    Listed::Values | Listed::Counters | Listed::Collections(_) => {
-                        list::list(http, listed, uri, request).await
-                    }
-                }
+            Endpoint::List(Listed::Conflicts) => {
+                conflicts::list(http, uri, context(READ_OPTIONS)?).await
             }
+            Endpoint::List(Listed::Keys) => search(http, uri, context(READ_OPTIONS)?).await,
+            Endpoint::List(listed) => list::list(http, listed, uri, context(READ_OPTIONS)?).await,
             Endpoint::Compare => {
                 compare(
                     http,
@@ -348,7 +302,7 @@ impl Route {
             Endpoint::BatchGet => batch::get(http, context(READ_OPTIONS)?, body).await,
             Endpoint::BatchPut => batch::put(http, context(&[OptionHeader::Session])?, body).await,
             Endpoint::Changes => changes::read(http, uri, context(READ_OPTIONS)?).await,
-            Endpoint::WriteLines => changes::write(http, context(&[])?, body).await,
+            Endpoint::WriteChanges => changes::write(http, context(&[])?, body).await,
             Endpoint::Health => Ok(status::health()),
             Endpoint::Ready => Ok(status::ready(api)),
             Endpoint::Status => Ok(status::status(api)),
@@ -373,7 +327,7 @@ impl Route {
             Endpoint::OpenApi => Ok(json_bytes(Bytes::from_static(OPENAPI.as_bytes()))),
             Endpoint::Links => dev::links(http),
             Endpoint::ChangeLink => {
-                dev::change_link(http, [parameter("{a}"), parameter("{b}")], body).await
+                dev::change_link(http, parameter("{a}"), parameter("{b}"), body).await
             }
             Endpoint::Clock => dev::set_clock(http, body).await,
             Endpoint::Playground(action) => {

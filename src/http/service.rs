@@ -33,7 +33,7 @@ use super::web_pages::{refuse_host, refuse_page, target};
 use super::{collection, counter, key};
 
 /// A cache would return old values, and the session token of one client to others.
-pub(crate) const NOT_STORED: HeaderValue = HeaderValue::from_static("no-store");
+const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 /// Answers the requests of all connections.
 #[derive(Debug)]
@@ -80,7 +80,7 @@ impl<N: NodeHandle> HttpService<N> {
             (log, method, uri)
         });
         let caller = dispatcher.caller(&request, client);
-        let counted = caller.clone().unwrap_or(Caller::Anybody);
+        let sender = caller.clone().unwrap_or(Caller::Anybody);
         let result =
             match caller.and_then(|caller| api.rates.count_request(&caller).map(|()| caller)) {
                 Ok(caller) => dispatcher.try_answer(request, caller).await,
@@ -97,7 +97,7 @@ impl<N: NodeHandle> HttpService<N> {
             if log.has_all || is_rejected || is_change {
                 log.add(&Entry {
                     at: Utc(api.node.now()).to_string(),
-                    who: counted.name().unwrap_or("-"),
+                    who: sender.name().unwrap_or("-"),
                     from: client.address.to_string(),
                     request: AuditedRequest {
                         method: method.as_str(),
@@ -113,12 +113,12 @@ impl<N: NodeHandle> HttpService<N> {
             entry.or_insert_with(|| length.into());
         }
         let headers = response.headers_mut();
-        headers.entry(header::CACHE_CONTROL).or_insert(NOT_STORED);
+        headers.entry(header::CACHE_CONTROL).or_insert(NO_STORE);
         let received = unread.drain_or_close(headers).await;
         if self.stop.is_cancelled() {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        api.rates.count_bytes(&counted, received + sent);
+        api.rates.count_bytes(&sender, received + sent);
         response
     }
 }
@@ -146,9 +146,9 @@ impl<N: NodeHandle> Dispatcher<N> {
         } else {
             Caller::Anybody
         };
-        let (own, allowed) = (&self.http.own_hosts, &self.http.settings.allowed_hosts);
+        let (hosts, allowed) = (&self.http.own_hosts, &self.http.settings.allowed_hosts);
         let checked = match (&caller, target(request.uri(), headers)) {
-            (Caller::Anybody, Some(target)) => refuse_host(target, own, allowed)
+            (Caller::Anybody, Some(target)) => refuse_host(target, hosts, allowed)
                 .and_then(|()| refuse_page(request.method(), target, headers, allowed)),
             (Caller::Admin(_), Some(target)) => {
                 refuse_page(request.method(), target, headers, allowed)
@@ -231,9 +231,7 @@ impl<N: NodeHandle> Dispatcher<N> {
         parts.extensions.insert(options);
         parts.extensions.insert(caller);
         let request = Request::from_parts(parts, Body::new(body));
-        match self.router.call(request).await {
-            Ok(response) => Ok(response),
-            Err(never) => match never {},
-        }
+        let Ok(response) = self.router.call(request).await;
+        Ok(response)
     }
 }

@@ -9,7 +9,7 @@ use sterna_core::{Data, ReadWhat, WriteOp};
 use sterna_wire::Blob;
 use sterna_wire::json::Membership;
 
-use crate::api::{ClientWrite, Error, NodeHandle, RequestContext, too_many_parts};
+use crate::api::{ClientWrite, Error, NodeHandle, RequestContext, too_many_elements};
 
 use super::bounded_list::BoundedList;
 use super::collection_query::{Name, PageQuery, encode_cursor};
@@ -23,7 +23,7 @@ use super::problem::Problem;
 use super::request_body::RequestBody;
 
 /// Limit of the members or fields of a body that are kept in memory. No topology allows a greater `parts_max`.
-pub(super) const PARTS_KEPT_MAX: usize = 16_384;
+pub(super) const ELEMENTS_KEPT_MAX: usize = 16_384;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,10 +47,10 @@ pub(super) async fn change<N: NodeHandle>(
     let request = key_request.context(&[OptionHeader::Session, OptionHeader::Ttl])?;
     let key = key_request.key()?;
     let ttl = key_request.options.ttl()?;
-    let limit = key_request.parts_limit("change of a set");
+    let limit = key_request.elements_limit("change of a set");
     let (change, _permit) = key_request.json::<ChangeJson>(body, limit).await?;
     if change.add.is_truncated() || change.remove.is_truncated() {
-        return Err(too_many_parts(&key_request.http.api.topology.limits).into());
+        return Err(too_many_elements(&key_request.http.api.topology.limits).into());
     }
     let op = WriteOp::ChangeSet {
         add: unique_names(change.add),
@@ -64,7 +64,7 @@ pub(super) async fn change<N: NodeHandle>(
 }
 
 /// Names of members or fields in a body.
-pub(super) type NameList = BoundedList<Blob, PARTS_KEPT_MAX>;
+pub(super) type NameList = BoundedList<Blob, ELEMENTS_KEPT_MAX>;
 
 /// Sorts names and removes duplicates.
 pub(super) fn unique_names(names: NameList) -> Vec<Bytes> {
@@ -91,7 +91,7 @@ pub(super) async fn page<N: NodeHandle>(
     let next = page.next;
     let json = PageJson {
         members: page.items.into_iter().map(Blob).collect(),
-        next: next.map(|part| encode_cursor(&part, request.keyspace.id, &key)),
+        next: next.map(|element| encode_cursor(&element, request.keyspace.id, &key)),
     };
     Ok(http.json(&json, &session))
 }

@@ -97,8 +97,7 @@ fn multipart(topology: &Topology, entries: &[LiveValue], boundary: &str) -> Byte
         );
         if let Some(at) = entry.expires {
             // Writing to a string cannot fail.
-            head.write_fmt(format_args!("Sterna-Expires: {}\r\n", Utc(at)))
-                .unwrap_or_default();
+            _ = write!(head, "Sterna-Expires: {}\r\n", Utc(at));
         }
         out.put_slice(head.as_bytes());
         out.put_slice(b"\r\n");

@@ -6,14 +6,14 @@ use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use sterna_core::node::METADATA;
-use sterna_core::{CLUSTER_VERSION, Eviction, KeyspaceId, NodeId, PartitionId, RegionId};
+use sterna_core::{CLUSTER_VERSION, Eviction, NodeId, RegionId};
 use sterna_wire::json::{
     Digests, Evicts, KeyspaceEntry, Leaders, Limits, NodeEntry, PartitionDigest, PeerEntry,
     RegionPartition, RegionState, Regions, Replication, ScrubState, Status,
 };
 use sterna_wire::{StageTotals, Utc};
 
-use crate::api::{Api, NodeHandle, region_name};
+use crate::api::{Api, NodeHandle, millis, region_name};
 use crate::net::NetStats;
 use crate::placement::Topology;
 
@@ -181,9 +181,7 @@ pub(super) fn regions<N: NodeHandle>(api: &Api<N>) -> Response {
         let to_here = Replication {
             from: there.clone(),
             to: here.clone(),
-            lag_ms: state
-                .lag
-                .map(|lag| u64::try_from(lag.as_millis()).unwrap_or(u64::MAX)),
+            lag_ms: state.lag.map(millis),
             backlog: 0,
             divergence: state.repaired,
         };
@@ -213,11 +211,11 @@ pub(super) fn region<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Respo
     let view = api.node.view();
     let state = view.regions.get(&id);
     let all = state.into_iter().flat_map(|state| &state.complete_until);
+    let name_of = |id| api.topology.keyspace(id).map_or("unknown", |it| &it.name);
     let partitions = all
         .filter(|(partition, _)| partition.keyspace != METADATA)
         .map(|(partition, until)| RegionPartition {
-            keyspace: keyspace_name(&api.topology, partition.keyspace)
-                .unwrap_or_else(|| "unknown".to_owned()),
+            keyspace: name_of(partition.keyspace).to_owned(),
             partition: partition.number(),
             complete_until: Utc(*until).to_string(),
         });
@@ -227,12 +225,6 @@ pub(super) fn region<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Respo
     }))
 }
 
-fn keyspace_name(topology: &Topology, id: KeyspaceId) -> Option<String> {
-    let mut keyspaces = topology.keyspaces.iter();
-    let found = keyspaces.find(|keyspace| keyspace.id == id)?;
-    Some(found.name.clone())
-}
-
 /// The root digests of this node's partitions.
 pub(super) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
     let topology = &*api.topology;
@@ -240,7 +232,7 @@ pub(super) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
     // Skip the partitions of keyspaces that were just dropped.
     let partitions = digests.iter().filter_map(|digest| {
         Some(PartitionDigest {
-            keyspace: keyspace_name(topology, digest.partition.keyspace)?,
+            keyspace: topology.keyspace(digest.partition.keyspace)?.name.clone(),
             partition: digest.partition.number(),
             root: format!("{:032x}", digest.root),
         })
@@ -255,12 +247,8 @@ pub(super) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
 pub(super) fn leaders<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Response, Problem> {
     let keyspace = api.keyspace(&decode_name(segment)?)?;
     let (topology, view) = (&*api.topology, api.node.view());
-    let leaders = keyspace.partitions(topology.partitions).map(|index| {
-        let partition = PartitionId {
-            keyspace: keyspace.id,
-            index,
-        };
-        let leader = view.leaders.get(&partition)?;
+    let leaders = (0..api.partition_count(keyspace)).map(|number| {
+        let leader = view.leaders.get(&keyspace.partition(number))?;
         topology.node(*leader).map(|node| node.http.clone())
     });
     Ok(json(&Leaders {

@@ -12,10 +12,8 @@ use crate::placement::{AccessToken, Permission};
 
 use super::body::BodyLimit;
 use super::json::json;
-use super::key_request::read_object;
 use super::path::decode_name;
 use super::problem::{Code, Problem};
-use super::topology::problem;
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 
@@ -38,11 +36,8 @@ pub(super) async fn create<N: NodeHandle>(
     caller: &Caller,
     body: Body,
 ) -> Result<Response, Problem> {
-    let limit = BodyLimit {
-        bytes_max: BODY_BYTES_MAX,
-        what: "token",
-    };
-    let (NewToken { name, token }, _) = read_object(limit, body, &api.budget).await?;
+    let limit = BodyLimit::new(BODY_BYTES_MAX, "token");
+    let (NewToken { name, token }, _) = limit.read_json(body, &api.budget).await?;
     let bad = |why: String| Problem::new(Code::BadBody, why);
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     if !(1..=63).contains(&name.len()) || !name.bytes().all(is_plain) {
@@ -75,7 +70,6 @@ async fn change<N: NodeHandle>(
     change: MetadataChange,
 ) -> Result<Response, Problem> {
     let by = caller.name().unwrap_or("-").to_owned();
-    let changed = api.node.change_metadata(change, by, false);
-    changed.await.map_err(|error| problem(&error))?;
+    api.node.change_metadata(change, by, false).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

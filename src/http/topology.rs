@@ -13,7 +13,6 @@ use crate::placement::Revision;
 
 use super::body::BodyLimit;
 use super::json::json;
-use super::key_request::read_object;
 use super::problem::{Code, Problem};
 
 /// Enough for thousands of nodes.
@@ -57,7 +56,7 @@ fn answer<N: NodeHandle>(
     let own_region = topology.region_of(api.node.node());
     let region = own_region.map_or(RegionId(0), |region| region.id);
     let keyspaces = topology.keyspaces.iter();
-    let own = keyspaces.filter(|keyspace| keyspace.regions.contains(&region));
+    let local = keyspaces.filter(|keyspace| keyspace.regions.contains(&region));
     let partitions = view.settled.partitions.iter();
     let settled = partitions.filter(|partition| partition.keyspace != METADATA);
     let progress = progress
@@ -73,10 +72,10 @@ fn answer<N: NodeHandle>(
         unfinished: revision.unfinished.len(),
         last_complete: revision.unfinished.first().cloned(),
         moving: view.moving,
-        is_leaving: own
+        is_leaving: local
             .clone()
             .any(|keyspace| keyspace.closing.contains(&region)),
-        partitions: own
+        partitions: local
             .map(|keyspace| keyspace.partitions(topology.partitions).count())
             .sum(),
         settled: settled.map(ToString::to_string).collect(),
@@ -90,11 +89,8 @@ pub(super) async fn change<N: NodeHandle>(
     caller: &Caller,
     body: Body,
 ) -> Result<Response, Problem> {
-    let limit = BodyLimit {
-        bytes_max: BODY_BYTES_MAX,
-        what: "topology change",
-    };
-    let (change, _): (Change, _) = read_object(limit, body, &api.budget).await?;
+    let limit = BodyLimit::new(BODY_BYTES_MAX, "topology change");
+    let (change, _): (Change, _) = limit.read_json(body, &api.budget).await?;
     let by = caller.name().map_or(change.by, str::to_owned);
     if by.chars().count() > NAME_MAX || by.chars().any(char::is_control) {
         let why = format!("`by` has control characters, or more than {NAME_MAX} characters");
@@ -113,21 +109,23 @@ pub(super) async fn change<N: NodeHandle>(
         },
         (None, None) => MetadataChange::Finish { epoch },
     };
-    let changed = api.node.change_metadata(what, by, change.force);
-    let revision = changed.await.map_err(|error| problem(&error))?;
+    let revision = api.node.change_metadata(what, by, change.force).await?;
     Ok(answer(api, caller, &revision, None))
 }
 
-/// The error response for a failed change.
-pub(super) fn problem(error: &TopologyChangeError) -> Problem {
-    let code: Code = match error {
-        TopologyChangeError::Change(_) => Code::BadTopology,
-        TopologyChangeError::Conflict { .. } | TopologyChangeError::Moving => Code::TopologyChanged,
-        TopologyChangeError::Unreachable { .. } | TopologyChangeError::Founding => {
-            ErrorKind::Unavailable.into()
-        }
-        TopologyChangeError::Unknown => ErrorKind::UnknownOutcome.into(),
-        TopologyChangeError::Damaged(_) => ErrorKind::Internal.into(),
-    };
-    Problem::new(code, error.to_string())
+impl From<TopologyChangeError> for Problem {
+    fn from(error: TopologyChangeError) -> Self {
+        let code: Code = match &error {
+            TopologyChangeError::Change(_) => Code::BadTopology,
+            TopologyChangeError::Conflict { .. } | TopologyChangeError::Moving => {
+                Code::TopologyChanged
+            }
+            TopologyChangeError::Unreachable { .. } | TopologyChangeError::Founding => {
+                ErrorKind::Unavailable.into()
+            }
+            TopologyChangeError::Unknown => ErrorKind::UnknownOutcome.into(),
+            TopologyChangeError::Damaged(_) => ErrorKind::Internal.into(),
+        };
+        Self::new(code, error.to_string())
+    }
 }

@@ -59,14 +59,14 @@ pub(crate) fn target<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str
     authority.or_else(|| text(headers, header::HOST))
 }
 
-/// Refuses a request for a host name that is not one of `own` or `allowed`.
+/// Refuses a request for a host name that is not one of `own_hosts` or `allowed`.
 pub(crate) fn refuse_host(
     target: &str,
-    own: &BTreeSet<String>,
+    own_hosts: &BTreeSet<String>,
     allowed: &AllowedHosts,
 ) -> Result<(), Error> {
     let host = host_name(target).unwrap_or_default();
-    let is_known = is_private(&host) || own.contains(&host) || allowed.names.contains(&host);
+    let is_known = is_private(&host) || own_hosts.contains(&host) || allowed.names.contains(&host);
     if is_known || allowed.serves_any {
         return Ok(());
     }

@@ -106,7 +106,7 @@ impl BusiestKeys {
     pub(crate) fn top(
         &self,
         keyspace: KeyspaceId,
-        most: usize,
+        limit: usize,
         now: Instant,
     ) -> Vec<(Vec<u8>, f64)> {
         let windows = self.lock();
@@ -122,7 +122,7 @@ impl BusiestKeys {
         sums.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         let [last, _] = &*windows;
         let seconds = (now - last.began).as_secs_f64().max(1.0);
-        let top = sums.into_iter().take(most);
+        let top = sums.into_iter().take(limit);
         top.map(|(key, count)| (key.to_vec(), float(count) / seconds))
             .collect()
     }

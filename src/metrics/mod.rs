@@ -180,7 +180,7 @@ impl Metrics {
 
     /// Records the number of concurrent values that a read found.
     pub(crate) fn on_siblings(&self, count: usize) {
-        self.siblings.observe(float(size(count)));
+        self.siblings.observe(float(count as u64));
     }
 
     /// All metrics as Prometheus text. What cannot be shown is left out, so that monitoring never loses the rest.
@@ -244,45 +244,25 @@ impl Scrape {
             let help = "Resident memory of the process.";
             self.count("sterna_resident_bytes", help, &[], bytes);
         }
-        for (name, help, value) in [
-            (
-                "sterna_ready",
-                "1 if the node takes all writes.",
-                usize::from(data.is_ready),
-            ),
-            (
-                "sterna_partitions",
-                "Partitions on this node.",
-                view.partitions,
-            ),
-            (
-                "sterna_available_partitions",
-                "Partitions on this node that have a leader.",
-                view.with_leader,
-            ),
-            (
-                "sterna_unavailable_strong_partitions",
-                "Partitions of strong keyspaces on this node that have no leader.",
-                view.strong_unavailable,
-            ),
-            (
-                "sterna_raft_leaders",
-                "Partitions that this node leads.",
-                view.leading,
-            ),
-            (
-                "sterna_pending_requests",
-                "Requests that wait for another node or for a leader.",
-                view.requests,
-            ),
-            (
-                "sterna_bytes_in_flight",
-                "Bytes of requests and responses in flight.",
-                data.bytes_in_flight,
-            ),
-        ] {
-            self.gauge(name, help, &[], float(size(value)));
-        }
+        let gauge = |name, help, value: usize| self.gauge(name, help, &[], float(value as u64));
+        let help = "1 if the node takes all writes.";
+        gauge("sterna_ready", help, usize::from(data.is_ready));
+        let help = "Partitions on this node.";
+        gauge("sterna_partitions", help, view.partitions);
+        let help = "Partitions on this node that have a leader.";
+        gauge("sterna_available_partitions", help, view.with_leader);
+        let help = "Partitions of strong keyspaces on this node that have no leader.";
+        gauge(
+            "sterna_unavailable_strong_partitions",
+            help,
+            view.strong_unavailable,
+        );
+        let help = "Partitions that this node leads.";
+        gauge("sterna_raft_leaders", help, view.leading);
+        let help = "Requests that wait for another node or for a leader.";
+        gauge("sterna_pending_requests", help, view.requests);
+        let help = "Bytes of requests and responses in flight.";
+        gauge("sterna_bytes_in_flight", help, data.bytes_in_flight);
     }
 
     fn regions(&self, data: &ScrapeData<'_>) {
@@ -358,78 +338,56 @@ impl Scrape {
                 let help = "The limit of the keyspace in each region.";
                 self.count("sterna_cache_max_bytes", help, &labels, capacity.bytes_max);
             }
-            for (name, help, value) in [
-                (
-                    "sterna_cache_bytes",
-                    "Bytes of live data in the partitions that this node leads.",
-                    cache.led_bytes,
-                ),
-                (
-                    "sterna_cache_evicted_keys_total",
-                    "Keys that this node has evicted.",
-                    cache.evicted,
-                ),
-                (
-                    "sterna_cache_hits_total",
-                    "Reads of this node's Redis clients that found something.",
-                    cache.lookups.hits,
-                ),
-                (
-                    "sterna_cache_misses_total",
-                    "Reads of this node's Redis clients that found nothing.",
-                    cache.lookups.misses,
-                ),
-            ] {
-                self.count(name, help, &labels, value);
-            }
+            let count = |name, help, value| self.count(name, help, &labels, value);
+            let help = "Bytes of live data in the partitions that this node leads.";
+            count("sterna_cache_bytes", help, cache.led_bytes);
+            let help = "Keys that this node has evicted.";
+            count("sterna_cache_evicted_keys_total", help, cache.evicted);
+            let help = "Reads of this node's Redis clients that found something.";
+            count("sterna_cache_hits_total", help, cache.lookups.hits);
+            let help = "Reads of this node's Redis clients that found nothing.";
+            count("sterna_cache_misses_total", help, cache.lookups.misses);
         }
     }
 
     fn redis(&self, stats: &RedisStats) {
-        for (name, help, value) in [
-            (
-                "sterna_redis_keyspace_hits_total",
-                "Reads of Redis clients that found something.",
-                &stats.hits,
-            ),
-            (
-                "sterna_redis_keyspace_misses_total",
-                "Reads of Redis clients that found nothing.",
-                &stats.misses,
-            ),
-            (
-                "sterna_redis_net_input_bytes_total",
-                "Bytes received from Redis clients.",
-                &stats.input_bytes,
-            ),
-            (
-                "sterna_redis_net_output_bytes_total",
-                "Bytes of replies to Redis clients.",
-                &stats.output_bytes,
-            ),
-        ] {
-            self.count(name, help, &[], value.get());
-        }
+        let count = |name, help, value| self.count(name, help, &[], value);
+        let help = "Reads of Redis clients that found something.";
+        count("sterna_redis_keyspace_hits_total", help, stats.hits.get());
+        let help = "Reads of Redis clients that found nothing.";
+        count(
+            "sterna_redis_keyspace_misses_total",
+            help,
+            stats.misses.get(),
+        );
+        let help = "Bytes received from Redis clients.";
+        count(
+            "sterna_redis_net_input_bytes_total",
+            help,
+            stats.input_bytes.get(),
+        );
+        let help = "Bytes of replies to Redis clients.";
+        count(
+            "sterna_redis_net_output_bytes_total",
+            help,
+            stats.output_bytes.get(),
+        );
         for (command, counters) in stats.used_commands() {
-            for (name, help, value) in [
-                (
-                    "sterna_redis_commands_total",
-                    "Commands of Redis clients.",
-                    &counters.calls,
-                ),
-                (
-                    "sterna_redis_commands_failed_total",
-                    "Commands whose reply was an error.",
-                    &counters.failed,
-                ),
-                (
-                    "sterna_redis_commands_micros_total",
-                    "Time that commands waited for their replies, in microseconds.",
-                    &counters.micros,
-                ),
-            ] {
-                self.count(name, help, &[("cmd", command)], value.get());
-            }
+            let count = |name, help, value| self.count(name, help, &[("cmd", command)], value);
+            let help = "Commands of Redis clients.";
+            count("sterna_redis_commands_total", help, counters.calls.get());
+            let help = "Commands whose reply was an error.";
+            count(
+                "sterna_redis_commands_failed_total",
+                help,
+                counters.failed.get(),
+            );
+            let help = "Time that commands waited for their replies, in microseconds.";
+            count(
+                "sterna_redis_commands_micros_total",
+                help,
+                counters.micros.get(),
+            );
         }
     }
 
@@ -439,25 +397,13 @@ impl Scrape {
                 continue;
             };
             let labels = [("peer", node.name.as_str())];
-            for (name, help, value) in [
-                (
-                    "sterna_peer_up",
-                    "1 if the peer is connected.",
-                    u64::from(peer.is_connected),
-                ),
-                (
-                    "sterna_sent_bytes_total",
-                    "Bytes of frames sent to the peer.",
-                    peer.sent_bytes,
-                ),
-                (
-                    "sterna_received_bytes_total",
-                    "Bytes of frames received from the peer.",
-                    peer.received_bytes,
-                ),
-            ] {
-                self.count(name, help, &labels, value);
-            }
+            let count = |name, help, value| self.count(name, help, &labels, value);
+            let help = "1 if the peer is connected.";
+            count("sterna_peer_up", help, u64::from(peer.is_connected));
+            let help = "Bytes of frames sent to the peer.";
+            count("sterna_sent_bytes_total", help, peer.sent_bytes);
+            let help = "Bytes of frames received from the peer.";
+            count("sterna_received_bytes_total", help, peer.received_bytes);
         }
     }
 }
@@ -476,10 +422,6 @@ fn with_labels(name: &str, help: &str, labels: &[(&str, &str)]) -> Opts {
 )]
 pub(crate) fn float(value: u64) -> f64 {
     value as f64
-}
-
-fn size(value: usize) -> u64 {
-    u64::try_from(value).unwrap_or(u64::MAX)
 }
 
 /// The resident memory of this process. `None` unless the system is Linux.

@@ -60,8 +60,8 @@ impl Traffic {
 
     fn combine(&self, other: &Self, combine: fn(u64, u64) -> u64) -> Self {
         let mut latencies = self.latencies;
-        for (own, other) in latencies.iter_mut().zip(other.latencies) {
-            *own = combine(*own, other);
+        for (count, other) in latencies.iter_mut().zip(other.latencies) {
+            *count = combine(*count, other);
         }
         Self {
             requests: combine(self.requests, other.requests),

@@ -10,9 +10,9 @@ use crate::placement::Topology;
 pub(super) fn of(
     topology: &Topology,
     key: &RecordKey,
-    shown: VisibleValue,
+    visible: VisibleValue,
 ) -> Option<ChangeRecord> {
-    let change = match shown {
+    let change = match visible {
         VisibleValue::Nothing => Change::Delete(deletion(&key.element)?),
         VisibleValue::Counter(sum) => Change::Put {
             content: if let Element::FieldCounter(name) = &key.element {

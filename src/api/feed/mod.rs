@@ -21,25 +21,23 @@ use tokio::time::Instant;
 use crate::metrics::Op;
 use crate::placement::MergePolicy;
 
-use super::error::{Error, ErrorKind};
-use super::node_handle::NodeHandle;
-use super::operations::Api;
-use super::request::RequestContext;
+use super::objects::has_evaluator;
+use super::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 
 /// A page ends when its items have this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// How many partitions are polled concurrently.
 const CONCURRENCY: usize = 8;
 /// Limit of change records in one query of a scan, so that clients do not wait long for a reader thread.
-const SCANNED_LINES: usize = 50;
+const SCAN_RECORDS_MAX: usize = 50;
 /// Limit of bytes in one query of a scan.
-const SCANNED_BYTES: usize = 512 << 10;
+const SCAN_BYTES_MAX: usize = 512 << 10;
 /// Records that one query of a partition reads at most.
 const VISITS_MAX: usize = 1_000;
 /// How often a waiting reader polls for changes.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause between attempts while this region lacks changes that the reader has seen elsewhere.
-const RETRY_EVERY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a reader that may rewind waits for changes that this region lacks.
 const REWIND_AFTER: Duration = Duration::from_secs(1);
 
@@ -47,7 +45,7 @@ const REWIND_AFTER: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct KeyspacePosition {
     /// The partition to read next.
-    pub(crate) turn: u16,
+    pub(crate) next_partition: u16,
     /// The position in each partition.
     pub(crate) partitions: Vec<FeedPosition>,
     /// By partition, the changes that the reader saw in another region, and gets again when they arrive here; see [`rewind`].
@@ -57,7 +55,7 @@ pub(crate) struct KeyspacePosition {
 impl KeyspacePosition {
     pub(crate) fn new(partitions: u16, each: &FeedPosition) -> Self {
         Self {
-            turn: 0,
+            next_partition: 0,
             partitions: vec![each.clone(); partitions.into()],
             ahead: BTreeMap::new(),
         }
@@ -85,19 +83,23 @@ pub(crate) struct ChangesQuery {
 }
 
 impl ChangesQuery {
-    fn of_partition(&self, position: FeedPosition, (limit, bytes_max): PageSize) -> FeedQuery {
+    fn of_partition(&self, position: FeedPosition, size: PageSize) -> FeedQuery {
         FeedQuery {
             position,
             prefix: self.prefix.clone(),
-            limit,
-            bytes_max,
+            limit: size.records,
+            bytes_max: size.bytes,
             visits_max: VISITS_MAX,
         }
     }
 }
 
 /// A limit of change records and of their bytes.
-type PageSize = (usize, usize);
+#[derive(Clone, Copy)]
+struct PageSize {
+    records: usize,
+    bytes: usize,
+}
 
 /// How far a reader is after a page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -112,24 +114,25 @@ pub(crate) enum Progress {
 
 /// A page that is being filled.
 #[derive(Default)]
-struct PageLines {
-    lines: Vec<ChangeRecord>,
+struct PageBuilder {
+    records: Vec<ChangeRecord>,
     bytes: usize,
     session: Session,
 }
 
-impl PageLines {
+impl PageBuilder {
     /// What still fits within `limit`. `None` if the page is full.
-    fn left(&self, (lines, bytes): PageSize) -> Option<PageSize> {
-        let is_left = self.lines.len() < lines && self.bytes < bytes;
-        is_left.then(|| (lines - self.lines.len(), bytes - self.bytes))
+    fn left(&self, limit: PageSize) -> Option<PageSize> {
+        let records = limit.records.saturating_sub(self.records.len());
+        let bytes = limit.bytes.saturating_sub(self.bytes);
+        (records > 0 && bytes > 0).then_some(PageSize { records, bytes })
     }
 }
 
 /// A page of the feed.
 #[derive(Debug)]
 pub(crate) struct ChangesPage {
-    pub(crate) lines: Vec<ChangeRecord>,
+    pub(crate) records: Vec<ChangeRecord>,
     pub(crate) next: KeyspacePosition,
     pub(crate) progress: Progress,
     /// The request's session, extended by what was read.
@@ -153,9 +156,9 @@ impl<N: NodeHandle> Api<N> {
         self.rewind(&mut position, ahead, request).await?;
         loop {
             let mut permit = self.budget.reserve(PAGE_BYTES_MAX)?;
-            let mut page = PageLines {
+            let mut page = PageBuilder {
                 session: request.session.clone(),
-                ..PageLines::default()
+                ..PageBuilder::default()
             };
             let mut next = position.clone();
             let progress = match self.read_page(&mut page, &mut next, &query, request).await {
@@ -170,80 +173,75 @@ impl<N: NodeHandle> Api<N> {
                 progress => progress?,
             };
             position = next;
-            let PageLines {
-                lines,
-                bytes,
-                session,
-            } = page;
-            if bytes > PAGE_BYTES_MAX {
-                permit.merge(self.budget.reserve(bytes - PAGE_BYTES_MAX)?);
+            if page.bytes > PAGE_BYTES_MAX {
+                permit.merge(self.budget.reserve(page.bytes - PAGE_BYTES_MAX)?);
             }
-            let is_over = start.elapsed() + LOOK_EVERY > query.wait;
-            if !lines.is_empty()
+            let is_over = start.elapsed() + POLL_INTERVAL > query.wait;
+            if !page.records.is_empty()
                 || progress != Progress::Current
                 || is_over
                 || !self.node.not_ready().is_empty()
             {
                 return Ok(ChangesPage {
-                    lines,
+                    records: page.records,
                     next: position,
                     progress,
-                    session,
+                    session: page.session,
                     permit,
                 });
             }
             drop(permit);
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     fn check_feed_version(&self) -> Result<(), Error> {
-        if Feature::Feed.is_in(self.node.revision().cluster_version) {
-            return Ok(());
-        }
-        Err(Error::new(
-            ErrorKind::Unavailable,
-            "this cluster still lets nodes of earlier releases take part, which have no change feed. If there are none, type `sterna upgrade finish`",
-        ))
+        self.require(Feature::Feed, "have no change feed")
     }
 
     /// Reads the changes, then continues the scan partition by partition until the page is full.
     async fn read_page(
         &self,
-        page: &mut PageLines,
+        page: &mut PageBuilder,
         position: &mut KeyspacePosition,
         query: &ChangesQuery,
         request: &RequestContext<'_>,
     ) -> Result<Progress, Error> {
         // The scan gets half of the page, so that it ends however much changes.
         let share = position.unscanned().map_or(1, |_| 2);
-        let share = (query.limit.div_ceil(share), PAGE_BYTES_MAX / share);
-        let changes = self.read_changes(page, position, (query, share), request);
+        let share = PageSize {
+            records: query.limit.div_ceil(share),
+            bytes: PAGE_BYTES_MAX / share,
+        };
+        let changes = self.read_changes(page, position, query, share, request);
         let mut has_all_changes = match changes.await {
             Ok(has_all) => has_all,
             // Return what was found. The next page begins with that partition, and reports an error that lasts.
-            Err(_) if !page.lines.is_empty() => return Ok(Progress::Behind),
+            Err(_) if !page.records.is_empty() => return Ok(Progress::Behind),
             Err(error) => return Err(error),
         };
-        let changes = page.lines.len();
-        let room = (
-            query.limit.max(page.lines.len() + share.0),
-            PAGE_BYTES_MAX.max(page.bytes + share.1),
-        );
+        let changes = page.records.len();
+        let limit = PageSize {
+            records: query.limit.max(page.records.len() + share.records),
+            bytes: PAGE_BYTES_MAX.max(page.bytes + share.bytes),
+        };
         while let Some((index, partition)) = position.unscanned()
-            && let Some((lines, bytes)) = page.left(room)
+            && let Some(left) = page.left(limit)
         {
-            let step = (lines.min(SCANNED_LINES), bytes.min(SCANNED_BYTES));
-            let step = query.of_partition(partition.clone(), step);
-            let (answer, seen) = match self.read_partition(index, step, query, request).await {
+            let size = PageSize {
+                records: left.records.min(SCAN_RECORDS_MAX),
+                bytes: left.bytes.min(SCAN_BYTES_MAX),
+            };
+            let scan = query.of_partition(partition.clone(), size);
+            let (answer, seen) = match self.read_partition(index, scan, query, request).await {
                 Ok(answer) => answer,
                 // Returning only changes would hide that the scan is stuck.
-                Err(_) if page.lines.len() > changes => break,
+                Err(_) if page.records.len() > changes => break,
                 Err(error) => return Err(error),
             };
             has_all_changes &= answer.is_current || answer.next.scan.is_some();
             self.extend_session(&mut page.session, &seen);
-            self.add(page, position, index, answer, request);
+            self.add_to_page(page, position, index, answer, request);
         }
         Ok(match (has_all_changes, position.unscanned()) {
             (false, _) => Progress::Behind,
@@ -255,63 +253,67 @@ impl<N: NodeHandle> Api<N> {
     /// Reads the changes of the partitions that the reader has begun. Returns whether all of them fitted.
     async fn read_changes(
         &self,
-        page: &mut PageLines,
+        page: &mut PageBuilder,
         position: &mut KeyspacePosition,
-        (query, room): (&ChangesQuery, PageSize),
+        query: &ChangesQuery,
+        limit: PageSize,
         request: &RequestContext<'_>,
     ) -> Result<bool, Error> {
         let mut begun: Vec<_> = position.partitions.iter().cloned().enumerate().collect();
-        begun.rotate_left(position.turn.into());
+        begun.rotate_left(position.next_partition.into());
         begun.retain(|(_, partition)| *partition != FeedPosition::START);
         let mut has_all = true;
-        for some in begun.chunks(CONCURRENCY) {
-            let Some((lines, bytes)) = page.left(room) else {
+        for chunk in begun.chunks(CONCURRENCY) {
+            let Some(left) = page.left(limit) else {
                 return Ok(false);
             };
-            let each = (lines.div_ceil(some.len()), bytes.div_ceil(some.len()));
-            let reads = some.iter().map(|(index, partition)| {
+            let each = PageSize {
+                records: left.records.div_ceil(chunk.len()),
+                bytes: left.bytes.div_ceil(chunk.len()),
+            };
+            let reads = chunk.iter().map(|(index, partition)| {
                 let since = partition.since.clone();
                 let changes = query.of_partition(FeedPosition { since, scan: None }, each);
                 self.read_partition(*index, changes, query, request)
             });
-            for ((index, partition), answer) in some.iter().zip(join_all(reads).await) {
+            for ((index, partition), answer) in chunk.iter().zip(join_all(reads).await) {
                 let (mut answer, seen) = answer?;
                 self.extend_session(&mut page.session, &seen);
                 has_all &= answer.is_current;
                 answer.next.scan.clone_from(&partition.scan);
-                position.turn = u16::try_from((index + 1) % position.partitions.len()).unwrap_or(0);
-                self.add(page, position, *index, answer, request);
+                position.next_partition =
+                    u16::try_from((index + 1) % position.partitions.len()).unwrap_or(0);
+                self.add_to_page(page, position, *index, answer, request);
             }
         }
         Ok(has_all)
     }
 
     /// Appends a partition's answer to the page, and advances the position.
-    fn add(
+    fn add_to_page(
         &self,
-        page: &mut PageLines,
+        page: &mut PageBuilder,
         position: &mut KeyspacePosition,
         index: usize,
         answer: FeedPage,
         request: &RequestContext<'_>,
     ) {
-        let has_objects = request.keyspace.merge == MergePolicy::Redis;
         let sizes = answer
             .items
             .iter()
-            .map(|(key, shown)| key.size() + shown.size());
+            .map(|(key, value)| key.size() + value.size());
         page.bytes += sizes.sum::<usize>();
         let items = answer.items.into_iter();
-        let lines = items.filter_map(|(key, shown)| {
-            if has_objects {
-                sterna_evaluator::change_record_of(&key, shown)
+        let records = items.filter_map(|(key, value)| {
+            if has_evaluator(request.keyspace) {
+                sterna_evaluator::change_record_of(&key, value)
             } else {
-                change_record::of(&self.topology, &key, shown)
+                change_record::of(&self.topology, &key, value)
             }
         });
-        page.lines.extend(lines);
-        if let Some(had) = position.partitions.get_mut(index) {
-            *had = answer.next;
+        page.records.extend(records);
+        if let Some(partition) = position.partitions.get_mut(index) {
+            *partition = answer.next;
         }
     }
 
@@ -327,7 +329,7 @@ impl<N: NodeHandle> Api<N> {
         // Without this feature, the reader gets more records than it needs.
         let operation = if reader.expiry == FeedExpiry::Key
             && request.keyspace.merge == MergePolicy::Redis
-            && Feature::FeedKeyExpiry.is_in(self.node.revision().cluster_version)
+            && self.supports(Feature::FeedKeyExpiry)
         {
             match index {
                 0 => Operation::FeedWithKeyExpiry(query),
@@ -337,7 +339,7 @@ impl<N: NodeHandle> Api<N> {
             Operation::Feed { index, query }
         };
         let start = Instant::now();
-        let patience = if reader.may_rewind {
+        let wait_max = if reader.may_rewind {
             REWIND_AFTER.min(request.timeout)
         } else {
             request.timeout
@@ -362,14 +364,14 @@ impl<N: NodeHandle> Api<N> {
                 FeedAnswer::Lost => return Err(position_lost()),
                 FeedAnswer::Behind => {}
             }
-            if start.elapsed() + RETRY_EVERY > patience {
+            if start.elapsed() + RETRY_INTERVAL > wait_max {
                 return Err(self.error(&Outcome::NotYet, &request));
             }
             // The leader may be ahead of its followers.
             if consistency == Consistency::Eventual {
                 consistency = Consistency::Regional;
             } else {
-                tokio::time::sleep(RETRY_EVERY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }

@@ -4,17 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
+use sterna_core::Feature;
 use sterna_core::evaluation::{CommandBatch, Reply, Statement};
-use sterna_core::{Consistency, Feature};
 use sterna_evaluator::commands_of;
 use sterna_wire::change_record::{Change, Content, Deletion};
 
-use crate::api::error::{Error, ErrorKind};
-use crate::api::node_handle::NodeHandle;
-use crate::api::operations::Api;
-use crate::api::request::RequestContext;
+use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 
-use super::write::{IndexedLine, Outcomes};
+use super::write::{IndexedRecord, Outcomes};
 
 /// A command batch is sent once it has this many commands.
 const COMMANDS_FULL: usize = 500;
@@ -25,35 +22,39 @@ const CONCURRENCY: usize = 64;
 
 impl<N: NodeHandle> Api<N> {
     /// Writes records: in order within a partition, and to different partitions concurrently.
-    pub(super) async fn write_object_lines(
+    pub(super) async fn write_as_commands(
         &self,
-        lines: Vec<IndexedLine>,
+        records: Vec<IndexedRecord>,
         request: &RequestContext<'_>,
     ) -> Outcomes {
-        let mut partitions: BTreeMap<u16, Vec<IndexedLine>> = BTreeMap::new();
-        for (index, line) in lines {
-            let partition = self.partition_of(request.keyspace, &line.key);
-            partitions.entry(partition).or_default().push((index, line));
+        let mut partitions: BTreeMap<u16, Vec<IndexedRecord>> = BTreeMap::new();
+        for (index, record) in records {
+            let partition = self.partition_of(request.keyspace, &record.key);
+            partitions
+                .entry(partition)
+                .or_default()
+                .push((index, record));
         }
-        let written =
-            stream::iter(partitions).map(|lines| self.write_partition_lines(lines, request));
+        let written = stream::iter(partitions)
+            .map(|(partition, records)| self.write_partition(partition, records, request));
         let written: Vec<_> = written.buffer_unordered(CONCURRENCY).collect().await;
         written.into_iter().flatten().collect()
     }
 
     /// Writes the records of one partition, in as many command batches as they need.
-    async fn write_partition_lines(
+    async fn write_partition(
         &self,
-        (partition, lines): (u16, Vec<IndexedLine>),
+        partition: u16,
+        records: Vec<IndexedRecord>,
         request: &RequestContext<'_>,
     ) -> Outcomes {
         let mut outcomes = Outcomes::new();
         let (mut statements, mut owners, mut bytes) = (Vec::new(), Vec::new(), 0);
         let now = self.node.now();
         let cluster_version = self.node.revision().cluster_version;
-        for (index, mut line) in lines {
-            fit_to_version(&mut line.change, cluster_version);
-            let commands = match commands_of(&line, now) {
+        for (index, mut record) in records {
+            fit_to_version(&mut record.change, cluster_version);
+            let commands = match commands_of(&record, now) {
                 Ok(commands) => commands,
                 Err(error) => {
                     outcomes.insert(index, Err(error.into()));
@@ -62,9 +63,9 @@ impl<N: NodeHandle> Api<N> {
             };
             for command in commands {
                 bytes += command.iter().map(Bytes::len).sum::<usize>();
-                owners.push((index, matches!(line.change, Change::Delete(_))));
+                owners.push((index, matches!(record.change, Change::Delete(_))));
                 statements.push(Statement {
-                    database: line.database,
+                    database: record.database,
                     watched: None,
                     commands: vec![command],
                 });
@@ -73,11 +74,11 @@ impl<N: NodeHandle> Api<N> {
                 bytes = 0;
                 let (statements, owners) =
                     (std::mem::take(&mut statements), std::mem::take(&mut owners));
-                self.write_statements((partition, statements), owners, request, &mut outcomes)
+                self.write_statements(partition, statements, owners, request, &mut outcomes)
                     .await;
             }
         }
-        self.write_statements((partition, statements), owners, request, &mut outcomes)
+        self.write_statements(partition, statements, owners, request, &mut outcomes)
             .await;
         outcomes
     }
@@ -85,20 +86,18 @@ impl<N: NodeHandle> Api<N> {
     /// For each statement, `owners` has the index of its record, and whether that record is a deletion.
     async fn write_statements(
         &self,
-        (partition, statements): (u16, Vec<Statement>),
+        partition: u16,
+        statements: Vec<Statement>,
         owners: Vec<(usize, bool)>,
         request: &RequestContext<'_>,
         outcomes: &mut Outcomes,
     ) {
-        let request = RequestContext {
-            consistency: Some(Consistency::Regional),
-            ..request.clone()
-        };
+        let request = request.regional();
         let mut owners = owners.into_iter();
         while let Some(left @ [_, ..]) = statements.get(statements.len() - owners.len()..) {
             let batch = CommandBatch {
                 protocol: 2,
-                access: request.caller.batch_access(),
+                access: request.caller.restore_access(),
                 may_wait: false,
                 statements: left.into(),
             };

@@ -5,14 +5,10 @@
 
 use bytes::Bytes;
 use sterna_core::{
-    Consistency, Data, Dot, FeedAnswer, FeedPosition, FeedQuery, Operation, Outcome, Session,
-    VersionVector,
+    Data, Dot, FeedAnswer, FeedPosition, FeedQuery, Operation, Outcome, Session, VersionVector,
 };
 
-use crate::api::error::Error;
-use crate::api::node_handle::NodeHandle;
-use crate::api::operations::Api;
-use crate::api::request::RequestContext;
+use crate::api::{Api, Error, NodeHandle, RequestContext};
 use crate::metrics::Op;
 
 use super::{KeyspacePosition, position_lost};
@@ -75,10 +71,9 @@ impl<N: NodeHandle> Api<N> {
             }),
         };
         let request = RequestContext {
-            consistency: Some(Consistency::Regional),
             session: Session::default(),
             fresh_as_of: None,
-            ..request.clone()
+            ..request.regional()
         };
         let outcome = self.call(Op::List, operation, &request).await;
         let Outcome::Read(Data::Feed(answer), _) = outcome else {

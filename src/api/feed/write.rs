@@ -5,17 +5,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::{
-    Collection, Consistency, Data, Element, KeyChange, Operation, Outcome, ReadWhat, VersionVector,
-    Wall, Write, WriteOp,
+    Collection, Data, Element, KeyChange, Operation, Outcome, ReadWhat, VersionVector, Wall, Write,
+    WriteOp,
 };
 use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordError, Content, Deletion};
 
 use crate::api::client_write::write_label;
-use crate::api::error::{Error, ErrorKind};
-use crate::api::node_handle::NodeHandle;
-use crate::api::operations::Api;
-use crate::api::request::RequestContext;
-use crate::api::sizes::{check_name, check_parts, check_sizes};
+use crate::api::objects::has_evaluator;
+use crate::api::sizes::{check_elements, check_name, check_sizes};
+use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 use crate::placement::MergePolicy;
 
 /// Keys that are written at the same time.
@@ -24,13 +22,13 @@ const CONCURRENT_KEYS: usize = 256;
 const WRITE_BYTES_FULL: usize = 1 << 20;
 
 /// A change record with its index in the request.
-pub(super) type IndexedLine = (usize, ChangeRecord);
+pub(super) type IndexedRecord = (usize, ChangeRecord);
 
 /// The outcome of each record, by its index.
 pub(super) type Outcomes = BTreeMap<usize, Result<(), Error>>;
 
 /// The write for one or more change records of a key, in a keyspace without an evaluator.
-struct LineWrite {
+struct RecordWrite {
     indices: Vec<usize>,
     /// One operation, or one for each sibling.
     ops: Vec<WriteOp>,
@@ -41,44 +39,44 @@ struct LineWrite {
 
 impl<N: NodeHandle> Api<N> {
     /// Writes records: in order for the same key, otherwise concurrently. Returns the outcomes in the order of the records.
-    pub(crate) async fn write_lines(
+    pub(crate) async fn write_changes(
         &self,
-        lines: Vec<Result<ChangeRecord, ChangeRecordError>>,
+        records: Vec<Result<ChangeRecord, ChangeRecordError>>,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
         self.check_feed_version()?;
         let (mut outcomes, mut valid) = (Outcomes::new(), Vec::new());
-        for (index, line) in lines.into_iter().enumerate() {
-            let line = line.map_err(Error::from);
-            match line.and_then(|line| request.caller.check_key(&line.key).map(|()| line)) {
-                Ok(line) => valid.push((index, line)),
+        for (index, record) in records.into_iter().enumerate() {
+            let record = record.map_err(Error::from);
+            match record.and_then(|record| request.caller.check_key(&record.key).map(|()| record)) {
+                Ok(record) => valid.push((index, record)),
                 Err(error) => drop(outcomes.insert(index, Err(error))),
             }
         }
-        outcomes.extend(if request.keyspace.merge == MergePolicy::Redis {
-            self.write_object_lines(valid, request).await
+        outcomes.extend(if has_evaluator(request.keyspace) {
+            self.write_as_commands(valid, request).await
         } else {
-            self.write_plain_lines(valid, request).await
+            self.write_directly(valid, request).await
         });
         Ok(outcomes.into_values().collect())
     }
 
-    async fn write_plain_lines(
+    async fn write_directly(
         &self,
-        lines: Vec<IndexedLine>,
+        records: Vec<IndexedRecord>,
         request: &RequestContext<'_>,
     ) -> Outcomes {
         let (mut outcomes, now) = (Outcomes::new(), self.node.now());
-        let mut keys: BTreeMap<Bytes, Vec<LineWrite>> = BTreeMap::new();
-        for (index, line) in lines {
-            let write = match self.line_write(index, &line, now) {
+        let mut keys: BTreeMap<Bytes, Vec<RecordWrite>> = BTreeMap::new();
+        for (index, record) in records {
+            let write = match self.record_write(index, &record, now) {
                 Ok(write) => write,
                 Err(error) => {
                     outcomes.insert(index, Err(error));
                     continue;
                 }
             };
-            let writes = keys.entry(line.key).or_default();
+            let writes = keys.entry(record.key).or_default();
             let parts_max = self.topology.limits.parts_max;
             let last = writes.last_mut().filter(|last| {
                 last.indices.len() < parts_max && last.bytes + write.bytes <= WRITE_BYTES_FULL
@@ -87,17 +85,21 @@ impl<N: NodeHandle> Api<N> {
                 writes.push(write);
             }
         }
-        let written =
-            stream::iter(keys).map(|(key, writes)| self.write_key_lines(key, writes, request));
+        let written = stream::iter(keys).map(|(key, writes)| self.write_key(key, writes, request));
         let written: Vec<_> = written.buffer_unordered(CONCURRENT_KEYS).collect().await;
         outcomes.extend(written.into_iter().flatten());
         outcomes
     }
 
     /// Validates a change record, and converts it into a write.
-    fn line_write(&self, index: usize, line: &ChangeRecord, now: Wall) -> Result<LineWrite, Error> {
-        let (ops, expires) = match &line.change {
-            _ if line.database > 0 => return Err(ChangeRecordError::OnlyRedis.into()),
+    fn record_write(
+        &self,
+        index: usize,
+        record: &ChangeRecord,
+        now: Wall,
+    ) -> Result<RecordWrite, Error> {
+        let (ops, expires) = match &record.change {
+            _ if record.database > 0 => return Err(ChangeRecordError::OnlyRedis.into()),
             Change::Expire(_) => return Err(ChangeRecordError::OnlyRedis.into()),
             Change::Put {
                 content, expires, ..
@@ -113,13 +115,13 @@ impl<N: NodeHandle> Api<N> {
             Change::Delete(deletion) => (vec![delete(deletion.clone())?], None),
         };
         let limits = &self.topology.limits;
-        let content = line.content();
-        check_sizes(limits, &line.key, content.map_or(0, Content::value_bytes))?;
+        let content = record.content();
+        check_sizes(limits, &record.key, content.map_or(0, Content::value_bytes))?;
         if let Some(Content::FieldCounter(name, _)) = content {
             check_name(limits, name)?;
         }
-        ops.iter().try_for_each(|op| check_parts(limits, op))?;
-        Ok(LineWrite {
+        ops.iter().try_for_each(|op| check_elements(limits, op))?;
+        Ok(RecordWrite {
             indices: vec![index],
             bytes: ops.iter().map(WriteOp::size).sum(),
             ops,
@@ -127,22 +129,17 @@ impl<N: NodeHandle> Api<N> {
         })
     }
 
-    async fn write_key_lines(
+    async fn write_key(
         &self,
         key: Bytes,
-        writes: Vec<LineWrite>,
+        writes: Vec<RecordWrite>,
         request: &RequestContext<'_>,
     ) -> Outcomes {
         let mut outcomes = Outcomes::new();
-        for LineWrite {
-            indices,
-            ops,
-            expires,
-            ..
-        } in writes
-        {
-            let written = self.write_ops(&key, (ops, expires), request).await;
-            outcomes.extend(indices.into_iter().map(|index| (index, written.clone())));
+        for write in writes {
+            let (indices, ops) = (write.indices.into_iter(), write.ops);
+            let written = self.write_ops(&key, ops, write.expires, request).await;
+            outcomes.extend(indices.map(|index| (index, written.clone())));
         }
         outcomes
     }
@@ -150,15 +147,16 @@ impl<N: NodeHandle> Api<N> {
     async fn write_ops(
         &self,
         key: &Bytes,
-        (mut ops, expires): (Vec<WriteOp>, Option<Wall>),
+        mut ops: Vec<WriteOp>,
+        expires: Option<Wall>,
         request: &RequestContext<'_>,
     ) -> Result<(), Error> {
         // The first value replaces what is there, and the others become its siblings.
         if let Some(WriteOp::Put { context, .. }) = ops.first_mut() {
-            *context = self.context(key, request).await?;
+            *context = self.causal_context(key, request).await?;
         }
         for op in ops {
-            check_parts(&self.topology.limits, &op)?;
+            check_elements(&self.topology.limits, &op)?;
             let label = write_label(&op);
             let write = Write {
                 expires,
@@ -175,7 +173,7 @@ impl<N: NodeHandle> Api<N> {
     }
 
     /// Reads the causal context that a write needs to replace all siblings. `None` in other keyspaces.
-    async fn context(
+    async fn causal_context(
         &self,
         key: &Bytes,
         request: &RequestContext<'_>,
@@ -183,10 +181,7 @@ impl<N: NodeHandle> Api<N> {
         if request.keyspace.merge != MergePolicy::Siblings {
             return Ok(None);
         }
-        let request = RequestContext {
-            consistency: Some(Consistency::Regional),
-            ..request.clone()
-        };
+        let request = request.regional();
         let read = self.read_key(key.clone(), ReadWhat::Value, &request);
         let (Data::Value(value), _) = read.await? else {
             return Err(Error::wrong_answer());
@@ -195,7 +190,7 @@ impl<N: NodeHandle> Api<N> {
     }
 }
 
-impl LineWrite {
+impl RecordWrite {
     /// Absorbs the key's next write if both add members, remove members, or put fields. Returns whether it did.
     fn join(&mut self, next: &Self) -> bool {
         match (self.ops.as_mut_slice(), next.ops.as_slice()) {
@@ -251,9 +246,9 @@ fn put(content: &Content) -> Result<Vec<WriteOp>, Error> {
 
 fn delete(deletion: Deletion) -> Result<WriteOp, ChangeRecordError> {
     // A field may have both a value and a counter. Remove only one of them.
-    let remove = |part| {
+    let remove = |element| {
         WriteOp::Change(Box::new(KeyChange {
-            remove: vec![part],
+            remove: vec![element],
             ..KeyChange::default()
         }))
     };

@@ -16,20 +16,22 @@ use sterna_core::{
 };
 
 use crate::metrics::Op;
+use crate::placement::{Keyspace, MergePolicy};
 
-use super::client_write::ClientWrite;
-use super::error::{Error, ErrorKind};
-use super::node_handle::NodeHandle;
-use super::operations::Api;
 use super::outcome::unavailable;
-use super::request::RequestContext;
 use super::sizes::check_sizes;
+use super::{Api, ClientWrite, Error, ErrorKind, NodeHandle, RequestContext};
 
 /// For each region, the timestamp of the latest change that a client may have seen.
 type Latest = BTreeMap<RegionId, Timestamp>;
 
 /// Partitions that are asked at the same time.
 const CONCURRENCY: usize = 64;
+
+/// Whether the reads and writes of a keyspace go through an evaluator.
+pub(super) fn has_evaluator(keyspace: &Keyspace) -> bool {
+    keyspace.merge == MergePolicy::Redis
+}
 
 impl<N: NodeHandle> Api<N> {
     pub(super) async fn read_object(
@@ -38,12 +40,10 @@ impl<N: NodeHandle> Api<N> {
         operation: Operation,
         request: &RequestContext<'_>,
     ) -> Result<(Data, Session), Error> {
-        let asked = if let Operation::Read { key, what } = operation {
+        let (partition, key_request) = if let Operation::Read { key, what } = operation {
             check_sizes(&self.topology.limits, &key, 0)?;
-            (
-                self.partition_of(request.keyspace, &key),
-                KeyRequest::Read(key, what),
-            )
+            let partition = self.partition_of(request.keyspace, &key);
+            (partition, KeyRequest::Read(key, what))
         } else if let Operation::ListKeys { index, query } = operation {
             if query.listed == Listed::Conflicts {
                 return Err(unsupported(
@@ -54,7 +54,10 @@ impl<N: NodeHandle> Api<N> {
         } else {
             return Err(Error::wrong_answer());
         };
-        match self.read_only(op, asked, request).await? {
+        match self
+            .evaluate_read(op, partition, key_request, request)
+            .await?
+        {
             (KeyAnswer::Data(data), session) => Ok((data, session)),
             _ => Err(Error::wrong_answer()),
         }
@@ -66,10 +69,8 @@ impl<N: NodeHandle> Api<N> {
         (partition, from): (u16, Token),
         request: &RequestContext<'_>,
     ) -> Result<(BTreeMap<u8, KeyCount>, Option<Token>), Error> {
-        match self
-            .read_only(Op::Evaluate, (partition, KeyRequest::Count(from)), request)
-            .await?
-        {
+        let count = self.evaluate_read(Op::Evaluate, partition, KeyRequest::Count(from), request);
+        match count.await? {
             (KeyAnswer::Counted(counts, next), _) => Ok((counts, next)),
             _ => Err(Error::wrong_answer()),
         }
@@ -79,9 +80,9 @@ impl<N: NodeHandle> Api<N> {
     pub(crate) async fn catch_up(&self, mut request: RequestContext<'_>) -> Result<Session, Error> {
         request.consistency = Some(Consistency::Regional);
         // Counting from the last token reads almost nothing.
-        let asked = |partition| (partition, KeyRequest::Count(Token(u64::MAX)));
+        let probe = || KeyRequest::Count(Token(u64::MAX));
         let mut answers = stream::iter(0..self.partition_count(request.keyspace))
-            .map(|partition| self.read_only(Op::Wait, asked(partition), &request))
+            .map(|partition| self.evaluate_read(Op::Wait, partition, probe(), &request))
             .buffer_unordered(CONCURRENCY);
         let mut session = request.session.clone();
         while let Some(answer) = answers.next().await {
@@ -90,13 +91,14 @@ impl<N: NodeHandle> Api<N> {
         Ok(session)
     }
 
-    async fn read_only(
+    async fn evaluate_read(
         &self,
         op: Op,
-        asked: (u16, KeyRequest),
+        partition: u16,
+        key_request: KeyRequest,
         request: &RequestContext<'_>,
     ) -> Result<(KeyAnswer, Session), Error> {
-        match self.ask(op, asked, request).await {
+        match self.evaluate_key(op, partition, key_request, request).await {
             // The read shared a round with writes, but has no effect itself.
             Err(why) if why.kind == ErrorKind::UnknownOutcome => {
                 Err(unavailable(Unavailable::NoLeader))
@@ -113,13 +115,13 @@ impl<N: NodeHandle> Api<N> {
     ) -> Result<(Written, Session), Error> {
         self.check_write(&write, request)?;
         let partition = self.partition_of(request.keyspace, &write.key);
-        let asked = KeyRequest::Write(KeyWrite {
+        let key_request = KeyRequest::Write(KeyWrite {
             key: write.key,
             op: write.op,
             ttl: write.ttl,
             condition: write.condition,
         });
-        match self.ask(op, (partition, asked), request).await {
+        match self.evaluate_key(op, partition, key_request, request).await {
             Ok((KeyAnswer::Written { etag, counter }, session)) => {
                 let written = Written {
                     timestamp: Timestamp::ZERO,
@@ -139,21 +141,22 @@ impl<N: NodeHandle> Api<N> {
     }
 
     /// Evaluates a request at a partition's leader. The returned session covers the answer, unless there is only one region.
-    async fn ask(
+    async fn evaluate_key(
         &self,
         op: Op,
-        (partition, asked): (u16, KeyRequest),
+        partition: u16,
+        key_request: KeyRequest,
         request: &RequestContext<'_>,
     ) -> Result<(KeyAnswer, Session), Error> {
-        let (answer, latest) = if Feature::Tasks.is_in(self.node.revision().cluster_version) {
-            let task = Operation::Task(partition, Box::new(Task::Key(asked)));
+        let (answer, latest) = if self.supports(Feature::Tasks) {
+            let task = Operation::Task(partition, Box::new(Task::Key(key_request)));
             let outcome = self.call(op, task, request).await;
             let Outcome::Evaluated(TaskOutcome::Key(answer, latest)) = outcome else {
                 return Err(self.error(&outcome, request));
             };
             (*answer, latest)
         } else {
-            Box::pin(self.ask_by_commands(asked, request)).await?
+            Box::pin(self.evaluate_as_commands(key_request, request)).await?
         };
         if let KeyAnswer::Failed(error) = answer {
             return Err(self.key_error(error, request));

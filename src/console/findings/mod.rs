@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::node::NoAnswer;
 use crate::placement::{NodeDescriptor, Region};
 
+use self::Severity::{Critical, Info, Warning};
 use super::cluster::{Cluster, RegionState};
 use super::links::{Link, LinkState};
 
@@ -117,7 +118,7 @@ fn of_isolated_node(cluster: &Cluster<'_>) -> Option<Finding> {
     let node = topology.node(me)?;
     let summary = format!("Node {} reaches no other node.", node.name);
     let advice = "They are down, or it is cut off. Send its clients to another node, and open the console there.";
-    Some(Finding::new(Severity::Critical, "cut_off", summary, advice).at_nodes(cluster, &[node]))
+    Some(Finding::new(Critical, "cut_off", summary, advice).at_nodes(cluster, &[node]))
 }
 
 fn of_unreachable(
@@ -131,17 +132,16 @@ fn of_unreachable(
             .iter()
             .all(|node| cluster.survey.is_gone(node.id))
     };
-    if let ([own], [_, _, ..]) = (answering, unreachable)
+    if let ([local], [_, _, ..]) = (answering, unreachable)
         && unreachable.iter().all(is_gone)
-        && cluster.topology.region_of(cluster.me) == Some(own)
-        && cluster.state_of(own) != RegionState::Down
+        && cluster.topology.region_of(cluster.me) == Some(local)
+        && cluster.state_of(local) != RegionState::Down
     {
-        let summary = format!("Region {} reaches no other region.", own.name);
+        let summary = format!("Region {} reaches no other region.", local.name);
         let advice = "It serves its clients, and its changes merge with those of the others when it is back. Check its network. To see the \
                       other regions, open the console at one of their nodes.";
         return vec![
-            Finding::new(Severity::Critical, "cut_off", summary, advice)
-                .in_regions([own.name.as_str()]),
+            Finding::new(Critical, "cut_off", summary, advice).in_regions([local.name.as_str()]),
         ];
     }
     let of_region = |region: &&Region| {
@@ -150,12 +150,12 @@ fn of_unreachable(
             let summary = format!("Region {name} is down or cut off.");
             let advice = "The other regions go on, and keep their changes for it. If it is only cut off, it serves its own clients, and \
                           the data merges when it is back. Check its nodes and its network. Requests with `all_regions` fail meanwhile.";
-            Finding::new(Severity::Critical, "region_unreachable", summary, advice)
+            Finding::new(Critical, "region_unreachable", summary, advice)
         } else {
             let summary =
                 format!("Region {name} is connected, but does not answer within a second.");
             let advice = "Its links are slow or have just failed, or its nodes are overloaded. Open the console at one of its nodes.";
-            Finding::new(Severity::Warning, "region_unreachable", summary, advice)
+            Finding::new(Warning, "region_unreachable", summary, advice)
         };
         finding.in_regions([name])
     };
@@ -178,8 +178,7 @@ fn of_silent_nodes(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> {
         let advice = "Partitions without a majority refuse writes and consistent reads. Start these nodes, and send clients to another \
                       region meanwhile. If their disks are lost, see `--recover-without-quorum` in `sterna serve --help`.";
         return vec![
-            Finding::new(Severity::Critical, "no_majority", summary, advice)
-                .at_nodes(cluster, &silent),
+            Finding::new(Critical, "no_majority", summary, advice).at_nodes(cluster, &silent),
         ];
     }
     let of_node = |node: &&NodeDescriptor| {
@@ -190,18 +189,15 @@ fn of_silent_nodes(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> {
             _ => "Other nodes are connected to it. It is starting, stopping or overloaded: see its log.".to_owned(),
         };
         let summary = format!("Node {} does not answer.", node.name);
-        Finding::new(Severity::Warning, "node_unreachable", summary, advice)
-            .at_nodes(cluster, &[node])
+        Finding::new(Warning, "node_unreachable", summary, advice).at_nodes(cluster, &[node])
     };
     silent.iter().map(of_node).collect()
 }
 
 /// Nodes that refuse writes, or soon will.
 fn of_refusing_nodes(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> {
-    let (limit, has_majority) = (
-        cluster.topology.limits.disk_low_bytes,
-        cluster.state_of(region) != RegionState::Down,
-    );
+    let limit = cluster.topology.limits.disk_low_bytes;
+    let has_majority = cluster.state_of(region) != RegionState::Down;
     let mut found = Vec::new();
     for node in &region.nodes {
         let Some(report) = cluster.survey.report(node.id) else {
@@ -210,9 +206,9 @@ fn of_refusing_nodes(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> {
         let (name, free) = (&node.name, report.state.disk_free_bytes.unwrap_or(u64::MAX));
         if free < limit.saturating_mul(DISK_WARNING_FACTOR) {
             let (severity, when) = if free < limit {
-                (Severity::Critical, "refuses")
+                (Critical, "refuses")
             } else {
-                (Severity::Warning, "will refuse")
+                (Warning, "will refuse")
             };
             let summary = format!(
                 "The disk of {name} is nearly full: {} MiB are free.",
@@ -227,13 +223,10 @@ fn of_refusing_nodes(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> {
             );
         }
         if free >= limit && has_majority && !report.state.not_ready.is_empty() {
-            let (summary, advice) = (
-                format!("Node {name} is not ready."),
-                sentence(&report.state.not_ready.join("; ")),
-            );
+            let summary = format!("Node {name} is not ready.");
+            let advice = sentence(&report.state.not_ready.join("; "));
             found.push(
-                Finding::new(Severity::Warning, "node_not_ready", summary, advice)
-                    .at_nodes(cluster, &[node]),
+                Finding::new(Warning, "node_not_ready", summary, advice).at_nodes(cluster, &[node]),
             );
         }
     }
@@ -245,18 +238,18 @@ fn of_link(link: &Link<'_>) -> Vec<Finding> {
     if link.state == LinkState::Cut {
         let (severity, effect) = if !link.replicates {
             (
-                Severity::Warning,
+                Warning,
                 "Requests to strong keyspaces may take longer.".to_owned(),
             )
         } else if link.relays.is_empty() {
             (
-                Severity::Critical,
+                Critical,
                 "Both regions go on, and their data merges when the link is back.".to_owned(),
             )
         } else {
             let relays = link.relays.join(" or ");
             (
-                Severity::Warning,
+                Warning,
                 format!(
                     "Changes still arrive through {relays}, although the lag grows: only the link itself can confirm that none is missing."
                 ),
@@ -274,14 +267,14 @@ fn of_link(link: &Link<'_>) -> Vec<Finding> {
         let finding = if link.state == LinkState::OneWay && flow.is_heard == Some(false) {
             let summary = format!("Region {from} hears {to}, but {to} has not heard {from} for {seconds} s.");
             let advice = format!("Check the network from {from} to {to} for loss and congestion, and the clocks of both regions.");
-            Finding::new(Severity::Critical, "link_one_way", summary, advice)
+            Finding::new(Critical, "link_one_way", summary, advice)
         } else {
             let summary = format!("Region {to} is {seconds} s behind {from}.");
             let advice = format!(
                 "Reads in {to} miss newer writes of {from}. After an outage it catches up by itself. If the lag keeps growing, the link or \
                  the disks in {to} are too slow for the writes."
             );
-            Finding::new(Severity::Warning, "region_behind", summary, advice)
+            Finding::new(Warning, "region_behind", summary, advice)
         };
         Some(finding.in_regions([a, b]))
     });
@@ -292,37 +285,26 @@ fn of_link(link: &Link<'_>) -> Vec<Finding> {
 fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut topics: BTreeMap<&str, (&str, Vec<&NodeDescriptor>)> = BTreeMap::new();
     for node in cluster.topology.nodes() {
-        for (topic, text) in cluster
-            .survey
-            .report(node.id)
-            .into_iter()
-            .flat_map(|report| &report.warnings)
-        {
-            topics
-                .entry(topic)
-                .or_insert((text, Vec::new()))
-                .1
-                .push(node);
+        let report = cluster.survey.report(node.id);
+        for (topic, text) in report.into_iter().flat_map(|report| &report.warnings) {
+            let (_, nodes) = topics.entry(topic).or_insert((text, Vec::new()));
+            nodes.push(node);
         }
     }
     let of_topic = |(topic, (text, nodes)): (&str, (&str, Vec<&NodeDescriptor>))| {
         let (severity, kind, what) = match topic {
             "certificate" | "certificate for clients" => (
-                Severity::Warning,
+                Warning,
                 "certificate_expiring",
                 "A certificate must be renewed",
             ),
-            "clocks" => (Severity::Warning, "clock_offset", "Clocks differ"),
+            "clocks" => (Warning, "clock_offset", "Clocks differ"),
             "quorum" | "missing data" => (
-                Severity::Critical,
+                Critical,
                 "data_unavailable",
                 "Partitions wait for lost disks",
             ),
-            _ => (
-                Severity::Info,
-                "node_warning",
-                "A setting should be changed",
-            ),
+            _ => (Info, "node_warning", "A setting should be changed"),
         };
         let summary = format!("{what}, according to {}.", names(&nodes));
         Finding::new(severity, kind, summary, sentence(text)).at_nodes(cluster, &nodes)
@@ -351,12 +333,7 @@ fn of_versions(cluster: &Cluster<'_>) -> Option<Finding> {
             each.collect::<Vec<_>>().join("; ")
         );
         let advice = "Restart the others with the new release, one at a time. Then type `sterna upgrade finish`.";
-        return Some(Finding::new(
-            Severity::Info,
-            "mixed_versions",
-            summary,
-            advice,
-        ));
+        return Some(Finding::new(Info, "mixed_versions", summary, advice));
     }
     let upgrade = cluster.upgrade()?;
     let summary = format!(
@@ -364,12 +341,7 @@ fn of_versions(cluster: &Cluster<'_>) -> Option<Finding> {
         upgrade.nodes_upgraded, upgrade.nodes, upgrade.cluster_version
     );
     let advice = "When all nodes run it and you will not go back, type `sterna upgrade finish`. New features wait for that.";
-    Some(Finding::new(
-        Severity::Info,
-        "upgrade_unfinished",
-        summary,
-        advice,
-    ))
+    Some(Finding::new(Info, "upgrade_unfinished", summary, advice))
 }
 
 fn of_change(cluster: &Cluster<'_>) -> Option<Finding> {
@@ -384,7 +356,7 @@ fn of_change(cluster: &Cluster<'_>) -> Option<Finding> {
     };
     let summary = "The topology is changing.".to_owned();
     (!cluster.revision.unfinished.is_empty())
-        .then(|| Finding::new(Severity::Info, "topology_change", summary, advice))
+        .then(|| Finding::new(Info, "topology_change", summary, advice))
 }
 
 /// Lists the first few nodes by name, and counts the rest.

@@ -12,7 +12,7 @@ pub(super) enum Agreement {
 
 /// Compares the copies of all regions; `None` stands for a region that did not answer. Also numbers the variants, so that
 /// equal copies get the same number.
-pub(super) fn judge<T>(
+pub(super) fn compare_copies<T>(
     copies: &[Option<T>],
     is_same: impl Fn(&T, &T) -> Option<bool>,
 ) -> (Agreement, Vec<Option<usize>>) {
@@ -56,7 +56,8 @@ mod tests {
             ("?", Agreement::Same, "0"),
         ] {
             let all: Vec<_> = copies.chars().map(|c| (c != '-').then_some(c)).collect();
-            let (found, each) = judge(&all, |a, b| (*a != '?' && *b != '?').then_some(a == b));
+            let (found, each) =
+                compare_copies(&all, |a, b| (*a != '?' && *b != '?').then_some(a == b));
             let text = |number: &Option<usize>| number.map_or("-".to_owned(), |n| n.to_string());
             let each: String = each.iter().map(text).collect();
             assert_eq!((found, each.as_str()), (agreement, numbers), "{copies}");

@@ -14,12 +14,12 @@ use crate::console::questions::{KeyQuestion, Question, ask};
 use crate::node::NoAnswer;
 use crate::placement::{Keyspace, MergePolicy};
 
-use super::agreement::{Agreement, judge};
+use super::agreement::{Agreement, compare_copies};
 
 /// How long a region has to answer.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// If a replica has not answered after this time, the next one is asked, too.
-const NEXT_AFTER: Duration = Duration::from_millis(300);
+const HEDGE_DELAY: Duration = Duration::from_millis(300);
 /// Why a region may not answer.
 const SILENT: &str = "it is down, cut off or slow";
 
@@ -92,7 +92,7 @@ pub(crate) async fn compare<N: NodeHandle>(
         .map(|region| ask_region(console, placement.replicas(partition, region.id), &question));
     let answers = join_all(requests).await;
     let copies: Vec<_> = answers.iter().map(|answer| answer.as_ref().ok()).collect();
-    let (agreement, variants) = judge(&copies, |a, b| a.is_same(b));
+    let (agreement, variants) = compare_copies(&copies, |a, b| a.is_same(b));
     let answers = storing.iter().zip(answers).zip(variants);
     let answers = answers.map(|((region, answer), variant)| RegionView {
         region: &region.name,
@@ -134,7 +134,7 @@ async fn ask_region<N: NodeHandle>(
     let requests = replicas.iter().enumerate().map(|(turn, node)| {
         Box::pin(async move {
             let turn = if running > 0 { turn.min(2) } else { 0 };
-            tokio::time::sleep(NEXT_AFTER * u32::try_from(turn).unwrap_or(0)).await;
+            tokio::time::sleep(HEDGE_DELAY * u32::try_from(turn).unwrap_or(0)).await;
             ask_node(console, *node, question).await
         })
     });

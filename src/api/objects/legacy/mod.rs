@@ -14,10 +14,7 @@ use sterna_core::evaluation::{
 use sterna_core::state::KeyType;
 use sterna_core::{Consistency, Denied, Operation, Outcome, ReadWhat};
 
-use crate::api::error::{Error, ErrorKind};
-use crate::api::node_handle::NodeHandle;
-use crate::api::operations::Api;
-use crate::api::request::RequestContext;
+use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 use crate::metrics::Op;
 
 use super::Latest;
@@ -27,20 +24,17 @@ type Command = Vec<Bytes>;
 
 impl<N: NodeHandle> Api<N> {
     /// Executes a request as Redis commands.
-    pub(super) async fn ask_by_commands(
+    pub(super) async fn evaluate_as_commands(
         &self,
-        asked: KeyRequest,
+        key_request: KeyRequest,
         request: &RequestContext<'_>,
     ) -> Result<(KeyAnswer, Latest), Error> {
-        let is_write = matches!(asked, KeyRequest::Write(_));
+        let is_write = matches!(key_request, KeyRequest::Write(_));
         if request.consistency.unwrap_or(request.keyspace.consistency) == Consistency::AllRegions {
             self.latest(request).await?;
         }
-        let request = &RequestContext {
-            consistency: Some(Consistency::Regional),
-            ..request.clone()
-        };
-        let answer = self.answer(&asked, request).await?;
+        let request = &request.regional();
+        let answer = self.answer(&key_request, request).await?;
         match self.latest(request).await {
             Ok(latest) => Ok((answer, latest)),
             Err(_) if is_write => Err(Error::new(ErrorKind::UnknownOutcome, "no session")),
@@ -50,10 +44,10 @@ impl<N: NodeHandle> Api<N> {
 
     async fn answer(
         &self,
-        asked: &KeyRequest,
+        key_request: &KeyRequest,
         request: &RequestContext<'_>,
     ) -> Result<KeyAnswer, Error> {
-        let (command, key) = match asked {
+        let (command, key) = match key_request {
             KeyRequest::Read(key, what) => (read::command(key, what), key),
             KeyRequest::List(query) => (read::list_command(query), &query.prefix),
             KeyRequest::Count(_) => return Ok(KeyAnswer::Failed(KeyError::Invalid)),
@@ -78,7 +72,7 @@ impl<N: NodeHandle> Api<N> {
         let replies = self
             .replies(Operation::Evaluate(Box::new(batch)), request)
             .await?;
-        let answer = match (asked, <[Reply; 3]>::try_from(replies)) {
+        let answer = match (key_request, <[Reply; 3]>::try_from(replies)) {
             (KeyRequest::Count(_), _) | (_, Err(_)) => None,
             (_, Ok([Reply::Error(text), _, key_type])) => Some(KeyAnswer::Failed(failure(
                 &String::from_utf8_lossy(&text),

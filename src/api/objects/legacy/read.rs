@@ -80,7 +80,7 @@ pub(super) fn answer(
         (ReadWhat::Size(_), Reply::Integer(size)) => Data::Size(size.try_into().ok()?),
         (ReadWhat::Size(_), _) => return None,
         (ReadWhat::Members { after, limit }, reply) => {
-            let (next, found) = scanned(reply)?;
+            let (next, found) = parse_scan(reply)?;
             let found = found.into_iter().filter_map(text);
             let mut items = found.map(|name| (name, Bytes::new())).collect();
             let position = PagePosition::of(after.as_ref())?;
@@ -98,7 +98,7 @@ pub(super) fn answer(
             },
             reply,
         ) => {
-            let (next, found) = scanned(reply)?;
+            let (next, found) = parse_scan(reply)?;
             let mut found = found.into_iter().filter_map(text);
             let mut items = std::iter::from_fn(|| found.next().zip(found.next())).collect();
             let position = PagePosition::of(after.as_ref())?;
@@ -134,7 +134,7 @@ pub(super) fn list_command(query: &KeyQuery) -> Option<Command> {
 
 /// The answer for the reply to [`list_command`].
 pub(super) fn list_answer(query: &KeyQuery, reply: Reply, region: RegionId) -> Option<KeyAnswer> {
-    let (next, found) = scanned(reply)?;
+    let (next, found) = parse_scan(reply)?;
     let item = |reply: Reply| {
         let [key, found, expires] = elements(reply)?;
         let item = match query.listed {
@@ -151,7 +151,7 @@ pub(super) fn list_answer(query: &KeyQuery, reply: Reply, region: RegionId) -> O
 }
 
 /// The cursor and the elements in the reply to a scan.
-fn scanned(reply: Reply) -> Option<(u64, Vec<Reply>)> {
+fn parse_scan(reply: Reply) -> Option<(u64, Vec<Reply>)> {
     let [Reply::Bulk(cursor), Reply::Array(found)] = elements(reply)? else {
         return None;
     };
