@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::placement::AccessToken;
+
 use super::access::Caller;
 use super::error::{Error, ErrorKind};
 
@@ -19,10 +21,11 @@ pub(crate) struct Rates(Mutex<BTreeMap<String, [Option<Instant>; 2]>>);
 impl Rates {
     /// Counts a request, or refuses it.
     pub(crate) fn count_request(&self, caller: &Caller) -> Result<(), Error> {
-        let Some(token) = caller.limited_token() else {
-            return Ok(());
-        };
-        let now = Instant::now();
+        let token = caller.limited_token();
+        token.map_or(Ok(()), |token| self.admit(token, Instant::now()))
+    }
+
+    fn admit(&self, token: &AccessToken, now: Instant) -> Result<(), Error> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let buckets = all.entry(token.hash.clone()).or_default();
         let is_full = |at: &Option<Instant>| at.is_some_and(|at| at > now + BURST);
@@ -63,30 +66,24 @@ fn fill(empty_at: &mut Option<Instant>, now: Instant, limit: Option<u32>, count:
 #[cfg(test)]
 mod tests {
 
-    use crate::placement::AccessToken;
-
     use super::*;
 
-    fn token(hash: &str, requests_per_second: Option<u32>) -> Caller {
-        let token = AccessToken {
+    fn token(hash: &str, requests_per_second: Option<u32>) -> AccessToken {
+        AccessToken {
             hash: hash.to_owned(),
             requests_per_second,
             ..AccessToken::default()
-        };
-        Caller::Token("shop".to_owned(), Box::new(token))
+        }
     }
 
     #[tokio::test]
     async fn a_token_beyond_its_rate_is_refused() {
-        let rates = Rates::default();
-        let accepted = |caller: &Caller| {
-            (0..100)
-                .filter(|_| rates.count_request(caller).is_ok())
-                .count()
-        };
-        assert_eq!(accepted(&token("a", None)), 100);
-        assert!((10..13).contains(&accepted(&token("a", Some(10)))));
-        // A new token of the same name.
-        assert!(accepted(&token("b", Some(10))) >= 10);
+        let (rates, now) = (Rates::default(), Instant::now());
+        let unlimited = Caller::Token("shop".to_owned(), Box::new(token("a", None)));
+        assert!((0..100).all(|_| rates.count_request(&unlimited).is_ok()));
+        let accepted = |it| (0..100).filter(|_| rates.admit(&it, now).is_ok()).count();
+        assert_eq!(accepted(token("a", Some(10))), 11);
+        // A token with another hash has its own buckets.
+        assert_eq!(accepted(token("b", Some(10))), 11);
     }
 }
