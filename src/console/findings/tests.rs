@@ -27,12 +27,16 @@ const NODES: [&str; 9] = [
 ];
 
 /// The findings, each as `severity kind: summary`, after a change to the answers of a healthy cluster.
-fn found(cluster_version: u16, change: impl FnOnce(&mut Answers)) -> Vec<String> {
+fn found_at(cluster_version: u16, change: impl FnOnce(&mut Answers)) -> Vec<String> {
     with_cluster(cluster_version, change, |cluster| {
         let all = findings(cluster, &links(cluster.topology, cluster.survey)).into_iter();
         all.map(|one| format!("{:?} {}: {}", one.severity, one.kind, one.summary))
             .collect()
     })
+}
+
+fn found(change: impl FnOnce(&mut Answers)) -> Vec<String> {
+    found_at(CLUSTER_VERSION, change)
 }
 
 fn with_cluster<T>(
@@ -103,7 +107,7 @@ fn set_lag(answers: &mut Answers, is_heard: bool) {
 
 #[test]
 fn an_outage_is_named_once() {
-    assert_eq!(found(CLUSTER_VERSION, |_| {}), [""; 0]);
+    assert_eq!(found(|_| {}), [""; 0]);
     for (down, expected) in [
         (
             &NODES[3..4],
@@ -122,10 +126,7 @@ fn an_outage_is_named_once() {
             "Critical cut_off: Node us-east-1 reaches no other node.",
         ),
     ] {
-        assert_eq!(
-            found(CLUSTER_VERSION, |answers| kill(answers, down)),
-            [expected]
-        );
+        assert_eq!(found(|answers| kill(answers, down)), [expected]);
     }
 }
 
@@ -136,25 +137,22 @@ fn lead_strong(answers: &mut Answers, node: &str) {
 
 #[test]
 fn a_strong_keyspace_is_named_without_a_majority_or_with_a_leader_elsewhere() {
+    assert_eq!(found(|it| lead_strong(it, "us-east-2")), [""; 0]);
     assert_eq!(
-        found(CLUSTER_VERSION, |it| lead_strong(it, "us-east-2")),
-        [""; 0]
-    );
-    assert_eq!(
-        found(CLUSTER_VERSION, |it| lead_strong(it, "eu-west-2")),
+        found(|it| lead_strong(it, "eu-west-2")),
         [
             "Info strong_leader_elsewhere: The strong keyspace `strong` is led from eu-west, not from us-east."
         ]
     );
     assert_eq!(
-        found(CLUSTER_VERSION, |it| kill(it, &NODES[3..])),
+        found(|it| kill(it, &NODES[3..])),
         [
             "Critical cut_off: Region us-east reaches no other region.",
             "Critical strong_no_majority: The strong keyspace `strong` has no majority here: no answer from eu-west-1, eu-west-2, eu-west-3 and 3 more."
         ]
     );
     let has_none = |down| {
-        found(CLUSTER_VERSION, |it| kill(it, down))
+        found(|it| kill(it, down))
             .concat()
             .contains("strong_no_majority")
     };
@@ -198,12 +196,10 @@ fn a_strong_write_costs_the_way_to_the_leader_and_to_a_majority() {
 
 #[test]
 fn a_slow_region_is_not_called_down() {
-    let slow = found(CLUSTER_VERSION, |answers| {
-        answers.extend(
-            NODES[3..6]
-                .iter()
-                .map(|name| (*name, Err(NoAnswer::Unreachable))),
-        );
+    let slow = found(|answers| {
+        for name in &NODES[3..6] {
+            answers.insert(name, Err(NoAnswer::Unreachable));
+        }
     });
     assert_eq!(
         slow,
@@ -216,11 +212,11 @@ fn a_slow_region_is_not_called_down() {
 #[test]
 fn lag_is_named_with_its_direction() {
     assert_eq!(
-        found(CLUSTER_VERSION, |answers| set_lag(answers, true)),
+        found(|answers| set_lag(answers, true)),
         ["Warning region_behind: Region eu-west is 12 s behind us-east."]
     );
     assert_eq!(
-        found(CLUSTER_VERSION, |answers| set_lag(answers, false)),
+        found(|answers| set_lag(answers, false)),
         [
             "Critical link_one_way: Region us-east hears eu-west, but eu-west has not heard us-east for 12 s."
         ]
@@ -229,7 +225,7 @@ fn lag_is_named_with_its_direction() {
 
 #[test]
 fn disks_certificates_and_clocks_are_named_with_the_worst_first() {
-    let all = found(CLUSTER_VERSION, |answers| {
+    let all = found(|answers| {
         reports(answers, "us-east-1")
             .for_each(|report| report.state.disk_free_bytes = Some(1500 << 20));
         reports(answers, "eu-west-1").for_each(|report| {
@@ -239,13 +235,9 @@ fn disks_certificates_and_clocks_are_named_with_the_worst_first() {
                 .warnings
                 .insert("certificate".to_owned(), "renew it".to_owned());
         });
-        reports(answers, "").for_each(|report| {
-            drop(
-                report
-                    .warnings
-                    .insert("clocks".to_owned(), "set them".to_owned()),
-            );
-        });
+        for report in reports(answers, "") {
+            report.warnings.insert("clocks".into(), "set them".into());
+        }
     });
     assert_eq!(
         all,
@@ -260,12 +252,10 @@ fn disks_certificates_and_clocks_are_named_with_the_worst_first() {
 
 #[test]
 fn nodes_of_an_earlier_release_are_not_called_down() {
-    let mixed = found(CLUSTER_VERSION - 1, |answers| {
-        answers.extend(
-            NODES[1..]
-                .iter()
-                .map(|name| (*name, Err(NoAnswer::EarlierRelease))),
-        );
+    let mixed = found_at(CLUSTER_VERSION - 1, |answers| {
+        for name in &NODES[1..] {
+            answers.insert(name, Err(NoAnswer::EarlierRelease));
+        }
     });
     assert_eq!(
         mixed,
@@ -274,7 +264,7 @@ fn nodes_of_an_earlier_release_are_not_called_down() {
         ]
     );
     assert!(
-        found(CLUSTER_VERSION - 1, |_| {})[0]
+        found_at(CLUSTER_VERSION - 1, |_| {})[0]
             .starts_with("Info upgrade_unfinished: The upgrade is not finished: 9 of 9")
     );
 }

@@ -1,14 +1,11 @@
 //! Access tokens: each route with each kind of permission.
 
-use std::collections::BTreeSet;
-
-use sterna_core::Limits;
+use sterna_core::{CLUSTER_VERSION, Limits};
 use sterna_wire::hash_token;
 
 use super::super::routes::{ROUTES, Route, Verb};
 use super::super::{Options, Security};
 use super::client::Server;
-use super::listing::raise_version;
 use crate::api::{Need, NodeHandle as _};
 use crate::node::MetadataChange;
 use crate::placement::{AccessToken, Permission};
@@ -64,24 +61,17 @@ fn need(route: &Route) -> Need {
     }
 }
 
-pub(super) fn token(secret: &str, permissions: &[Permission]) -> AccessToken {
+pub(super) fn token(permissions: &[Permission]) -> AccessToken {
     AccessToken {
-        hash: hash_token(secret),
-        permissions: permissions.iter().copied().collect::<BTreeSet<_>>(),
-        keyspace: None,
-        prefix: None,
-        expires_ms: None,
-        requests_per_second: None,
-        bytes_per_second: None,
+        permissions: permissions.iter().copied().collect(),
+        ..AccessToken::default()
     }
 }
 
 pub(super) async fn server() -> Server {
     let security = Security {
-        tls: None,
         is_controlled: true,
-        has_open_metrics: false,
-        audit: None,
+        ..Security::default()
     };
     let options = Options {
         security: Some(security),
@@ -90,7 +80,9 @@ pub(super) async fn server() -> Server {
     Server::start_with(Limits::default(), options).await
 }
 
-pub(super) async fn add(server: &Server, name: &str, token: AccessToken) {
+/// Creates a token whose text is `sterna.NAME.1`.
+pub(super) async fn add(server: &Server, name: &str, mut token: AccessToken) {
+    token.hash = hash_token(&format!("sterna.{name}.1"));
     let change = MetadataChange::CreateToken(name.to_owned(), token);
     let changed = server.fake.change_metadata(change, "ada".to_owned(), false);
     changed.await.unwrap();
@@ -100,18 +92,17 @@ pub(super) async fn add(server: &Server, name: &str, token: AccessToken) {
 async fn every_route_needs_its_permission() {
     use Permission::{Admin, Read, Write};
     let server = server().await;
-    let both = |name| token(name, &[Read, Write]);
-    add(&server, "reader", token("sterna.reader.1", &[Read])).await;
-    add(&server, "writer", token("sterna.writer.1", &[Write])).await;
-    add(&server, "admin", token("sterna.admin.1", &[Admin])).await;
+    add(&server, "reader", token(&[Read])).await;
+    add(&server, "writer", token(&[Write])).await;
+    add(&server, "admin", token(&[Admin])).await;
     let elsewhere = AccessToken {
         keyspace: Some("other".to_owned()),
-        ..both("sterna.elsewhere.1")
+        ..token(&[Read, Write])
     };
     add(&server, "elsewhere", elsewhere).await;
     let prefixed = AccessToken {
         prefix: Some("cart:".to_owned()),
-        ..both("sterna.prefixed.1")
+        ..token(&[Read, Write])
     };
     add(&server, "prefixed", prefixed).await;
     for route in &ROUTES {
@@ -158,7 +149,7 @@ async fn each_key_of_a_batch_is_checked() {
     let server = server().await;
     let prefixed = AccessToken {
         prefix: Some("cart:".to_owned()),
-        ..token("sterna.t.1", &[Permission::Read, Permission::Write])
+        ..token(&[Permission::Read, Permission::Write])
     };
     add(&server, "t", prefixed).await;
     let headers = [("authorization", "Bearer sterna.t.1")];
@@ -167,24 +158,20 @@ async fn each_key_of_a_batch_is_checked() {
     let answer = client
         .request("POST", "/v1/batch/default/put", &headers, body)
         .await;
-    let results = &answer.json()["results"];
-    assert_eq!(
-        (&results[0]["status"], &results[1]["status"]),
-        (&204.into(), &403.into())
-    );
+    assert_eq!(answer.statuses(), [204, 403]);
 }
 
 #[tokio::test]
 async fn a_token_with_a_prefix_lists_its_own_keys() {
     let server = server().await;
-    raise_version(&server).await;
+    server.upgrade(CLUSTER_VERSION).await;
     let both = [Permission::Read, Permission::Write];
     let prefixed = AccessToken {
         prefix: Some("cart:".to_owned()),
-        ..token("sterna.t.1", &both)
+        ..token(&both)
     };
     add(&server, "t", prefixed).await;
-    add(&server, "all", token("sterna.all.1", &both)).await;
+    add(&server, "all", token(&both)).await;
     let mut client = server.client().await;
     let all = [("authorization", "Bearer sterna.all.1")];
     for key in ["cart:1", "cart:2", "user:1"] {
@@ -211,10 +198,10 @@ async fn wrong_and_expired_tokens_are_refused() {
     let server = server().await;
     let expired = AccessToken {
         expires_ms: Some(1),
-        ..token("sterna.old.1", &[Permission::Read])
+        ..token(&[Permission::Read])
     };
     add(&server, "old", expired).await;
-    add(&server, "good", token("sterna.good.1", &[Permission::Read])).await;
+    add(&server, "good", token(&[Permission::Read])).await;
     for (value, status) in [
         ("Bearer sterna.good.1", 404),
         ("bearer sterna.good.1", 404),
@@ -224,11 +211,8 @@ async fn wrong_and_expired_tokens_are_refused() {
         ("Bearer", 401),
         ("Basic c3Rlcm5hOjE=", 401),
     ] {
-        let mut client = server.client().await;
         let headers = [("authorization", value)];
-        let answer = client
-            .request("GET", "/v1/kv/default/k", &headers, b"")
-            .await;
+        let answer = server.get_with("/v1/kv/default/k", &headers).await;
         assert_eq!(answer.status, status, "{value}");
         let scheme = (status == 401).then_some("Bearer");
         assert_eq!(answer.header("www-authenticate"), scheme);

@@ -1,10 +1,10 @@
 //! Batches of reads and writes.
 
 use serde_json::json;
-use sterna_core::{Limits, Outcome, Unavailable};
+use sterna_core::{Outcome, Unavailable};
 
-use super::super::{HttpLimits, Options};
 use super::client::Server;
+use super::limits::with_budget;
 
 const GET: &str = "/v1/batch/default/get";
 const PUT: &str = "/v1/batch/default/put";
@@ -19,9 +19,9 @@ async fn results_are_in_the_order_of_the_items() {
         {"key": "gone", "delete": true},
         {"key": {"b64": "Yg=="}, "value": ""},
     ]});
-    let answer = server.request("POST", PUT, items.to_string()).await;
+    let answer = server.post(PUT, items.to_string()).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
-    let results = answer.json()["results"].as_array().unwrap().clone();
+    let results = answer.results();
     assert_eq!(results.len(), 5);
     assert!(results.iter().all(|result| result["status"] == 204));
     assert_eq!(results[1]["key"], json!({"b64": "/wA="}));
@@ -34,8 +34,8 @@ async fn results_are_in_the_order_of_the_items() {
     );
 
     let keys = json!({"keys": ["gone", "b", {"b64": "/wA="}, "never", "a", ""]});
-    let answer = server.request("POST", GET, keys.to_string()).await;
-    let results = answer.json()["results"].as_array().unwrap().clone();
+    let answer = server.post(GET, keys.to_string()).await;
+    let results = answer.results();
     assert_eq!(
         (&results[0]["status"], results[0].get("value")),
         (&json!(404), None)
@@ -65,12 +65,9 @@ async fn each_item_has_its_own_status() {
     let items = json!({"items": [
         {"key": "a", "value": "1"}, {"key": "b", "value": "1"}, {"key": "c", "value": "1"},
     ]});
-    let answer = server.request("POST", PUT, items.to_string()).await;
-    let results = answer.json()["results"].as_array().unwrap().clone();
-    let codes: Vec<_> = results
-        .iter()
-        .map(|result| &result["error"]["code"])
-        .collect();
+    let answer = server.post(PUT, items.to_string()).await;
+    let results = answer.results();
+    let codes = answer.error_codes();
     assert_eq!(codes[..2], ["unavailable", "unknown_outcome"]);
     assert_eq!(results[1]["status"], 503);
     assert_eq!(results[2]["status"], 204);
@@ -100,19 +97,13 @@ async fn invalid_batches_are_refused() {
         ("/v1/batch/nowhere/get", "{\"keys\":[]}", "404 no_keyspace"),
         ("/v1/batch/default/list", "{}", "404 no_route"),
     ] {
-        let answer = server.request("POST", path, body).await;
+        let answer = server.post(path, body).await;
         assert_eq!(answer.refusal(), refusal, "{path} {body:.40}");
     }
-    let marked = server
-        .request("POST", GET, "\u{feff}{\"keys\":[]}".as_bytes())
-        .await;
+    let marked = server.post(GET, "\u{feff}{\"keys\":[]}".as_bytes()).await;
     assert_eq!(marked.status, 200);
     let mut client = server.client().await;
-    let length = [("content-length", "33554433")];
-    let head = format!(
-        "POST {GET} HTTP/1.1\r\n{}: {}\r\n\r\n",
-        length[0].0, length[0].1
-    );
+    let head = format!("POST {GET} HTTP/1.1\r\ncontent-length: 33554433\r\n\r\n");
     client.send(head.as_bytes()).await;
     assert_eq!(client.read_response("POST").await.code(), "value_size");
 }
@@ -142,7 +133,7 @@ async fn a_batch_with_an_invalid_item_writes_nothing() {
         ),
     ] {
         let items = json!({"items": [{"key": "a", "value": "1"}, item]});
-        let answer = server.request("POST", PUT, items.to_string()).await;
+        let answer = server.post(PUT, items.to_string()).await;
         assert_eq!(answer.refusal(), refusal, "{item:.60}");
         assert!(answer.text().contains("item 1"), "{}", answer.text());
         assert!(server.fake.calls.lock().unwrap().is_empty());
@@ -151,26 +142,15 @@ async fn a_batch_with_an_invalid_item_writes_nothing() {
 
 #[tokio::test]
 async fn values_beyond_the_memory_budget_have_status_429() {
-    let options = Options {
-        limits: HttpLimits {
-            bytes_in_flight_max: 1 << 20,
-            ..HttpLimits::default()
-        },
-        ..Options::default()
-    };
-    let server = Server::start_with(Limits::default(), options).await;
+    let server = with_budget(1 << 20).await;
     for key in ["a", "b", "c"] {
         let path = format!("/v1/kv/default/{key}");
-        let put = server.request("PUT", &path, &vec![b'x'; 400 << 10]).await;
+        let put = server.put(&path, &vec![b'x'; 400 << 10]).await;
         assert_eq!(put.status, 204);
     }
     let body = b"{\"keys\":[\"a\",\"b\",\"c\"]}";
-    let answer = server.request("POST", GET, body).await;
-    let results = answer.json()["results"].as_array().unwrap().clone();
-    let statuses: Vec<_> = results
-        .iter()
-        .map(|result| result["status"].as_u64())
-        .collect();
-    assert_eq!(statuses, [Some(200), Some(200), Some(429)]);
+    let answer = server.post(GET, body).await;
+    let results = answer.results();
+    assert_eq!(answer.statuses(), [200, 200, 429]);
     assert_eq!(results[2]["error"]["code"], "overloaded");
 }

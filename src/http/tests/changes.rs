@@ -3,44 +3,43 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
-use sterna_core::Wall;
+use sterna_core::{CLUSTER_VERSION, Wall};
 use sterna_wire::Utc;
 use sterna_wire::change_record::Changes;
 
 use super::client::Server;
-use super::listing::raise_version;
 use crate::api::NodeHandle as _;
 
 const PATH: &str = "/v1/changes/default";
+const REDIS: &str = "/v1/changes/redis";
 
-/// The lines of a page, without what differs between writes, and the next position.
+/// The change records of a page, without what differs between writes, and the next position.
 async fn read(server: &Server, query: &str) -> (Vec<String>, String) {
     let answer = server.get(&format!("{PATH}?{query}")).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     let page = answer.json();
     assert_eq!(page["is_current"], true);
-    let strip = |mut line: Value| {
-        let fields = line.as_object_mut().unwrap();
+    let strip = |mut record: Value| {
+        let fields = record.as_object_mut().unwrap();
         fields.remove("timestamp");
         fields.remove("region");
-        line.to_string()
+        record.to_string()
     };
-    let mut lines: Vec<String> = page["items"]
+    let mut records: Vec<String> = page["items"]
         .as_array()
         .unwrap()
         .iter()
         .cloned()
         .map(strip)
         .collect();
-    lines.sort_unstable();
-    (lines, page["next"].as_str().unwrap().to_owned())
+    records.sort_unstable();
+    (records, page["next"].as_str().unwrap().to_owned())
 }
 
 #[tokio::test]
-async fn lines_that_are_written_are_read() {
-    let server = Server::start().await;
-    raise_version(&server).await;
-    let lines = [
+async fn records_that_are_written_are_read() {
+    let server = Server::start_upgraded().await;
+    let records = [
         json!({"counter": 7, "key": "c"}),
         json!({"counter": 2, "field": "n", "key": "m"}),
         json!({"expires": "2099-12-24T10:00:00.000Z", "key": "k", "value": "v"}),
@@ -48,19 +47,14 @@ async fn lines_that_are_written_are_read() {
         json!({"key": "s", "member": "a"}),
         json!({"key": "s", "member": "b"}),
     ];
-    let mut expected: Vec<String> = lines.iter().map(Value::to_string).collect();
+    let mut expected: Vec<String> = records.iter().map(Value::to_string).collect();
     expected.sort_unstable();
     // To write them again changes nothing.
     for _ in 0..2 {
-        let body = json!({"items": lines}).to_string();
-        let answer = server.request("POST", PATH, body).await;
-        let results = answer.json()["results"].as_array().unwrap().clone();
-        assert_eq!(results.len(), lines.len(), "{}", answer.text());
-        assert!(
-            results.iter().all(|one| one["status"] == 204),
-            "{}",
-            answer.text()
-        );
+        let body = json!({"items": records}).to_string();
+        let answer = server.post(PATH, body).await;
+        assert_eq!(answer.statuses(), [204; 6], "{}", answer.text());
+        assert_eq!(answer.error_codes(), [""; 6]);
         assert_eq!(read(&server, "after=start").await.0, expected);
     }
     let (_, next) = read(&server, "").await;
@@ -73,7 +67,7 @@ async fn lines_that_are_written_are_read() {
         {"key": "k2", "value": "old"},
         {"key": "k2", "value": "expired", "expires": "1970-01-01T00:00:00.001Z"},
     ]});
-    server.request("POST", PATH, body.to_string()).await;
+    server.post(PATH, body.to_string()).await;
     let (changed, next) = read(&server, &format!("after={next}")).await;
     let changed: Vec<&str> = changed.iter().map(String::as_str).collect();
     let expected = [
@@ -90,12 +84,10 @@ async fn lines_that_are_written_are_read() {
 
 /// One of each type, as other clients would write it.
 #[tokio::test]
-async fn lines_of_redis_clients_are_written_and_read() {
-    const REDIS: &str = "/v1/changes/redis";
-    let server = Server::start().await;
-    raise_version(&server).await;
+async fn records_of_redis_clients_are_written_and_read() {
+    let server = Server::start_upgraded().await;
     let place = |number: u8| format!("80000000000000{number:02x}00000001");
-    let lines = [
+    let records = [
         json!({"key": "s", "value": "v", "expires": "2099-12-24T10:00:00.000Z"}),
         json!({"key": "s", "database": 3, "value": "12"}),
         json!({"key": "h", "field": "f", "value": "1"}),
@@ -108,28 +100,23 @@ async fn lines_of_redis_clients_are_written_and_read() {
         json!({"key": "x", "id": "5-1", "origin": 8, "number": 2, "entry": ["name", "Bo"]}),
         json!({"key": "x", "id": "0-0", "entry": ["last", "7-1", "added", "3", "deleted", "7-1"]}),
     ];
-    let sorted = |lines: &[Value]| {
-        let mut lines: Vec<String> = lines.iter().map(Value::to_string).collect();
-        lines.sort_unstable();
-        lines
+    let sorted = |records: &[Value]| {
+        let mut records: Vec<String> = records.iter().map(Value::to_string).collect();
+        records.sort_unstable();
+        records
     };
     // The second time in the other order.
-    let backwards: Vec<_> = lines.iter().rev().cloned().collect();
+    let backwards: Vec<_> = records.iter().rev().cloned().collect();
     let mut next = String::new();
-    for lines in [lines.to_vec(), backwards] {
-        let body = json!({"items": lines}).to_string();
-        let answer = server.request("POST", REDIS, body).await;
-        let results = answer.json()["results"].as_array().unwrap().clone();
-        assert!(
-            results.iter().all(|one| one["status"] == 204),
-            "{}",
-            answer.text()
-        );
+    for records in [records.to_vec(), backwards] {
+        let body = json!({"items": records}).to_string();
+        let answer = server.post(REDIS, body).await;
+        assert_eq!(answer.statuses(), [204; 11], "{}", answer.text());
         let page = server
             .get(&format!("{REDIS}?entries=numbered"))
             .await
             .json();
-        assert_eq!(sorted(page["items"].as_array().unwrap()), sorted(&lines));
+        assert_eq!(sorted(page["items"].as_array().unwrap()), sorted(&records));
         next = page["next"].as_str().unwrap().to_owned();
     }
     let body = json!({"items": [
@@ -142,27 +129,10 @@ async fn lines_of_redis_clients_are_written_and_read() {
         {"key": "old", "value": "v"},
         {"key": "old", "field": "f", "value": "v", "expires": "1970-01-01T00:00:00.001Z"},
     ]});
-    let answer = server.request("POST", REDIS, body.to_string()).await;
-    let results = answer.json()["results"].as_array().unwrap().clone();
-    let codes: Vec<_> = results
-        .iter()
-        .map(|one| one["error"]["code"].as_str())
-        .collect();
-    assert_eq!(
-        codes,
-        [
-            None,
-            None,
-            None,
-            None,
-            Some("unsupported"),
-            Some("unsupported"),
-            None,
-            None
-        ],
-        "{}",
-        answer.text()
-    );
+    let answer = server.post(REDIS, body.to_string()).await;
+    let codes = answer.error_codes();
+    let expected = ["", "", "", "", "unsupported", "unsupported", "", ""];
+    assert_eq!(codes, expected, "{}", answer.text());
     let page = server.get(&format!("{REDIS}?after={next}")).await.json();
     let expected = [
         json!({"key": "l", "at": place(1), "deleted": "item"}),
@@ -181,7 +151,7 @@ async fn what_cannot_be_read_or_written_is_refused() {
     let server = Server::start().await;
     let old = server.get(PATH).await;
     assert_eq!((old.status, old.code()), (503, "unavailable".to_owned()));
-    raise_version(&server).await;
+    server.upgrade(CLUSTER_VERSION).await;
     for query in [
         "after=x",
         "after=AQ",
@@ -206,12 +176,8 @@ async fn what_cannot_be_read_or_written_is_refused() {
         {"key": "", "value": "v"},
         {"key": "a", "counter": i128::from(i64::MAX) + 1},
     ]});
-    let answer = server.request("POST", PATH, body.to_string()).await;
-    let results = answer.json()["results"].as_array().unwrap().clone();
-    let codes: Vec<_> = results
-        .iter()
-        .map(|one| one["error"]["code"].as_str())
-        .collect();
+    let answer = server.post(PATH, body.to_string()).await;
+    let codes = answer.error_codes();
     let expected = [
         "unsupported",
         "unsupported",
@@ -220,16 +186,14 @@ async fn what_cannot_be_read_or_written_is_refused() {
         "key_size",
         "counter_range",
     ];
-    assert_eq!(codes, expected.map(Some));
+    assert_eq!(codes, expected);
     assert_eq!(read(&server, "").await.0, [""; 0]);
 }
 
 /// The feed shows a stream's deletion entry by entry. A stream that is merely empty has a record that says so.
 #[tokio::test]
 async fn a_deleted_stream_does_not_come_back_empty() {
-    const REDIS: &str = "/v1/changes/redis";
-    let server = Server::start().await;
-    raise_version(&server).await;
+    let server = Server::start_upgraded().await;
     let history = json!(["last", "2-1", "added", "1", "deleted", "2-1"]);
     let body = json!({"items": [
         {"key": "gone", "id": "1-1", "entry": ["name", "Ada"]},
@@ -238,38 +202,32 @@ async fn a_deleted_stream_does_not_come_back_empty() {
         {"key": "empty", "id": "2-1", "deleted": "entry"},
         {"key": "empty", "id": "0-0", "entry": history},
     ]});
-    server.request("POST", REDIS, body.to_string()).await;
+    server.post(REDIS, body.to_string()).await;
     let page = server.get(REDIS).await.json();
     let expected = json!([{"key": "empty", "id": "0-0", "entry": history}]);
     assert_eq!(page["items"], expected);
 }
 
-/// Writes lines, none of which may be refused.
-async fn write(server: &Server, path: &str, lines: impl IntoIterator<Item = Value>) {
-    let lines: Vec<Value> = lines.into_iter().collect();
-    let body = json!({"items": lines}).to_string();
-    let answer = server.request("POST", path, body).await;
+/// Writes change records, none of which may be refused.
+async fn write(server: &Server, path: &str, records: impl IntoIterator<Item = Value>) {
+    let records: Vec<Value> = records.into_iter().collect();
+    let body = json!({"items": records}).to_string();
+    let answer = server.post(path, body).await;
     assert!(!answer.text().contains("error"), "{}", answer.text());
 }
 
 #[tokio::test]
 async fn a_reader_is_not_current_when_its_scan_ends_before_its_changes() {
-    const REDIS: &str = "/v1/changes/redis";
-    let server = Server::start().await;
-    raise_version(&server).await;
-    let lines = |value| (0..3).map(move |key| json!({"key": key.to_string(), "value": value}));
-    write(&server, REDIS, lines(String::new())).await;
+    let server = Server::start_upgraded().await;
+    let records = |value| (0..3).map(move |key| json!({"key": key.to_string(), "value": value}));
+    write(&server, REDIS, records(String::new())).await;
     let mut page = server.get(&format!("{REDIS}?limit=2")).await.json();
     assert_eq!([&page["is_current"], &page["is_behind"]], [false, false]);
     for value in 0..10 {
-        write(&server, REDIS, lines(value.to_string())).await;
+        write(&server, REDIS, records(value.to_string())).await;
     }
-    write(
-        &server,
-        REDIS,
-        [json!({"key": "0", "member": "m", "deleted": "key"})],
-    )
-    .await;
+    let items = [json!({"key": "0", "member": "m", "deleted": "key"})];
+    write(&server, REDIS, items).await;
     let mut last = Value::Null;
     while page["is_current"] == false {
         let next = page["next"].as_str().unwrap();
@@ -285,36 +243,24 @@ async fn a_reader_is_not_current_when_its_scan_ends_before_its_changes() {
 }
 
 #[tokio::test]
-async fn lines_with_origins_continue_older_ones_without() {
-    const REDIS: &str = "/v1/changes/redis";
-    let server = Server::start().await;
-    raise_version(&server).await;
+async fn records_with_origins_continue_older_ones_without() {
+    let server = Server::start_upgraded().await;
     let old = |id| json!({"key": "x", "id": id, "entry": ["name", "Ada"]});
     let new = json!({"key": "x", "id": "6-1", "origin": 7, "entry": ["name", "Ada"]});
     let deletion = json!({"key": "x", "id": "5-1", "origin": 7, "deleted": "entry"});
-    write(
-        &server,
-        REDIS,
-        [old("5-1"), old("6-1"), deletion, new.clone()],
-    )
-    .await;
+    let items = [old("5-1"), old("6-1"), deletion, new.clone()];
+    write(&server, REDIS, items).await;
     assert_eq!(server.get(REDIS).await.json()["items"], json!([new]));
 }
 
 #[tokio::test]
-async fn a_line_changes_only_the_entry_of_its_origin() {
-    const REDIS: &str = "/v1/changes/redis";
-    let server = Server::start().await;
-    raise_version(&server).await;
+async fn a_record_changes_only_the_entry_of_its_origin() {
+    let server = Server::start_upgraded().await;
     let entry =
         |origin, name| json!({"key": "x", "id": "1-1", "origin": origin, "entry": ["name", name]});
     let deletion = json!({"key": "x", "id": "1-1", "origin": 1, "deleted": "entry"});
-    write(
-        &server,
-        REDIS,
-        [entry(1, "Ada"), entry(2, "Bo"), entry(2, "Cy"), deletion],
-    )
-    .await;
+    let items = [entry(1, "Ada"), entry(2, "Bo"), entry(2, "Cy"), deletion];
+    write(&server, REDIS, items).await;
     assert_eq!(
         server.get(REDIS).await.json()["items"],
         json!([entry(2, "Cy")])
@@ -324,56 +270,43 @@ async fn a_line_changes_only_the_entry_of_its_origin() {
 /// A repetition may arrive while the first write is still under way.
 #[tokio::test]
 async fn a_counter_is_set_by_a_write_that_may_be_repeated() {
-    let server = Server::start().await;
-    raise_version(&server).await;
-    let line = json!({"counter": 7, "key": "c"});
-    write(&server, PATH, [line.clone()]).await;
+    let server = Server::start_upgraded().await;
+    let record = json!({"counter": 7, "key": "c"});
+    write(&server, PATH, [record.clone()]).await;
     let (request, deadline) = server.fake.take_call();
     server.fake.call(request, deadline).await;
-    assert_eq!(read(&server, "").await.0, [line.to_string()]);
+    assert_eq!(read(&server, "").await.0, [record.to_string()]);
 }
 
 #[tokio::test]
 async fn a_large_key_need_not_come_again_with_its_expiry() {
-    const REDIS: &str = "/v1/changes/redis";
-    let server = Server::start().await;
-    raise_version(&server).await;
+    let server = Server::start_upgraded().await;
     let members = (0..100).map(|member| json!({"key": "large", "member": member.to_string()}));
-    write(
-        &server,
-        REDIS,
-        members.chain([json!({"key": "small", "value": "v"})]),
-    )
-    .await;
+    let items = members.chain([json!({"key": "small", "value": "v"})]);
+    write(&server, REDIS, items).await;
     let page = server.get(REDIS).await.json();
     let after = format!("{REDIS}?after={}", page["next"].as_str().unwrap());
     let expires = "2099-12-24T10:00:00.000Z";
-    let lines = ["large", "small"].map(|key| json!({"key": key, "expires": expires}));
-    write(&server, REDIS, lines.clone()).await;
+    let records = ["large", "small"].map(|key| json!({"key": key, "expires": expires}));
+    write(&server, REDIS, records.clone()).await;
     let page = server.get(&after).await.json();
     assert_eq!(page["items"].as_array().unwrap().len(), 101);
     let page = server.get(&format!("{after}&expiry=key")).await.json();
     let small = json!({"key": "small", "value": "v", "expires": expires});
-    assert_eq!(page["items"], json!([lines[0], small]));
+    assert_eq!(page["items"], json!([records[0], small]));
 }
 
 /// Otherwise a reader would get one renewal with each page, and never be current.
 #[tokio::test]
 async fn a_key_that_comes_again_leaves_room_for_changes() {
-    const REDIS: &str = "/v1/changes/redis";
-    let server = Server::start().await;
-    raise_version(&server).await;
+    let server = Server::start_upgraded().await;
     let members = (0..100).map(|member| json!({"key": "large", "member": member.to_string()}));
     write(&server, REDIS, members).await;
     let next = server.get(REDIS).await.json()["next"].clone();
     for year in 2090..2099 {
         let renewal = json!({"key": "large", "expires": format!("{year}-12-24T10:00:00.000Z")});
-        write(
-            &server,
-            REDIS,
-            [renewal, json!({"key": year.to_string(), "value": ""})],
-        )
-        .await;
+        let items = [renewal, json!({"key": year.to_string(), "value": ""})];
+        write(&server, REDIS, items).await;
     }
     let after = format!("{REDIS}?limit=50&after={}", next.as_str().unwrap());
     let page = server.get(&after).await.json();
@@ -382,18 +315,12 @@ async fn a_key_that_comes_again_leaves_room_for_changes() {
 }
 
 #[tokio::test]
-async fn a_key_that_has_expired_gives_no_bare_line() {
-    const REDIS: &str = "/v1/changes/redis";
-    let server = Server::start().await;
-    raise_version(&server).await;
+async fn a_key_that_has_expired_gives_no_bare_record() {
+    let server = Server::start_upgraded().await;
     let now = server.get(&format!("{REDIS}?after=now")).await.json()["next"].clone();
     let expires = Utc(Wall(server.fake.now().0 + 500_000)).to_string();
-    write(
-        &server,
-        REDIS,
-        [json!({"key": "k", "value": "5", "expires": expires})],
-    )
-    .await;
+    let items = [json!({"key": "k", "value": "5", "expires": expires})];
+    write(&server, REDIS, items).await;
     server.fake.wall.fetch_add(1_000_000, Ordering::SeqCst);
     for after in ["start", now.as_str().unwrap()] {
         for expiry in ["part", "key"] {

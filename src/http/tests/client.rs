@@ -3,14 +3,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use sterna_core::Limits;
+use serde_json::Value;
+use sterna_core::{CLUSTER_VERSION, Limits};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::super::{Options, serve};
+use crate::api::NodeHandle as _;
 use crate::api::fake::Fake;
+use crate::node::MetadataChange;
 
 pub(super) struct Server {
     pub(super) fake: Arc<Fake>,
@@ -29,12 +32,8 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
-        let served = serve(
-            listener,
-            options.api(Arc::clone(&fake)).unwrap(),
-            options,
-            stop.clone(),
-        );
+        let api = options.api(Arc::clone(&fake)).unwrap();
+        let served = serve(listener, api, options, stop.clone());
         #[expect(
             clippy::disallowed_methods,
             reason = "the test waits for the server itself, by this handle"
@@ -48,6 +47,22 @@ impl Server {
         }
     }
 
+    /// Starts a server that has finished its upgrade to the newest cluster version.
+    pub(super) async fn start_upgraded() -> Self {
+        let server = Self::start().await;
+        server.upgrade(CLUSTER_VERSION).await;
+        server
+    }
+
+    pub(super) async fn upgrade(&self, cluster_version: u16) {
+        let raise = MetadataChange::Raise {
+            epoch: 0,
+            cluster_version,
+        };
+        let raised = self.fake.change_metadata(raise, "ada".to_owned(), false);
+        raised.await.unwrap();
+    }
+
     pub(super) async fn client(&self) -> Client {
         let stream = TcpStream::connect(self.address).await.unwrap();
         Client {
@@ -57,6 +72,19 @@ impl Server {
 
     pub(super) async fn get(&self, path: &str) -> Response {
         self.request("GET", path, b"").await
+    }
+
+    pub(super) async fn put(&self, path: &str, body: impl AsRef<[u8]>) -> Response {
+        self.request("PUT", path, body).await
+    }
+
+    pub(super) async fn post(&self, path: &str, body: impl AsRef<[u8]>) -> Response {
+        self.request("POST", path, body).await
+    }
+
+    pub(super) async fn get_with(&self, path: &str, headers: &[(&str, &str)]) -> Response {
+        let mut client = self.client().await;
+        client.request("GET", path, headers, b"").await
     }
 
     /// Sends one request on a new connection.
@@ -84,6 +112,14 @@ pub(super) struct Response {
 impl Client {
     pub(super) async fn get(&mut self, path: &str) -> Response {
         self.request("GET", path, &[], b"").await
+    }
+
+    pub(super) async fn put(&mut self, path: &str, body: impl AsRef<[u8]>) -> Response {
+        self.request("PUT", path, &[], body).await
+    }
+
+    pub(super) async fn post(&mut self, path: &str, body: impl AsRef<[u8]>) -> Response {
+        self.request("POST", path, &[], body).await
     }
 
     /// Sends a request and reads the response.
@@ -159,8 +195,26 @@ impl Response {
         found.map(|(_, value)| value.as_str())
     }
 
-    pub(super) fn json(&self) -> serde_json::Value {
+    pub(super) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap()
+    }
+
+    /// The results of a batch's items.
+    pub(super) fn results(&self) -> Vec<Value> {
+        self.json()["results"].as_array().unwrap().clone()
+    }
+
+    pub(super) fn statuses(&self) -> Vec<Value> {
+        self.results()
+            .iter()
+            .map(|it| it["status"].clone())
+            .collect()
+    }
+
+    /// The error code of each item of a batch; empty for an item that succeeded.
+    pub(super) fn error_codes(&self) -> Vec<String> {
+        let code = |it: &Value| it["error"]["code"].as_str().unwrap_or("").to_owned();
+        self.results().iter().map(code).collect()
     }
 
     /// The status and the code of a problem, such as `400 bad_body`.

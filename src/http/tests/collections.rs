@@ -7,7 +7,7 @@ use super::super::Options;
 use super::client::{Response, Server};
 
 async fn post(server: &Server, path: &str, body: Value) -> Response {
-    server.request("POST", path, body.to_string()).await
+    server.post(path, body.to_string()).await
 }
 
 async fn get(server: &Server, path: &str) -> Value {
@@ -240,9 +240,7 @@ async fn invalid_changes_are_refused() {
             "413 too_many_parts",
         ),
     ] {
-        let answer = server
-            .request("POST", &format!("/v1/{kind}/default/k"), body)
-            .await;
+        let answer = server.post(&format!("/v1/{kind}/default/k"), body).await;
         assert_eq!(answer.refusal(), refusal, "{kind} {body:.60}");
     }
     for (method, path, refusal) in [

@@ -70,7 +70,7 @@ async fn denied_writes_have_their_codes() {
         (Denied::CounterRange, "409 counter_range"),
     ] {
         server.fake.script(Outcome::Denied(denial));
-        let answer = server.request("PUT", PATH, b"v").await;
+        let answer = server.put(PATH, b"v").await;
         assert_eq!(answer.refusal(), refusal, "{denial:?}");
     }
 }
@@ -110,7 +110,7 @@ async fn values_expire() {
     assert_eq!(set.json(), json!({"is_member": false}));
     assert_eq!(client.get(&one).await.status, 404);
     let batch = client
-        .request("POST", "/v1/batch/default/get", &[], b"{\"keys\":[\"k\"]}")
+        .post("/v1/batch/default/get", b"{\"keys\":[\"k\"]}")
         .await;
     assert_eq!(batch.json()["results"][0]["status"], 404);
 }

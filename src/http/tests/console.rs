@@ -3,16 +3,8 @@
 use serde_json::{Value, json};
 
 use super::access::{add, server, token};
-use super::client::{Response, Server};
+use super::client::Server;
 use crate::placement::{AccessToken, Permission};
-
-async fn get(server: &Server, path: &str, headers: &[(&str, &str)]) -> Response {
-    server
-        .client()
-        .await
-        .request("GET", path, headers, b"")
-        .await
-}
 
 #[tokio::test]
 async fn the_page_needs_no_token_and_allows_nothing_from_elsewhere() {
@@ -38,12 +30,9 @@ async fn the_page_needs_no_token_and_allows_nothing_from_elsewhere() {
         );
         assert_eq!(file.header("x-content-type-options"), Some("nosniff"));
         assert_eq!(file.header("cache-control"), Some("no-cache"));
-        let again = get(
-            &server,
-            path,
-            &[("if-none-match", file.header("etag").unwrap())],
-        )
-        .await;
+        let again = server
+            .get_with(path, &[("if-none-match", file.header("etag").unwrap())])
+            .await;
         assert_eq!(again.status, 304);
     }
     for path in ["/ui/nothing.js", "/ui/../page.rs"] {
@@ -54,13 +43,15 @@ async fn the_page_needs_no_token_and_allows_nothing_from_elsewhere() {
 #[tokio::test]
 async fn only_browsers_are_led_to_the_page_and_other_origins_are_refused() {
     let server = Server::start().await;
-    let browser = get(&server, "/", &[("accept", "text/html,*/*;q=0.8")]).await;
+    let browser = server
+        .get_with("/", &[("accept", "text/html,*/*;q=0.8")])
+        .await;
     assert_eq!(
         (browser.status, browser.header("location")),
         (302, Some("/ui"))
     );
     assert_eq!(
-        get(&server, "/", &[("accept", "*/*")]).await.code(),
+        server.get_with("/", &[("accept", "*/*")]).await.code(),
         "no_route"
     );
     for path in [
@@ -70,7 +61,9 @@ async fn only_browsers_are_led_to_the_page_and_other_origins_are_refused() {
         "/v1/cluster/history",
         "/v1/cluster/keyspaces",
     ] {
-        let foreign = get(&server, path, &[("origin", "https://shop.example")]).await;
+        let foreign = server
+            .get_with(path, &[("origin", "https://shop.example")])
+            .await;
         assert_eq!(foreign.code(), "forbidden", "{path}");
     }
 }
@@ -78,27 +71,17 @@ async fn only_browsers_are_led_to_the_page_and_other_origins_are_refused() {
 #[tokio::test]
 async fn a_token_sees_its_rights_and_only_its_own_keys() {
     let server = server().await;
-    add(
-        &server,
-        "admin",
-        token("sterna.admin.1", &[Permission::Admin]),
-    )
-    .await;
-    add(
-        &server,
-        "writer",
-        token("sterna.writer.1", &[Permission::Write]),
-    )
-    .await;
+    add(&server, "admin", token(&[Permission::Admin])).await;
+    add(&server, "writer", token(&[Permission::Write])).await;
     let prefixed = AccessToken {
         keyspace: Some("default".to_owned()),
         prefix: Some("cart:".to_owned()),
-        ..token("sterna.shop.1", &[Permission::Read])
+        ..token(&[Permission::Read])
     };
     add(&server, "shop", prefixed).await;
     let by = async |name: &str, path: &str| {
         let value = format!("Bearer sterna.{name}.1");
-        get(&server, path, &[("authorization", &value)]).await
+        server.get_with(path, &[("authorization", &value)]).await
     };
     for key in ["secret", "secret", "cart:1"] {
         by("admin", &format!("/v1/kv/default/{key}")).await;

@@ -7,7 +7,6 @@ use serde_json::Value;
 use super::super::problem::Code;
 use super::super::routes::{OPENAPI, ROUTES, Verb};
 use super::client::Server;
-use super::listing::raise_version;
 use crate::api::ErrorKind;
 
 /// All codes with names of their own.
@@ -185,9 +184,8 @@ fn documentation_names_every_route_and_code() {
 
 #[tokio::test]
 async fn every_route_is_reached() {
-    let server = Server::start().await;
-    raise_version(&server).await;
-    let put = server.request("PUT", "/v1/kv/default/k", b"v").await;
+    let server = Server::start_upgraded().await;
+    let put = server.put("/v1/kv/default/k", b"v").await;
     let session = put.header("sterna-session").unwrap().to_owned();
     for route in &ROUTES {
         let path = route

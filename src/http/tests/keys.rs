@@ -14,7 +14,7 @@ async fn values_are_written_read_and_deleted() {
     let path = "/v1/kv/default/cart";
     assert_eq!(client.get(path).await.code(), "not_found");
 
-    let put = client.request("PUT", path, &[], b"milk").await;
+    let put = client.put(path, b"milk").await;
     assert_eq!((put.status, put.body.len()), (204, 0));
     let tag = put.header("etag").unwrap().to_owned();
     assert_eq!(tag.len(), 18);
@@ -59,19 +59,13 @@ async fn keys_and_values_are_any_bytes() {
     ] {
         let path = format!("/v1/kv/default/{key}");
         let value = [every.as_slice(), key.as_bytes()].concat();
-        assert_eq!(
-            client.request("PUT", &path, &[], &value).await.status,
-            204,
-            "{key}"
-        );
+        assert_eq!(client.put(&path, &value).await.status, 204, "{key}");
         assert_eq!(client.get(&path).await.body, value, "{key}");
     }
     // Other encodings of the same bytes are the same key.
     let got = client.get("/v1/kv/default/%61%2B%62").await;
     assert!(got.body.ends_with(b"a+b"));
-    let empty = client
-        .request("PUT", "/v1/kv/default/empty", &[], b"")
-        .await;
+    let empty = client.put("/v1/kv/default/empty", b"").await;
     assert_eq!(empty.status, 204);
     let got = client.get("/v1/kv/default/empty").await;
     assert_eq!((got.status, got.body.len()), (200, 0));
@@ -86,12 +80,12 @@ async fn values_have_a_limit() {
     let server = Server::start_with(limits, Options::default()).await;
     let path = "/v1/kv/default/k";
     let full = vec![7; 100_000];
-    assert_eq!(server.request("PUT", path, &full).await.status, 204);
+    assert_eq!(server.put(path, &full).await.status, 204);
     assert_eq!(server.get(path).await.body, full);
 
-    let over = server.request("PUT", path, &vec![7; 100_001]).await;
+    let over = server.put(path, &vec![7; 100_001]).await;
     assert_eq!(over.refusal(), "413 value_size");
-    let huge = server.request("PUT", path, &vec![7; 3_000_000]).await;
+    let huge = server.put(path, &vec![7; 3_000_000]).await;
     assert_eq!(huge.refusal(), "413 value_size");
 
     for (chunks, status) in [(10, 204), (11, 413), (500, 413)] {
@@ -214,7 +208,7 @@ async fn every_outcome_has_its_error_code() {
         ),
     ] {
         server.fake.script(outcome.clone());
-        let answer = server.request("PUT", "/v1/kv/default/k", b"v").await;
+        let answer = server.put("/v1/kv/default/k", b"v").await;
         assert_eq!(answer.refusal(), refusal, "{outcome:?}");
         let is_temporary = ["overloaded", "not_yet", "unavailable"].contains(&&*answer.code());
         let retry = answer.header("retry-after");

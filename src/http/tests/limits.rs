@@ -10,6 +10,14 @@ use super::super::{HttpLimits, Options};
 use super::client::Server;
 use crate::api::Connections;
 
+pub(super) async fn with_budget(bytes_in_flight_max: usize) -> Server {
+    bounded(HttpLimits {
+        bytes_in_flight_max,
+        ..HttpLimits::default()
+    })
+    .await
+}
+
 async fn bounded(limits: HttpLimits) -> Server {
     let options = Options {
         limits,
@@ -54,11 +62,8 @@ async fn connections_beyond_the_limit_get_429() {
 
 #[tokio::test]
 async fn an_overloaded_node_refuses_bodies_before_reading_them() {
-    let server = bounded(HttpLimits::default()).await;
-    assert_eq!(
-        server.request("PUT", "/v1/kv/default/a", b"1").await.status,
-        204
-    );
+    let server = Server::start().await;
+    assert_eq!(server.put("/v1/kv/default/a", b"1").await.status, 204);
     server.fake.is_full.store(true, Ordering::SeqCst);
     for (method, path, body) in [
         ("PUT", "/v1/kv/default/a", &b"2"[..]),
@@ -81,18 +86,14 @@ async fn an_overloaded_node_refuses_bodies_before_reading_them() {
 
 #[tokio::test]
 async fn bytes_in_flight_have_a_limit() {
-    let server = bounded(HttpLimits {
-        bytes_in_flight_max: 1_000_000,
-        ..HttpLimits::default()
-    })
-    .await;
+    let server = with_budget(1_000_000).await;
     let value = vec![1; 600_000];
     server.fake.is_blocked.store(true, Ordering::SeqCst);
     let mut client = server.client().await;
-    let held = client.request("PUT", "/v1/kv/default/a", &[], &value);
+    let held = client.put("/v1/kv/default/a", &value);
     let other = async {
         server.fake.entered.acquire().await.unwrap().forget();
-        let refused = server.request("PUT", "/v1/kv/default/b", &value).await;
+        let refused = server.put("/v1/kv/default/b", &value).await;
         assert_eq!(refused.refusal(), "429 overloaded");
         assert_eq!(refused.header("retry-after"), Some("1"));
         server.fake.is_blocked.store(false, Ordering::SeqCst);
@@ -104,13 +105,7 @@ async fn bytes_in_flight_have_a_limit() {
     // Requests and responses release their memory.
     let mut client = server.client().await;
     for _ in 0..5 {
-        assert_eq!(
-            client
-                .request("PUT", "/v1/kv/default/b", &[], &value)
-                .await
-                .status,
-            204
-        );
+        assert_eq!(client.put("/v1/kv/default/b", &value).await.status, 204);
         assert_eq!(client.get("/v1/kv/default/b").await.body, value);
     }
     let metrics = client.get("/metrics").await;
@@ -142,16 +137,12 @@ async fn random_bytes_do_no_harm() {
 async fn request_headers_have_a_limit() {
     let server = Server::start().await;
     let path = format!("/v1/kv/default/{}", "%61".repeat(8192));
-    assert_eq!(server.request("PUT", &path, b"v").await.status, 204);
-    let mut client = server.client().await;
+    assert_eq!(server.put(&path, b"v").await.status, 204);
     let long = "x".repeat(100_000);
-    let answer = client
-        .request("GET", "/healthz", &[("x", &long)], b"")
-        .await;
+    let answer = server.get_with("/healthz", &[("x", &long)]).await;
     assert_eq!(answer.status, 431);
-    let mut client = server.client().await;
     let many: Vec<_> = (0..100).map(|_| ("x", "y")).collect();
-    let answer = client.request("GET", "/healthz", &many, b"").await;
+    let answer = server.get_with("/healthz", &many).await;
     assert_eq!(answer.status, 431);
 }
 
@@ -199,7 +190,7 @@ async fn a_stopping_server_finishes_requests_in_flight() {
     assert_eq!(idle.get("/healthz").await.status, 200);
     server.fake.is_blocked.store(true, Ordering::SeqCst);
     let mut client = server.client().await;
-    let held = client.request("PUT", "/v1/kv/default/k", &[], b"v");
+    let held = client.put("/v1/kv/default/k", b"v");
     let other = async {
         server.fake.entered.acquire().await.unwrap().forget();
         server.stop.cancel();
@@ -233,11 +224,7 @@ async fn a_stopping_server_waits_only_for_stop_max() {
 
 #[tokio::test]
 async fn slow_uploads_do_not_block_others() {
-    let server = bounded(HttpLimits {
-        bytes_in_flight_max: 4 << 20,
-        ..HttpLimits::default()
-    })
-    .await;
+    let server = with_budget(4 << 20).await;
     // Each declares a value of the greatest size and sends little of it.
     let head = b"PUT /v1/kv/default/slow HTTP/1.1\r\nhost: t\r\ncontent-length: 1048576\r\n\r\n";
     let mut slow = Vec::new();
@@ -249,18 +236,14 @@ async fn slow_uploads_do_not_block_others() {
     for n in 0..20 {
         let value = vec![1; 1 << 20];
         let path = format!("/v1/kv/default/{n}");
-        assert_eq!(server.request("PUT", &path, &value).await.status, 204);
+        assert_eq!(server.put(&path, &value).await.status, 204);
     }
     drop(slow);
 }
 
 #[tokio::test]
 async fn a_stalled_upload_releases_its_memory() {
-    let server = bounded(HttpLimits {
-        bytes_in_flight_max: 1 << 20,
-        ..HttpLimits::default()
-    })
-    .await;
+    let server = with_budget(1 << 20).await;
     let head = b"PUT /v1/kv/default/slow HTTP/1.1\r\nhost: t\r\ncontent-length: 1048576\r\n\r\n";
     let mut slow = server.client().await;
     slow.send(&[&head[..], &vec![b'v'; 900_000]].concat()).await;
@@ -273,7 +256,7 @@ async fn a_stalled_upload_releases_its_memory() {
     );
     let value = vec![1; 1 << 20];
     let path = "/v1/kv/default/k";
-    assert_eq!(server.request("PUT", path, &value).await.status, 204);
+    assert_eq!(server.put(path, &value).await.status, 204);
 
     // While the budget is not scarce, an upload may be slower.
     let mut slow = server.client().await;
@@ -288,7 +271,7 @@ async fn error_messages_have_a_limit() {
     let server = Server::start().await;
     let body = format!("{{\"{}\":1}}", "ü".repeat(500_000));
     for path in ["/v1/set/default/s", "/v1/batch/default/get"] {
-        let answer = server.request("POST", path, &body).await;
+        let answer = server.post(path, &body).await;
         assert_eq!(answer.refusal(), "400 bad_body");
         assert!(answer.body.len() < 3000, "{} bytes", answer.body.len());
     }

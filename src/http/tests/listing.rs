@@ -4,15 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde_json::json;
-use sterna_core::{
-    CLUSTER_VERSION, Data, Element, ListPage, Operation, Outcome, RecordKey, Token, Unavailable,
-    Value,
-};
+use sterna_core::{Data, Element, ListPage, Operation, Outcome, RecordKey, Token, Unavailable};
 
 use super::client::Server;
-use crate::api::NodeHandle as _;
 use crate::api::fake::PARTITIONS;
-use crate::node::MetadataChange;
 
 #[tokio::test]
 async fn pages_contain_every_key_once() {
@@ -21,16 +16,14 @@ async fn pages_contain_every_key_once() {
     let mut keys = BTreeSet::new();
     for n in 0..50 {
         let path = format!("/v1/kv/default/key-{n}");
-        assert_eq!(client.request("PUT", &path, &[], b"v").await.status, 204);
+        assert_eq!(client.put(&path, b"v").await.status, 204);
         keys.insert(format!("key-{n}"));
     }
     client
         .request("DELETE", "/v1/kv/default/key-7", &[], b"")
         .await;
     keys.remove("key-7");
-    client
-        .request("PUT", "/v1/kv/everywhere/other", &[], b"v")
-        .await;
+    client.put("/v1/kv/everywhere/other", b"v").await;
 
     for limit in [1, 3, 49, 100, 10_000] {
         let mut found: Vec<String> = Vec::new();
@@ -59,7 +52,7 @@ async fn pages_contain_every_key_once() {
 #[tokio::test]
 async fn values_are_listed_on_request() {
     let server = Server::start().await;
-    server.request("PUT", "/v1/kv/default/%FF", b"\xfe").await;
+    server.put("/v1/kv/default/%FF", b"\xfe").await;
     let page = server.get("/v1/kv/default?values=true").await.json();
     let item = &page["items"][0];
     assert_eq!(item["key"]["b64"], "/w==");
@@ -73,7 +66,7 @@ async fn values_are_listed_on_request() {
 #[tokio::test]
 async fn an_error_on_the_first_partition_is_returned() {
     let server = Server::start().await;
-    server.request("PUT", "/v1/kv/default/k", b"v").await;
+    server.put("/v1/kv/default/k", b"v").await;
     server
         .fake
         .script(Outcome::Unavailable(Unavailable::NoLeader));
@@ -88,20 +81,11 @@ async fn an_empty_page_has_a_cursor() {
     let name = Bytes::from(vec![0xff; 8 << 10]);
     let record = RecordKey::new(name.clone(), Element::Field(name));
     let index = Token::of(&record.key).partition_index(PARTITIONS);
-    for _ in 0..index {
-        let page: ListPage<Value> = ListPage {
-            items: Vec::new(),
-            next: None,
-        };
-        let data = Data::List(page);
+    for at in 0..=index {
+        let (items, next) = (Vec::new(), (at == index).then(|| record.clone()));
+        let data = Data::List(ListPage { items, next });
         server.fake.script(Outcome::Read(data, BTreeMap::new()));
     }
-    let page: ListPage<Value> = ListPage {
-        items: Vec::new(),
-        next: Some(record.clone()),
-    };
-    let data = Data::List(page);
-    server.fake.script(Outcome::Read(data, BTreeMap::new()));
     server
         .fake
         .script(Outcome::Unavailable(Unavailable::NoLeader));
@@ -140,26 +124,14 @@ async fn invalid_listing_queries_are_refused() {
         let answer = server.get(&format!("/v1/kv/default?{query}")).await;
         assert_eq!(answer.refusal(), format!("400 {code}"), "{query}");
     }
-    let mut client = server.client().await;
     let all = [("sterna-consistency", "all_regions")];
-    let answer = client.request("GET", "/v1/kv/default", &all, b"").await;
+    let answer = server.get_with("/v1/kv/default", &all).await;
     assert_eq!(answer.code(), "bad_level");
-}
-
-/// Finishes the upgrade of the cluster.
-pub(super) async fn raise_version(server: &Server) {
-    let raise = MetadataChange::Raise {
-        epoch: 0,
-        cluster_version: CLUSTER_VERSION,
-    };
-    let raised = server.fake.change_metadata(raise, "ada".to_owned(), false);
-    raised.await.unwrap();
 }
 
 #[tokio::test]
 async fn counters_sets_and_maps_are_listed() {
-    let server = Server::start().await;
-    raise_version(&server).await;
+    let server = Server::start_upgraded().await;
     let expected = [
         (
             "counter",
@@ -169,11 +141,11 @@ async fn counters_sets_and_maps_are_listed() {
         ("set", "{\"add\":[\"m\"]}", json!({"key": "b:1"})),
         ("map", "{\"add\":{\"n\":1}}", json!({"key": "b:1"})),
     ];
-    server.request("PUT", "/v1/kv/default/b:2", b"v").await;
+    server.put("/v1/kv/default/b:2", b"v").await;
     for (kind, body, _) in &expected {
         for key in ["a:1", "b:1", "b:gone"] {
             let path = format!("/v1/{kind}/default/{key}");
-            let added = server.request("POST", &path, body).await;
+            let added = server.post(&path, body).await;
             assert!([200, 204].contains(&added.status));
         }
         let path = format!("/v1/{kind}/default/b:gone");
@@ -195,11 +167,10 @@ async fn counters_sets_and_maps_are_listed() {
 
 #[tokio::test]
 async fn a_cursor_belongs_to_listings_of_its_form() {
-    let server = Server::start().await;
-    raise_version(&server).await;
+    let server = Server::start_upgraded().await;
     for n in 0..100 {
         let path = format!("/v1/kv/default/k{n}");
-        server.request("PUT", &path, b"v").await;
+        server.put(&path, b"v").await;
     }
     for (first, second) in [("", "&prefix=k"), ("&prefix=k", "")] {
         let path = format!("/v1/kv/default?limit=1{first}");

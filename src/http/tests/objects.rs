@@ -11,7 +11,6 @@ use sterna_core::{
 
 use super::client::{Response, Server};
 use crate::api::NodeHandle as _;
-use crate::node::MetadataChange;
 
 /// Runs tests with commands, as up to cluster version 6, and with typed requests.
 macro_rules! at_both_versions {
@@ -44,12 +43,7 @@ at_both_versions!(
 
 async fn start(cluster_version: u16) -> Server {
     let server = Server::start().await;
-    let raise = MetadataChange::Raise {
-        epoch: 0,
-        cluster_version,
-    };
-    let raised = server.fake.change_metadata(raise, "ada".to_owned(), false);
-    raised.await.unwrap();
+    server.upgrade(cluster_version).await;
     server
 }
 
@@ -171,8 +165,8 @@ async fn counters_are_integers(server: Server) {
     assert_eq!(sum, r#"{"value":42}"#);
     assert_eq!(redis(&server, "GET n").await, "$2 42");
     assert_eq!(server.get(path).await.json(), json!({"value": 42}));
-    let limit = format!(r#"POST /v1/counter/redis/n {{"add":{}}}"#, i64::MAX);
-    let over = send(&server, &limit, &[]).await;
+    let overflow = format!(r#"POST /v1/counter/redis/n {{"add":{}}}"#, i64::MAX);
+    let over = send(&server, &overflow, &[]).await;
     assert_eq!(over.refusal(), "409 counter_range");
     ok(&server, "DELETE /v1/counter/redis/n").await;
     assert_eq!(redis(&server, "EXISTS n").await, ":0");
@@ -346,7 +340,7 @@ async fn what_has_no_meaning_is_refused(server: Server) {
         server.fake.script(outcome.clone());
         assert_eq!(server.get("/v1/kv/redis/k").await.refusal(), read);
         server.fake.script(outcome);
-        let answer = server.request("PUT", "/v1/kv/redis/k", b"v").await;
+        let answer = server.put("/v1/kv/redis/k", b"v").await;
         assert_eq!(answer.refusal(), write);
     }
     assert_eq!(server.get("/v1/kv/redis/k").await.status, 404);
@@ -360,13 +354,10 @@ async fn batches_have_the_same_values(server: Server) {
     ok(&server, &format!("POST /v1/batch/redis/put {items}")).await;
     assert_eq!(redis(&server, "MGET a n").await, "*2 $1 2 $-1");
     let keys = r#"{"keys":["a","n","list"]}"#;
-    let answer = server.request("POST", "/v1/batch/redis/get", keys).await;
+    let answer = server.post("/v1/batch/redis/get", keys).await;
     let results = answer.json()["results"].clone();
     assert_eq!(results[0]["value"], json!("2"));
-    let statuses: Vec<_> = (0..3)
-        .map(|index| results[index]["status"].clone())
-        .collect();
-    assert_eq!(statuses, [json!(200), json!(404), json!(409)]);
+    assert_eq!(answer.statuses(), [200, 404, 409]);
 }
 
 async fn listings_show_what_exists(server: Server) {

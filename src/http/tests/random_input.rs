@@ -33,7 +33,7 @@ async fn random_bodies_are_answered() {
             "/v1/batch/carts/put",
             "/v1/batch/carts/get",
         ][rng.usize(..5)];
-        let answer = client.request("POST", path, &[], &body).await;
+        let answer = client.post(path, &body).await;
         let is_known = matches!(answer.status, 200 | 204 | 400 | 409 | 413);
         assert!(is_known, "round {round}: {path} {body:?}: {answer:?}");
     }

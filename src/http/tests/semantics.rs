@@ -72,10 +72,7 @@ async fn web_pages_of_others_cannot_use_a_node_without_tokens() {
         (KEY, "http://test", 404),
         (KEY, "https://www.shop.example", 404),
     ] {
-        let mut client = server.client().await;
-        let answer = client
-            .request("GET", path, &[("origin", origin)], b"")
-            .await;
+        let answer = server.get_with(path, &[("origin", origin)]).await;
         assert_eq!(answer.status, status, "{path} {origin}");
     }
     // The page's host name points to this node.
@@ -91,7 +88,7 @@ async fn a_plus_in_a_query_is_a_space_or_else_itself() {
     let server = Server::start().await;
     let set = "/v1/set/default/s";
     let add = br#"{"add":["a b","c+d"]}"#;
-    assert_eq!(server.request("POST", set, add).await.status, 204);
+    assert_eq!(server.post(set, add).await.status, 204);
     for (query, is_member) in [
         ("a+b", true),
         ("a%20b", true),
@@ -106,7 +103,7 @@ async fn a_plus_in_a_query_is_a_space_or_else_itself() {
     }
     let map = "/v1/map/default/m";
     let put = br#"{"put":{"a b":"1","a+b":"2","c+d e":"3"},"add":{"n+":4}}"#;
-    assert_eq!(server.request("POST", map, put).await.status, 204);
+    assert_eq!(server.post(map, put).await.status, 204);
     for (query, field) in [("a+b", "a b"), ("c+d%20e", "c+d e"), ("n+", "n+")] {
         let answer = server.get(&format!("{map}?field={query}")).await;
         assert_eq!(answer.json()["field"], field, "{query}");
@@ -150,11 +147,11 @@ async fn clients_learn_how_to_go_on() {
         (Outcome::Unknown, None),
     ] {
         server.fake.script(outcome.clone());
-        let answer = server.request("PUT", KEY, b"v").await;
+        let answer = server.put(KEY, b"v").await;
         let found = (answer.status, answer.header("retry-after"));
         assert_eq!(found, (503, wanted), "{outcome:?}");
     }
-    assert_eq!(server.request("PUT", KEY, b"").await.status, 204);
+    assert_eq!(server.put(KEY, b"").await.status, 204);
     let empty = server.request("HEAD", KEY, b"").await;
     assert_eq!(empty.header("content-length"), Some("0"));
     for (path, allowed) in [
@@ -176,7 +173,7 @@ async fn a_stopping_server_answers_every_request() {
         let mut client = server.client().await;
         loop {
             // Panics if the connection closes without an answer.
-            let answer = client.request("PUT", KEY, &[], b"v").await;
+            let answer = client.put(KEY, b"v").await;
             assert_eq!(answer.status, 204);
             if answer.header("connection") == Some("close") {
                 return client.read_to_end().await;

@@ -20,7 +20,7 @@ async fn a_session_passes_from_response_to_request() {
     let mut client = server.client().await;
     let never = client.get(PATH).await;
     assert_eq!(never.header("sterna-session"), None);
-    let put = client.request("PUT", PATH, &[], b"v").await;
+    let put = client.put(PATH, b"v").await;
     let token = put.header("sterna-session").unwrap().to_owned();
     let (request, _) = server.fake.take_call();
     assert!(request.session.0.is_empty());
@@ -60,7 +60,7 @@ async fn two_sessions_can_be_joined() {
     let mut client = server.client().await;
     let mut tokens = Vec::new();
     for _ in 0..2 {
-        let put = client.request("PUT", PATH, &[], b"v").await;
+        let put = client.put(PATH, b"v").await;
         tokens.push(put.header("sterna-session").unwrap().to_owned());
         server.fake.take_call();
     }
@@ -93,9 +93,8 @@ async fn a_client_learns_how_to_go_on_without_a_region() {
     )]));
     let token = SessionTokens::new("test").encode(&session).unwrap();
     server.fake.script(Outcome::NotYet);
-    let mut client = server.client().await;
     let headers = [("sterna-session", str::from_utf8(&token).unwrap())];
-    let answer = client.request("GET", PATH, &headers, b"").await;
+    let answer = server.get_with(PATH, &headers).await;
     assert_eq!(answer.refusal(), "503 not_yet");
     for part in ["us has not yet", "go on without Sterna-Session"] {
         assert!(answer.text().contains(part), "{}", answer.text());
@@ -106,14 +105,12 @@ async fn a_client_learns_how_to_go_on_without_a_region() {
 async fn every_response_about_keys_has_a_session() {
     let server = Server::start().await;
     let mut client = server.client().await;
-    client.request("PUT", PATH, &[], b"v").await;
+    client.put(PATH, b"v").await;
     let counter = "/v1/counter/default/k";
-    client.request("POST", counter, &[], b"{\"add\":1}").await;
+    client.post(counter, b"{\"add\":1}").await;
+    client.post("/v1/set/default/k", b"{\"add\":[\"a\"]}").await;
     client
-        .request("POST", "/v1/set/default/k", &[], b"{\"add\":[\"a\"]}")
-        .await;
-    client
-        .request("POST", "/v1/map/default/k", &[], b"{\"put\":{\"a\":\"1\"}}")
+        .post("/v1/map/default/k", b"{\"put\":{\"a\":\"1\"}}")
         .await;
     for (method, path, body) in [
         ("GET", PATH, ""),
@@ -149,7 +146,7 @@ async fn every_response_about_keys_has_a_session() {
 async fn invalid_sessions_are_refused() {
     let server = Server::start().await;
     let mut client = server.client().await;
-    let put = client.request("PUT", PATH, &[], b"v").await;
+    let put = client.put(PATH, b"v").await;
     let token = put.header("sterna-session").unwrap().to_owned();
     for broken in [
         "",
@@ -210,7 +207,7 @@ async fn staleness_and_wait_reach_the_node() {
 async fn a_wait_asks_every_partition() {
     let server = Server::start().await;
     let mut client = server.client().await;
-    let put = client.request("PUT", PATH, &[], b"v").await;
+    let put = client.put(PATH, b"v").await;
     let token = put.header("sterna-session").unwrap().to_owned();
     let headers = [("sterna-session", token.as_str()), ("sterna-timeout", "3s")];
     let eu = vec![RegionId::of("eu")];

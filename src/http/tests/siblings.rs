@@ -16,12 +16,12 @@ async fn siblings_are_kept_until_a_context_covers_them() {
     let mut client = server.client().await;
     let never = client.get(PATH).await;
     assert_eq!((never.status, never.header("sterna-context")), (404, None));
-    assert_eq!(client.request("PUT", PATH, &[], b"milk").await.status, 204);
+    assert_eq!(client.put(PATH, b"milk").await.status, 204);
     let one = client.get(PATH).await;
     assert_eq!((one.status, one.body.as_slice()), (200, &b"milk"[..]));
     let old = one.header("sterna-context").unwrap().to_owned();
 
-    assert_eq!(client.request("PUT", PATH, &[], b"\xff").await.status, 204);
+    assert_eq!(client.put(PATH, b"\xff").await.status, 204);
     let two = client.get(PATH).await;
     assert_eq!(two.status, 300);
     assert_eq!(two.header("content-type"), Some("application/json"));
@@ -78,7 +78,7 @@ async fn siblings_can_be_multipart() {
     let server = Server::start().await;
     let mut client = server.client().await;
     for value in ["milk", "a\r\nb"] {
-        client.request("PUT", PATH, &[], value).await;
+        client.put(PATH, value).await;
     }
     let accept = [("Accept", "Multipart/Mixed")];
     let answer = client.request("GET", PATH, &accept, b"").await;
@@ -99,7 +99,7 @@ async fn siblings_can_be_multipart() {
 async fn contexts_of_other_keys_and_keyspaces_are_refused() {
     let server = Server::start().await;
     let mut client = server.client().await;
-    client.request("PUT", PATH, &[], b"v").await;
+    client.put(PATH, b"v").await;
     let one = client.get(PATH).await;
     let context = one.header("sterna-context").unwrap().to_owned();
     let headers = [("sterna-context", context.as_str())];
@@ -130,9 +130,9 @@ async fn siblings_have_a_limit() {
     };
     let server = Server::start_with(limits, Options::default()).await;
     for _ in 0..3 {
-        assert_eq!(server.request("PUT", PATH, b"v").await.status, 204);
+        assert_eq!(server.put(PATH, b"v").await.status, 204);
     }
-    let over = server.request("PUT", PATH, b"v").await;
+    let over = server.put(PATH, b"v").await;
     assert_eq!(over.refusal(), "409 too_many_siblings");
     assert!(over.text().contains("3 concurrent values"));
     server.get(PATH).await;
@@ -149,7 +149,7 @@ async fn siblings_have_a_limit() {
 async fn listings_and_batches_show_siblings() {
     let server = Server::start().await;
     for value in ["milk", "tea"] {
-        server.request("PUT", PATH, value).await;
+        server.put(PATH, value).await;
     }
     let page = server.get("/v1/kv/carts?values=true").await.json();
     let item = &page["items"][0];
@@ -159,10 +159,7 @@ async fn listings_and_batches_show_siblings() {
     );
 
     let get = "/v1/batch/carts/get";
-    let answer = server
-        .request("POST", get, b"{\"keys\":[\"k\"]}")
-        .await
-        .json();
+    let answer = server.post(get, b"{\"keys\":[\"k\"]}").await.json();
     let result = &answer["results"][0];
     assert_eq!(
         (&result["status"], result.get("value")),
@@ -174,14 +171,12 @@ async fn listings_and_batches_show_siblings() {
         {"key": "k", "value": "more"},
         {"key": "gone", "delete": true},
     ]});
-    let answer = server
-        .request("POST", "/v1/batch/carts/put", put.to_string())
-        .await;
+    let answer = server.post("/v1/batch/carts/put", put.to_string()).await;
     assert!(answer.header("sterna-session").is_some());
-    let statuses = answer.json()["results"].as_array().unwrap().clone();
+    let statuses = answer.results();
     assert!(statuses.iter().all(|result| result["status"] == 204));
     let answer = server
-        .request("POST", get, b"{\"keys\":[\"k\",\"gone\"]}")
+        .post(get, b"{\"keys\":[\"k\",\"gone\"]}")
         .await
         .json();
     let siblings = &answer["results"][0]["siblings"];
@@ -195,7 +190,7 @@ async fn listings_and_batches_show_siblings() {
         json!({"key": "k", "delete": true, "ttl": "1s"}),
     ] {
         let body = json!({ "items": [item] }).to_string();
-        let answer = server.request("POST", "/v1/batch/carts/put", &body).await;
+        let answer = server.post("/v1/batch/carts/put", &body).await;
         assert_eq!(answer.status, 400, "{body}");
     }
 }

@@ -46,7 +46,7 @@ async fn health_and_readiness_differ() {
     server
         .fake
         .script(Outcome::Unavailable(Unavailable::DiskFull));
-    let refused = server.request("PUT", "/v1/kv/default/k", b"v").await;
+    let refused = server.put("/v1/kv/default/k", b"v").await;
     assert_eq!(refused.status, 503);
     assert!(
         refused.text().contains("`disk_low_bytes` = 9"),
@@ -104,11 +104,10 @@ async fn digests_are_listed() {
 #[tokio::test]
 async fn metrics_count_operations() {
     let server = Server::start().await;
-    server.request("PUT", "/v1/kv/default/k", b"v").await;
+    server.put("/v1/kv/default/k", b"v").await;
     server.get("/v1/kv/default/k").await;
     server
-        .request(
-            "POST",
+        .post(
             "/v1/batch/default/put",
             b"{\"items\":[{\"key\":\"k\",\"delete\":true}]}",
         )
@@ -184,16 +183,13 @@ async fn links_are_listed_changed_and_cut() {
     assert_eq!(all["links"][0]["rtt_ms"], 80.0);
 
     let change = b"{\"rtt_ms\":150,\"bandwidth_mbit\":null}";
-    let changed = server
-        .request("POST", "/v1/dev/links/eu/us", change)
-        .await
-        .json();
+    let changed = server.post("/v1/dev/links/eu/us", change).await.json();
     assert_eq!(
         (&changed["rtt_ms"], &changed["bandwidth_mbit"]),
         (&json!(150.0), &json!(null))
     );
     let cut = server
-        .request("POST", "/v1/dev/links/ap/*", b"{\"cut\":true}")
+        .post("/v1/dev/links/ap/*", b"{\"cut\":true}")
         .await
         .json();
     assert_eq!(cut["links"].as_array().unwrap().len(), 2);
@@ -210,9 +206,7 @@ async fn links_are_listed_changed_and_cut() {
         ("us/eu", "{\"bandwidth_mbit\":0}", "bad_body"),
         ("us/eu", "{\"speed\":0}", "bad_body"),
     ] {
-        let answer = server
-            .request("POST", &format!("/v1/dev/links/{path}"), body)
-            .await;
+        let answer = server.post(&format!("/v1/dev/links/{path}"), body).await;
         assert_eq!(answer.code(), code, "{path} {body}");
     }
 }
@@ -221,16 +215,14 @@ async fn links_are_listed_changed_and_cut() {
 async fn other_clusters_have_no_links() {
     let server = Server::start().await;
     assert_eq!(server.get("/v1/dev/links").await.code(), "no_route");
-    let cut = server
-        .request("POST", "/v1/dev/links/us/eu", b"{\"cut\":true}")
-        .await;
+    let cut = server.post("/v1/dev/links/us/eu", b"{\"cut\":true}").await;
     assert_eq!(cut.refusal(), "404 no_route");
 }
 
 #[tokio::test]
 async fn a_scrub_answers_with_the_state_before() {
     let server = Server::start().await;
-    let scrub = server.request("POST", "/v1/scrub", b"").await.json();
+    let scrub = server.post("/v1/scrub", b"").await.json();
     let expected = json!({"running": false, "passes": 2, "partitions_done": 0});
     assert_eq!(scrub, expected);
 }
