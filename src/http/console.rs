@@ -10,12 +10,12 @@ use sterna_core::Listed;
 use crate::api::{Caller, NodeHandle, RequestContext};
 use crate::console::{FILES, inspect};
 
+use super::data::list::{ListParameters, page_response};
 use super::http_api::HttpApi;
-use super::json::{empty, json, with_type};
-use super::list::{ListParameters, page_response};
-use super::path::{bad_query, decode, decode_name, parse_database, query_bytes};
 use super::problem::{Code, Problem};
-use super::web_pages::refuse_foreign;
+use super::request::path::{bad_query, decode, decode_name, parse_database, query_bytes};
+use super::request::web_pages::refuse_foreign;
+use super::response::{empty, json, with_type};
 
 const HEADERS: [(&str, &str); 6] = [
     (

@@ -18,12 +18,12 @@ use crate::api::{
 use crate::console::Console;
 use crate::placement::ALL_REGIONS;
 
-use super::json::json;
-use super::links::LinkControl;
-use super::options::{OptionHeader, OptionHeaders};
-use super::path::decode_name;
+use super::dev::links::LinkControl;
 use super::problem::{EtagHex, Problem};
-use super::web_pages::{self, AllowedHosts};
+use super::request::options::{OptionHeader, OptionHeaders};
+use super::request::path::decode_name;
+use super::request::web_pages::{self, AllowedHosts};
+use super::response::json;
 
 static TIMESTAMP: HeaderName = HeaderName::from_static(names::TIMESTAMP);
 static REGION: HeaderName = HeaderName::from_static(names::REGION);

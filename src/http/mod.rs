@@ -3,43 +3,18 @@
 //! It translates requests for [`crate::api`], and its results into responses. Everything that a client can make it hold has a
 //! limit: connections, bytes in flight, headers, bodies, items, and time.
 
-mod batch;
-mod body;
-mod bounded_list;
-mod causal_context;
-mod changes;
-mod collection;
-mod collection_query;
-mod conflicts;
+mod admin;
 mod console;
-mod counter;
-mod cursor;
+mod data;
 mod dev;
-mod head_time;
 mod http_api;
-mod json;
-mod key;
-mod key_request;
-mod links;
-mod list;
-mod listen;
-mod map;
-mod options;
-mod path;
-mod playground;
 mod problem;
-mod request_body;
+mod request;
+mod response;
 mod routes;
-mod service;
-mod set;
-mod siblings;
-mod status;
+mod server;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod topology;
-mod wait;
-mod web_pages;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,11 +27,11 @@ use crate::console::{Console, Playground};
 use crate::net::HttpTls;
 
 use http_api::{HttpApi, Settings};
-use listen::HttpServer;
-use service::HttpService;
+use server::connection::HttpServer;
+use server::service::HttpService;
 
-pub use links::{LinkControl, NoLink};
-pub use web_pages::{AllowedHosts, host_name};
+pub use dev::links::{LinkControl, NoLink};
+pub use request::web_pages::{AllowedHosts, host_name};
 
 /// Settings of the HTTP server.
 #[derive(Debug, Default)]

@@ -13,15 +13,17 @@ use sterna_core::{Collection, Listed};
 use crate::api::{Caller, ErrorKind, Need, NodeHandle};
 use crate::console;
 
+use super::admin::{status, tokens, topology};
 use super::console::{compare, search};
+use super::data::{batch, changes, conflicts, list, wait};
+use super::dev;
+use super::dev::playground::{self, Action};
 use super::http_api::HttpApi;
-use super::json::{json, json_bytes};
-use super::options::{OptionHeader, OptionHeaders, READ_OPTIONS};
-use super::path::{decode_name, refuse_query};
-use super::playground::{self, Action};
 use super::problem::{Code, Problem};
-use super::web_pages::refuse_foreign;
-use super::{batch, changes, conflicts, dev, list, status, tokens, topology, wait};
+use super::request::options::{OptionHeader, OptionHeaders, READ_OPTIONS};
+use super::request::path::{decode_name, refuse_query};
+use super::request::web_pages::refuse_foreign;
+use super::response::{json, json_bytes};
 
 /// The OpenAPI document.
 pub(super) const OPENAPI: &str = include_str!("openapi.json");

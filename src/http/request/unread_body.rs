@@ -20,7 +20,7 @@ const DRAIN_MAX: Duration = Duration::from_millis(100);
 
 /// A request's body for handlers. When it is dropped, it passes the unread part to its [`UnreadBody`].
 #[derive(Debug)]
-pub(super) struct RequestBody {
+pub(crate) struct RequestBody {
     /// `None` once the body has been read to its end.
     incoming: Option<Incoming>,
     bytes_read: u64,
@@ -29,7 +29,7 @@ pub(super) struct RequestBody {
 
 /// Receives the unread part of a body.
 #[derive(Debug)]
-pub(super) struct UnreadBody {
+pub(crate) struct UnreadBody {
     /// Gets how many bytes were read, and the rest. `None` if the request has no body.
     unread: Option<oneshot::Receiver<(u64, Option<Incoming>)>>,
     /// `Expect: 100-continue`: the client sends the body only once we start to read it.
@@ -37,7 +37,7 @@ pub(super) struct UnreadBody {
 }
 
 impl RequestBody {
-    pub(super) fn new(incoming: Incoming, headers: &HeaderMap) -> (Self, UnreadBody) {
+    pub(crate) fn new(incoming: Incoming, headers: &HeaderMap) -> (Self, UnreadBody) {
         let (sender, receiver) = if incoming.is_end_stream() {
             (None, None)
         } else {
@@ -99,7 +99,7 @@ impl Drop for RequestBody {
 impl UnreadBody {
     /// Reads and drops a short remainder. With a longer one, sets `Connection: close` in the response. Returns how many bytes
     /// the handler has read.
-    pub(super) async fn drain_or_close(self, headers: &mut HeaderMap) -> u64 {
+    pub(crate) async fn drain_or_close(self, headers: &mut HeaderMap) -> u64 {
         let unread = self.unread.and_then(|mut unread| unread.try_recv().ok());
         let (bytes_read, unread) = unread.unwrap_or_default();
         let Some(unread) = unread.filter(|unread| !unread.is_end_stream()) else {

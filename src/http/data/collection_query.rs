@@ -8,9 +8,10 @@ use sterna_core::{Collection, Element, KeyspaceId, codec};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::api::ErrorKind;
-
-use super::path::{PAGE_LIMIT, bad_query, parse_limit, query_bytes, value_as_written};
-use super::problem::Problem;
+use crate::http::problem::Problem;
+use crate::http::request::path::{
+    PAGE_LIMIT, bad_query, parse_limit, query_bytes, value_as_written,
+};
 
 /// The version of the cursor format: base64url of a 4-byte checksum and the [`Element`] in postcard.
 const VERSION: u8 = 2;
@@ -129,8 +130,8 @@ fn checksum(payload: &[u8], keyspace: KeyspaceId, key: &[u8]) -> [u8; CHECKSUM_B
 
 #[cfg(test)]
 mod tests {
-    use super::super::problem::Code;
     use super::*;
+    use crate::http::problem::Code;
 
     const KEYSPACE: KeyspaceId = KeyspaceId(7);
 

@@ -6,16 +6,16 @@ use sterna_core::{Collection, Data, ReadWhat, WriteOp};
 use sterna_wire::json::Size;
 
 use crate::api::{Error, NodeHandle};
+use crate::http::problem::Problem;
+use crate::http::request::options::READ_OPTIONS;
+use crate::http::request::path::refuse_query;
+use crate::http::request::unread_body::RequestBody;
 
 use super::collection_query::CollectionQuery;
 use super::key_request::{KeyRequest, bad_method};
-use super::options::READ_OPTIONS;
-use super::path::refuse_query;
-use super::problem::Problem;
-use super::request_body::RequestBody;
 use super::{map, set};
 
-pub(super) async fn answer<N: NodeHandle>(
+pub(crate) async fn answer<N: NodeHandle>(
     collection: Collection,
     key_request: KeyRequest<'_, N>,
     body: RequestBody,

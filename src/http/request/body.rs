@@ -14,8 +14,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::api::{Budget, ErrorKind};
-
-use super::problem::{Code, Problem};
+use crate::http::problem::{Code, Problem};
 
 /// Time limit for receiving a whole body.
 const READ_MAX: Duration = Duration::from_secs(30);

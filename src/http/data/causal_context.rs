@@ -12,10 +12,9 @@ use bytes::Bytes;
 use sterna_core::{KeyspaceId, VersionVector, codec};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
+use crate::http::problem::{Code, Problem};
+use crate::http::request::options::{OptionHeader, OptionHeaders};
 use crate::placement::{Keyspace, MergePolicy};
-
-use super::options::{OptionHeader, OptionHeaders};
-use super::problem::{Code, Problem};
 
 /// The version of the format.
 const VERSION: u8 = 2;

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use sterna_wire::json::{LinkChange, LinkState};
 
-use super::problem::{Code, Problem};
+use crate::http::problem::{Code, Problem};
 
 /// Highest round-trip time or jitter of an emulated link, in milliseconds.
 const DELAY_MS_MAX: f64 = 60_000.0;
@@ -25,7 +25,7 @@ pub trait LinkControl: Send + Sync + Debug {
 pub struct NoLink;
 
 /// Parses and checks a change of a link.
-pub(super) fn parse_change(body: &[u8]) -> Result<LinkChange, Problem> {
+pub(crate) fn parse_change(body: &[u8]) -> Result<LinkChange, Problem> {
     let change: LinkChange = serde_json::from_slice(body)
         .map_err(|error| bad(format!("the body is not a link change: {error}")))?;
     if change == LinkChange::default() {

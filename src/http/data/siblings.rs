@@ -13,12 +13,11 @@ use sterna_core::LiveValue;
 use sterna_wire::Utc;
 
 use crate::api::{NodeHandle, region_name};
+use crate::http::http_api::HttpApi;
+use crate::http::problem::Problem;
+use crate::http::request::body::with_permit;
+use crate::http::response::encode;
 use crate::placement::Topology;
-
-use super::body::with_permit;
-use super::http_api::HttpApi;
-use super::json::encode;
-use super::problem::Problem;
 
 #[derive(Serialize)]
 pub(super) struct SiblingJson<'a> {

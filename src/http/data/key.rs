@@ -8,15 +8,15 @@ use sterna_core::{Data, Etag, LiveValue, ReadWhat, Value, Wall, WriteOp};
 use sterna_wire::{Utc, header as names};
 
 use crate::api::{ClientWrite, Error, NodeHandle, RequestContext};
+use crate::http::http_api::HttpApi;
+use crate::http::problem::{Code, Problem};
+use crate::http::request::body::{BodyLimit, BufferedBody, SMALL_BYTES, with_permit};
+use crate::http::request::options::{OptionHeader, READ_OPTIONS};
+use crate::http::request::path::{bad_query, query_pairs, refuse_query};
+use crate::http::request::unread_body::RequestBody;
+use crate::http::response::empty;
 
-use super::body::{BodyLimit, BufferedBody, SMALL_BYTES, with_permit};
-use super::http_api::HttpApi;
-use super::json::empty;
 use super::key_request::{KeyRequest, bad_method};
-use super::options::{OptionHeader, READ_OPTIONS};
-use super::path::{bad_query, query_pairs, refuse_query};
-use super::problem::{Code, Problem};
-use super::request_body::RequestBody;
 use super::{causal_context, siblings};
 
 static CONTEXT: HeaderName = HeaderName::from_static(names::CONTEXT);
@@ -36,7 +36,7 @@ const DELETE_OPTIONS: &[OptionHeader] = &[
     OptionHeader::IfNoneMatch,
 ];
 
-pub(super) async fn answer<N: NodeHandle>(
+pub(crate) async fn answer<N: NodeHandle>(
     key_request: KeyRequest<'_, N>,
     body: RequestBody,
 ) -> Result<Response, Problem> {
@@ -179,7 +179,7 @@ fn value_response<N: NodeHandle>(
 }
 
 /// Sets `Sterna-Expires`.
-pub(super) fn put_expires(headers: &mut HeaderMap, expires: Option<Wall>) {
+pub(crate) fn put_expires(headers: &mut HeaderMap, expires: Option<Wall>) {
     let text = expires.map(|at| Bytes::from(Utc(at).to_string()));
     if let Some(Ok(value)) = text.map(HeaderValue::from_maybe_shared) {
         headers.insert(EXPIRES.clone(), value);

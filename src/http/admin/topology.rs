@@ -8,12 +8,11 @@ use sterna_core::node::METADATA;
 use sterna_wire::json::TopologyState;
 
 use crate::api::{Api, Caller, ErrorKind, NodeHandle};
+use crate::http::problem::{Code, Problem};
+use crate::http::request::body::BodyLimit;
+use crate::http::response::json;
 use crate::node::{ChangeProgress, MetadataChange, TopologyChangeError};
 use crate::placement::Revision;
-
-use super::body::BodyLimit;
-use super::json::json;
-use super::problem::{Code, Problem};
 
 /// Enough for thousands of nodes.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -36,7 +35,7 @@ struct Change {
     force: bool,
 }
 
-pub(super) async fn show<N: NodeHandle>(api: &Api<N>, caller: &Caller) -> Response {
+pub(crate) async fn show<N: NodeHandle>(api: &Api<N>, caller: &Caller) -> Response {
     let revision = api.node.revision();
     let progress = if revision.unfinished.is_empty() {
         None
@@ -84,7 +83,7 @@ fn answer<N: NodeHandle>(
     })
 }
 
-pub(super) async fn change<N: NodeHandle>(
+pub(crate) async fn change<N: NodeHandle>(
     api: &Api<N>,
     caller: &Caller,
     body: Body,

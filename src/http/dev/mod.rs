@@ -1,5 +1,8 @@
 //! Changes the emulated links and the clock of a development cluster. Other clusters answer 404.
 
+pub(crate) mod links;
+pub(crate) mod playground;
+
 use axum::body::Body;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
@@ -8,12 +11,12 @@ use sterna_wire::json::Links;
 use crate::api::NodeHandle;
 use crate::node::Clock;
 
-use super::body::BodyLimit;
 use super::http_api::HttpApi;
-use super::json::json;
-use super::links::{LinkControl, NoLink, parse_change};
-use super::path::decode_name;
 use super::problem::{Code, Problem};
+use super::request::body::BodyLimit;
+use super::request::path::decode_name;
+use super::response::json;
+use links::{LinkControl, NoLink, parse_change};
 
 /// Enough for the five short fields of a change.
 const BODY_BYTES_MAX: usize = 4 << 10;

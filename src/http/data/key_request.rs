@@ -9,14 +9,13 @@ use sterna_core::WriteOp;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::{Caller, ClientWrite, NodeHandle, RequestContext};
-
-use super::body::BodyLimit;
-use super::http_api::HttpApi;
-use super::json::empty;
-use super::options::{OptionHeader, OptionHeaders};
-use super::path::{KeyPath, refuse_query};
-use super::problem::{Code, Problem};
-use super::request_body::RequestBody;
+use crate::http::http_api::HttpApi;
+use crate::http::problem::{Code, Problem};
+use crate::http::request::body::BodyLimit;
+use crate::http::request::options::{OptionHeader, OptionHeaders};
+use crate::http::request::path::{KeyPath, refuse_query};
+use crate::http::request::unread_body::RequestBody;
+use crate::http::response::empty;
 
 /// Bytes of a body for names, base64 and escapes, beside the values.
 const ELEMENTS_OVERHEAD_BYTES: usize = 1 << 20;

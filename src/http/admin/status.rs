@@ -14,17 +14,16 @@ use sterna_wire::json::{
 use sterna_wire::{StageTotals, Utc};
 
 use crate::api::{Api, NodeHandle, millis, region_name};
+use crate::http::problem::{Code, Problem};
+use crate::http::request::path::decode_name;
+use crate::http::response::{json, with_type};
 use crate::net::NetStats;
 use crate::placement::Topology;
-
-use super::json::{json, with_type};
-use super::path::decode_name;
-use super::problem::{Code, Problem};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Starts a scrub unless one is running, and answers with the previous state.
-pub(super) fn scrub<N: NodeHandle>(api: &Api<N>) -> Response {
+pub(crate) fn scrub<N: NodeHandle>(api: &Api<N>) -> Response {
     let stats = api.node.scrub();
     json(&ScrubState {
         running: stats.is_running,
@@ -34,12 +33,12 @@ pub(super) fn scrub<N: NodeHandle>(api: &Api<N>) -> Response {
 }
 
 /// The liveness probe.
-pub(super) fn health() -> Response {
+pub(crate) fn health() -> Response {
     with_type(Body::from("ok\n"), TEXT)
 }
 
 /// Answers 200 if the node takes all writes, otherwise 503 with the reasons.
-pub(super) fn ready<N: NodeHandle>(api: &Api<N>) -> Response {
+pub(crate) fn ready<N: NodeHandle>(api: &Api<N>) -> Response {
     let reasons = api.not_ready();
     if reasons.is_empty() {
         return with_type(Body::from("ready\n"), TEXT);
@@ -54,7 +53,7 @@ pub(super) fn ready<N: NodeHandle>(api: &Api<N>) -> Response {
     response
 }
 
-pub(super) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
+pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
     let topology = &*api.topology;
     let view = api.node.view();
     let stats = api.node.stats();
@@ -168,7 +167,7 @@ fn keyspaces(topology: &Topology) -> Vec<KeyspaceEntry> {
 }
 
 /// Replication lag and backlog: two pairs for each other region, one in each direction.
-pub(super) fn regions<N: NodeHandle>(api: &Api<N>) -> Response {
+pub(crate) fn regions<N: NodeHandle>(api: &Api<N>) -> Response {
     let topology = &*api.topology;
     let view = api.node.view();
     let (here, _) = node_names(topology, api.node.node());
@@ -201,7 +200,7 @@ pub(super) fn regions<N: NodeHandle>(api: &Api<N>) -> Response {
 }
 
 /// How much of an unreachable region's changes has arrived here, for each partition that this node leads.
-pub(super) fn region<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Response, Problem> {
+pub(crate) fn region<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Response, Problem> {
     let name = decode_name(segment)?;
     let id = RegionId::of(&name);
     if api.topology.region(id).is_none() {
@@ -226,7 +225,7 @@ pub(super) fn region<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Respo
 }
 
 /// The root digests of this node's partitions.
-pub(super) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
+pub(crate) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
     let topology = &*api.topology;
     let digests = api.node.digests().await;
     // Skip the partitions of keyspaces that were just dropped.
@@ -244,7 +243,7 @@ pub(super) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
 }
 
 /// The HTTP addresses of the leaders of a keyspace's partitions in this region.
-pub(super) fn leaders<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Response, Problem> {
+pub(crate) fn leaders<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Response, Problem> {
     let keyspace = api.keyspace(&decode_name(segment)?)?;
     let (topology, view) = (&*api.topology, api.node.view());
     let leaders = (0..api.partition_count(keyspace)).map(|number| {
@@ -258,7 +257,7 @@ pub(super) fn leaders<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Resp
 }
 
 /// The metrics as Prometheus text.
-pub(super) async fn metrics<N: NodeHandle>(api: &Api<N>) -> Response {
+pub(crate) async fn metrics<N: NodeHandle>(api: &Api<N>) -> Response {
     let text = api.metrics_text().await;
     with_type(Body::from(text), "text/plain; version=0.0.4; charset=utf-8")
 }

@@ -12,17 +12,16 @@ use sterna_core::{Condition, Consistency, Etag, WhenBehind};
 use sterna_wire::header as names;
 
 use crate::api::{DURATION_MAX, ErrorKind, TIMEOUT_MAX};
-
-use super::problem::{Code, Problem};
+use crate::http::problem::{Code, Problem};
 
 /// The range of `Sterna-TTL` and `Sterna-Max-Staleness`, for error messages.
-pub(super) const LONG_DURATIONS: &str = "use 1ms to 3650d, for example 500ms, 90s, 15m, 12h or 7d";
+pub(crate) const LONG_DURATIONS: &str = "use 1ms to 3650d, for example 500ms, 90s, 15m, 12h or 7d";
 /// Longest `Idempotency-Key`.
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 /// The rarer options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum OptionHeader {
+pub(crate) enum OptionHeader {
     Session,
     MaxStaleness,
     Wait,
@@ -35,7 +34,7 @@ pub(super) enum OptionHeader {
 }
 
 /// The options that reads take.
-pub(super) const READ_OPTIONS: &[OptionHeader] = &[
+pub(crate) const READ_OPTIONS: &[OptionHeader] = &[
     OptionHeader::Session,
     OptionHeader::MaxStaleness,
     OptionHeader::Wait,
@@ -44,10 +43,10 @@ pub(super) const READ_OPTIONS: &[OptionHeader] = &[
 
 /// The headers of one request that are options.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct OptionHeaders {
+pub(crate) struct OptionHeaders {
     /// `None` means the keyspace's default.
-    pub(super) consistency: Option<Consistency>,
-    pub(super) timeout: Option<Duration>,
+    pub(crate) consistency: Option<Consistency>,
+    pub(crate) timeout: Option<Duration>,
     rare: Vec<(OptionHeader, HeaderValue)>,
 }
 
@@ -86,7 +85,7 @@ impl OptionHeader {
 }
 
 impl OptionHeaders {
-    pub(super) fn parse(method: &Method, headers: &HeaderMap) -> Result<Self, Problem> {
+    pub(crate) fn parse(method: &Method, headers: &HeaderMap) -> Result<Self, Problem> {
         let mut options = Self::default();
         for (name, value) in headers {
             match name.as_str() {
@@ -119,7 +118,7 @@ impl OptionHeaders {
     }
 
     /// Refuses all rarer options except those that are `allowed`.
-    pub(super) fn allow_only(&self, allowed: &[OptionHeader]) -> Result<(), Problem> {
+    pub(crate) fn allow_only(&self, allowed: &[OptionHeader]) -> Result<(), Problem> {
         let mut options = self.rare.iter().map(|(option, _)| option);
         let other = options.find(|option| !allowed.contains(option));
         other.map_or(Ok(()), |option| {
@@ -128,26 +127,26 @@ impl OptionHeaders {
     }
 
     /// The unparsed value of an option.
-    pub(super) fn get(&self, option: OptionHeader) -> Option<&HeaderValue> {
+    pub(crate) fn get(&self, option: OptionHeader) -> Option<&HeaderValue> {
         self.all(option).next()
     }
 
     /// The unparsed values of an option. Only sessions may be repeated.
-    pub(super) fn all(&self, option: OptionHeader) -> impl Iterator<Item = &HeaderValue> {
+    pub(crate) fn all(&self, option: OptionHeader) -> impl Iterator<Item = &HeaderValue> {
         let found = self.rare.iter().filter(move |(given, _)| *given == option);
         found.map(|(_, value)| value)
     }
 
-    pub(super) fn staleness(&self) -> Result<Option<Duration>, Problem> {
+    pub(crate) fn staleness(&self) -> Result<Option<Duration>, Problem> {
         self.long_duration(OptionHeader::MaxStaleness, "Sterna-Max-Staleness")
     }
 
-    pub(super) fn ttl(&self) -> Result<Option<Duration>, Problem> {
+    pub(crate) fn ttl(&self) -> Result<Option<Duration>, Problem> {
         self.long_duration(OptionHeader::Ttl, "Sterna-TTL")
     }
 
     /// How long a read waits for changes from other regions.
-    pub(super) fn wait(&self) -> Result<Option<Duration>, Problem> {
+    pub(crate) fn wait(&self) -> Result<Option<Duration>, Problem> {
         let Some(value) = self.get(OptionHeader::Wait) else {
             return Ok(None);
         };
@@ -160,7 +159,7 @@ impl OptionHeaders {
         }
     }
 
-    pub(super) fn when_behind(&self) -> Result<WhenBehind, Problem> {
+    pub(crate) fn when_behind(&self) -> Result<WhenBehind, Problem> {
         let value = self.get(OptionHeader::WhenBehind);
         match value.map(HeaderValue::as_bytes) {
             None | Some(b"forward") => Ok(WhenBehind::Forward),
@@ -170,7 +169,7 @@ impl OptionHeaders {
     }
 
     /// The condition of `If-Match` or `If-None-Match`.
-    pub(super) fn condition(&self) -> Result<Option<Condition>, Problem> {
+    pub(crate) fn condition(&self) -> Result<Option<Condition>, Problem> {
         match (
             self.get(OptionHeader::IfMatch),
             self.get(OptionHeader::IfNoneMatch),
@@ -185,7 +184,7 @@ impl OptionHeaders {
         }
     }
 
-    pub(super) fn idempotency_key(&self) -> Result<Option<Bytes>, Problem> {
+    pub(crate) fn idempotency_key(&self) -> Result<Option<Bytes>, Problem> {
         let Some(value) = self.get(OptionHeader::IdempotencyKey) else {
             return Ok(None);
         };
@@ -224,7 +223,7 @@ impl OptionHeaders {
 }
 
 /// Parses a time to live or a staleness.
-pub(super) fn parse_long_duration(text: &str) -> Option<Duration> {
+pub(crate) fn parse_long_duration(text: &str) -> Option<Duration> {
     let range = Duration::from_millis(1)..=DURATION_MAX;
     parse_duration(text).filter(|duration| range.contains(duration))
 }

@@ -19,18 +19,17 @@ use sterna_wire::Utc;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Caller, Client, Entry, Error, ErrorKind, Need, NodeHandle};
+use crate::http::console::serve_page;
+use crate::http::data::key_request::KeyRequest;
+use crate::http::data::{collection, counter, key};
+use crate::http::http_api::HttpApi;
+use crate::http::problem::Problem;
+use crate::http::request::options::OptionHeaders;
+use crate::http::request::path::{DataType, KeyPath, decode_name};
+use crate::http::request::unread_body::RequestBody;
+use crate::http::request::web_pages::{refuse_host, refuse_page, target};
+use crate::http::routes::router;
 use crate::net::AdminCertificate;
-
-use super::console::serve_page;
-use super::http_api::HttpApi;
-use super::key_request::KeyRequest;
-use super::options::OptionHeaders;
-use super::path::{DataType, KeyPath, decode_name};
-use super::problem::Problem;
-use super::request_body::RequestBody;
-use super::routes::router;
-use super::web_pages::{refuse_host, refuse_page, target};
-use super::{collection, counter, key};
 
 /// A cache would return old values, and the session token of one client to others.
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");

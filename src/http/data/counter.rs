@@ -7,13 +7,13 @@ use sterna_core::{Data, ReadWhat, WriteOp};
 use sterna_wire::json::Counter;
 
 use crate::api::{ClientWrite, Error, NodeHandle};
+use crate::http::problem::Problem;
+use crate::http::request::body::BodyLimit;
+use crate::http::request::options::{OptionHeader, READ_OPTIONS};
+use crate::http::request::path::refuse_query;
+use crate::http::request::unread_body::RequestBody;
 
-use super::body::BodyLimit;
 use super::key_request::{KeyRequest, bad_method};
-use super::options::{OptionHeader, READ_OPTIONS};
-use super::path::refuse_query;
-use super::problem::Problem;
-use super::request_body::RequestBody;
 
 const BODY_LIMIT: BodyLimit = BodyLimit::new(4 << 10, "change of a counter");
 
@@ -23,7 +23,7 @@ struct AddJson {
     add: i64,
 }
 
-pub(super) async fn answer<N: NodeHandle>(
+pub(crate) async fn answer<N: NodeHandle>(
     key_request: KeyRequest<'_, N>,
     body: RequestBody,
 ) -> Result<Response, Problem> {

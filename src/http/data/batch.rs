@@ -17,18 +17,18 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::api::{
     ClientWrite, Error, ErrorKind, NodeHandle, RequestContext, check_sizes, region_name,
 };
+use crate::http::http_api::HttpApi;
+use crate::http::problem::{Code, EtagHex, Problem};
+use crate::http::request::body::{BodyLimit, with_permit};
+use crate::http::request::bounded_list::BoundedList;
+use crate::http::request::options::{LONG_DURATIONS, parse_long_duration};
+use crate::http::response::{encode, json_bytes};
 use crate::placement::Topology;
 
-use super::body::{BodyLimit, with_permit};
-use super::bounded_list::BoundedList;
 use super::causal_context;
-use super::http_api::HttpApi;
-use super::json::{encode, json_bytes};
-use super::options::{LONG_DURATIONS, parse_long_duration};
-use super::problem::{Code, EtagHex, Problem};
 use super::siblings::{self, SiblingJson};
 
-pub(super) const ITEMS_MAX: usize = 1000;
+pub(crate) const ITEMS_MAX: usize = 1000;
 /// Limit of a request body, and of the values in a response.
 const BODY_BYTES_MAX: usize = 32 << 20;
 
@@ -67,7 +67,7 @@ struct ItemResult<'a> {
 }
 
 /// Reads many keys.
-pub(super) async fn get<N: NodeHandle>(
+pub(crate) async fn get<N: NodeHandle>(
     http: &HttpApi<N>,
     request: RequestContext<'_>,
     body: Body,
@@ -96,7 +96,7 @@ pub(super) async fn get<N: NodeHandle>(
 }
 
 /// Writes many keys: items of the same key in their order, others concurrently.
-pub(super) async fn put<N: NodeHandle>(
+pub(crate) async fn put<N: NodeHandle>(
     http: &HttpApi<N>,
     request: RequestContext<'_>,
     body: Body,
@@ -236,7 +236,7 @@ impl<'a> ItemResult<'a> {
     }
 }
 
-pub(super) async fn read_batch<T: DeserializeOwned, N: NodeHandle>(
+pub(crate) async fn read_batch<T: DeserializeOwned, N: NodeHandle>(
     http: &HttpApi<N>,
     body: Body,
     bytes_max: usize,
@@ -246,7 +246,7 @@ pub(super) async fn read_batch<T: DeserializeOwned, N: NodeHandle>(
     limit.read_json(body, &http.api.budget).await
 }
 
-pub(super) fn check_count(items: usize) -> Result<(), Problem> {
+pub(crate) fn check_count(items: usize) -> Result<(), Problem> {
     if items > ITEMS_MAX {
         let message = format!("a batch has at most {ITEMS_MAX} items, not {items}: split it");
         return Err(Problem::new(Code::BadBody, message));

@@ -14,10 +14,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Client, ErrorKind, NodeHandle, Protocol, Rejection};
+use crate::http::HttpLimits;
+use crate::http::problem::Problem;
 
-use super::HttpLimits;
-use super::head_time::{HeadTimer, TimedStream};
-use super::problem::Problem;
+use super::head_timer::{HeadTimer, TimedStream};
 use super::service::HttpService;
 
 /// Limit of headers in a request. Hyper answers 431 beyond it.
@@ -30,9 +30,9 @@ const BUFFER_BYTES_MAX: usize = 128 << 10;
 const FIRST_REQUEST_MAX: Duration = Duration::from_millis(500);
 
 /// Serves HTTP connections.
-pub(super) struct HttpServer<N> {
-    pub(super) service: Arc<HttpService<N>>,
-    pub(super) limits: HttpLimits,
+pub(crate) struct HttpServer<N> {
+    pub(crate) service: Arc<HttpService<N>>,
+    pub(crate) limits: HttpLimits,
 }
 
 impl<N: NodeHandle> Protocol for HttpServer<N> {

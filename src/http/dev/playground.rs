@@ -7,13 +7,12 @@ use serde::de::DeserializeOwned;
 
 use crate::api::{ErrorKind, NodeHandle};
 use crate::console::playground::{PlaygroundError, run_command, state, switch_nodes};
+use crate::http::http_api::HttpApi;
+use crate::http::problem::{Code, Problem};
+use crate::http::request::body::BodyLimit;
+use crate::http::request::path::decode_name;
+use crate::http::response::json;
 use crate::placement::Region;
-
-use super::body::BodyLimit;
-use super::http_api::HttpApi;
-use super::json::json;
-use super::path::decode_name;
-use super::problem::{Code, Problem};
 
 /// Less than the limit of an inline command in Redis.
 const BODY_BYTES_MAX: usize = 60 << 10;

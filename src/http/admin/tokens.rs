@@ -7,13 +7,12 @@ use serde::Deserialize;
 use sterna_wire::json::Tokens;
 
 use crate::api::{Api, Caller, NodeHandle};
+use crate::http::problem::{Code, Problem};
+use crate::http::request::body::BodyLimit;
+use crate::http::request::path::decode_name;
+use crate::http::response::json;
 use crate::node::MetadataChange;
 use crate::placement::{AccessToken, Permission};
-
-use super::body::BodyLimit;
-use super::json::json;
-use super::path::decode_name;
-use super::problem::{Code, Problem};
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 
@@ -24,14 +23,14 @@ struct NewToken {
     token: AccessToken,
 }
 
-pub(super) fn list<N: NodeHandle>(api: &Api<N>) -> Response {
+pub(crate) fn list<N: NodeHandle>(api: &Api<N>) -> Response {
     let revision = api.node.revision();
     json(&Tokens {
         tokens: &revision.tokens,
     })
 }
 
-pub(super) async fn create<N: NodeHandle>(
+pub(crate) async fn create<N: NodeHandle>(
     api: &Api<N>,
     caller: &Caller,
     body: Body,
@@ -55,7 +54,7 @@ pub(super) async fn create<N: NodeHandle>(
     change(api, caller, MetadataChange::CreateToken(name, token)).await
 }
 
-pub(super) async fn revoke<N: NodeHandle>(
+pub(crate) async fn revoke<N: NodeHandle>(
     api: &Api<N>,
     caller: &Caller,
     segment: &str,

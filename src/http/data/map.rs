@@ -15,18 +15,18 @@ use sterna_wire::Blob;
 use sterna_wire::json::Field;
 
 use crate::api::{ClientWrite, Error, NodeHandle, RequestContext, too_many_elements};
+use crate::http::http_api::HttpApi;
+use crate::http::problem::{Code, Problem};
+use crate::http::request::bounded_list::BoundedList;
+use crate::http::request::options::OptionHeader;
+use crate::http::request::path::bad_query;
+use crate::http::request::unread_body::RequestBody;
+use crate::http::response::json;
 use crate::placement::MergePolicy;
 
-use super::bounded_list::BoundedList;
 use super::collection_query::{Name, PageQuery, encode_cursor};
-use super::http_api::HttpApi;
-use super::json::json;
 use super::key::put_expires;
 use super::key_request::KeyRequest;
-use super::options::OptionHeader;
-use super::path::bad_query;
-use super::problem::{Code, Problem};
-use super::request_body::RequestBody;
 use super::set::{ELEMENTS_KEPT_MAX, NameList, unique_names};
 
 #[derive(Deserialize)]

@@ -7,9 +7,8 @@ use percent_encoding::percent_decode_str;
 use sterna_evaluator::DATABASES;
 
 use crate::api::Error;
+use crate::http::problem::{Code, Problem};
 use crate::placement::{Keyspace, MergePolicy};
-
-use super::problem::{Code, Problem};
 
 /// Default number of items on a page.
 pub(crate) const PAGE_LIMIT: usize = 100;

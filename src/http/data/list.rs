@@ -11,12 +11,12 @@ use sterna_wire::{Blob, Utc};
 use crate::api::{
     Api, Cursor, ErrorKind, Listing, ListingQuery, NodeHandle, RequestContext, region_name,
 };
+use crate::http::http_api::HttpApi;
+use crate::http::problem::{EtagHex, Problem};
+use crate::http::request::path::{PAGE_LIMIT, bad_query, parse_database, parse_limit, query_bytes};
 use crate::placement::Topology;
 
 use super::cursor;
-use super::http_api::HttpApi;
-use super::path::{PAGE_LIMIT, bad_query, parse_database, parse_limit, query_bytes};
-use super::problem::{EtagHex, Problem};
 
 /// Bytes of an item beside its key and value.
 const OVERHEAD_BYTES: usize = 96;

@@ -18,14 +18,14 @@ use sterna_wire::json::Results;
 use crate::api::{
     ChangesPage, ChangesQuery, KeyspacePosition, NodeHandle, Progress, RequestContext, TIMEOUT_MAX,
 };
+use crate::http::http_api::HttpApi;
+use crate::http::problem::Problem;
+use crate::http::request::bounded_list::BoundedList;
+use crate::http::request::options::parse_long_duration;
+use crate::http::request::path::{bad_query, parse_limit, query_bytes};
+use crate::http::response::json;
 
 use super::batch::{ITEMS_MAX, check_count, read_batch};
-use super::bounded_list::BoundedList;
-use super::http_api::HttpApi;
-use super::json::json;
-use super::options::parse_long_duration;
-use super::path::{bad_query, parse_limit, query_bytes};
-use super::problem::Problem;
 
 /// Limit of a request body. One record may hold three siblings of maximum size, or a stream entry with every byte escaped.
 const BODY_BYTES_MAX: usize = 80 << 20;
@@ -51,7 +51,7 @@ struct RecordResult {
 }
 
 /// Answers with a page of the feed.
-pub(super) async fn read<N: NodeHandle>(
+pub(crate) async fn read<N: NodeHandle>(
     http: &HttpApi<N>,
     uri: &Uri,
     request: RequestContext<'_>,
@@ -131,7 +131,7 @@ fn remove_number(record: &mut ChangeRecord) {
 }
 
 /// Writes change records, and answers with the status of each.
-pub(super) async fn write<N: NodeHandle>(
+pub(crate) async fn write<N: NodeHandle>(
     http: &HttpApi<N>,
     request: RequestContext<'_>,
     body: Body,

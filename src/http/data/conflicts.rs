@@ -8,12 +8,12 @@ use sterna_core::{Conflict, ListItem, Listed};
 use sterna_wire::{Blob, Utc, json};
 
 use crate::api::{Listing, NodeHandle, RequestContext, region_name};
+use crate::http::http_api::HttpApi;
+use crate::http::problem::Problem;
 use crate::placement::Topology;
 
 use super::cursor;
-use super::http_api::HttpApi;
 use super::list::ListParameters;
-use super::problem::Problem;
 
 /// Bytes of a conflict beside its key and value.
 const OVERHEAD_BYTES: usize = 64;
@@ -25,7 +25,7 @@ struct PageJson<'a> {
 }
 
 /// Answers with one page. Pages work as in a listing of keys.
-pub(super) async fn list<N: NodeHandle>(
+pub(crate) async fn list<N: NodeHandle>(
     http: &HttpApi<N>,
     uri: &Uri,
     request: RequestContext<'_>,

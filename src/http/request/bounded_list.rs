@@ -8,14 +8,14 @@ use serde::de::{Deserialize, Deserializer, IgnoredAny, SeqAccess, Visitor};
 
 /// A list that keeps at most `MAX` items.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct BoundedList<T, const MAX: usize> {
-    pub(super) items: Vec<T>,
+pub(crate) struct BoundedList<T, const MAX: usize> {
+    pub(crate) items: Vec<T>,
     /// The number of items in the JSON.
-    pub(super) count: usize,
+    pub(crate) count: usize,
 }
 
 impl<T, const MAX: usize> BoundedList<T, MAX> {
-    pub(super) fn is_truncated(&self) -> bool {
+    pub(crate) fn is_truncated(&self) -> bool {
         self.count > self.items.len()
     }
 }

@@ -6,12 +6,11 @@ use serde::Serialize;
 use sterna_core::RegionId;
 
 use crate::api::{ErrorKind, NodeHandle};
+use crate::http::http_api::HttpApi;
+use crate::http::problem::{Code, Problem};
+use crate::http::request::options::{OptionHeader, OptionHeaders};
+use crate::http::request::path::{bad_query, query_pairs};
 use crate::placement::Topology;
-
-use super::http_api::HttpApi;
-use super::options::{OptionHeader, OptionHeaders};
-use super::path::{bad_query, query_pairs};
-use super::problem::{Code, Problem};
 
 #[derive(Serialize)]
 struct ReachedJson {
@@ -19,7 +18,7 @@ struct ReachedJson {
 }
 
 /// Answers once the regions have what the session has seen.
-pub(super) async fn wait<N: NodeHandle>(
+pub(crate) async fn wait<N: NodeHandle>(
     http: &HttpApi<N>,
     uri: &Uri,
     options: &OptionHeaders,

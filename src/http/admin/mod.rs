@@ -1,0 +1,5 @@
+//! The routes for administration: status, metrics, the topology and access tokens.
+
+pub(crate) mod status;
+pub(crate) mod tokens;
+pub(crate) mod topology;
