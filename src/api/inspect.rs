@@ -246,13 +246,8 @@ impl ElementPreview {
             Content::Item(at, text) => (self.at, value) = (Some(at), Some(text)),
             Content::Entry(id, texts, _) => {
                 (self.id, self.origin) = (Some(id.id), id.origin);
-                self.entry = Some(
-                    texts
-                        .iter()
-                        .take(ENTRY_TEXTS_MAX)
-                        .map(&mut shorten)
-                        .collect(),
-                );
+                let first = texts.iter().take(ENTRY_TEXTS_MAX);
+                self.entry = Some(first.map(&mut shorten).collect());
                 self.is_cut = texts.len() > ENTRY_TEXTS_MAX;
             }
             Content::Group(name, texts) => {

@@ -2,6 +2,8 @@
 //!
 //! It translates requests for [`crate::api`], and its results into responses. Everything that a client can make it hold has a
 //! limit: connections, bytes in flight, headers, bodies, items, and time.
+//!
+//! [`server`] passes a request to its handler in [`data`], [`admin`], [`dev`] or [`console`]; [`routes`] has the table.
 
 mod admin;
 mod console;

@@ -40,7 +40,7 @@ impl<'a, N: NodeHandle> KeyRequest<'a, N> {
         Ok(Bytes::from(self.path.key()?.into_owned()))
     }
 
-    /// Parses a JSON body; see [`read_object`].
+    /// Parses a JSON body; see [`BodyLimit::read_json`].
     pub(crate) async fn json<T: DeserializeOwned>(
         &self,
         body: RequestBody,
