@@ -207,13 +207,7 @@ impl Run<'_> {
     }
 
     fn request(&self, db: &mut Db<'_>, request: &KeyRequest) -> Result<Evaluated, Stop> {
-        let run = |db: &mut Db<'_>| requests::answer(db, request);
-        let answer = if let (KeyRequest::Write(write), true) = (request, db.notifies()) {
-            commands::events::observe_write(db, write, run)
-        } else {
-            run(db)
-        };
-        let answer = match answer {
+        let answer = match requests::answer(db, request) {
             Ok(answer) => answer,
             Err(Error::Deferred(awaited)) => return Ok(Evaluated::Deferred(awaited)),
             Err(Error::Refused(text)) => {

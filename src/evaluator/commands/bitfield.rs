@@ -7,7 +7,7 @@ use super::arguments::Arguments;
 use super::bits::BITS_MAX;
 use super::strings::text;
 use super::{Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 
@@ -208,6 +208,7 @@ fn bitfield(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let replies = steps.iter().map(|step| step.run(&mut after)).collect();
     if *after != *before {
         db.set_text(key, after.freeze(), true)?;
+        db.emit(Class::String, "setbit", key);
     }
     Ok(Reply::Array(replies))
 }

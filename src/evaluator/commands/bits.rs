@@ -6,7 +6,7 @@ use sterna_core::evaluation::Reply;
 use super::arguments::Arguments;
 use super::strings::text;
 use super::{Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 
@@ -50,6 +50,7 @@ fn setbit(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             *byte = if is_on { *byte | mask } else { *byte & !mask };
         }
         db.set_text(key, changed.freeze(), true)?;
+        db.emit(Class::String, "setbit", key);
     }
     Ok(Reply::count(usize::from(was_on)))
 }
@@ -198,5 +199,6 @@ fn bitop(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         }
     }
     db.set_text(target, result.into(), false)?;
+    db.emit(Class::String, "set", target);
     Ok(Reply::count(length))
 }

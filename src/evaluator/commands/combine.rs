@@ -277,12 +277,12 @@ fn write(
     db: &mut Db<'_>,
     mut arguments: Arguments<'_>,
     operation: Operation,
-    name: &str,
+    name: &'static str,
 ) -> Result<Reply> {
     let target = arguments.next()?;
     let query = Query::parse(db, arguments, (operation, Form::Writes), name)?;
     let places = query.combine(db, operation)?;
-    store(db, target, places)
+    store(db, target, places.into_iter(), name)
 }
 
 fn zintercard(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {

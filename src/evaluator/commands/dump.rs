@@ -10,7 +10,7 @@ use sterna_wire::rdb::{
 
 use super::arguments::Arguments;
 use super::{Command, Effect, Keys, find};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::value::element_bytes;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
@@ -115,6 +115,11 @@ fn restore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             };
             return Err(Error::Stopped(text));
         }
+    }
+    db.discard_events();
+    if db.notifies() && db.exists(key)? {
+        db.emit(Class::New, "new", key);
+        db.emit(Class::Generic, "restore", key);
     }
     Ok(Reply::OK)
 }

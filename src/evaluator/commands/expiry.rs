@@ -5,7 +5,7 @@ use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
 use super::{Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 
@@ -170,6 +170,9 @@ fn expire(
         return Ok(Reply::ZERO);
     }
     db.set_expires(key, Some(time))?;
+    if time > db.now {
+        db.emit(Class::Generic, "expire", key);
+    }
     Ok(Reply::ONE)
 }
 
@@ -193,5 +196,6 @@ fn persist(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         return Ok(Reply::ZERO);
     }
     db.set_expires(key, None)?;
+    db.emit(Class::Generic, "persist", key);
     Ok(Reply::ONE)
 }

@@ -8,7 +8,7 @@ use super::arguments::Arguments;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
 use super::{Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::long_double::LongDouble;
 use crate::types::hash::Hash;
@@ -98,6 +98,7 @@ fn hset(db: &mut Db<'_>, mut arguments: Arguments<'_>, command: &str) -> Result<
     for (name, value) in arguments.pairs() {
         added += usize::from(hash.set(name, value.clone()));
     }
+    db.emit(Class::Hash, "hset", key);
     Ok(added)
 }
 
@@ -111,6 +112,7 @@ fn hsetnx(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     db.write_named::<Hash>(key, [name])?
         .set(name, value.clone());
+    db.emit(Class::Hash, "hset", key);
     Ok(Reply::ONE)
 }
 
@@ -122,11 +124,13 @@ fn hmget(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn hdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let Some(hash) = db.edit_named::<Hash>(arguments.next()?, arguments.rest())? else {
+    let key = arguments.next()?;
+    let Some(hash) = db.edit_named::<Hash>(key, arguments.rest())? else {
         return Ok(Reply::ZERO);
     };
     let names = arguments.rest().iter();
-    Ok(Reply::count(names.filter(|name| hash.remove(name)).count()))
+    let removed = names.filter(|name| hash.remove(name)).count();
+    Ok(db.emit_counted(Class::Hash, "hdel", key, removed))
 }
 
 fn hincrby(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -136,8 +140,9 @@ fn hincrby(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if !hash.is_integer(name) {
         return Err(Error::new("ERR hash value is not an integer"));
     }
-    let sum = hash.add(name, delta);
-    sum.map(Reply::Integer).ok_or(Error::OVERFLOW)
+    let sum = hash.add(name, delta).ok_or(Error::OVERFLOW)?;
+    db.emit(Class::Hash, "hincrby", key);
+    Ok(Reply::Integer(sum))
 }
 
 fn hincrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -163,6 +168,7 @@ fn hincrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> 
     } else {
         hash.set(name, sum.clone());
     }
+    db.emit(Class::Hash, "hincrbyfloat", key);
     Ok(Reply::Bulk(sum))
 }
 

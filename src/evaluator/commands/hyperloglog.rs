@@ -6,7 +6,7 @@ use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
 use super::{Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::Result;
 use crate::types::hyperloglog::{Sketch, is_dense_with};
 use crate::types::value::Text;
@@ -64,5 +64,6 @@ fn write(db: &mut Db<'_>, key: &Bytes, sketch: &Sketch) -> Result<()> {
     let text = sketch.encode();
     db.check_length(text.len())?;
     db.write::<Text>(key)?.set_sketch(text);
+    db.emit(Class::String, "pfadd", key);
     Ok(())
 }

@@ -6,7 +6,7 @@ use sterna_core::state::KeyType;
 
 use super::arguments::Arguments;
 use super::{Command, Effect, Joined, Keys, Routing};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -96,6 +96,9 @@ fn rename(db: &mut Db<'_>, mut arguments: Arguments<'_>, target: Target) -> Resu
     db.replace(to, value)?;
     db.set_expires(to, expires)?;
     db.delete(from)?;
+    db.emit(Class::New, "new", to);
+    db.emit(Class::Generic, "rename_from", from);
+    db.emit(Class::Generic, "rename_to", to);
     Ok(true)
 }
 
@@ -112,12 +115,19 @@ fn copy(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         }
     }
     let is_copied = copy_to(db, from, (database, to), target)?;
+    if is_copied {
+        in_database(db, database, |db| db.emit(Class::Generic, "copy_to", to));
+    }
     Ok(Reply::count(usize::from(is_copied)))
 }
 
 fn move_key(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (key, database) = (arguments.next()?, arguments.database()?);
     let is_moved = copy_to(db, key, (database, key), Target::New)? && db.delete(key)?;
+    if is_moved {
+        db.emit(Class::Generic, "move_from", key);
+        in_database(db, database, |db| db.emit(Class::Generic, "move_to", key));
+    }
     Ok(Reply::count(usize::from(is_moved)))
 }
 
@@ -143,6 +153,7 @@ fn copy_to(
     let expires = db.expires(from)?;
     in_database(db, database, |db| {
         db.replace(to, value)?;
+        db.emit(Class::New, "new", to);
         db.set_expires(to, expires)
     })?;
     Ok(true)

@@ -7,7 +7,7 @@ use End::{Left, Right};
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 use crate::types::list::{End, List};
@@ -58,7 +58,12 @@ fn push(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply
     for value in arguments.rest() {
         list.push(end, value.clone(), author);
     }
+    db.emit(Class::List, push_event(end), key);
     Ok(Reply::count(before + arguments.rest().len()))
+}
+
+fn push_event(end: End) -> &'static str {
+    if end == Left { "lpush" } else { "rpush" }
 }
 
 fn push_if_exists(db: &mut Db<'_>, arguments: Arguments<'_>, end: End) -> Result<Reply> {
@@ -100,7 +105,11 @@ pub(super) fn take(
     }
     let list = db.write_ends::<List>(key, count)?;
     Db::check_elements(count.min(list.len()))?;
-    Ok(Some((0..count).map_while(|_| list.pop(end)).collect()))
+    let items = (0..count).map_while(|_| list.pop(end)).collect();
+    if count > 0 {
+        db.emit(Class::List, if end == Left { "lpop" } else { "rpop" }, key);
+    }
+    Ok(Some(items))
 }
 
 fn llen(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -226,6 +235,7 @@ fn lset(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let value = arguments.next()?;
     db.check_length(value.len())?;
     db.write::<List>(key)?.set(index, value.clone());
+    db.emit(Class::List, "lset", key);
     Ok(Reply::OK)
 }
 
@@ -248,7 +258,9 @@ fn linsert(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         return Ok(Reply::Integer(-1));
     };
     list.insert(index + distance, value.clone(), author);
-    Ok(Reply::count(list.len()))
+    let len = list.len();
+    db.emit(Class::List, "linsert", key);
+    Ok(Reply::count(len))
 }
 
 fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -271,7 +283,7 @@ fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let elements = list.cut(found.iter().rev().copied());
         db.remove_cut(key, elements)?;
     }
-    Ok(Reply::count(found.len()))
+    Ok(db.emit_counted(Class::List, "lrem", key, found.len()))
 }
 
 fn ltrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -290,6 +302,9 @@ fn ltrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let ends = list.ends_around(&kept);
         let elements = list.cut(outside_in);
         db.remove_ends(key, elements, ends)?;
+    }
+    if len > 0 {
+        db.emit(Class::List, "ltrim", key);
     }
     Ok(Reply::OK)
 }
@@ -334,6 +349,7 @@ pub(super) fn move_item(
     // First add it: a list that became empty in between would lose its expiry.
     db.write_ends::<List>(target, 0)?
         .push(to, item.clone(), author);
+    db.emit(Class::List, push_event(to), target);
     // A key that is too large to grow may shrink.
     db.needs_room = false;
     take(db, source, from, 1)?;

@@ -10,7 +10,7 @@ pub(crate) mod catalog;
 mod combine;
 mod connection;
 mod dump;
-pub(crate) mod events;
+mod events;
 mod expiry;
 mod geo;
 mod groups;

@@ -1,12 +1,13 @@
 //! `PLACE`, a command of Sterna: puts an item or an entry where it was when the change feed showed it. To repeat it changes nothing.
 
+use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_core::state::{KeyType, group_record};
 use sterna_core::{Feature, RegionId};
 
 use super::arguments::Arguments;
 use super::{Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::feed::elements::parse_position;
 use crate::number::parse_integer;
@@ -29,6 +30,17 @@ pub(super) const COMMANDS: &[Command] =
 /// `PLACE key ALIAS alias` removes the member or field with a [long name](crate::types::long_names).
 fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
+    let reply = place_element(db, key, arguments)?;
+    if db.notifies() {
+        db.settle();
+        if db.has_changed(key) && db.exists(key)? {
+            db.emit(Class::Generic, "restore", key);
+        }
+    }
+    Ok(reply)
+}
+
+fn place_element(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> Result<Reply> {
     if arguments.accept("alias") {
         if let Some(name) = db.long_name(key, arguments.next()?)? {
             db.needs_room = false;
@@ -50,7 +62,7 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let position = position.filter(|position| group_record(position).is_none());
         let position = position.ok_or(Error::new("ERR this is no position in a list"))?;
         let value = arguments.rest().first();
-        db.check_length(value.map_or(0, bytes::Bytes::len))?;
+        db.check_length(value.map_or(0, Bytes::len))?;
         if value.is_some() {
             db.write::<List>(key)?.place(position, value.cloned());
         } else if let Some(list) = db.edit::<List>(key)? {
@@ -74,7 +86,7 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     let id = EntryId::parse(arguments.next()?, 0)?;
     let fields = arguments.rest();
-    db.check_length(fields.iter().map(bytes::Bytes::len).sum())?;
+    db.check_length(fields.iter().map(Bytes::len).sum())?;
     if fields.is_empty() {
         // The change feed shows what the stream remembers in a line of its own.
         match db.edit::<Stream>(key)? {
@@ -99,11 +111,7 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::OK)
 }
 
-fn place_in_group(
-    db: &mut Db<'_>,
-    key: &bytes::Bytes,
-    mut arguments: Arguments<'_>,
-) -> Result<Reply> {
+fn place_in_group(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> Result<Reply> {
     const INVALID: Error = Error::new("ERR this is no part of a group of consumers");
     db.require(Feature::ConsumerGroups, "groups of consumers")?;
     let (group, name) = (arguments.next()?, Name::parse(arguments.next()?));
@@ -115,7 +123,7 @@ fn place_in_group(
         }
         return Ok(Reply::OK);
     }
-    db.check_length(arguments.rest().iter().map(bytes::Bytes::len).sum())?;
+    db.check_length(arguments.rest().iter().map(Bytes::len).sum())?;
     let record = Record::parse(name, arguments.rest()).ok_or(INVALID)?;
     db.write::<Stream>(key)?.groups.put(group, record);
     Ok(Reply::OK)

@@ -9,7 +9,7 @@ use super::arguments::Arguments;
 use super::lists::indexes;
 use super::sorted_sets::members;
 use super::{Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_bound;
 use crate::types::sorted_set::{Place, SortedSet};
@@ -311,23 +311,22 @@ fn zrange(db: &mut Db<'_>, arguments: Arguments<'_>, form: Form) -> Result<Reply
 fn zrangestore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let target = arguments.next()?;
     let found = Query::parse(arguments, Form::STORED)?.select(db)?;
-    store(db, target, found)
+    store(db, target, found.into_iter(), "zrangestore")
 }
 
 /// Writes a new sorted set, and replies with its length.
-pub(super) fn store(db: &mut Db<'_>, target: &Bytes, members: Vec<Place>) -> Result<Reply> {
+pub(super) fn store(
+    db: &mut Db<'_>,
+    target: &Bytes,
+    members: impl ExactSizeIterator<Item = Place>,
+    event: &'static str,
+) -> Result<Reply> {
     Db::check_elements(members.len())?;
     let mut set = SortedSet::default();
     for Place(score, member) in members {
         set.set(&member, score);
     }
-    let len = set.len();
-    if len == 0 {
-        db.delete(target)?;
-    } else {
-        db.replace(target, set.into_value())?;
-    }
-    Ok(Reply::count(len))
+    db.store(target, set.into_value(), event)
 }
 
 fn count(db: &mut Db<'_>, mut arguments: Arguments<'_>, by: By) -> Result<Reply> {
@@ -353,5 +352,10 @@ fn remove(db: &mut Db<'_>, mut arguments: Arguments<'_>, by: By) -> Result<Reply
         let elements = set.cut(ranks);
         db.remove_cut(key, elements)?;
     }
-    Ok(Reply::count(count))
+    let event = match by {
+        By::Rank => "zremrangebyrank",
+        By::Score => "zremrangebyscore",
+        By::Name => "zremrangebylex",
+    };
+    Ok(db.emit_counted(Class::SortedSet, event, key, count))
 }

@@ -7,7 +7,7 @@ use super::arguments::Arguments;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
 use super::{Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 use crate::types::set::Set;
@@ -109,19 +109,18 @@ fn sadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     let set = db.write_named::<Set>(key, arguments.rest())?;
     let members = arguments.rest().iter();
-    Ok(Reply::count(
-        members.filter(|member| set.add(member)).count(),
-    ))
+    let added = members.filter(|member| set.add(member)).count();
+    Ok(db.emit_counted(Class::Set, "sadd", key, added))
 }
 
 fn srem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let Some(set) = db.edit_named::<Set>(arguments.next()?, arguments.rest())? else {
+    let key = arguments.next()?;
+    let Some(set) = db.edit_named::<Set>(key, arguments.rest())? else {
         return Ok(Reply::ZERO);
     };
     let members = arguments.rest().iter();
-    Ok(Reply::count(
-        members.filter(|member| set.remove(member)).count(),
-    ))
+    let removed = members.filter(|member| set.remove(member)).count();
+    Ok(db.emit_counted(Class::Set, "srem", key, removed))
 }
 
 fn smembers(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -151,6 +150,9 @@ fn spop(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
                 popped.push(member);
             }
         }
+    }
+    if !popped.is_empty() {
+        db.emit(Class::Set, "spop", key);
     }
     Ok(match count {
         Some(_) => members(popped),
@@ -188,10 +190,17 @@ fn smove(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     db.read_named::<Set>(to, [member])?;
     if is_there && from != to {
         // This can fail, so it comes first.
-        db.write_named::<Set>(to, [member])?.add(member);
+        let is_added = db.write_named::<Set>(to, [member])?.add(member);
         // A key that is too large to grow may shrink.
         db.needs_room = false;
         db.write_named::<Set>(from, [member])?.remove(member);
+        db.emit(Class::Set, "srem", from);
+        if db.notifies() && !db.exists(from)? {
+            db.emit(Class::Generic, "del", from);
+        }
+        if is_added {
+            db.emit(Class::Set, "sadd", to);
+        }
     }
     Ok(Reply::count(usize::from(is_there)))
 }
@@ -236,17 +245,17 @@ fn combine(db: &mut Db<'_>, operation: Operation, keys: &[Bytes]) -> Result<Vec<
 fn store(db: &mut Db<'_>, operation: Operation, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     let members = combine(db, operation, arguments.rest())?;
-    if members.is_empty() {
-        db.delete(key)?;
-        return Ok(Reply::ZERO);
-    }
     Db::check_elements(members.len())?;
     let mut set = Set::default();
     for member in &members {
         set.add(member);
     }
-    db.replace(key, set.into_value())?;
-    Ok(Reply::count(members.len()))
+    let event = match operation {
+        Operation::Intersection => "sinterstore",
+        Operation::Union => "sunionstore",
+        Operation::Difference => "sdiffstore",
+    };
+    db.store(key, set.into_value(), event)
 }
 
 fn sintercard(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

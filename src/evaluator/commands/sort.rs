@@ -223,12 +223,7 @@ fn sort(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(target) = options.target else {
         return Ok(Reply::Array(replies));
     };
-    if replies.is_empty() {
-        db.delete(target)?;
-        return Ok(Reply::ZERO);
-    }
-    let count = replies.len();
-    Db::check_elements(count)?;
+    Db::check_elements(replies.len())?;
     let mut list = List::default();
     for reply in replies {
         let value = if let Reply::Bulk(value) = reply {
@@ -238,6 +233,5 @@ fn sort(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         };
         list.push(End::Right, value, db.author);
     }
-    db.replace(target, list.into_value())?;
-    Ok(Reply::count(count))
+    db.store(target, list.into_value(), "sortstore")
 }

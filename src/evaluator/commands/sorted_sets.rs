@@ -12,7 +12,7 @@ use super::lists::positive;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
 use super::{Command, Effect, Keys, permissions};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::list::End;
 use crate::types::sorted_set::{Fractions, Place, SortedSet};
@@ -194,6 +194,9 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
             }
         }
     }
+    if new + changed > 0 {
+        db.emit(Class::SortedSet, if adds { "zincr" } else { "zadd" }, key);
+    }
     Ok(if adds {
         sum
     } else if counts_changes {
@@ -204,12 +207,13 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
 }
 
 fn zrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let Some(set) = db.edit_named::<SortedSet>(arguments.next()?, arguments.rest())? else {
+    let key = arguments.next()?;
+    let Some(set) = db.edit_named::<SortedSet>(key, arguments.rest())? else {
         return Ok(Reply::ZERO);
     };
     let members = arguments.rest().iter();
     let removed = members.filter(|member| set.remove(member)).count();
-    Ok(Reply::count(removed))
+    Ok(db.emit_counted(Class::SortedSet, "zrem", key, removed))
 }
 
 fn zcard(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -277,7 +281,13 @@ pub(super) fn take(
         return Ok(None);
     };
     Db::check_elements(count.min(set.len()))?;
-    Ok(Some((0..count).map_while(|_| set.pop(end)).collect()))
+    let members = (0..count).map_while(|_| set.pop(end)).collect();
+    match end {
+        _ if count == 0 => {}
+        End::Left => db.emit(Class::SortedSet, "zpopmin", key),
+        End::Right => db.emit(Class::SortedSet, "zpopmax", key),
+    }
+    Ok(Some(members))
 }
 
 fn zrandmember(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

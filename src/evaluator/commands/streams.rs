@@ -8,7 +8,7 @@ use sterna_core::{Element, Order, TrimRange};
 
 use super::arguments::Arguments;
 use super::{Blocks, Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;
 use crate::types::stream::{History, Kept, Stream, Trim, fields};
@@ -190,6 +190,7 @@ fn xadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         db.write_ends::<Stream>(key, 0)?.add(id, fields, region);
         Vec::new()
     };
+    db.emit(Class::Stream, "xadd", key);
     remove_first(db, key, removed)?;
     Ok(Reply::Bulk(id.into()))
 }
@@ -235,6 +236,9 @@ fn for_trim<'d>(db: &'d mut Db<'_>, key: &Bytes, mut trim: Trim) -> Result<(&'d 
 
 /// Removes the entries that were cut from the beginning of a stream.
 fn remove_first(db: &mut Db<'_>, key: &Bytes, elements: Vec<Element>) -> Result<()> {
+    if !elements.is_empty() {
+        db.emit(Class::Stream, "xtrim", key);
+    }
     let last = elements.last().map(|it| Bytes::copy_from_slice(it.name()));
     db.remove_ends(key, elements, last.map(TrimRange::EntriesUpTo))
 }
@@ -247,7 +251,7 @@ fn xdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let ids = arguments.rest().iter().map(|id| EntryId::parse(id, 0));
     let ids: Vec<EntryId> = ids.collect::<Result<_>>()?;
     let removed = ids.into_iter().map(|id| stream.delete(id)).sum();
-    Ok(Reply::count(removed))
+    Ok(db.emit_counted(Class::Stream, "xdel", key, removed))
 }
 
 fn xlen(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -296,6 +300,7 @@ fn xsetid(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         added: added.unwrap_or(history.added),
         deleted: deleted.unwrap_or(history.deleted),
     });
+    db.emit(Class::Stream, "xsetid", key);
     Ok(Reply::OK)
 }
 

@@ -7,7 +7,7 @@ use sterna_core::evaluation::Reply;
 use super::arguments::Arguments;
 use super::expiry::Clock;
 use super::{Command, Effect, Joined, Keys, Routing, permissions};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::long_double::LongDouble;
 use crate::types::value::{Kind as _, Text};
@@ -146,8 +146,13 @@ fn set(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         return Ok(old.unwrap_or(Reply::Null));
     }
     db.set_text(key, text.clone(), matches!(expiry, Expiry::Keep))?;
-    if expires.is_some() {
+    db.emit(Class::String, "set", key);
+    if let Some(deadline) = expires {
         db.set_expires(key, expires)?;
+        db.emit(Class::Generic, "expire", key);
+        if deadline <= db.now {
+            db.emit(Class::Expired, "expired", key);
+        }
     }
     Ok(old.unwrap_or(Reply::OK))
 }
@@ -158,6 +163,7 @@ fn setnx(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         return Ok(Reply::ZERO);
     }
     db.set_text(key, arguments.next()?.clone(), false)?;
+    db.emit(Class::String, "set", key);
     Ok(Reply::ONE)
 }
 
@@ -171,7 +177,9 @@ fn set_for(
     let (key, time) = (arguments.next()?, arguments.next()?);
     let expires = clock.read_positive(db, time, command)?;
     db.set_text(key, arguments.next()?.clone(), false)?;
+    db.emit(Class::String, "set", key);
     db.set_expires(key, Some(expires))?;
+    db.emit(Class::Generic, "expire", key);
     Ok(Reply::OK)
 }
 
@@ -179,6 +187,7 @@ fn getset(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     let old = get(db, key)?;
     db.set_text(key, arguments.next()?.clone(), false)?;
+    db.emit(Class::String, "set", key);
     Ok(old)
 }
 
@@ -209,10 +218,18 @@ fn getex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     match expiry {
         Expiry::Default | Expiry::Keep => {}
-        Expiry::Remove => db.set_expires(key, None)?,
+        Expiry::Remove => {
+            if db.notifies() && db.expires(key)?.is_some() {
+                db.emit(Class::Generic, "persist", key);
+            }
+            db.set_expires(key, None)?;
+        }
         Expiry::At(clock, time) => {
             let expires = clock.read_positive(db, time, "getex")?;
             db.set_expires(key, Some(expires))?;
+            if expires > db.now {
+                db.emit(Class::Generic, "expire", key);
+            }
         }
     }
     Ok(text)
@@ -229,6 +246,7 @@ fn mget(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
 fn set_all(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<()> {
     for (key, text) in arguments.pairs() {
         db.set_text(key, text.clone(), false)?;
+        db.emit(Class::String, "set", key);
     }
     Ok(())
 }
@@ -259,7 +277,9 @@ fn add(db: &mut Db<'_>, key: &Bytes, delta: i64) -> Result<Reply> {
     if text.integer().is_none() {
         return Err(Error::NOT_INTEGER);
     }
-    text.add(delta).map(Reply::Integer).ok_or(Error::OVERFLOW)
+    let sum = text.add(delta).ok_or(Error::OVERFLOW)?;
+    db.emit(Class::String, "incrby", key);
+    Ok(Reply::Integer(sum))
 }
 
 fn decrby(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -286,6 +306,7 @@ fn incrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     } else {
         db.set_text(key, sum.clone(), true)?;
     }
+    db.emit(Class::String, "incrbyfloat", key);
     Ok(Reply::Bulk(sum))
 }
 
@@ -295,6 +316,7 @@ fn append(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     whole.extend_from_slice(more);
     let length = whole.len();
     db.set_text(key, whole.freeze(), true)?;
+    db.emit(Class::String, "append", key);
     Ok(Reply::count(length))
 }
 
@@ -332,5 +354,6 @@ fn setrange(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     let length = changed.len();
     db.set_text(key, changed.freeze(), true)?;
+    db.emit(Class::String, "setrange", key);
     Ok(Reply::count(length))
 }

@@ -397,3 +397,18 @@ fn a_transaction_with_an_unknown_script_does_not_begin() {
         "+OK|*2|:1|:1|"
     );
 }
+
+#[test]
+fn every_write_emits_an_event() {
+    let is_write = |sample: &Command| find(&sample[0]).unwrap().is_write();
+    let is_silent = |sample: &Command| {
+        let mut statements =
+            pipeline("expire k:a 99|xreadgroup group g d streams k:x >|sterna.notify EA");
+        statements.push(alone(sample.clone()));
+        let (_, effects) = evaluate(round(&Access::default(), statements));
+        effects.published.is_empty()
+    };
+    let writes = commands(SAMPLES).into_iter().filter(is_write);
+    let silent: Vec<_> = writes.filter(is_silent).map(|it| it[0].clone()).collect();
+    assert_eq!(silent, ["flushall", "flushdb", "xack"]);
+}

@@ -102,7 +102,7 @@ impl Db<'_> {
             if existed {
                 self.capacity.report.evicted += 1;
                 let (database, key) = client_key(key);
-                self.notify(Class::Evicted, "evicted", (database, &key));
+                self.notify(Class::Evicted, "evicted", database, &key);
             }
             self.touch(key.clone());
         }

@@ -482,6 +482,22 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
+    /// Stores the result of a command such as `SUNIONSTORE`, and replies with its length. An empty result deletes the key.
+    pub(crate) fn store(
+        &mut self,
+        key: &Bytes,
+        value: Value,
+        event: &'static str,
+    ) -> Result<Reply> {
+        let (class, len) = (Class::of(value.key_type()), value.len());
+        if len == 0 {
+            self.delete(key)?;
+        } else {
+            self.replace(key, value)?;
+        }
+        Ok(self.emit_counted(class, event, key, len))
+    }
+
     /// Writes a string, whatever type the key had.
     pub(crate) fn set_text(&mut self, key: &Bytes, text: Bytes, keeps_expiry: bool) -> Result<()> {
         self.check_length(text.len())?;

@@ -7,14 +7,30 @@ use sterna_core::evaluation::{KeyAnswer, KeyError, KeyWrite};
 use sterna_core::{Collection, Condition, Denied, WriteOp};
 
 use super::{Result, check_type, counter, etag, text};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::types::hash::Hash;
 use crate::types::set::Set;
 use crate::types::value::Text;
 
 const OVERFLOW: KeyError = KeyError::Denied(Denied::CounterRange);
 
+/// Evaluates a write, and publishes the events of the equivalent commands.
 pub(super) fn write(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
+    if !db.notifies() {
+        return apply(db, write);
+    }
+    let key = &write.key;
+    db.catch_up_on(key)?;
+    let existing = db.begin_events(&[key])?;
+    let answer = apply(db, write)?;
+    db.settle();
+    if db.has_changed(key) {
+        db.publish_events(&[key], existing)?;
+    }
+    Ok(answer)
+}
+
+fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
     let KeyWrite { key, op, .. } = write;
     db.needs_room = !op.frees_space();
     if db.needs_room && db.is_space_low {
@@ -37,6 +53,10 @@ pub(super) fn write(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
                 .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
             db.set_expires(key, millis.map(|millis| db.now.saturating_add(millis)))?;
             new_etag = Some(etag(value));
+            db.emit(Class::String, "set", key);
+            if millis.is_some() {
+                db.emit(Class::Generic, "expire", key);
+            }
         }
         WriteOp::Delete { .. } => drop(db.delete(key)?),
         WriteOp::Add(delta) => {
@@ -44,6 +64,7 @@ pub(super) fn write(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
                 .checked_add(*delta)
                 .ok_or(OVERFLOW)?;
             sum = db.write::<Text>(key)?.add(*delta);
+            db.emit(Class::String, "incrby", key);
         }
         WriteOp::ResetCounter => {
             counter(text(db, key)?)?;
@@ -67,6 +88,8 @@ pub(super) fn write(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
             for member in add {
                 set.add(&own(member));
             }
+            db.emit_counted(Class::Set, "srem", key, remove.len());
+            db.emit_counted(Class::Set, "sadd", key, add.len());
         }
         WriteOp::ChangeMap { put, add, remove } => change_map(db, key, put, add, remove)?,
         WriteOp::Change(_) | WriteOp::Update(_) | WriteOp::LifeUpdate(..) | WriteOp::Flush(_) => {
@@ -120,6 +143,9 @@ fn change_map(
     for name in remove {
         hash.remove(name);
     }
+    db.emit_counted(Class::Hash, "hincrby", key, add.len());
+    db.emit_counted(Class::Hash, "hset", key, put.len());
+    db.emit_counted(Class::Hash, "hdel", key, remove.len());
     Ok(())
 }
 

@@ -179,14 +179,6 @@ fn pipeline(commands: &str) -> Task {
 const NONE: [&str; 0] = [];
 
 #[test]
-fn every_write_has_a_rule() {
-    let writes = crate::commands::all().filter(|command| command.is_write());
-    let names = writes.map(|command| command.name);
-    let silent: Vec<_> = names.filter(|it| super::rules::of(it).is_none()).collect();
-    assert_eq!(silent, ["flushall", "flushdb", "xack"]);
-}
-
-#[test]
 fn the_setting_outlasts_a_flush_and_a_new_leader() {
     let mut region = Region::new(1, "E$");
     region.run("flushall");

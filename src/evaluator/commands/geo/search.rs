@@ -8,10 +8,10 @@ use super::grid::Point;
 use super::order::keep_first;
 use super::{distance_reply, point, point_reply, position, unit};
 use crate::commands::arguments::Arguments;
+use crate::commands::ranges::store;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::types::sorted_set::SortedSet;
-use crate::types::value::Kind as _;
+use crate::types::sorted_set::{Place, SortedSet};
 
 /// How a command names its area.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,15 @@ pub(super) fn search(
     query.check(form, &name)?;
     let found = set.map_or_else(Vec::new, |set| query.find(set));
     if let Some(key) = query.target {
-        return query.store(db, key, &found);
+        let event = match form {
+            Form::Options => "geosearchstore",
+            Form::AroundPoint | Form::AroundMember => "georadiusstore",
+        };
+        let members = found.into_iter().map(|found| {
+            let distance = query.stores_distance.then(|| query.distance(&found));
+            Place(distance.unwrap_or(found.score), found.member)
+        });
+        return store(db, key, members, event);
     }
     let replies = found.into_iter().map(|it| query.reply(it, protocol));
     Ok(Reply::Array(replies.collect()))
@@ -238,21 +246,6 @@ impl<'a> Query<'a> {
         ];
         let member = std::iter::once(Reply::Bulk(found.member));
         Reply::Array(member.chain(details.into_iter().flatten()).collect())
-    }
-
-    fn store(&self, db: &mut Db<'_>, key: &Bytes, found: &[Found]) -> Result<Reply> {
-        Db::check_elements(found.len())?;
-        let mut set = SortedSet::default();
-        for found in found {
-            let distance = self.stores_distance.then(|| self.distance(found));
-            set.set(&found.member, distance.unwrap_or(found.score));
-        }
-        if !found.is_empty() {
-            db.replace(key, set.into_value())?;
-        } else {
-            db.delete(key)?;
-        }
-        Ok(Reply::count(found.len()))
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::lag::integer;
-use super::{Absences, Delivered, consumer_name, existing};
+use super::{Absences, Delivered, consumer_name, count_consumers, emit_consumer_change, existing};
 use crate::commands::arguments::Arguments;
 use crate::commands::streams::{entry, first_id};
 use crate::db::Db;
@@ -138,6 +138,7 @@ pub(super) fn xclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
     let rest = arguments.rest();
     let ids: Vec<EntryId> = (rest.iter().map_while(|id| EntryId::parse(id, 0).ok())).collect();
     let last = claim.read_options(Arguments::new(rest.get(ids.len()..).unwrap_or_default()))?;
+    let consumers = count_consumers(db, key, name)?;
     let stream = db.write::<Stream>(key)?;
     if last > before.last {
         let passed = Progress {
@@ -156,6 +157,7 @@ pub(super) fn xclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
             claim.take(stream, place);
         }
     }
+    emit_consumer_change(db, key, name, consumers)?;
     Ok(Reply::Array(claim.claimed))
 }
 
@@ -187,6 +189,7 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
     let pending = group.pending_in(from..=EntryId::MAX, None);
     let places = pending.map(|(place, _)| place).filter(is_known);
     let places: Vec<Place> = places.take(attempts.saturating_add(1)).collect();
+    let consumers = count_consumers(db, key, name)?;
     let (stream, mut next) = (db.write::<Stream>(key)?, EntryId::ZERO);
     for (attempt, place) in places.into_iter().enumerate() {
         let is_full =
@@ -197,6 +200,7 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
         }
         claim.take(stream, place);
     }
+    emit_consumer_change(db, key, name, consumers)?;
     Ok(Reply::Array(vec![
         Reply::Bulk(next.into()),
         Reply::Array(claim.claimed),

@@ -8,7 +8,7 @@ use sterna_core::{Feature, RegionId};
 
 use super::{consumer_name, no_group, wrong_subcommand};
 use crate::commands::arguments::Arguments;
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;
 use crate::types::groups::{Progress, Record, check_name};
@@ -65,6 +65,7 @@ pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
         (b"createconsumer", Some(_)) => {
             let record = Record::Consumer(consumer_name(argument)?, now);
             db.write::<Stream>(key)?.groups.put(name, record);
+            db.emit(Class::Stream, "xgroup-createconsumer", key);
             return Ok(Reply::ONE);
         }
         (b"delconsumer", Some(group)) if !group.has_consumer(argument) => return Ok(Reply::ZERO),
@@ -73,6 +74,7 @@ pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
             db.needs_room = false;
             let elements = db.write::<Stream>(key)?.groups.cut_consumer(name, argument);
             db.remove_cut(key, elements)?;
+            db.emit(Class::Stream, "xgroup-delconsumer", key);
             return Ok(Reply::count(count));
         }
         _ => return Err(wrong()),
@@ -88,6 +90,10 @@ pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
     let stream = db.write::<Stream>(key)?;
     stream.create();
     stream.groups.start(name, now, region, start);
+    match subcommand.as_slice() {
+        b"create" => db.emit(Class::Stream, "xgroup-create", key),
+        _ => db.emit(Class::Stream, "xgroup-setid", key),
+    }
     Ok(Reply::OK)
 }
 
@@ -129,5 +135,5 @@ fn destroy(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Result<Reply> {
     let elements = stream.groups.cut_group(name);
     stream.keep();
     db.remove_cut(key, elements)?;
-    Ok(Reply::count(usize::from(existed)))
+    Ok(db.emit_counted(Class::Stream, "xgroup-destroy", key, existed.into()))
 }

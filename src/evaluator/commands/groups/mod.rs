@@ -7,11 +7,13 @@ mod manage;
 mod pending;
 mod read;
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use sterna_core::RegionId;
 
 use super::{Blocks, Command, Effect, Keys};
-use crate::db::Db;
+use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::groups::{Group, check_name};
 use crate::types::stream::{Place, Stream};
@@ -55,6 +57,24 @@ fn find<'a>(
 /// The same, or an error.
 fn existing<'a>(db: &'a mut Db<'_>, key: &Bytes, name: &Bytes) -> Result<(&'a Stream, &'a Group)> {
     find(db, key, name)?.ok_or_else(|| no_key_or_group(key, name, ""))
+}
+
+/// The number of consumers in a group, for [`emit_consumer_change`]. 0 while stream events are off.
+fn count_consumers(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Result<usize> {
+    if !db.notifies() || !db.notifies_of(Class::Stream) {
+        return Ok(0);
+    }
+    Ok(existing(db, key, name)?.1.consumers().len())
+}
+
+/// Emits the event of a delivery, which may create its consumer, or take the last entry of one that another region deleted.
+fn emit_consumer_change(db: &mut Db<'_>, key: &Bytes, name: &Bytes, before: usize) -> Result<()> {
+    match count_consumers(db, key, name)?.cmp(&before) {
+        Ordering::Greater => db.emit(Class::Stream, "xgroup-createconsumer", key),
+        Ordering::Less => db.emit(Class::Stream, "xgroup-delconsumer", key),
+        Ordering::Equal => {}
+    }
+    Ok(())
 }
 
 fn no_key_or_group(key: &Bytes, name: &Bytes, context: &str) -> Error {

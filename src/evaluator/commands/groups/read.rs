@@ -6,7 +6,10 @@ use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Wanted};
 
 use super::lag::Counts;
-use super::{Absences, Delivered, consumer_name, existing, find, no_key_or_group};
+use super::{
+    Absences, Delivered, consumer_name, count_consumers, emit_consumer_change, existing, find,
+    no_key_or_group,
+};
 use crate::commands::arguments::Arguments;
 use crate::commands::streams::{by_stream, check_timeout, count, entry, keys_and_ids};
 use crate::db::Db;
@@ -63,10 +66,12 @@ pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
     };
     let mut found = Vec::new();
     for (key, after) in keys.iter().zip(after) {
+        let consumers = count_consumers(db, key, group)?;
         let entries = match after.next() {
             Some(from) => Some(reader.read_again(db, key, from)?),
             None => Some(reader.read_new(db, key)?).filter(|entries| !entries.is_empty()),
         };
+        emit_consumer_change(db, key, group, consumers)?;
         found.extend(entries.map(|entries| (Reply::Bulk(key.clone()), Reply::Array(entries))));
     }
     if !found.is_empty() {

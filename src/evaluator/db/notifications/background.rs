@@ -234,6 +234,6 @@ impl Db<'_> {
 
     fn notify_stored(&mut self, class: Class, event: &'static str, stored: &Bytes) {
         let (database, key) = client_key(stored);
-        self.notify(class, event, (database, &key));
+        self.notify(class, event, database, &key);
     }
 }

@@ -24,7 +24,7 @@ pub(crate) enum Class {
 }
 
 impl Class {
-    pub(super) fn of(key_type: KeyType) -> Self {
+    pub(crate) fn of(key_type: KeyType) -> Self {
         match key_type {
             KeyType::String => Self::String,
             KeyType::Hash => Self::Hash,

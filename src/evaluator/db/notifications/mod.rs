@@ -1,10 +1,11 @@
 //! Keyspace notifications: their setting, and how events are published.
 //!
 //! The setting is a string in a database that no client can select, so it is stored and merged like any key. The events of commands
-//! are in `commands::events`, and all others in [`background`].
+//! are in [`emit`], and all others in [`background`].
 
 mod background;
 mod classes;
+mod emit;
 
 use std::collections::BTreeMap;
 
@@ -57,6 +58,8 @@ impl Notifier {
 pub(super) struct Notifications {
     classes: Classes,
     bytes: usize,
+    /// The events that the current command has emitted.
+    pending: Vec<emit::Event>,
     /// How far `expired` has come, if not up to the present.
     behind_at: Option<Cursor>,
     /// Whether keys are gone by expiry, by their tokens.
@@ -142,7 +145,7 @@ impl Db<'_> {
     }
 
     /// Begins a command for [`Db::has_changed`].
-    pub(crate) fn forget_changed(&mut self) {
+    pub(super) fn forget_changed(&mut self) {
         self.notifier().changed.clear();
     }
 
@@ -153,8 +156,7 @@ impl Db<'_> {
     }
 
     /// Publishes an event of a key in a database, if the setting has its class.
-    pub(crate) fn notify(&mut self, class: Class, event: &'static str, at: (u8, &Bytes)) {
-        let (database, key) = at;
+    pub(crate) fn notify(&mut self, class: Class, event: &'static str, database: u8, key: &Bytes) {
         if !self.notifies_of(class) || self.notifications.bytes >= EVENTS_BYTES_MAX {
             return;
         }
