@@ -6,31 +6,25 @@ use sterna_core::evaluation::Reply;
 use super::arguments::Arguments;
 use super::bits::BITS_MAX;
 use super::strings::text;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("bitfield", -2, Effect::Write, Keys::FIRST, bitfield).reading(),
-    Command::new(
-        "bitfield_ro",
-        -2,
-        Effect::Read,
-        Keys::FIRST,
-        |db, mut arguments| {
-            let key = arguments.next()?;
-            let steps = read_steps(arguments)?;
-            if steps.iter().any(|step| step.change != Change::None) {
-                return Err(Error::new(
-                    "ERR BITFIELD_RO only supports the GET subcommand",
-                ));
-            }
-            let mut text = BytesMut::from(text(db, key)?);
-            let replies = steps.iter().map(|step| step.run(&mut text));
-            Ok(Reply::Array(replies.collect()))
-        },
-    ),
+    Command::write("bitfield", -2, Keys::FIRST, bitfield).reading(),
+    Command::read("bitfield_ro", -2, Keys::FIRST, |db, mut arguments| {
+        let key = arguments.next()?;
+        let steps = read_steps(arguments)?;
+        if steps.iter().any(|step| step.change != Change::None) {
+            return Err(Error::new(
+                "ERR BITFIELD_RO only supports the GET subcommand",
+            ));
+        }
+        let mut text = BytesMut::from(text(db, key)?);
+        let replies = steps.iter().map(|step| step.run(&mut text));
+        Ok(Reply::Array(replies.collect()))
+    }),
 ];
 
 /// An integer within a string.

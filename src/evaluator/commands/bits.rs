@@ -5,7 +5,7 @@ use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
 use super::strings::text;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
@@ -14,11 +14,11 @@ use crate::number::parse_integer;
 pub(super) const BITS_MAX: usize = 1 << 32;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("setbit", 4, Effect::Write, Keys::FIRST, setbit).reading(),
-    Command::new("getbit", 3, Effect::Read, Keys::FIRST, getbit),
-    Command::new("bitcount", -2, Effect::Read, Keys::FIRST, bitcount),
-    Command::new("bitpos", -3, Effect::Read, Keys::FIRST, bitpos),
-    Command::new("bitop", -4, Effect::Write, Keys::ALL_BUT_FIRST, bitop).reading(),
+    Command::write("setbit", 4, Keys::FIRST, setbit).reading(),
+    Command::read("getbit", 3, Keys::FIRST, getbit),
+    Command::read("bitcount", -2, Keys::FIRST, bitcount),
+    Command::read("bitpos", -3, Keys::FIRST, bitpos),
+    Command::write("bitop", -4, Keys::ALL_BUT_FIRST, bitop).reading(),
 ];
 
 /// Reads the number of a bit. Returns the number of its byte, and the byte in which only this bit is set.

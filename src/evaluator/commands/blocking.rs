@@ -7,7 +7,7 @@ use sterna_core::evaluation::{self, Reply};
 
 use super::arguments::Arguments;
 use super::lists::{end, move_item, positive};
-use super::{Blocks, Command, Effect, Keys, lists, sorted_sets};
+use super::{Blocks, Command, Keys, lists, sorted_sets};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_float;
@@ -15,85 +15,53 @@ use crate::types::list::End;
 use crate::types::sorted_set::Place;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new(
-        "blpop",
-        -3,
-        Effect::Remove,
-        Keys::ALL_BUT_LAST,
-        |db, arguments| pop(db, arguments, |db, key| item(db, key, End::Left)),
-    )
+    Command::remove("blpop", -3, Keys::ALL_BUT_LAST, |db, arguments| {
+        pop(db, arguments, |db, key| item(db, key, End::Left))
+    })
     .reading()
     .blocking(Blocks::ForLastArgument)
     .not_in_scripts(),
-    Command::new(
-        "brpop",
-        -3,
-        Effect::Remove,
-        Keys::ALL_BUT_LAST,
-        |db, arguments| pop(db, arguments, |db, key| item(db, key, End::Right)),
-    )
+    Command::remove("brpop", -3, Keys::ALL_BUT_LAST, |db, arguments| {
+        pop(db, arguments, |db, key| item(db, key, End::Right))
+    })
     .reading()
     .blocking(Blocks::ForLastArgument)
     .not_in_scripts(),
-    Command::new(
-        "bzpopmin",
-        -3,
-        Effect::Remove,
-        Keys::ALL_BUT_LAST,
-        |db, arguments| pop(db, arguments, |db, key| member(db, key, End::Left)),
-    )
+    Command::remove("bzpopmin", -3, Keys::ALL_BUT_LAST, |db, arguments| {
+        pop(db, arguments, |db, key| member(db, key, End::Left))
+    })
     .reading()
     .blocking(Blocks::ForLastArgument)
     .not_in_scripts(),
-    Command::new(
-        "bzpopmax",
-        -3,
-        Effect::Remove,
-        Keys::ALL_BUT_LAST,
-        |db, arguments| pop(db, arguments, |db, key| member(db, key, End::Right)),
-    )
+    Command::remove("bzpopmax", -3, Keys::ALL_BUT_LAST, |db, arguments| {
+        pop(db, arguments, |db, key| member(db, key, End::Right))
+    })
     .reading()
     .blocking(Blocks::ForLastArgument)
     .not_in_scripts(),
-    Command::new(
-        "lmpop",
-        -4,
-        Effect::Remove,
-        Keys::Counted(1),
-        |db, arguments| pop_many(db, arguments, LISTS),
-    )
+    Command::remove("lmpop", -4, Keys::Counted(1), |db, arguments| {
+        pop_many(db, arguments, LISTS)
+    })
     .reading(),
-    Command::new(
-        "zmpop",
-        -4,
-        Effect::Remove,
-        Keys::Counted(1),
-        |db, arguments| pop_many(db, arguments, SORTED_SETS),
-    )
+    Command::remove("zmpop", -4, Keys::Counted(1), |db, arguments| {
+        pop_many(db, arguments, SORTED_SETS)
+    })
     .reading(),
-    Command::new(
-        "blmpop",
-        -5,
-        Effect::Remove,
-        Keys::Counted(2),
-        |db, arguments| wait_for_many(db, arguments, LISTS),
-    )
+    Command::remove("blmpop", -5, Keys::Counted(2), |db, arguments| {
+        wait_for_many(db, arguments, LISTS)
+    })
     .reading()
     .blocking(Blocks::ForFirstArgument),
-    Command::new(
-        "bzmpop",
-        -5,
-        Effect::Remove,
-        Keys::Counted(2),
-        |db, arguments| wait_for_many(db, arguments, SORTED_SETS),
-    )
+    Command::remove("bzmpop", -5, Keys::Counted(2), |db, arguments| {
+        wait_for_many(db, arguments, SORTED_SETS)
+    })
     .reading()
     .blocking(Blocks::ForFirstArgument),
-    Command::new("brpoplpush", 4, Effect::Write, Keys::FIRST_TWO, brpoplpush)
+    Command::write("brpoplpush", 4, Keys::FIRST_TWO, brpoplpush)
         .reading()
         .blocking(Blocks::ForLastArgument)
         .not_in_scripts(),
-    Command::new("blmove", 6, Effect::Write, Keys::FIRST_TWO, blmove)
+    Command::write("blmove", 6, Keys::FIRST_TWO, blmove)
         .reading()
         .blocking(Blocks::ForLastArgument)
         .not_in_scripts(),

@@ -9,7 +9,7 @@ use super::arguments::Arguments;
 use super::lists::positive;
 use super::ranges::store;
 use super::sorted_sets::members;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::set::Set;
@@ -17,52 +17,34 @@ use crate::types::sorted_set::{Place, SortedSet};
 use crate::types::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new(
-        "zunion",
-        -3,
-        Effect::Read,
-        Keys::Counted(1),
-        |db, arguments| reply(db, arguments, Operation::Union, "zunion"),
-    ),
-    Command::new(
-        "zinter",
-        -3,
-        Effect::Read,
-        Keys::Counted(1),
-        |db, arguments| reply(db, arguments, Operation::Intersection, "zinter"),
-    ),
-    Command::new(
-        "zdiff",
-        -3,
-        Effect::Read,
-        Keys::Counted(1),
-        |db, arguments| reply(db, arguments, Operation::Difference, "zdiff"),
-    ),
-    Command::new(
+    Command::read("zunion", -3, Keys::Counted(1), |db, arguments| {
+        reply(db, arguments, Operation::Union, "zunion")
+    }),
+    Command::read("zinter", -3, Keys::Counted(1), |db, arguments| {
+        reply(db, arguments, Operation::Intersection, "zinter")
+    }),
+    Command::read("zdiff", -3, Keys::Counted(1), |db, arguments| {
+        reply(db, arguments, Operation::Difference, "zdiff")
+    }),
+    Command::write(
         "zunionstore",
         -4,
-        Effect::Write,
         Keys::TargetAndCounted,
         |db, arguments| write(db, arguments, Operation::Union, "zunionstore"),
     )
     .reading(),
-    Command::new(
+    Command::write(
         "zinterstore",
         -4,
-        Effect::Write,
         Keys::TargetAndCounted,
         |db, arguments| write(db, arguments, Operation::Intersection, "zinterstore"),
     )
     .reading(),
-    Command::new(
-        "zdiffstore",
-        -4,
-        Effect::Write,
-        Keys::TargetAndCounted,
-        |db, arguments| write(db, arguments, Operation::Difference, "zdiffstore"),
-    )
+    Command::write("zdiffstore", -4, Keys::TargetAndCounted, |db, arguments| {
+        write(db, arguments, Operation::Difference, "zdiffstore")
+    })
     .reading(),
-    Command::new("zintercard", -3, Effect::Read, Keys::Counted(1), zintercard),
+    Command::read("zintercard", -3, Keys::Counted(1), zintercard),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,15 +9,15 @@ use sterna_wire::rdb::{
 };
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Keys, find};
+use super::{Command, Keys, find};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::value::element_bytes;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("dump", 2, Effect::Read, Keys::FIRST, dump),
-    Command::new("restore", -4, Effect::Write, Keys::FIRST, restore),
+    Command::read("dump", 2, Keys::FIRST, dump),
+    Command::write("restore", -4, Keys::FIRST, restore),
 ];
 
 const BAD_DATA: Error = Error::new("ERR Bad data format");

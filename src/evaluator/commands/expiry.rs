@@ -4,65 +4,41 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new(
-        "expire",
-        -3,
-        Effect::Remove,
-        Keys::FIRST,
-        |db, arguments| expire(db, arguments, Clock::EX, "expire"),
-    ),
-    Command::new(
-        "pexpire",
-        -3,
-        Effect::Remove,
-        Keys::FIRST,
-        |db, arguments| expire(db, arguments, Clock::PX, "pexpire"),
-    ),
-    Command::new(
-        "expireat",
-        -3,
-        Effect::Remove,
-        Keys::FIRST,
-        |db, arguments| expire(db, arguments, Clock::EXAT, "expireat"),
-    ),
-    Command::new(
-        "pexpireat",
-        -3,
-        Effect::Remove,
-        Keys::FIRST,
-        |db, arguments| expire(db, arguments, Clock::PXAT, "pexpireat"),
-    ),
-    Command::new("ttl", 2, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::remove("expire", -3, Keys::FIRST, |db, arguments| {
+        expire(db, arguments, Clock::EX, "expire")
+    }),
+    Command::remove("pexpire", -3, Keys::FIRST, |db, arguments| {
+        expire(db, arguments, Clock::PX, "pexpire")
+    }),
+    Command::remove("expireat", -3, Keys::FIRST, |db, arguments| {
+        expire(db, arguments, Clock::EXAT, "expireat")
+    }),
+    Command::remove("pexpireat", -3, Keys::FIRST, |db, arguments| {
+        expire(db, arguments, Clock::PXAT, "pexpireat")
+    }),
+    Command::read("ttl", 2, Keys::FIRST, |db, arguments| {
         remaining(db, arguments, Clock::EX)
     })
     .looking(),
-    Command::new("pttl", 2, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::read("pttl", 2, Keys::FIRST, |db, arguments| {
         remaining(db, arguments, Clock::PX)
     })
     .looking(),
-    Command::new(
-        "expiretime",
-        2,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| remaining(db, arguments, Clock::EXAT),
-    )
+    Command::read("expiretime", 2, Keys::FIRST, |db, arguments| {
+        remaining(db, arguments, Clock::EXAT)
+    })
     .looking(),
-    Command::new(
-        "pexpiretime",
-        2,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| remaining(db, arguments, Clock::PXAT),
-    )
+    Command::read("pexpiretime", 2, Keys::FIRST, |db, arguments| {
+        remaining(db, arguments, Clock::PXAT)
+    })
     .looking(),
-    Command::new("persist", 2, Effect::Remove, Keys::FIRST, persist),
+    Command::remove("persist", 2, Keys::FIRST, persist),
 ];
 
 /// How a time is given.

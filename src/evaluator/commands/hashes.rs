@@ -7,66 +7,54 @@ use sterna_core::evaluation::Reply;
 use super::arguments::Arguments;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::long_double::LongDouble;
 use crate::types::hash::Hash;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("hset", -4, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("hset", -4, Keys::FIRST, |db, arguments| {
         hset(db, arguments, "hset").map(Reply::count)
     }),
-    Command::new("hmset", -4, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("hmset", -4, Keys::FIRST, |db, arguments| {
         hset(db, arguments, "hmset").map(|_added| Reply::OK)
     }),
-    Command::new("hsetnx", 4, Effect::Write, Keys::FIRST, hsetnx),
-    Command::new("hget", 3, Effect::Read, Keys::FIRST, |db, mut arguments| {
+    Command::write("hsetnx", 4, Keys::FIRST, hsetnx),
+    Command::read("hget", 3, Keys::FIRST, |db, mut arguments| {
         let value = field(db, &mut arguments)?;
         Ok(Reply::bulk_or_null(value))
     }),
-    Command::new("hmget", -3, Effect::Read, Keys::FIRST, hmget),
-    Command::new("hdel", -3, Effect::Remove, Keys::FIRST, hdel),
-    Command::new(
-        "hexists",
-        3,
-        Effect::Read,
-        Keys::FIRST,
-        |db, mut arguments| {
-            let value = field(db, &mut arguments)?;
-            Ok(Reply::count(usize::from(value.is_some())))
-        },
-    ),
-    Command::new("hlen", 2, Effect::Read, Keys::FIRST, |db, mut arguments| {
+    Command::read("hmget", -3, Keys::FIRST, hmget),
+    Command::remove("hdel", -3, Keys::FIRST, hdel),
+    Command::read("hexists", 3, Keys::FIRST, |db, mut arguments| {
+        let value = field(db, &mut arguments)?;
+        Ok(Reply::count(usize::from(value.is_some())))
+    }),
+    Command::read("hlen", 2, Keys::FIRST, |db, mut arguments| {
         db.len::<Hash>(arguments.next()?).map(Reply::count)
     }),
-    Command::new(
-        "hstrlen",
-        3,
-        Effect::Read,
-        Keys::FIRST,
-        |db, mut arguments| {
-            let value = field(db, &mut arguments)?;
-            Ok(Reply::count(value.map_or(0, |value| value.len())))
-        },
-    ),
-    Command::new("hkeys", 2, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::read("hstrlen", 3, Keys::FIRST, |db, mut arguments| {
+        let value = field(db, &mut arguments)?;
+        Ok(Reply::count(value.map_or(0, |value| value.len())))
+    }),
+    Command::read("hkeys", 2, Keys::FIRST, |db, arguments| {
         let fields = fields(db, arguments)?.into_iter();
         Ok(Reply::bulks(fields.map(|(name, _)| name)))
     }),
-    Command::new("hvals", 2, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::read("hvals", 2, Keys::FIRST, |db, arguments| {
         let fields = fields(db, arguments)?.into_iter();
         Ok(Reply::bulks(fields.map(|(_, value)| value)))
     }),
-    Command::new("hgetall", 2, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::read("hgetall", 2, Keys::FIRST, |db, arguments| {
         let fields = fields(db, arguments)?.into_iter();
         let pairs = fields.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value)));
         Ok(Reply::Map(pairs.collect()))
     }),
-    Command::new("hincrby", 4, Effect::Write, Keys::FIRST, hincrby).reading(),
-    Command::new("hincrbyfloat", 4, Effect::Write, Keys::FIRST, hincrbyfloat).reading(),
-    Command::new("hrandfield", -2, Effect::Read, Keys::FIRST, hrandfield),
-    Command::new("hscan", -3, Effect::Read, Keys::FIRST, hscan),
+    Command::write("hincrby", 4, Keys::FIRST, hincrby).reading(),
+    Command::write("hincrbyfloat", 4, Keys::FIRST, hincrbyfloat).reading(),
+    Command::read("hrandfield", -2, Keys::FIRST, hrandfield),
+    Command::read("hscan", -3, Keys::FIRST, hscan),
 ];
 
 /// Reads a key and a field, and returns its value.

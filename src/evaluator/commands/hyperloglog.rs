@@ -5,16 +5,16 @@ use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::Result;
 use crate::types::hyperloglog::{Sketch, is_dense_with};
 use crate::types::value::Text;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("pfadd", -2, Effect::Write, Keys::FIRST, pfadd),
-    Command::new("pfcount", -2, Effect::Read, Keys::EACH, pfcount),
-    Command::new("pfmerge", -2, Effect::Write, Keys::EACH, pfmerge).reading(),
+    Command::write("pfadd", -2, Keys::FIRST, pfadd),
+    Command::read("pfcount", -2, Keys::EACH, pfcount),
+    Command::write("pfmerge", -2, Keys::EACH, pfmerge).reading(),
 ];
 
 fn pfadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

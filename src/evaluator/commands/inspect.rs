@@ -4,15 +4,15 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 use crate::types::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("object", -2, Effect::Read, Keys::SECOND, object).looking(),
-    Command::new("memory", -2, Effect::Read, Keys::SECOND, memory).looking(),
+    Command::read("object", -2, Keys::SECOND, object).looking(),
+    Command::read("memory", -2, Keys::SECOND, memory).looking(),
 ];
 
 /// Redis packs no collection with more elements.

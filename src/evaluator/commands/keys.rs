@@ -5,40 +5,27 @@ use sterna_core::evaluation::Reply;
 use sterna_core::state::KeyType;
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Joined, Keys, Routing};
+use super::{Command, Joined, Keys, Routing};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("del", -2, Effect::Remove, Keys::EACH, delete)
-        .routed(Routing::Divided(Joined::Sum)),
-    Command::new("unlink", -2, Effect::Remove, Keys::EACH, delete)
-        .routed(Routing::Divided(Joined::Sum)),
-    Command::new("exists", -2, Effect::Read, Keys::EACH, exists)
+    Command::remove("del", -2, Keys::EACH, delete).routed(Routing::Divided(Joined::Sum)),
+    Command::remove("unlink", -2, Keys::EACH, delete).routed(Routing::Divided(Joined::Sum)),
+    Command::read("exists", -2, Keys::EACH, exists)
         .looking()
         .routed(Routing::Divided(Joined::Sum)),
-    Command::new("touch", -2, Effect::Read, Keys::EACH, exists)
-        .routed(Routing::Divided(Joined::Sum)),
-    Command::new("type", 2, Effect::Read, Keys::FIRST, key_type).looking(),
-    Command::new(
-        "rename",
-        3,
-        Effect::Write,
-        Keys::FIRST_TWO,
-        |db, arguments| rename(db, arguments, Target::Any).map(|_renamed| Reply::OK),
-    ),
-    Command::new(
-        "renamenx",
-        3,
-        Effect::Write,
-        Keys::FIRST_TWO,
-        |db, arguments| {
-            let is_renamed = rename(db, arguments, Target::New)?;
-            Ok(Reply::count(usize::from(is_renamed)))
-        },
-    ),
-    Command::new("copy", -3, Effect::Write, Keys::FIRST_TWO, copy).reading(),
-    Command::new("move", 3, Effect::Write, Keys::FIRST, move_key),
+    Command::read("touch", -2, Keys::EACH, exists).routed(Routing::Divided(Joined::Sum)),
+    Command::read("type", 2, Keys::FIRST, key_type).looking(),
+    Command::write("rename", 3, Keys::FIRST_TWO, |db, arguments| {
+        rename(db, arguments, Target::Any).map(|_renamed| Reply::OK)
+    }),
+    Command::write("renamenx", 3, Keys::FIRST_TWO, |db, arguments| {
+        let is_renamed = rename(db, arguments, Target::New)?;
+        Ok(Reply::count(usize::from(is_renamed)))
+    }),
+    Command::write("copy", -3, Keys::FIRST_TWO, copy).reading(),
+    Command::write("move", 3, Keys::FIRST, move_key),
 ];
 
 fn delete(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {

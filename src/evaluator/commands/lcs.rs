@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::value::{Kind as _, Text};
@@ -12,8 +12,7 @@ use crate::types::value::{Kind as _, Text};
 /// The largest product of the two lengths. The table has four bytes for each.
 const CELLS_MAX: usize = 16 << 20;
 
-pub(super) const COMMANDS: &[Command] =
-    &[Command::new("lcs", -3, Effect::Read, Keys::FIRST_TWO, lcs)];
+pub(super) const COMMANDS: &[Command] = &[Command::read("lcs", -3, Keys::FIRST_TWO, lcs)];
 
 /// For the beginnings of two strings, the lengths of their longest common subsequences.
 struct Table {

@@ -13,39 +13,39 @@ use crate::number::parse_integer;
 use crate::types::list::{End, List};
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("lpush", -3, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("lpush", -3, Keys::FIRST, |db, arguments| {
         push(db, arguments, Left)
     }),
-    Command::new("rpush", -3, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("rpush", -3, Keys::FIRST, |db, arguments| {
         push(db, arguments, Right)
     }),
-    Command::new("lpushx", -3, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("lpushx", -3, Keys::FIRST, |db, arguments| {
         push_if_exists(db, arguments, Left)
     }),
-    Command::new("rpushx", -3, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("rpushx", -3, Keys::FIRST, |db, arguments| {
         push_if_exists(db, arguments, Right)
     }),
-    Command::new("lpop", -2, Effect::Remove, Keys::FIRST, |db, arguments| {
+    Command::remove("lpop", -2, Keys::FIRST, |db, arguments| {
         pop(db, arguments, Left, "lpop")
     })
     .reading(),
-    Command::new("rpop", -2, Effect::Remove, Keys::FIRST, |db, arguments| {
+    Command::remove("rpop", -2, Keys::FIRST, |db, arguments| {
         pop(db, arguments, Right, "rpop")
     })
     .reading(),
-    Command::new("llen", 2, Effect::Read, Keys::FIRST, llen),
-    Command::new("lrange", 4, Effect::Read, Keys::FIRST, lrange),
-    Command::new("lindex", 3, Effect::Read, Keys::FIRST, lindex),
-    Command::new("lpos", -3, Effect::Read, Keys::FIRST, lpos),
-    Command::new("lset", 4, Effect::Write, Keys::FIRST, lset),
-    Command::new("linsert", 5, Effect::Write, Keys::FIRST, linsert),
-    Command::new("lrem", 4, Effect::Remove, Keys::FIRST, lrem),
-    Command::new("ltrim", 4, Effect::Remove, Keys::FIRST, ltrim),
-    Command::new("rpoplpush", 3, Effect::Write, Keys::FIRST_TWO, rpoplpush).reading(),
-    Command::new("lmove", 5, Effect::Write, Keys::FIRST_TWO, lmove).reading(),
+    Command::read("llen", 2, Keys::FIRST, llen),
+    Command::read("lrange", 4, Keys::FIRST, lrange),
+    Command::read("lindex", 3, Keys::FIRST, lindex),
+    Command::read("lpos", -3, Keys::FIRST, lpos),
+    Command::write("lset", 4, Keys::FIRST, lset),
+    Command::write("linsert", 5, Keys::FIRST, linsert),
+    Command::remove("lrem", 4, Keys::FIRST, lrem),
+    Command::remove("ltrim", 4, Keys::FIRST, ltrim),
+    Command::write("rpoplpush", 3, Keys::FIRST_TWO, rpoplpush).reading(),
+    Command::write("lmove", 5, Keys::FIRST_TWO, lmove).reading(),
 ];
 
 fn push(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply> {

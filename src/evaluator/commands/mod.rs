@@ -55,6 +55,9 @@ pub(crate) use scan::{CURSOR_SHIFT, scanned_of};
 pub(crate) use subcommands::{accepts, form};
 pub(crate) use transactions::transaction;
 
+/// Evaluates a command. The arguments exclude its name.
+type Handler = fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>;
+
 /// A command.
 pub(crate) struct Command {
     /// In small letters.
@@ -70,19 +73,12 @@ pub(crate) struct Command {
     is_use: bool,
     /// Whether scripts may call it.
     pub(crate) in_scripts: bool,
-    /// Evaluates it. The arguments come without the name.
-    pub(crate) run: fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>,
+    run: Handler,
 }
 
 impl Command {
     /// One that does not block, that scripts may call, and that needs the permission to read only with [`Effect::Read`].
-    const fn new(
-        name: &'static str,
-        arity: i32,
-        effect: Effect,
-        keys: Keys,
-        run: fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>,
-    ) -> Self {
+    const fn new(name: &'static str, arity: i32, effect: Effect, keys: Keys, run: Handler) -> Self {
         Self {
             name,
             arity,
@@ -103,6 +99,18 @@ impl Command {
             in_scripts: true,
             run,
         }
+    }
+
+    const fn read(name: &'static str, arity: i32, keys: Keys, run: Handler) -> Self {
+        Self::new(name, arity, Effect::Read, keys, run)
+    }
+
+    const fn write(name: &'static str, arity: i32, keys: Keys, run: Handler) -> Self {
+        Self::new(name, arity, Effect::Write, keys, run)
+    }
+
+    const fn remove(name: &'static str, arity: i32, keys: Keys, run: Handler) -> Self {
+        Self::new(name, arity, Effect::Remove, keys, run)
     }
 
     /// A write that replies with stored values, or makes new values of them.

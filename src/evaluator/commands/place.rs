@@ -6,7 +6,7 @@ use sterna_core::state::{KeyType, group_record};
 use sterna_core::{Feature, RegionId};
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::feed::elements::parse_position;
@@ -19,8 +19,7 @@ use crate::types::set::Set;
 use crate::types::sorted_set::SortedSet;
 use crate::types::stream::{History, Stream, UNKNOWN_ORIGIN};
 
-pub(super) const COMMANDS: &[Command] =
-    &[Command::new("place", -4, Effect::Write, Keys::FIRST, place)];
+pub(super) const COMMANDS: &[Command] = &[Command::write("place", -4, Keys::FIRST, place)];
 
 /// `PLACE key ITEM position [value]` or `PLACE key [ORIGIN region] [NUMBER number] ENTRY id field value …`.
 /// Without a value, removes what is there.

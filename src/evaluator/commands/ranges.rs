@@ -8,7 +8,7 @@ use sterna_core::evaluation::Reply;
 use super::arguments::Arguments;
 use super::lists::indexes;
 use super::sorted_sets::members;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_bound;
@@ -16,83 +16,40 @@ use crate::types::sorted_set::{Place, SortedSet};
 use crate::types::value::Kind as _;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("zrange", -4, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::read("zrange", -4, Keys::FIRST, |db, arguments| {
         zrange(db, arguments, Form::ANY)
     }),
-    Command::new(
-        "zrevrange",
-        -4,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| zrange(db, arguments, Form::new(By::Rank, Direction::Down)),
-    ),
-    Command::new(
-        "zrangebyscore",
-        -4,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| zrange(db, arguments, Form::new(By::Score, Direction::Up)),
-    ),
-    Command::new(
-        "zrevrangebyscore",
-        -4,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| zrange(db, arguments, Form::new(By::Score, Direction::Down)),
-    ),
-    Command::new(
-        "zrangebylex",
-        -4,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| zrange(db, arguments, Form::new(By::Name, Direction::Up)),
-    ),
-    Command::new(
-        "zrevrangebylex",
-        -4,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| zrange(db, arguments, Form::new(By::Name, Direction::Down)),
-    ),
-    Command::new(
-        "zrangestore",
-        -5,
-        Effect::Write,
-        Keys::FIRST_TWO,
-        zrangestore,
-    )
-    .reading(),
-    Command::new("zcount", 4, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::read("zrevrange", -4, Keys::FIRST, |db, arguments| {
+        zrange(db, arguments, Form::new(By::Rank, Direction::Down))
+    }),
+    Command::read("zrangebyscore", -4, Keys::FIRST, |db, arguments| {
+        zrange(db, arguments, Form::new(By::Score, Direction::Up))
+    }),
+    Command::read("zrevrangebyscore", -4, Keys::FIRST, |db, arguments| {
+        zrange(db, arguments, Form::new(By::Score, Direction::Down))
+    }),
+    Command::read("zrangebylex", -4, Keys::FIRST, |db, arguments| {
+        zrange(db, arguments, Form::new(By::Name, Direction::Up))
+    }),
+    Command::read("zrevrangebylex", -4, Keys::FIRST, |db, arguments| {
+        zrange(db, arguments, Form::new(By::Name, Direction::Down))
+    }),
+    Command::write("zrangestore", -5, Keys::FIRST_TWO, zrangestore).reading(),
+    Command::read("zcount", 4, Keys::FIRST, |db, arguments| {
         count(db, arguments, By::Score)
     }),
-    Command::new(
-        "zlexcount",
-        4,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| count(db, arguments, By::Name),
-    ),
-    Command::new(
-        "zremrangebyrank",
-        4,
-        Effect::Remove,
-        Keys::FIRST,
-        |db, arguments| remove(db, arguments, By::Rank),
-    ),
-    Command::new(
-        "zremrangebyscore",
-        4,
-        Effect::Remove,
-        Keys::FIRST,
-        |db, arguments| remove(db, arguments, By::Score),
-    ),
-    Command::new(
-        "zremrangebylex",
-        4,
-        Effect::Remove,
-        Keys::FIRST,
-        |db, arguments| remove(db, arguments, By::Name),
-    ),
+    Command::read("zlexcount", 4, Keys::FIRST, |db, arguments| {
+        count(db, arguments, By::Name)
+    }),
+    Command::remove("zremrangebyrank", 4, Keys::FIRST, |db, arguments| {
+        remove(db, arguments, By::Rank)
+    }),
+    Command::remove("zremrangebyscore", 4, Keys::FIRST, |db, arguments| {
+        remove(db, arguments, By::Score)
+    }),
+    Command::remove("zremrangebylex", 4, Keys::FIRST, |db, arguments| {
+        remove(db, arguments, By::Name)
+    }),
 ];
 
 /// What the ends of a range are.

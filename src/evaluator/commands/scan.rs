@@ -6,7 +6,7 @@ use sterna_core::{Token, glob};
 
 use super::arguments::Arguments;
 use super::keys::type_name;
-use super::{Blocks, Command, Effect, Keys, Routing};
+use super::{Blocks, Command, Keys, Routing};
 use crate::db::{Databases, Db, Waiting};
 use crate::error::{Error, Result};
 
@@ -24,26 +24,18 @@ pub(crate) const CURSOR_SHIFT: u32 = 12;
 const WHOLE_MAX: usize = 512;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("scan", -2, Effect::Read, Keys::Keyspace, scan),
-    Command::new("keys", 2, Effect::Read, Keys::Keyspace, keys),
-    Command::new("randomkey", 1, Effect::Read, Keys::Keyspace, randomkey),
-    Command::new("dbsize", 1, Effect::Read, Keys::Keyspace, dbsize),
-    Command::new(
-        "flushdb",
-        -1,
-        Effect::Remove,
-        Keys::Keyspace,
-        |db, arguments| flush(db, arguments, Databases::Current),
-    )
+    Command::read("scan", -2, Keys::Keyspace, scan),
+    Command::read("keys", 2, Keys::Keyspace, keys),
+    Command::read("randomkey", 1, Keys::Keyspace, randomkey),
+    Command::read("dbsize", 1, Keys::Keyspace, dbsize),
+    Command::remove("flushdb", -1, Keys::Keyspace, |db, arguments| {
+        flush(db, arguments, Databases::Current)
+    })
     .blocking(Blocks::UntilFinished)
     .routed(Routing::Everywhere),
-    Command::new(
-        "flushall",
-        -1,
-        Effect::Remove,
-        Keys::Keyspace,
-        |db, arguments| flush(db, arguments, Databases::All),
-    )
+    Command::remove("flushall", -1, Keys::Keyspace, |db, arguments| {
+        flush(db, arguments, Databases::All)
+    })
     .blocking(Blocks::UntilFinished)
     .routed(Routing::Everywhere),
 ];

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Keys, Routing};
+use super::{Command, Effect, Handler, Keys, Routing};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
@@ -23,10 +23,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Access is checked for each command that the script calls.
-const fn eval_command(
-    name: &'static str,
-    run: fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>,
-) -> Command {
+const fn eval_command(name: &'static str, run: Handler) -> Command {
     Command::new(name, -3, Effect::None, Keys::Counted(2), run)
         .routed(Routing::Joint)
         .not_in_scripts()

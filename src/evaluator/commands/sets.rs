@@ -6,7 +6,7 @@ use sterna_core::evaluation::Reply;
 use super::arguments::Arguments;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
@@ -14,77 +14,49 @@ use crate::types::set::Set;
 use crate::types::value::Kind as _;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("sadd", -3, Effect::Write, Keys::FIRST, sadd),
-    Command::new("srem", -3, Effect::Remove, Keys::FIRST, srem),
-    Command::new(
-        "scard",
-        2,
-        Effect::Read,
-        Keys::FIRST,
-        |db, mut arguments| db.len::<Set>(arguments.next()?).map(Reply::count),
-    ),
-    Command::new("smembers", 2, Effect::Read, Keys::FIRST, smembers),
-    Command::new(
-        "sismember",
-        3,
-        Effect::Read,
-        Keys::FIRST,
-        |db, mut arguments| {
-            let set = db.read_named::<Set>(arguments.next()?, arguments.rest())?;
-            Ok(is_member(set, arguments.next()?))
-        },
-    ),
-    Command::new(
-        "smismember",
-        -3,
-        Effect::Read,
-        Keys::FIRST,
-        |db, mut arguments| {
-            let set = db.read_named::<Set>(arguments.next()?, arguments.rest())?;
-            let members = arguments.rest().iter();
-            Ok(Reply::Array(
-                members.map(|member| is_member(set, member)).collect(),
-            ))
-        },
-    ),
-    Command::new("spop", -2, Effect::Remove, Keys::FIRST, spop).reading(),
-    Command::new("srandmember", -2, Effect::Read, Keys::FIRST, srandmember),
-    Command::new("smove", 4, Effect::Write, Keys::FIRST_TWO, smove),
-    Command::new("sinter", -2, Effect::Read, Keys::EACH, |db, arguments| {
+    Command::write("sadd", -3, Keys::FIRST, sadd),
+    Command::remove("srem", -3, Keys::FIRST, srem),
+    Command::read("scard", 2, Keys::FIRST, |db, mut arguments| {
+        db.len::<Set>(arguments.next()?).map(Reply::count)
+    }),
+    Command::read("smembers", 2, Keys::FIRST, smembers),
+    Command::read("sismember", 3, Keys::FIRST, |db, mut arguments| {
+        let set = db.read_named::<Set>(arguments.next()?, arguments.rest())?;
+        Ok(is_member(set, arguments.next()?))
+    }),
+    Command::read("smismember", -3, Keys::FIRST, |db, mut arguments| {
+        let set = db.read_named::<Set>(arguments.next()?, arguments.rest())?;
+        let members = arguments.rest().iter();
+        Ok(Reply::Array(
+            members.map(|member| is_member(set, member)).collect(),
+        ))
+    }),
+    Command::remove("spop", -2, Keys::FIRST, spop).reading(),
+    Command::read("srandmember", -2, Keys::FIRST, srandmember),
+    Command::write("smove", 4, Keys::FIRST_TWO, smove),
+    Command::read("sinter", -2, Keys::EACH, |db, arguments| {
         combine(db, Operation::Intersection, arguments.rest()).map(members)
     }),
-    Command::new("sunion", -2, Effect::Read, Keys::EACH, |db, arguments| {
+    Command::read("sunion", -2, Keys::EACH, |db, arguments| {
         combine(db, Operation::Union, arguments.rest()).map(members)
     }),
-    Command::new("sdiff", -2, Effect::Read, Keys::EACH, |db, arguments| {
+    Command::read("sdiff", -2, Keys::EACH, |db, arguments| {
         combine(db, Operation::Difference, arguments.rest()).map(members)
     }),
-    Command::new(
-        "sinterstore",
-        -3,
-        Effect::Write,
-        Keys::EACH,
-        |db, arguments| store(db, Operation::Intersection, arguments),
-    )
+    Command::write("sinterstore", -3, Keys::EACH, |db, arguments| {
+        store(db, Operation::Intersection, arguments)
+    })
     .reading(),
-    Command::new(
-        "sunionstore",
-        -3,
-        Effect::Write,
-        Keys::EACH,
-        |db, arguments| store(db, Operation::Union, arguments),
-    )
+    Command::write("sunionstore", -3, Keys::EACH, |db, arguments| {
+        store(db, Operation::Union, arguments)
+    })
     .reading(),
-    Command::new(
-        "sdiffstore",
-        -3,
-        Effect::Write,
-        Keys::EACH,
-        |db, arguments| store(db, Operation::Difference, arguments),
-    )
+    Command::write("sdiffstore", -3, Keys::EACH, |db, arguments| {
+        store(db, Operation::Difference, arguments)
+    })
     .reading(),
-    Command::new("sintercard", -3, Effect::Read, Keys::Counted(1), sintercard),
-    Command::new("sscan", -3, Effect::Read, Keys::FIRST, sscan),
+    Command::read("sintercard", -3, Keys::Counted(1), sintercard),
+    Command::read("sscan", -3, Keys::FIRST, sscan),
 ];
 
 fn is_member(set: Option<&Set>, member: &Bytes) -> Reply {

@@ -7,7 +7,7 @@ use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
 use super::strings::text_if_string;
-use super::{Command, Effect, Keys};
+use super::{Command, Keys};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_weight;
@@ -17,22 +17,16 @@ use crate::types::value::{Kind as _, Value};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("sort", -2, Effect::Write, Keys::Sort, sort).reading(),
-    Command::new(
-        "sort_ro",
-        -2,
-        Effect::Read,
-        Keys::FIRST,
-        |db, mut arguments| {
-            let key = arguments.next()?;
-            let options = Options::read(arguments)?;
-            if options.target.is_some() {
-                return Err(Error::SYNTAX);
-            }
-            let sorted = sorted(db, key, &options)?;
-            Ok(Reply::Array(output(db, sorted, &options)?))
-        },
-    ),
+    Command::write("sort", -2, Keys::Sort, sort).reading(),
+    Command::read("sort_ro", -2, Keys::FIRST, |db, mut arguments| {
+        let key = arguments.next()?;
+        let options = Options::read(arguments)?;
+        if options.target.is_some() {
+            return Err(Error::SYNTAX);
+        }
+        let sorted = sorted(db, key, &options)?;
+        Ok(Reply::Array(output(db, sorted, &options)?))
+    }),
 ];
 
 #[derive(Default)]

@@ -11,18 +11,18 @@ use super::arguments::Arguments;
 use super::lists::positive;
 use super::random::{choose, random_count};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
-use super::{Command, Effect, Keys, permissions};
+use super::{Command, Keys, permissions};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::list::End;
 use crate::types::sorted_set::{Fractions, Place, SortedSet};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("zadd", -4, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("zadd", -4, Keys::FIRST, |db, arguments| {
         zadd(db, arguments, Options::default())
     })
     .reading_if(permissions::zadd_has_incr),
-    Command::new("zincrby", 4, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("zincrby", 4, Keys::FIRST, |db, arguments| {
         let options = Options {
             adds: true,
             ..Options::default()
@@ -30,34 +30,26 @@ pub(super) const COMMANDS: &[Command] = &[
         zadd(db, arguments, options)
     })
     .reading(),
-    Command::new("zrem", -3, Effect::Remove, Keys::FIRST, zrem),
-    Command::new("zcard", 2, Effect::Read, Keys::FIRST, zcard),
-    Command::new("zscore", 3, Effect::Read, Keys::FIRST, zscore),
-    Command::new("zmscore", -3, Effect::Read, Keys::FIRST, zmscore),
-    Command::new("zrank", 3, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::remove("zrem", -3, Keys::FIRST, zrem),
+    Command::read("zcard", 2, Keys::FIRST, zcard),
+    Command::read("zscore", 3, Keys::FIRST, zscore),
+    Command::read("zmscore", -3, Keys::FIRST, zmscore),
+    Command::read("zrank", 3, Keys::FIRST, |db, arguments| {
         rank(db, arguments, End::Left)
     }),
-    Command::new("zrevrank", 3, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::read("zrevrank", 3, Keys::FIRST, |db, arguments| {
         rank(db, arguments, End::Right)
     }),
-    Command::new(
-        "zpopmin",
-        -2,
-        Effect::Remove,
-        Keys::FIRST,
-        |db, arguments| pop(db, arguments, End::Left),
-    )
+    Command::remove("zpopmin", -2, Keys::FIRST, |db, arguments| {
+        pop(db, arguments, End::Left)
+    })
     .reading(),
-    Command::new(
-        "zpopmax",
-        -2,
-        Effect::Remove,
-        Keys::FIRST,
-        |db, arguments| pop(db, arguments, End::Right),
-    )
+    Command::remove("zpopmax", -2, Keys::FIRST, |db, arguments| {
+        pop(db, arguments, End::Right)
+    })
     .reading(),
-    Command::new("zrandmember", -2, Effect::Read, Keys::FIRST, zrandmember),
-    Command::new("zscan", -3, Effect::Read, Keys::FIRST, zscan),
+    Command::read("zrandmember", -2, Keys::FIRST, zrandmember),
+    Command::read("zscan", -3, Keys::FIRST, zscan),
 ];
 
 /// Members, with their scores if wanted.

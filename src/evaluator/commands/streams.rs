@@ -7,29 +7,25 @@ use sterna_core::evaluation::{Reply, Wanted};
 use sterna_core::{Element, Order, TrimRange};
 
 use super::arguments::Arguments;
-use super::{Blocks, Command, Effect, Keys};
+use super::{Blocks, Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;
 use crate::types::stream::{History, Kept, Stream, Trim, fields};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("xadd", -5, Effect::Write, Keys::FIRST, xadd),
-    Command::new("xlen", 2, Effect::Read, Keys::FIRST, xlen),
-    Command::new("xrange", -4, Effect::Read, Keys::FIRST, |db, arguments| {
+    Command::write("xadd", -5, Keys::FIRST, xadd),
+    Command::read("xlen", 2, Keys::FIRST, xlen),
+    Command::read("xrange", -4, Keys::FIRST, |db, arguments| {
         range(db, arguments, Order::Ascending)
     }),
-    Command::new(
-        "xrevrange",
-        -4,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| range(db, arguments, Order::Descending),
-    ),
-    Command::new("xdel", -3, Effect::Remove, Keys::FIRST, xdel),
-    Command::new("xtrim", -4, Effect::Remove, Keys::FIRST, xtrim),
-    Command::new("xread", -4, Effect::Read, Keys::Streams, xread).blocking(Blocks::ForOption),
-    Command::new("xsetid", -3, Effect::Write, Keys::FIRST, xsetid),
+    Command::read("xrevrange", -4, Keys::FIRST, |db, arguments| {
+        range(db, arguments, Order::Descending)
+    }),
+    Command::remove("xdel", -3, Keys::FIRST, xdel),
+    Command::remove("xtrim", -4, Keys::FIRST, xtrim),
+    Command::read("xread", -4, Keys::Streams, xread).blocking(Blocks::ForOption),
+    Command::write("xsetid", -3, Keys::FIRST, xsetid),
 ];
 
 /// How many entries are removed at most when a stream is trimmed approximately, unless a limit is given.

@@ -6,66 +6,48 @@ use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
 use super::expiry::Clock;
-use super::{Command, Effect, Joined, Keys, Routing, permissions};
+use super::{Command, Joined, Keys, Routing, permissions};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::long_double::LongDouble;
 use crate::types::value::{Kind as _, Text};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("get", 2, Effect::Read, Keys::FIRST, |db, mut arguments| {
+    Command::read("get", 2, Keys::FIRST, |db, mut arguments| {
         get(db, arguments.next()?)
     }),
-    Command::new("set", -3, Effect::Write, Keys::FIRST, set).reading_if(permissions::set_has_get),
-    Command::new("setnx", 3, Effect::Write, Keys::FIRST, setnx),
-    Command::new("setex", 4, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("set", -3, Keys::FIRST, set).reading_if(permissions::set_has_get),
+    Command::write("setnx", 3, Keys::FIRST, setnx),
+    Command::write("setex", 4, Keys::FIRST, |db, arguments| {
         set_for(db, arguments, Clock::EX, "setex")
     }),
-    Command::new("psetex", 4, Effect::Write, Keys::FIRST, |db, arguments| {
+    Command::write("psetex", 4, Keys::FIRST, |db, arguments| {
         set_for(db, arguments, Clock::PX, "psetex")
     }),
-    Command::new("getset", 3, Effect::Write, Keys::FIRST, getset).reading(),
-    Command::new("getdel", 2, Effect::Remove, Keys::FIRST, getdel).reading(),
-    Command::new("getex", -2, Effect::Remove, Keys::FIRST, getex).reading(),
-    Command::new("mget", -2, Effect::Read, Keys::EACH, mget)
-        .routed(Routing::Divided(Joined::Values)),
-    Command::new("mset", -3, Effect::Write, Keys::PAIRS, mset)
-        .routed(Routing::Divided(Joined::First)),
-    Command::new("msetnx", -3, Effect::Write, Keys::PAIRS, msetnx),
-    Command::new(
-        "incr",
-        2,
-        Effect::Write,
-        Keys::FIRST,
-        |db, mut arguments| add(db, arguments.next()?, 1),
-    ),
-    Command::new(
-        "decr",
-        2,
-        Effect::Write,
-        Keys::FIRST,
-        |db, mut arguments| add(db, arguments.next()?, -1),
-    ),
-    Command::new(
-        "incrby",
-        3,
-        Effect::Write,
-        Keys::FIRST,
-        |db, mut arguments| add(db, arguments.next()?, arguments.integer()?),
-    ),
-    Command::new("decrby", 3, Effect::Write, Keys::FIRST, decrby),
-    Command::new("incrbyfloat", 3, Effect::Write, Keys::FIRST, incrbyfloat).reading(),
-    Command::new("append", 3, Effect::Write, Keys::FIRST, append),
-    Command::new(
-        "strlen",
-        2,
-        Effect::Read,
-        Keys::FIRST,
-        |db, mut arguments| Ok(Reply::count(text(db, arguments.next()?)?.len())),
-    ),
-    Command::new("getrange", 4, Effect::Read, Keys::FIRST, getrange),
-    Command::new("substr", 4, Effect::Read, Keys::FIRST, getrange),
-    Command::new("setrange", 4, Effect::Write, Keys::FIRST, setrange).reading(),
+    Command::write("getset", 3, Keys::FIRST, getset).reading(),
+    Command::remove("getdel", 2, Keys::FIRST, getdel).reading(),
+    Command::remove("getex", -2, Keys::FIRST, getex).reading(),
+    Command::read("mget", -2, Keys::EACH, mget).routed(Routing::Divided(Joined::Values)),
+    Command::write("mset", -3, Keys::PAIRS, mset).routed(Routing::Divided(Joined::First)),
+    Command::write("msetnx", -3, Keys::PAIRS, msetnx),
+    Command::write("incr", 2, Keys::FIRST, |db, mut arguments| {
+        add(db, arguments.next()?, 1)
+    }),
+    Command::write("decr", 2, Keys::FIRST, |db, mut arguments| {
+        add(db, arguments.next()?, -1)
+    }),
+    Command::write("incrby", 3, Keys::FIRST, |db, mut arguments| {
+        add(db, arguments.next()?, arguments.integer()?)
+    }),
+    Command::write("decrby", 3, Keys::FIRST, decrby),
+    Command::write("incrbyfloat", 3, Keys::FIRST, incrbyfloat).reading(),
+    Command::write("append", 3, Keys::FIRST, append),
+    Command::read("strlen", 2, Keys::FIRST, |db, mut arguments| {
+        Ok(Reply::count(text(db, arguments.next()?)?.len()))
+    }),
+    Command::read("getrange", 4, Keys::FIRST, getrange),
+    Command::read("substr", 4, Keys::FIRST, getrange),
+    Command::write("setrange", 4, Keys::FIRST, setrange).reading(),
 ];
 
 /// A string, which is empty if the key does not exist.

@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("watch", -2, Effect::Read, Keys::EACH, watch)
+    Command::read("watch", -2, Keys::EACH, watch)
         .looking()
         .not_in_scripts(),
     // In a transaction it has no effect, and elsewhere the endpoint does it.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::{Command, Effect, Keys, find};
+use super::{Command, Keys, find};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::sorted_set::SortedSet;
@@ -19,54 +19,30 @@ pub(super) use search::target;
 use search::{Form, Target, search};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("geoadd", -5, Effect::Write, Keys::FIRST, geoadd),
-    Command::new("geodist", -4, Effect::Read, Keys::FIRST, geodist),
-    Command::new("geohash", -2, Effect::Read, Keys::FIRST, geohash),
-    Command::new("geopos", -2, Effect::Read, Keys::FIRST, geopos),
-    Command::new(
-        "georadius",
-        -6,
-        Effect::Write,
-        Keys::Sort,
-        |db, arguments| search(db, arguments, Form::AroundPoint, Target::Optional),
-    )
+    Command::write("geoadd", -5, Keys::FIRST, geoadd),
+    Command::read("geodist", -4, Keys::FIRST, geodist),
+    Command::read("geohash", -2, Keys::FIRST, geohash),
+    Command::read("geopos", -2, Keys::FIRST, geopos),
+    Command::write("georadius", -6, Keys::Sort, |db, arguments| {
+        search(db, arguments, Form::AroundPoint, Target::Optional)
+    })
     .reading(),
-    Command::new(
-        "georadius_ro",
-        -6,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| search(db, arguments, Form::AroundPoint, Target::None),
-    ),
-    Command::new(
-        "georadiusbymember",
-        -5,
-        Effect::Write,
-        Keys::Sort,
-        |db, arguments| search(db, arguments, Form::AroundMember, Target::Optional),
-    )
+    Command::read("georadius_ro", -6, Keys::FIRST, |db, arguments| {
+        search(db, arguments, Form::AroundPoint, Target::None)
+    }),
+    Command::write("georadiusbymember", -5, Keys::Sort, |db, arguments| {
+        search(db, arguments, Form::AroundMember, Target::Optional)
+    })
     .reading(),
-    Command::new(
-        "georadiusbymember_ro",
-        -5,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| search(db, arguments, Form::AroundMember, Target::None),
-    ),
-    Command::new(
-        "geosearch",
-        -7,
-        Effect::Read,
-        Keys::FIRST,
-        |db, arguments| search(db, arguments, Form::Options, Target::None),
-    ),
-    Command::new(
-        "geosearchstore",
-        -8,
-        Effect::Write,
-        Keys::FIRST_TWO,
-        |db, arguments| search(db, arguments, Form::Options, Target::First),
-    )
+    Command::read("georadiusbymember_ro", -5, Keys::FIRST, |db, arguments| {
+        search(db, arguments, Form::AroundMember, Target::None)
+    }),
+    Command::read("geosearch", -7, Keys::FIRST, |db, arguments| {
+        search(db, arguments, Form::Options, Target::None)
+    }),
+    Command::write("geosearchstore", -8, Keys::FIRST_TWO, |db, arguments| {
+        search(db, arguments, Form::Options, Target::First)
+    })
     .reading(),
 ];
 

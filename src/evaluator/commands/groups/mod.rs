@@ -12,7 +12,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use sterna_core::RegionId;
 
-use super::{Blocks, Command, Effect, Keys};
+use super::{Blocks, Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::groups::{Group, check_name};
@@ -20,28 +20,15 @@ use crate::types::stream::{Place, Stream};
 
 // Consumers must be able to work off a stream when the disk is nearly full, so their commands count as removals.
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("xgroup", -2, Effect::Write, Keys::SECOND, manage::xgroup),
-    Command::new(
-        "xreadgroup",
-        -7,
-        Effect::Remove,
-        Keys::Streams,
-        read::xreadgroup,
-    )
-    .reading()
-    .blocking(Blocks::ForOption),
-    Command::new("xack", -4, Effect::Remove, Keys::FIRST, pending::xack),
-    Command::new("xpending", -3, Effect::Read, Keys::FIRST, pending::xpending),
-    Command::new("xclaim", -6, Effect::Remove, Keys::FIRST, claim::xclaim).reading(),
-    Command::new(
-        "xautoclaim",
-        -6,
-        Effect::Remove,
-        Keys::FIRST,
-        claim::xautoclaim,
-    )
-    .reading(),
-    Command::new("xinfo", -2, Effect::Read, Keys::SECOND, info::xinfo),
+    Command::write("xgroup", -2, Keys::SECOND, manage::xgroup),
+    Command::remove("xreadgroup", -7, Keys::Streams, read::xreadgroup)
+        .reading()
+        .blocking(Blocks::ForOption),
+    Command::remove("xack", -4, Keys::FIRST, pending::xack),
+    Command::read("xpending", -3, Keys::FIRST, pending::xpending),
+    Command::remove("xclaim", -6, Keys::FIRST, claim::xclaim).reading(),
+    Command::remove("xautoclaim", -6, Keys::FIRST, claim::xautoclaim).reading(),
+    Command::read("xinfo", -2, Keys::SECOND, info::xinfo),
 ];
 
 /// A stream and one of its groups, if both exist.
