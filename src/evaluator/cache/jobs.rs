@@ -113,7 +113,7 @@ impl JobQueue {
     }
 
     /// The keys with removals of earlier rounds.
-    pub(super) fn locked(&self) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn locked(&self) -> impl Iterator<Item = &Bytes> {
         self.removals().map(|removal| &removal.key)
     }
 

@@ -17,13 +17,27 @@ impl<'a> Arguments<'a> {
 
     /// The next argument.
     pub(crate) fn next(&mut self) -> Result<&'a Bytes> {
-        let (first, rest) = self.0.split_first().ok_or(Error::SYNTAX)?;
-        self.0 = rest;
-        Ok(first)
+        self.0.split_off_first().ok_or(Error::SYNTAX)
     }
 
     pub(crate) fn integer(&mut self) -> Result<i64> {
         parse_integer(self.next()?).ok_or(Error::NOT_INTEGER)
+    }
+
+    /// Reads an integer of at least `min`, or fails with `error`.
+    pub(crate) fn at_least(&mut self, min: usize, error: &'static str) -> Result<usize> {
+        let number = parse_integer(self.next()?).and_then(|number| usize::try_from(number).ok());
+        number.filter(|it| *it >= min).ok_or(Error::new(error))
+    }
+
+    /// Reads the number of elements to pop.
+    pub(crate) fn pop_count(&mut self) -> Result<usize> {
+        self.at_least(0, "ERR value is out of range, must be positive")
+    }
+
+    /// Takes the next `count` arguments.
+    pub(crate) fn take(&mut self, count: usize) -> Result<&'a [Bytes]> {
+        self.0.split_off(..count).ok_or(Error::SYNTAX)
     }
 
     pub(crate) fn float(&mut self) -> Result<f64> {

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::bits::BITS_MAX;
+use super::bits::bit_offset;
 use super::strings::text;
 use super::{Command, Keys};
 use crate::db::{Class, Db};
@@ -69,16 +69,10 @@ impl Field {
         let width = width.filter(|width| *width > 0).ok_or(Error::new(
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
         ))?;
-        let (number, unit) = match place.strip_prefix(b"#") {
-            Some(number) => (number, width),
-            None => (place.as_ref(), 1),
+        let start = match place.strip_prefix(b"#") {
+            Some(number) => bit_offset(number, width)?,
+            None => bit_offset(place, 1)?,
         };
-        let number = parse_integer(number).and_then(|number| usize::try_from(number).ok());
-        let start = number.and_then(|number| number.checked_mul(unit));
-        let start = start.filter(|start| *start < BITS_MAX);
-        let start = start.ok_or(Error::new(
-            "ERR bit offset is not an integer or out of range",
-        ))?;
         Ok(Self {
             is_signed,
             width,

@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::number::parse_integer;
 
 /// No string of Redis is longer than this, in bits.
-pub(super) const BITS_MAX: usize = 1 << 32;
+const BITS_MAX: usize = 1 << 32;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("setbit", 4, Keys::FIRST, setbit).reading(),
@@ -23,12 +23,15 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// Reads the number of a bit. Returns the number of its byte, and the byte in which only this bit is set.
 fn place(arguments: &mut Arguments<'_>) -> Result<(usize, u8)> {
-    let bit = parse_integer(arguments.next()?).and_then(|bit| usize::try_from(bit).ok());
-    let bit = bit.filter(|bit| *bit < BITS_MAX);
-    let bit = bit.ok_or(Error::new(
-        "ERR bit offset is not an integer or out of range",
-    ))?;
+    let bit = bit_offset(arguments.next()?, 1)?;
     Ok((bit / 8, 0x80 >> (bit % 8)))
+}
+
+/// Parses an offset in units of `unit` bits, and returns it in bits.
+pub(super) fn bit_offset(text: &[u8], unit: usize) -> Result<usize> {
+    let bit = parse_integer(text).and_then(|it| usize::try_from(it).ok()?.checked_mul(unit));
+    let error = Error::new("ERR bit offset is not an integer or out of range");
+    bit.filter(|bit| *bit < BITS_MAX).ok_or(error)
 }
 
 fn setbit(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

@@ -3,10 +3,10 @@
 //! The endpoint watches the time: commands only check their timeout.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{self, Reply};
+use sterna_core::evaluation::{Reply, Wanted};
 
 use super::arguments::Arguments;
-use super::lists::{end, move_item, positive};
+use super::lists::{end, move_item};
 use super::{Blocks, Command, Keys, lists, sorted_sets};
 use crate::db::Db;
 use crate::error::{Error, Result};
@@ -103,7 +103,7 @@ fn pop(
             return Ok(Reply::Array(taken));
         }
     }
-    db.wait(keys, evaluation::Wanted::Element, Reply::NullArray)
+    db.wait(keys, Wanted::Element, Reply::NullArray)
 }
 
 fn item(db: &mut Db<'_>, key: &Bytes, end: End) -> Result<Taken> {
@@ -142,34 +142,24 @@ const SORTED_SETS: Source = Source {
     },
 };
 
-/// A positive number, or an error with this text.
-fn count(arguments: &mut Arguments<'_>, error: &'static str) -> Result<usize> {
-    let count = positive(arguments.next()?).ok().filter(|count| *count > 0);
-    count.ok_or(Error::new(error))
-}
-
 /// Several things to take from the first key that has some.
-struct Wanted<'a> {
+struct MultiPop<'a> {
     keys: &'a [Bytes],
     source: Source,
     end: End,
     limit: usize,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> MultiPop<'a> {
     fn parse(mut arguments: Arguments<'a>, source: Source) -> Result<Self> {
-        let keys = count(&mut arguments, "ERR numkeys should be greater than 0")?;
-        let (keys, rest) = arguments
-            .rest()
-            .split_at_checked(keys)
-            .ok_or(Error::SYNTAX)?;
-        let mut arguments = Arguments::new(rest);
+        let count = arguments.at_least(1, "ERR numkeys should be greater than 0")?;
+        let keys = arguments.take(count)?;
         let mut ends = source.ends.iter();
         let (_, end) = ends
             .find(|(word, _)| arguments.accept(word))
             .ok_or(Error::SYNTAX)?;
         let limit = if arguments.len() >= 2 && arguments.accept("count") {
-            count(&mut arguments, "ERR count should be greater than 0")?
+            arguments.at_least(1, "ERR count should be greater than 0")?
         } else {
             1
         };
@@ -194,17 +184,17 @@ impl<'a> Wanted<'a> {
 }
 
 fn pop_many(db: &mut Db<'_>, arguments: Arguments<'_>, source: Source) -> Result<Reply> {
-    let taken = Wanted::parse(arguments, source)?.take(db)?;
+    let taken = MultiPop::parse(arguments, source)?.take(db)?;
     Ok(taken.unwrap_or(Reply::NullArray))
 }
 
 fn wait_for_many(db: &mut Db<'_>, mut arguments: Arguments<'_>, source: Source) -> Result<Reply> {
     let timeout = arguments.next()?;
-    let wanted = Wanted::parse(arguments, source)?;
+    let wanted = MultiPop::parse(arguments, source)?;
     check_timeout(db, timeout)?;
     match wanted.take(db)? {
         Some(reply) => Ok(reply),
-        None => db.wait(wanted.keys, evaluation::Wanted::Element, Reply::NullArray),
+        None => db.wait(wanted.keys, Wanted::Element, Reply::NullArray),
     }
 }
 
@@ -229,10 +219,6 @@ fn wait_to_move(
 ) -> Result<Reply> {
     match move_item(db, source, target, ends)? {
         Some(item) => Ok(Reply::Bulk(item)),
-        None => db.wait(
-            std::slice::from_ref(source),
-            evaluation::Wanted::Element,
-            Reply::Null,
-        ),
+        None => db.wait(std::slice::from_ref(source), Wanted::Element, Reply::Null),
     }
 }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::lists::positive;
 use super::ranges::store;
 use super::sorted_sets::members;
 use super::{Command, Keys};
@@ -150,15 +149,9 @@ impl<'a> Query<'a> {
     ) -> Result<Self> {
         let count = arguments.integer()?;
         let count = usize::try_from(count).ok().filter(|count| *count > 0);
-        let count = count.ok_or_else(|| {
-            Error::from(format!(
-                "ERR at least 1 input key is needed for '{name}' command"
-            ))
-        })?;
-        let (keys, rest) = arguments
-            .rest()
-            .split_at_checked(count)
-            .ok_or(Error::SYNTAX)?;
+        let count = count
+            .ok_or_else(|| format!("ERR at least 1 input key is needed for '{name}' command"))?;
+        let keys = arguments.take(count)?;
         for key in keys {
             Input::read(db, key)?;
         }
@@ -169,7 +162,6 @@ impl<'a> Query<'a> {
             limit: 0,
         };
         let has_weights = operation != Operation::Difference && form != Form::Counts;
-        let mut arguments = Arguments::new(rest);
         while !arguments.is_empty() {
             if has_weights && arguments.len() > count && arguments.accept("weights") {
                 for (_, weight) in &mut query.keys {
@@ -189,8 +181,7 @@ impl<'a> Query<'a> {
             } else if form == Form::Replies && arguments.accept("withscores") {
                 query.has_scores = true;
             } else if form == Form::Counts && arguments.len() > 1 && arguments.accept("limit") {
-                let error = Error::new("ERR LIMIT can't be negative");
-                query.limit = positive(arguments.next()?).or(Err(error))?;
+                query.limit = arguments.at_least(0, "ERR LIMIT can't be negative")?;
             } else {
                 return Err(Error::SYNTAX);
             }

@@ -5,7 +5,7 @@ use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::random::{choose, random_count};
+use super::random::{choose, random_options};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
 use super::{Command, Keys};
 use crate::db::{Class, Db};
@@ -167,16 +167,7 @@ fn hrandfield(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let found = db.read::<Hash>(key)?.and_then(|hash| hash.random(&mut rng));
         return Ok(Reply::bulk_or_null(found.map(|(name, _)| name.clone())));
     }
-    let count = random_count(&mut arguments)?;
-    let has_values = !arguments.is_empty();
-    if has_values {
-        if !arguments.accept("withvalues") || !arguments.is_empty() {
-            return Err(Error::SYNTAX);
-        }
-        if count.unsigned_abs() > i64::MAX.unsigned_abs() / 2 {
-            return Err(Error::new("ERR value is out of range"));
-        }
-    }
+    let (count, has_values) = random_options(arguments, "withvalues")?;
     let is_nested = db.protocol >= 3;
     let Some(hash) = db.read::<Hash>(key)? else {
         return Ok(Reply::Array(Vec::new()));

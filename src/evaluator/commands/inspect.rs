@@ -76,10 +76,7 @@ fn memory(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     arguments.accept("usage");
     let key = arguments.next()?;
     while !arguments.is_empty() {
-        if !arguments.accept("samples") || arguments.is_empty() {
-            return Err(Error::SYNTAX);
-        }
-        if arguments.integer()? < 0 {
+        if !arguments.accept("samples") || arguments.integer()? < 0 {
             return Err(Error::SYNTAX);
         }
     }

@@ -9,7 +9,6 @@ use sterna_core::evaluation::Reply;
 
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
-use crate::number::parse_integer;
 use crate::types::list::{End, List};
 
 use super::arguments::Arguments;
@@ -83,14 +82,8 @@ fn pop(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End, name: &str) -> R
     if arguments.len() > 1 {
         return Err(Error::wrong_count(name));
     }
-    let count = positive(arguments.next()?)?;
+    let count = arguments.pop_count()?;
     Ok(take(db, key, end, count)?.map_or(Reply::NullArray, Reply::bulks))
-}
-
-/// A number of things to take.
-pub(super) fn positive(text: &[u8]) -> Result<usize> {
-    let count = parse_integer(text).and_then(|count| usize::try_from(count).ok());
-    count.ok_or(Error::new("ERR value is out of range, must be positive"))
 }
 
 /// Takes up to so many items from an end. `None` if the key does not exist.
@@ -201,11 +194,9 @@ fn lpos(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
                 ));
             }
         } else if arguments.accept("count") {
-            let error = Error::new("ERR COUNT can't be negative");
-            count = Some(positive(arguments.next()?).or(Err(error))?);
+            count = Some(arguments.at_least(0, "ERR COUNT can't be negative")?);
         } else if arguments.accept("maxlen") {
-            let error = Error::new("ERR MAXLEN can't be negative");
-            compared = positive(arguments.next()?).or(Err(error))?;
+            compared = arguments.at_least(0, "ERR MAXLEN can't be negative")?;
         } else {
             return Err(Error::SYNTAX);
         }

@@ -51,7 +51,7 @@ use crate::error::{Error, Result};
 use arguments::Arguments;
 
 pub(crate) use key_positions::Keys;
-pub(crate) use scan::{CURSOR_SHIFT, scanned_of};
+pub(crate) use scan::scanned_of;
 pub(crate) use subcommands::{accepts, form};
 pub(crate) use transactions::transaction;
 

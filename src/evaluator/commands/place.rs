@@ -100,7 +100,7 @@ fn place_element(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> 
         let history = History::of_fields(fields).ok_or(Error::SYNTAX)?;
         stream.set_history(history);
     } else {
-        let origin = origin.or_else(|| stream.region_of(id));
+        let origin = origin.or_else(|| Some(stream.places_of(id).next()?.1));
         let origin = origin.unwrap_or(UNKNOWN_ORIGIN);
         match number {
             Some(number) => stream.put((id, origin), number, fields),

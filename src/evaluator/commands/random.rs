@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::arguments::Arguments;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// The most that are returned more than once.
 const REPEATED_MAX: u64 = 1 << 20;
@@ -17,6 +17,17 @@ pub(super) fn random_count(arguments: &mut Arguments<'_>) -> Result<i64> {
         return Err(text.into());
     }
     Ok(count)
+}
+
+/// Reads the count, and whether `option` follows it: `WITHVALUES` or `WITHSCORES`.
+pub(super) fn random_options(mut arguments: Arguments<'_>, option: &str) -> Result<(i64, bool)> {
+    let count = random_count(&mut arguments)?;
+    let has_option = arguments.accept(option);
+    arguments.end()?;
+    if has_option && count.unsigned_abs() > i64::MAX.unsigned_abs() / 2 {
+        return Err(Error::new("ERR value is out of range"));
+    }
+    Ok((count, has_option))
 }
 
 /// Chooses some of `all`, of which there are `len`.

@@ -9,6 +9,7 @@ use super::keys::type_name;
 use super::{Blocks, Command, Keys, Routing};
 use crate::db::{Databases, Db, Waiting};
 use crate::error::{Error, Result};
+use crate::types::hash_ordered::CURSOR_SHIFT;
 
 /// The number of keys that are listed at a time.
 const PAGE: usize = 10_000;
@@ -18,8 +19,6 @@ const NEIGHBOURS: usize = 64;
 const COUNTED_MAX: usize = 100_000;
 /// The most keys that are deleted in one round.
 const CLEARED_MAX: usize = 5_000;
-/// The lowest bits of a token are not element of a cursor, so that JavaScript can hold it.
-pub(crate) const CURSOR_SHIFT: u32 = 12;
 /// A smaller hash or set is returned as a whole.
 const WHOLE_MAX: usize = 512;
 
@@ -184,12 +183,8 @@ fn dbsize(db: &mut Db<'_>, _: Arguments<'_>) -> Result<Reply> {
 
 /// Deletes all keys, perhaps in several rounds.
 fn flush(db: &mut Db<'_>, mut arguments: Arguments<'_>, databases: Databases) -> Result<Reply> {
-    if !arguments.is_empty() {
-        let is_known = arguments.accept("async") || arguments.accept("sync");
-        if !is_known || !arguments.is_empty() {
-            return Err(Error::SYNTAX);
-        }
-    }
+    _ = arguments.accept("async") || arguments.accept("sync");
+    arguments.end()?;
     if db.waiting == Waiting::Possible {
         if db.clear(databases, CLEARED_MAX)? {
             return Err(Error::Again);

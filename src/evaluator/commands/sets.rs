@@ -9,7 +9,6 @@ use super::scan::{ScanOptions, scan_cursor, scan_reply};
 use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
-use crate::number::parse_integer;
 use crate::types::set::Set;
 use crate::types::value::Kind as _;
 
@@ -67,13 +66,6 @@ fn members(members: impl IntoIterator<Item = Bytes>) -> Reply {
     Reply::Set(members.into_iter().map(Reply::Bulk).collect())
 }
 
-/// Reads a number that must not be smaller than `least`.
-fn at_least(least: usize, arguments: &mut Arguments<'_>, error: &str) -> Result<usize> {
-    let number = parse_integer(arguments.next()?).and_then(|number| usize::try_from(number).ok());
-    let number = number.filter(|number| *number >= least);
-    number.ok_or_else(|| format!("ERR {error}").into())
-}
-
 fn sadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     for member in arguments.rest() {
@@ -104,11 +96,7 @@ fn spop(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     let count = match arguments.rest() {
         [] => None,
-        [_] => Some(at_least(
-            0,
-            &mut arguments,
-            "value is out of range, must be positive",
-        )?),
+        [_] => Some(arguments.pop_count()?),
         _ => return Err(Error::SYNTAX),
     };
     let mut rng = db.rng.fork();
@@ -231,7 +219,7 @@ fn store(db: &mut Db<'_>, operation: Operation, mut arguments: Arguments<'_>) ->
 }
 
 fn sintercard(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let count = at_least(1, &mut arguments, "numkeys should be greater than 0")?;
+    let count = arguments.at_least(1, "ERR numkeys should be greater than 0")?;
     let Some((keys, options)) = arguments.rest().split_at_checked(count) else {
         return Err(Error::new(
             "ERR Number of keys can't be greater than number of args",
@@ -242,7 +230,7 @@ fn sintercard(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         if !arguments.accept("limit") || arguments.is_empty() {
             return Err(Error::SYNTAX);
         }
-        limit = at_least(0, &mut arguments, "LIMIT can't be negative")?;
+        limit = arguments.at_least(0, "ERR LIMIT can't be negative")?;
     }
     let count = combine(db, Operation::Intersection, keys)?.len();
     let limit = if limit == 0 { count } else { limit };

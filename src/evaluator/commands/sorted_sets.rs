@@ -8,8 +8,7 @@ use sterna_core::evaluation::Reply;
 use sterna_wire::resp::format_float;
 
 use super::arguments::Arguments;
-use super::lists::positive;
-use super::random::{choose, random_count};
+use super::random::{choose, random_options};
 use super::scan::{ScanOptions, scan_cursor, scan_reply};
 use super::{Command, Keys, permissions};
 use crate::db::{Class, Db};
@@ -125,12 +124,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
             "ERR XX and NX options at the same time are not compatible",
         ));
     }
-    if [only_new, only_greater, only_less]
-        .into_iter()
-        .filter(|is_given| *is_given)
-        .count()
-        > 1
-    {
+    if only_new && (only_greater || only_less) || only_greater && only_less {
         return Err(Error::new(
             "ERR GT, LT, and/or NX options at the same time are not compatible",
         ));
@@ -255,10 +249,9 @@ fn pop(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply>
             Reply::Double(score),
         ]));
     }
-    let count = arguments.next()?;
+    let count = arguments.pop_count();
     arguments.end()?;
-    let count = positive(count)?;
-    let places = take(db, key, end, count)?.unwrap_or_default();
+    let places = take(db, key, end, count?)?.unwrap_or_default();
     Ok(members(db, places, true))
 }
 
@@ -290,16 +283,7 @@ fn zrandmember(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let chosen = set.and_then(|set| set.random(&mut rng));
         return Ok(Reply::bulk_or_null(chosen.map(|Place(_, member)| member)));
     }
-    let count = random_count(&mut arguments)?;
-    let has_scores = !arguments.is_empty();
-    if has_scores {
-        if !arguments.accept("withscores") || !arguments.is_empty() {
-            return Err(Error::SYNTAX);
-        }
-        if count.unsigned_abs() > i64::MAX.unsigned_abs() / 2 {
-            return Err(Error::new("ERR value is out of range"));
-        }
-    }
+    let (count, has_scores) = random_options(arguments, "withscores")?;
     let Some(set) = db.read::<SortedSet>(key)? else {
         return Ok(Reply::Array(Vec::new()));
     };

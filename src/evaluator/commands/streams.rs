@@ -10,6 +10,7 @@ use super::arguments::Arguments;
 use super::{Blocks, Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
+use crate::number::parse_integer;
 use crate::types::entry_id::EntryId;
 use crate::types::stream::{History, Kept, Stream, Trim, fields};
 
@@ -102,9 +103,7 @@ impl Options {
 
 /// A number that is not negative, or an error with this text.
 fn not_negative(arguments: &mut Arguments<'_>, error: &'static str) -> Result<usize> {
-    usize::try_from(arguments.integer()?)
-        .ok()
-        .ok_or(Error::new(error))
+    usize::try_from(arguments.integer()?).or(Err(Error::new(error)))
 }
 
 /// `COUNT`. Negative numbers mean 0.
@@ -261,11 +260,7 @@ fn xsetid(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let has_value = arguments.len() > 1;
         if has_value && arguments.accept("entriesadded") {
             let number = u64::try_from(arguments.integer()?);
-            added = Some(
-                number
-                    .ok()
-                    .ok_or(Error::new("ERR entries_added must be positive"))?,
-            );
+            added = Some(number.or(Err(Error::new("ERR entries_added must be positive")))?);
         } else if has_value && arguments.accept("maxdeletedid") {
             let id = EntryId::parse(arguments.next()?, 0)?;
             if last < id {
@@ -379,18 +374,14 @@ fn entries(
 }
 
 /// Checks a timeout in milliseconds.
-pub(super) fn check_timeout(db: &Db<'_>, mut arguments: Arguments<'_>) -> Result<()> {
-    let millis = arguments.integer();
-    let millis = millis
-        .ok()
-        .ok_or(Error::new("ERR timeout is not an integer or out of range"))?;
-    let millis = u64::try_from(millis)
-        .ok()
-        .ok_or(Error::new("ERR timeout is negative"))?;
-    i64::try_from(millis.saturating_add(db.now))
-        .ok()
-        .ok_or(Error::new("ERR timeout is out of range"))?;
-    Ok(())
+pub(super) fn check_timeout(db: &Db<'_>, text: &[u8]) -> Result<()> {
+    let error = match parse_integer(text) {
+        None => "ERR timeout is not an integer or out of range",
+        Some(..0) => "ERR timeout is negative",
+        Some(millis) if millis.checked_add_unsigned(db.now).is_some() => return Ok(()),
+        Some(_) => "ERR timeout is out of range",
+    };
+    Err(Error::new(error))
 }
 
 /// A command batch that waits is evaluated several times. So its node replaces `$`, the last id, before.
@@ -399,8 +390,7 @@ fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     while arguments.len() < 2 || !arguments.accept("streams") {
         let has_value = arguments.len() > 1;
         if has_value && arguments.accept("block") {
-            check_timeout(db, arguments)?;
-            arguments.next()?;
+            check_timeout(db, arguments.next()?)?;
             waits = true;
         } else if has_value && arguments.accept("count") {
             most = count(&mut arguments)?;

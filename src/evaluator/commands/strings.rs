@@ -225,19 +225,14 @@ fn mget(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::Array(values.collect::<Result<_>>()?))
 }
 
-fn set_all(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<()> {
-    for (key, text) in arguments.pairs() {
-        db.set_text(key, text.clone(), false)?;
-        db.emit(Class::String, "set", key);
-    }
-    Ok(())
-}
-
 fn mset(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     if arguments.len() % 2 == 1 {
         return Err(Error::wrong_count("mset"));
     }
-    set_all(db, arguments)?;
+    for (key, text) in arguments.pairs() {
+        db.set_text(key, text.clone(), false)?;
+        db.emit(Class::String, "set", key);
+    }
     Ok(Reply::OK)
 }
 
@@ -250,7 +245,7 @@ fn msetnx(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
             return Ok(Reply::ZERO);
         }
     }
-    set_all(db, arguments)?;
+    mset(db, arguments)?;
     Ok(Reply::ONE)
 }
 

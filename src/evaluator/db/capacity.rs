@@ -58,21 +58,15 @@ impl Capacity {
 impl Db<'_> {
     /// Deletes these stored keys. Must be called before any command batch has changed something.
     pub(crate) fn evict(&mut self, victims: &[Victim]) -> Result<()> {
-        let (eviction, has_floors) = (
-            self.capacity.eviction,
-            Feature::Floors.is_in(self.cluster_version),
-        );
+        let eviction = self.capacity.eviction;
+        let has_floors = Feature::Floors.is_in(self.cluster_version);
         for Victim { key, birth } in victims {
             let births = KeyView::plain(self.source.keyspace, key);
             if self.cache.is_unapplied(key) || births.last_birth(self.source.store)? > *birth {
                 // A client has written it since it was chosen.
                 continue;
             }
-            let is_locked = self
-                .cache
-                .jobs
-                .check_unlocked(|locked| locked == key)
-                .is_err();
+            let is_locked = self.cache.jobs.locked().any(|locked| locked == key);
             let existed = match self.cache.object(key, Need::TYPE, &self.source) {
                 Ok(it) if it.value().is_none() => false,
                 Ok(it) if eviction.allows(it.expires().is_some()) => {
@@ -91,14 +85,8 @@ impl Db<'_> {
                     continue;
                 }
             };
-            self.cache.end(
-                key,
-                if self.life.is_cache {
-                    End::Evicted(*birth)
-                } else {
-                    End::None
-                },
-            );
+            let end = self.life.is_cache.then_some(End::Evicted(*birth));
+            self.cache.end(key, end.unwrap_or(End::None));
             if existed {
                 self.capacity.report.evicted += 1;
                 let (database, key) = client_key(key);
@@ -114,7 +102,8 @@ impl Db<'_> {
     /// A command, a transaction or a request has room or not as a whole.
     pub(super) fn measure_room(&mut self) {
         let written = self.written_bytes();
-        self.capacity.is_used_up = matches!(self.capacity.write_budget, WriteBudget::Bytes(write_budget) if written >= write_budget);
+        self.capacity.is_used_up =
+            matches!(self.capacity.write_budget, WriteBudget::Bytes(max) if written >= max);
     }
 
     /// Defers a write until there is room. Returns the policy if none can be made.

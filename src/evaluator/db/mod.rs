@@ -12,8 +12,9 @@ pub(crate) mod watches;
 use std::ops::Range;
 
 use bytes::Bytes;
-use sterna_core::evaluation::Reply;
-use sterna_core::evaluation::{Access, CommandBatch, EvalRound, Evaluated, Evaluation, Wanted};
+use sterna_core::evaluation::{
+    Access, CommandBatch, EvalRound, Evaluated, Evaluation, Reply, Wanted,
+};
 use sterna_core::state::{KeyType, Life};
 use sterna_core::{
     Element, Eviction, Feature, PartitionId, RegionId, Timestamp, TrimRange, Wall, Write, WriteOp,
@@ -267,13 +268,11 @@ impl<'a> Db<'a> {
 
     /// The number of elements in a key of this type.
     pub(crate) fn len<K: Kind>(&mut self, key: &Bytes) -> Result<usize> {
-        let object = self.object(
-            key,
-            Need {
-                length: true,
-                ..self.need_for::<K>(0)
-            },
-        )?;
+        let need = Need {
+            length: true,
+            ..self.need_for::<K>(0)
+        };
+        let object = self.object(key, need)?;
         of_type::<K>(object)?;
         Ok(object.value().map_or(0, Value::len) + object.unread_elements())
     }
@@ -317,15 +316,11 @@ impl<'a> Db<'a> {
 
     /// Like [`Db::value`], but if the value has more than so many elements, it may lack others.
     pub(crate) fn sample(&mut self, key: &Bytes, elements: usize) -> Result<Option<&Value>> {
-        Ok(self
-            .object(
-                key,
-                Need {
-                    elements,
-                    ..Need::TYPE
-                },
-            )?
-            .value())
+        let need = Need {
+            elements,
+            ..Need::TYPE
+        };
+        Ok(self.object(key, need)?.value())
     }
 
     /// The number of elements in a key of this type. `None` if it is large and not in memory.

@@ -46,14 +46,12 @@ impl Watches {
             self.last_version
         });
         let key = Bytes::copy_from_slice(key);
-        let before = self.set(
-            &key,
-            Some(Watch {
-                version,
-                deadline,
-                exists,
-            }),
-        );
+        let watch = Watch {
+            version,
+            deadline,
+            exists,
+        };
+        let before = self.set(&key, Some(watch));
         self.replaced.push((key, before));
         version
     }

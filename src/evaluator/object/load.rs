@@ -107,6 +107,10 @@ impl Object {
         }
     }
 
+    fn loaded_elements(&self) -> usize {
+        self.value.as_ref().map_or(0, Value::len)
+    }
+
     pub(crate) fn is_partial(&self) -> bool {
         self.unread.is_some()
     }
@@ -201,11 +205,7 @@ impl Object {
 
     /// Notes that elements were read since the value had so many.
     fn count_read(&mut self, before: usize) {
-        let read = self
-            .value
-            .as_ref()
-            .map_or(0, Value::len)
-            .saturating_sub(before);
+        let read = self.loaded_elements().saturating_sub(before);
         if let Some(unread) = &mut self.unread {
             unread.elements = unread.elements.and_then(|left| left.checked_sub(read));
         }
@@ -233,10 +233,8 @@ impl Object {
             }
             view
         };
-        let (had_type, before) = (
-            self.value.is_some(),
-            self.value.as_ref().map_or(0, Value::len),
-        );
+        let had_type = self.value.is_some();
+        let before = self.loaded_elements();
         let (mut count, mut has_hidden, mut is_whole) = (0, false, false);
         let mut visit = |key_type, mut element: Element, shown: ElementShown| {
             has_hidden |= shown.has_expired;
@@ -361,7 +359,7 @@ impl Object {
                 unread.view.is_some() && (is_element || *element == Element::Expiry)
             }
         };
-        let elements = self.value.as_ref().map_or(0, Value::len);
+        let elements = self.loaded_elements();
         let is_kept = fits && self.stale.len() <= elements.max(1 << 16);
         if is_kept {
             self.stale.insert(element.clone());

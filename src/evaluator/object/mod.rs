@@ -300,10 +300,8 @@ impl Object {
             }
         }
         let is_changed = std::mem::take(&mut self.is_changed);
-        let (mut end, has_floors) = (
-            std::mem::take(&mut self.end),
-            Feature::Floors.is_in(cluster_version),
-        );
+        let mut end = std::mem::take(&mut self.end);
+        let has_floors = Feature::Floors.is_in(cluster_version);
         // A key that is missing here may exist elsewhere.
         let ends_unseen = end == End::Deleted && has_floors && !life.is_alone;
         if !is_changed && elements.is_empty() && trimmed.is_empty() && !ends_unseen {
@@ -347,15 +345,13 @@ impl Object {
         if keep == Keep::Nothing || Feature::KeyLife.is_in(cluster_version) {
             self.keep = Keep::All;
         }
-        Some((
-            KeyUpdate {
-                time,
-                keep,
-                ttl,
-                elements,
-                trimmed,
-            },
-            life,
-        ))
+        let update = KeyUpdate {
+            time,
+            keep,
+            ttl,
+            elements,
+            trimmed,
+        };
+        Some((update, life))
     }
 }

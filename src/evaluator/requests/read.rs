@@ -11,11 +11,12 @@ use sterna_core::{
 };
 
 use super::{PagePosition, Result, check_type, counter, etag, text};
-use crate::commands::{CURSOR_SHIFT, scanned_of};
+use crate::commands::scanned_of;
 use crate::databases::client_key;
 use crate::db::Db;
 use crate::parse_integer;
 use crate::types::hash::Hash;
+use crate::types::hash_ordered::CURSOR_SHIFT;
 use crate::types::set::Set;
 
 /// The most bytes of members in a page.

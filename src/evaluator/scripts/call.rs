@@ -7,9 +7,9 @@ use bytes::Bytes;
 use mlua::{IntoLua as _, Lua, LuaString, MultiValue, Table, Value};
 use sterna_core::evaluation::Reply;
 
-use super::conversion::{Received, argument, string_bytes};
+use super::conversion::{Received, argument};
 use super::error::{Guard, Raised, error_table};
-use super::inputs::Inputs;
+use super::inputs::{Inputs, string_bytes};
 use super::memory::without_limit;
 use super::meter::Meter;
 use super::sha1;
@@ -106,16 +106,14 @@ impl Caller<'_, '_> {
 
 fn read_command(lua: &Lua, arguments: &MultiValue) -> mlua::Result<Vec<Bytes>> {
     if arguments.is_empty() {
-        return Err(Raised::Refused(
+        return Err(refused(
             "ERR Please specify at least one argument for this redis lib call",
-        )
-        .into());
+        ));
     }
     Meter::new(lua).take(arguments.iter().map(string_bytes).sum())?;
     let command: Option<Vec<Bytes>> = arguments.iter().map(argument).collect();
-    command.ok_or_else(|| {
-        Raised::Refused("ERR Lua redis lib command arguments must be strings or integers").into()
-    })
+    command
+        .ok_or_else(|| refused("ERR Lua redis lib command arguments must be strings or integers"))
 }
 
 /// The command cannot be called.

@@ -29,11 +29,6 @@ pub(super) fn argument(value: &Value) -> Option<Bytes> {
     }
 }
 
-/// The length of a value that is a string, and otherwise 0.
-pub(super) fn string_bytes(value: &Value) -> usize {
-    value.as_string().map_or(0, |text| text.as_bytes().len())
-}
-
 fn copy(text: &LuaString) -> Bytes {
     Bytes::copy_from_slice(&text.as_bytes())
 }

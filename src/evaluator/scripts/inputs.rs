@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use mlua::{Lua, LuaString, MultiValue, Value};
 
-use super::conversion::string_bytes;
 use super::error::bad_argument;
 use super::meter::Meter;
 
@@ -101,4 +100,9 @@ pub(super) fn lower_half(number: i64) -> i32 {
     #[expect(clippy::cast_possible_truncation, reason = "that is what it does")]
     let half = number as i32;
     half
+}
+
+/// The length of a string, or 0 for any other value.
+pub(super) fn string_bytes(value: &Value) -> usize {
+    value.as_string().map_or(0, |text| text.as_bytes().len())
 }

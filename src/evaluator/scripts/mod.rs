@@ -182,13 +182,7 @@ impl Script {
 /// The SHA-1 of a text, in small hexadecimal digits.
 fn sha1(text: &[u8]) -> Vec<u8> {
     let digest = digest(&SHA1_FOR_LEGACY_USE_ONLY, text);
-    let digit = |value: u8| {
-        if value < 10 {
-            b'0' + value
-        } else {
-            b'a' + value - 10
-        }
-    };
+    let digit = |value: u8| value + if value < 10 { b'0' } else { b'a' - 10 };
     let bytes = digest.as_ref().iter();
     bytes
         .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])

@@ -7,9 +7,8 @@ use rmp::encode::{
     write_sint, write_str_len,
 };
 
-use super::conversion::string_bytes;
 use super::error::failure;
-use super::inputs::{Inputs, RESULTS_MAX, truncate};
+use super::inputs::{Inputs, RESULTS_MAX, string_bytes, truncate};
 use super::memory::without_limit;
 use super::meter::Meter;
 

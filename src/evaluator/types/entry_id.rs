@@ -57,10 +57,8 @@ impl EntryId {
 
 /// Reads a half of an id.
 fn half(text: &[u8]) -> Result<u64> {
-    let text = std::str::from_utf8(text.trim_ascii_start())
-        .ok()
-        .ok_or(EntryId::INVALID)?;
-    text.parse().ok().ok_or(EntryId::INVALID)
+    let text = std::str::from_utf8(text.trim_ascii_start()).or(Err(EntryId::INVALID))?;
+    text.parse().or(Err(EntryId::INVALID))
 }
 
 impl fmt::Display for EntryId {

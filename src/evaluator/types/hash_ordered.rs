@@ -8,7 +8,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The lowest bits of a hash are not element of a cursor, so that JavaScript can hold it.
-const CURSOR_SHIFT: u32 = 12;
+pub(crate) const CURSOR_SHIFT: u32 = 12;
 /// A page of a scan is no larger than this, in bytes, or than its first element. So it fits in a reply.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// A random name of a larger map is one of so many after a random hash.

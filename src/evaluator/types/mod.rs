@@ -5,7 +5,7 @@ pub(crate) mod entry_id;
 mod fraction;
 pub(crate) mod groups;
 pub(crate) mod hash;
-mod hash_ordered;
+pub(crate) mod hash_ordered;
 pub(crate) mod hyperloglog;
 pub(crate) mod list;
 pub(crate) mod long_names;

@@ -274,10 +274,8 @@ impl Stream {
 
     /// The approximate number of blocks.
     pub(crate) fn blocks(&self) -> usize {
-        let (first, last) = (
-            self.entries.values().next(),
-            self.entries.values().next_back(),
-        );
+        let first = self.entries.values().next();
+        let last = self.entries.values().next_back();
         first.zip(last).map_or(0, |(first, last)| {
             usize::try_from(block(last).saturating_sub(block(first))).unwrap_or(0) + 1
         })
@@ -316,12 +314,6 @@ impl Stream {
         self.bytes = self.bytes.saturating_sub(entry.len() + ENTRY_BYTES);
         self.origins.entry(region).or_default().remove(&id);
         true
-    }
-
-    /// The region of an entry with this id, if there is one.
-    pub(crate) fn region_of(&self, id: EntryId) -> Option<RegionId> {
-        let mut entries = self.entries.range(places(id));
-        entries.next().map(|((_, region), _)| *region)
     }
 
     fn remove(&mut self, place: Place) {

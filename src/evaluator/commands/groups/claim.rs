@@ -168,12 +168,11 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
     let (from, mut limit) = (first_id(arguments.next()?)?, COUNT_DEFAULT);
     while !arguments.is_empty() {
         if arguments.len() > 1 && arguments.accept("count") {
-            let count = arguments
-                .integer()
-                .ok()
-                .filter(|it| (1..=COUNT_MAX).contains(it));
-            let count = count.and_then(|count| usize::try_from(count).ok());
-            limit = count.ok_or(Error::new("ERR COUNT must be > 0"))?;
+            let error = "ERR COUNT must be > 0";
+            limit = arguments.at_least(1, error)?;
+            if integer(limit) > COUNT_MAX {
+                return Err(Error::new(error));
+            }
         } else if arguments.accept("justid") {
             claim.is_just_id = true;
         } else {

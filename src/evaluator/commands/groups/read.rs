@@ -34,8 +34,7 @@ pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
     while arguments.len() < 2 || !arguments.accept("streams") {
         let has_value = arguments.len() > 1;
         if has_value && arguments.accept("block") {
-            check_timeout(db, arguments)?;
-            arguments.next()?;
+            check_timeout(db, arguments.next()?)?;
             waits = true;
         } else if has_value && arguments.accept("count") {
             limit = count(&mut arguments)?;

@@ -178,10 +178,8 @@ impl Db<'_> {
 
     /// Ends a round that has written these keys.
     pub(super) fn end_notifications(&mut self, written: Vec<Written>) {
-        let (done, now) = (
-            std::mem::take(&mut self.notifications),
-            self.source.time.now,
-        );
+        let done = std::mem::take(&mut self.notifications);
+        let now = self.source.time.now;
         let (number, share) = (self.number, Share::of(self.partition));
         let notifier = self.notifier();
         notifier.classes = Some(done.classes);

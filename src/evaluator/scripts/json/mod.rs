@@ -81,7 +81,7 @@ pub(super) fn library(lua: &Lua, shared: &Arc<Shared>) -> mlua::Result<Table> {
     library.set("null", Value::NULL)?;
     library.set("_NAME", "cjson")?;
     library.set("_VERSION", "2.1.0")?;
-    let new = |lua: &Lua, _: MultiValue| library_of_its_own(lua);
+    let new = |lua: &Lua, _: MultiValue| self::library(lua, &Arc::default());
     library.set("new", lua.create_function(new)?)?;
     let add = |name: &str, function: fn(&Inputs<'_>, &Shared) -> mlua::Result<MultiValue>| {
         let shared = Arc::clone(shared);
@@ -156,10 +156,6 @@ pub(super) fn library(lua: &Lua, shared: &Arc<Shared>) -> mlua::Result<Table> {
         ]))
     })?;
     Ok(library)
-}
-
-fn library_of_its_own(lua: &Lua) -> mlua::Result<Table> {
-    library(lua, &Arc::default())
 }
 
 fn replace<T>(setting: &mut T, new: Option<T>) {

@@ -118,11 +118,9 @@ impl Group {
                 self.join();
             }
             Record::Consumer(name, seen) => {
-                self.name_bytes += if self.seen.contains_key(&name) {
-                    0
-                } else {
-                    name.len()
-                };
+                if !self.seen.contains_key(&name) {
+                    self.name_bytes += name.len();
+                }
                 self.seen.insert(name, seen);
             }
             Record::Pending(place, pending) => {
