@@ -154,12 +154,7 @@ impl Evaluate for Evaluator {
         let mut stopped = BTreeMap::new();
         let began = self.scripts.now();
         loop {
-            let mut db = Db::new(
-                partition,
-                (number, &round),
-                (cache, &mut self.scripts),
-                source,
-            );
+            let mut db = Db::new(partition, &round, cache, &mut self.scripts, source);
             let stop = match tasks::evaluate(&mut db, &round, &stopped, began) {
                 Ok(results) => {
                     self.expired_keys += db.swept_keys() as u64;

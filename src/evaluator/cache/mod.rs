@@ -91,7 +91,7 @@ pub(crate) struct ObjectCache {
     entries: LinkedHashMap<Bytes, Entry>,
     memory: Memory,
     /// The number of the current round.
-    number: u64,
+    pub(crate) number: u64,
     /// The number of the current [statement](Cache::begin_step).
     statement: u64,
     /// The store has the changes of the rounds up to this number.
@@ -322,10 +322,12 @@ impl ObjectCache {
     pub(crate) fn end_round(
         &mut self,
         mut written: Vec<Bytes>,
-        (cluster_version, life, sizes): (u16, Life, Sizes),
+        cluster_version: u16,
+        life: Life,
+        slice: usize,
         mut visit: impl FnMut(&Bytes, Option<&Object>, Option<(KeyUpdate, Life)>),
     ) {
-        if let Some((key, remove)) = self.jobs.removal_slice(sizes.slice) {
+        if let Some((key, remove)) = self.jobs.removal_slice(slice) {
             if let Some(entry) = self.entries.get_mut(&key) {
                 entry.written = self.number;
             }
@@ -349,7 +351,7 @@ impl ObjectCache {
                 continue;
             };
             (entry.is_in_round, entry.effects_bytes) = (false, 0);
-            let mut update = entry.object.take_update(self.time, (cluster_version, life));
+            let mut update = entry.object.take_update(self.time, cluster_version, life);
             self.memory.count(&key, entry);
             if entry.object.value().is_some() {
                 self.flushes.on_written(&key);

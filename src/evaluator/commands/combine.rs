@@ -144,7 +144,8 @@ impl<'a> Query<'a> {
     fn parse(
         db: &mut Db<'_>,
         mut arguments: Arguments<'a>,
-        (operation, form): (Operation, Form),
+        operation: Operation,
+        form: Form,
         name: &str,
     ) -> Result<Self> {
         let count = arguments.integer()?;
@@ -240,7 +241,7 @@ fn reply(
     operation: Operation,
     name: &str,
 ) -> Result<Reply> {
-    let query = Query::parse(db, arguments, (operation, Form::Replies), name)?;
+    let query = Query::parse(db, arguments, operation, Form::Replies, name)?;
     let has_scores = query.has_scores;
     let places = query.combine(db, operation)?;
     Ok(members(db, places, has_scores))
@@ -253,14 +254,14 @@ fn write(
     name: &'static str,
 ) -> Result<Reply> {
     let target = arguments.next()?;
-    let query = Query::parse(db, arguments, (operation, Form::Writes), name)?;
+    let query = Query::parse(db, arguments, operation, Form::Writes, name)?;
     let places = query.combine(db, operation)?;
     store(db, target, places.into_iter(), name)
 }
 
 fn zintercard(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let operation = Operation::Intersection;
-    let query = Query::parse(db, arguments, (operation, Form::Counts), "zintercard")?;
+    let query = Query::parse(db, arguments, operation, Form::Counts, "zintercard")?;
     let limit = if query.limit == 0 {
         usize::MAX
     } else {

@@ -172,7 +172,7 @@ fn hrandfield(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(hash) = db.read::<Hash>(key)? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    let chosen = choose(count, (hash.iter(), hash.len()), &mut rng, |rng| {
+    let chosen = choose(count, hash.iter(), hash.len(), &mut rng, |rng| {
         hash.random(rng)
     })?;
     let mut replies = Vec::new();

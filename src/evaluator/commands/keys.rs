@@ -101,7 +101,7 @@ fn copy(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             return Err(Error::SYNTAX);
         }
     }
-    let is_copied = copy_to(db, from, (database, to), target)?;
+    let is_copied = copy_to(db, from, database, to, target)?;
     if is_copied {
         in_database(db, database, |db| db.emit(Class::Generic, "copy_to", to));
     }
@@ -110,7 +110,7 @@ fn copy(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 
 fn move_key(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (key, database) = (arguments.next()?, arguments.database()?);
-    let is_moved = copy_to(db, key, (database, key), Target::New)? && db.delete(key)?;
+    let is_moved = copy_to(db, key, database, key, Target::New)? && db.delete(key)?;
     if is_moved {
         db.emit(Class::Generic, "move_from", key);
         in_database(db, database, |db| db.emit(Class::Generic, "move_to", key));
@@ -122,7 +122,8 @@ fn move_key(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 fn copy_to(
     db: &mut Db<'_>,
     from: &Bytes,
-    (database, to): (u8, &Bytes),
+    database: u8,
+    to: &Bytes,
     target: Target,
 ) -> Result<bool> {
     if from == to && database == db.database() {

@@ -171,7 +171,7 @@ fn lindex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 /// The indexes of an element among the first `limit` items, counted from an end.
-fn find(list: &List, element: &Bytes, (from, limit): (End, usize)) -> impl Iterator<Item = usize> {
+fn find(list: &List, element: &Bytes, from: End, limit: usize) -> impl Iterator<Item = usize> {
     let (len, mut items) = (list.len(), list.iter());
     (0..len.min(limit)).filter_map(move |step| {
         let (index, item) = match from {
@@ -208,7 +208,7 @@ fn lpos(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let skipped = rank.checked_abs().map_or(0, |rank| rank - 1);
         let skipped = usize::try_from(skipped).unwrap_or(usize::MAX);
         let from = if rank > 0 { Left } else { Right };
-        let all = find(list, element, (from, or_all(compared)));
+        let all = find(list, element, from, or_all(compared));
         found.extend(all.skip(skipped).take(or_all(count.unwrap_or(1))));
     }
     let mut found = found.into_iter().map(Reply::count);
@@ -245,7 +245,7 @@ fn linsert(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(list) = db.edit::<List>(key)? else {
         return Ok(Reply::ZERO);
     };
-    let Some(index) = find(list, pivot, (Left, usize::MAX)).next() else {
+    let Some(index) = find(list, pivot, Left, usize::MAX).next() else {
         return Ok(Reply::Integer(-1));
     };
     list.insert(index + distance, value.clone(), author);
@@ -264,9 +264,7 @@ fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         0 => usize::MAX,
         _ => usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX),
     };
-    let mut found: Vec<usize> = find(list, element, (from, usize::MAX))
-        .take(limit)
-        .collect();
+    let mut found: Vec<usize> = find(list, element, from, usize::MAX).take(limit).collect();
     found.sort_unstable();
     if found.len() == list.len() {
         db.remove_all(key)?;

@@ -33,7 +33,8 @@ pub(super) fn random_options(mut arguments: Arguments<'_>, option: &str) -> Resu
 /// Chooses some of `all`, of which there are `len`.
 pub(super) fn choose<T: Ord>(
     count: i64,
-    (all, len): (impl Iterator<Item = T>, usize),
+    all: impl Iterator<Item = T>,
+    len: usize,
     rng: &mut fastrand::Rng,
     random: impl Fn(&mut fastrand::Rng) -> Option<T>,
 ) -> Result<Vec<T>> {

@@ -135,7 +135,7 @@ fn srandmember(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(set) = db.read::<Set>(key)? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    let chosen = choose(count, (set.iter(), set.len()), &mut rng, |rng| {
+    let chosen = choose(count, set.iter(), set.len(), &mut rng, |rng| {
         set.random(rng)
     })?;
     Ok(Reply::bulks(chosen.into_iter().cloned()))

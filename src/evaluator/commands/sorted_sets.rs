@@ -287,8 +287,8 @@ fn zrandmember(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(set) = db.read::<SortedSet>(key)? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    let all = (set.order().iter().cloned(), set.len());
-    let chosen = choose(count, all, &mut rng, |rng| set.random(rng))?;
+    let all = set.order().iter().cloned();
+    let chosen = choose(count, all, set.len(), &mut rng, |rng| set.random(rng))?;
     Ok(members(db, chosen, has_scores))
 }
 

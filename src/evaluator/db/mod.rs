@@ -15,7 +15,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluated, Evaluation, Reply, Wanted,
 };
-use sterna_core::state::{KeyType, Life};
+use sterna_core::state::{KeyType, KeyUpdate, Life};
 use sterna_core::{
     Element, Eviction, Feature, PartitionId, RegionId, Timestamp, TrimRange, Wall, Write, WriteOp,
 };
@@ -50,8 +50,6 @@ pub(crate) enum Waiting {
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Db<'a> {
     partition: PartitionId,
-    /// The number of the round.
-    number: u64,
     source: Source<'a>,
     cache: &'a mut ObjectCache,
     pub(crate) scripts: &'a mut Scripts,
@@ -101,13 +99,14 @@ pub(crate) struct Db<'a> {
 impl<'a> Db<'a> {
     pub(crate) fn new(
         partition: PartitionId,
-        (number, round): (u64, &EvalRound),
-        (cache, scripts): (&'a mut ObjectCache, &'a mut Scripts),
+        round: &EvalRound,
+        cache: &'a mut ObjectCache,
+        scripts: &'a mut Scripts,
         source: Source<'a>,
     ) -> Self {
+        let author = Author::new(round.region, round.time.now, cache.number);
         Self {
             partition,
-            number,
             source,
             cache,
             scripts,
@@ -120,7 +119,7 @@ impl<'a> Db<'a> {
                 ..Life::default()
             },
             region: round.region,
-            author: Author::new(round.region, round.time.now, number),
+            author,
             rng: fastrand::Rng::with_seed(round.time.now.0),
             is_space_low: round.is_space_low,
             key_bytes_max: round.key_bytes_max,
@@ -425,7 +424,7 @@ impl<'a> Db<'a> {
         {
             self.cache
                 .jobs
-                .add_removal(self.number, self.stored(key), elements);
+                .add_removal(self.cache.number, self.stored(key), elements);
         } else {
             object.remove_stored(elements);
         }
@@ -606,8 +605,8 @@ impl<'a> Db<'a> {
         });
         writes.extend(flushes);
         let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
-        let rules = (self.cluster_version, self.life, self.source.sizes);
-        self.cache.end_round(swept, rules, |key, object, update| {
+        let (version, life, slice) = (self.cluster_version, self.life, self.source.sizes.slice);
+        let visit = |key: &Bytes, object: Option<&Object>, update: Option<(KeyUpdate, Life)>| {
             let takeable = object
                 .zip(update.as_ref())
                 .and_then(|(object, (update, _))| object.takeable(update));
@@ -622,12 +621,10 @@ impl<'a> Db<'a> {
                     expires: object.expires(),
                 });
             }
-            writes.extend(
-                update.map(|(update, life)| {
-                    update.into_write(key.clone(), life, self.cluster_version)
-                }),
-            );
-        });
+            writes
+                .extend(update.map(|(update, life)| update.into_write(key.clone(), life, version)));
+        };
+        self.cache.end_round(swept, version, life, slice, visit);
         self.end_notifications(written);
         Evaluation {
             results,

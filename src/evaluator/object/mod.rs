@@ -284,7 +284,8 @@ impl Object {
     pub(crate) fn take_update(
         &mut self,
         time: KeyTime,
-        (cluster_version, life): (u16, Life),
+        cluster_version: u16,
+        life: Life,
     ) -> Option<(KeyUpdate, Life)> {
         let (elements, trimmed) = (self.take_change(), std::mem::take(&mut self.trimmed));
         self.deleted_type = None;

@@ -180,7 +180,7 @@ impl Db<'_> {
     pub(super) fn end_notifications(&mut self, written: Vec<Written>) {
         let done = std::mem::take(&mut self.notifications);
         let now = self.source.time.now;
-        let (number, share) = (self.number, Share::of(self.partition));
+        let (number, share) = (self.cache.number, Share::of(self.partition));
         let notifier = self.notifier();
         notifier.classes = Some(done.classes);
         notifier.changed.clear();

@@ -80,7 +80,11 @@ fn first_match(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result
 fn next_match(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result<Vec<Value>> {
     let from = usize::try_from(inputs.integer(3)?).unwrap_or(usize::MAX);
     let mut matcher = Matcher::new(inputs.lua, text);
-    let Some(found) = search(&mut matcher, from, (Anchor::None, until_zero(pattern)))? else {
+    let pattern = Pattern {
+        text: until_zero(pattern),
+        is_anchored: false,
+    };
+    let Some(found) = search(&mut matcher, from, pattern)? else {
         return Ok(Vec::new());
     };
     let mut results = vec![number(found.end + usize::from(found.is_empty()))];
@@ -97,8 +101,8 @@ fn replace(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result<Vec
         }
         _ => return Err(inputs.error(3, "string/function/table expected")),
     };
-    let (anchor, pattern) = anchored(pattern);
-    let limit = if anchor == Anchor::Start {
+    let pattern = anchored(pattern);
+    let limit = if pattern.is_anchored {
         limit.min(1)
     } else {
         limit
@@ -106,10 +110,10 @@ fn replace(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result<Vec
     let mut matcher = Matcher::new(inputs.lua, text);
     let (mut out, mut copied, mut from, mut count) = (Vec::new(), 0, 0, 0);
     while count < limit
-        && let Some(found) = search(&mut matcher, from, (anchor, pattern))?
+        && let Some(found) = search(&mut matcher, from, pattern)?
     {
         out.extend(text.get(copied..found.start).unwrap_or_default());
-        append_replacement(inputs.lua, &mut matcher, (&found, &with), &mut out)?;
+        append_replacement(inputs.lua, &mut matcher, &found, &with, &mut out)?;
         (copied, from) = (found.end, found.end + usize::from(found.is_empty()));
         count += 1;
     }
@@ -121,12 +125,13 @@ fn replace(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result<Vec
 fn append_replacement(
     lua: &Lua,
     matcher: &mut Matcher<'_>,
-    (found, with): (&Range<usize>, &Value),
+    found: &Range<usize>,
+    with: &Value,
     out: &mut Vec<u8>,
 ) -> mlua::Result<()> {
     let whole = matcher.text.get(found.clone()).unwrap_or_default();
     let value = match with {
-        Value::String(template) => return expand(lua, matcher, (found, template), out),
+        Value::String(template) => return expand(lua, matcher, found, template, out),
         Value::Function(function) => call(lua, function, captures(lua, matcher, found)?)?,
         Value::Table(table) => table.get(capture(lua, matcher, found, 0)?)?,
         _ => Value::Nil,
@@ -141,7 +146,8 @@ fn append_replacement(
 fn expand(
     lua: &Lua,
     matcher: &mut Matcher<'_>,
-    (found, template): (&Range<usize>, &LuaString),
+    found: &Range<usize>,
+    template: &LuaString,
     out: &mut Vec<u8>,
 ) -> mlua::Result<()> {
     let (text, template) = (matcher.text, template.as_bytes());
@@ -194,18 +200,18 @@ fn call(lua: &Lua, function: &Function, arguments: Vec<Value>) -> mlua::Result<V
     })
 }
 
-/// Where a pattern may match.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Anchor {
-    None,
-    /// Only where the search begins.
-    Start,
+/// A pattern without its leading `^`.
+#[derive(Clone, Copy)]
+struct Pattern<'a> {
+    text: &'a [u8],
+    /// Whether it matches only where the search begins.
+    is_anchored: bool,
 }
 
-fn anchored(pattern: &[u8]) -> (Anchor, &[u8]) {
-    match until_zero(pattern) {
-        [b'^', rest @ ..] => (Anchor::Start, rest),
-        pattern => (Anchor::None, pattern),
+fn anchored(pattern: &[u8]) -> Pattern<'_> {
+    Pattern {
+        text: until_zero(pattern.strip_prefix(b"^").unwrap_or(pattern)),
+        is_anchored: pattern.starts_with(b"^"),
     }
 }
 
@@ -230,14 +236,12 @@ fn start(inputs: &Inputs<'_>, text: &[u8]) -> mlua::Result<usize> {
 fn search(
     matcher: &mut Matcher<'_>,
     from: usize,
-    (anchor, pattern): (Anchor, &[u8]),
+    pattern: Pattern<'_>,
 ) -> mlua::Result<Option<Range<usize>>> {
-    let last = match anchor {
-        Anchor::None => matcher.text.len(),
-        Anchor::Start => from,
-    };
+    let len = matcher.text.len();
+    let last = if pattern.is_anchored { from } else { len };
     for at in from..=last {
-        if let Some(end) = matcher.match_at(at, pattern)? {
+        if let Some(end) = matcher.match_at(at, pattern.text)? {
             return Ok(Some(at..end));
         }
     }
