@@ -17,6 +17,8 @@ mod requests;
 mod scripts;
 mod sizes;
 mod tasks;
+#[cfg(test)]
+mod testing;
 mod types;
 
 use std::collections::BTreeMap;

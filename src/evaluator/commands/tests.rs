@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use sterna_core::Wall;
 use sterna_core::evaluation::{
-    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Statement, Task,
-    TaskOutcome,
+    Access, CommandBatch, EvalRound, Evaluated, Evaluation, Statement, Task, TaskOutcome,
 };
 use sterna_core::state::KeyTime;
-use sterna_core::{KeyspaceId, Memory, PartitionId, RegionId, Wall};
 use sterna_wire::resp::encode_all;
 
 use super::{Keys, all, find};
+use crate::testing::{alone, batch, on_empty_store, round_of};
 use crate::{Evaluator, keys};
 
 /// The longest key, member and value.
@@ -74,14 +74,6 @@ fn commands(text: &str) -> Vec<Command> {
     text.split('|').map(command).collect()
 }
 
-fn alone(command: Command) -> Statement {
-    Statement {
-        database: 0,
-        watched: None,
-        commands: vec![command],
-    }
-}
-
 fn pipeline(text: &str) -> Vec<Statement> {
     commands(text).into_iter().map(alone).collect()
 }
@@ -109,51 +101,29 @@ fn with_prefix() -> Access {
 }
 
 fn round(access: &Access, statements: Vec<Statement>) -> EvalRound {
-    let batch = |access: &Access, statements: Vec<Statement>| {
-        Task::commands(CommandBatch {
-            protocol: 2,
-            access: access.clone(),
-            may_wait: false,
-            statements: statements.into(),
-        })
+    let setup = batch(pipeline(SETUP));
+    let batch = CommandBatch {
+        access: access.clone(),
+        ..batch(statements)
     };
     EvalRound {
-        region: RegionId(1),
-        tasks: vec![
-            batch(&Access::default(), pipeline(SETUP)),
-            batch(access, statements),
-        ],
-        cluster_version: sterna_core::CLUSTER_VERSION,
         time: KeyTime {
             now: Wall(1_000_000),
             closed: Wall(0),
         },
-        changed: None,
-        applied: 0,
-        cancelled: Vec::new(),
-        first_deadline: Wall(0),
-        sweep: None,
-        is_alone: false,
-        is_space_low: false,
-        cache: sterna_core::evaluation::EvictionWork::default(),
         key_bytes_max: BYTES_MAX,
         value_bytes_max: BYTES_MAX,
-        effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
+        ..round_of([setup, batch].map(Task::commands).into())
     }
 }
 
 /// Returns the replies of the last command batch, and all effects.
 fn evaluate(round: EvalRound) -> (String, Evaluation) {
-    let partition = PartitionId {
-        keyspace: KeyspaceId(1),
-        index: PartitionId::ONLY,
-    };
-    let outcome = Evaluator::default().evaluate(partition, 1, round, &Memory::default());
-    let mut effects = outcome.unwrap().evaluation().unwrap();
+    let mut effects = on_empty_store(&mut Evaluator::default(), round);
     let Some(Evaluated::Done(TaskOutcome::Replies(replies))) =
         std::mem::take(&mut effects.results).pop()
     else {
-        panic!("a program has no replies");
+        panic!("a command batch has no replies");
     };
     (
         String::from_utf8_lossy(&encode_all(&replies, 2)).replace("\r\n", "|"),
@@ -411,4 +381,14 @@ fn every_write_emits_an_event() {
     let writes = commands(SAMPLES).into_iter().filter(is_write);
     let silent: Vec<_> = writes.filter(is_silent).map(|it| it[0].clone()).collect();
     assert_eq!(silent, ["flushall", "flushdb", "xack"]);
+}
+
+#[test]
+fn values_do_not_keep_the_request_buffer_alive() {
+    let buffer = Bytes::from(b"SET key value and much more".to_vec());
+    let command = [0..3, 4..7, 8..13].map(|word| buffer.slice(word));
+    let round = round_of(vec![Task::commands(batch([alone(command.into())]))]);
+    let mut evaluator = Evaluator::default();
+    assert_eq!(on_empty_store(&mut evaluator, round).writes.len(), 1);
+    assert!(buffer.is_unique());
 }

@@ -3,14 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use sterna_core::evaluation::{
-    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Statement, Task,
-    TaskOutcome,
-};
-use sterna_core::state::KeyTime;
-use sterna_core::{CLUSTER_VERSION, KeyspaceId, Memory, PartitionId, RegionId, Time};
+use sterna_core::Time;
+use sterna_core::evaluation::{CommandBatch, EvalRound, Evaluated, Evaluation, Task, TaskOutcome};
 
 use crate::Evaluator;
+use crate::testing::{alone, batch, on_empty_store, round_of};
 
 /// Makes a table with few items, and a length of 671 million.
 const GAPS: &str = "local t = 'return { 1, 2, 3, 4' for i = 0, 27 do t = t .. ', [5 * 2 ^ ' .. i .. '] = 1' end \
@@ -24,43 +21,17 @@ fn evaluate(evaluator: &mut Evaluator, commands: &[&[&str]]) -> Evaluation {
 
 fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Evaluation {
     let argument = |text: &&str| Bytes::copy_from_slice(text.as_bytes());
-    let statement = |command: &&[&str]| Statement {
-        database: 0,
-        watched: None,
-        commands: vec![command.iter().map(argument).collect()],
-    };
-    let tasks = pipelines.iter().map(|commands| CommandBatch {
-        protocol: 2,
-        access: Access::default(),
+    let statement = |command: &&[&str]| alone(command.iter().map(argument).collect());
+    let batches = pipelines.iter().map(|commands| CommandBatch {
         may_wait: true,
-        statements: commands.iter().map(statement).collect(),
+        ..batch(commands.iter().map(statement))
     });
     let round = EvalRound {
-        region: RegionId(1),
-        tasks: tasks.map(Task::Legacy).collect(),
-        cluster_version: CLUSTER_VERSION,
-        time: KeyTime::default(),
-        changed: None,
-        applied: 0,
-        cancelled: Vec::new(),
-        first_deadline: sterna_core::Wall(0),
-        sweep: None,
-        is_alone: false,
-        is_space_low: false,
-        cache: sterna_core::evaluation::EvictionWork::default(),
         key_bytes_max: 1000,
         value_bytes_max: 1 << 26,
-        effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
+        ..round_of(batches.map(Task::Legacy).collect())
     };
-    let partition = PartitionId {
-        keyspace: KeyspaceId(1),
-        index: PartitionId::ONLY,
-    };
-    evaluator
-        .evaluate(partition, 1, round, &Memory::default())
-        .unwrap()
-        .evaluation()
-        .unwrap()
+    on_empty_store(evaluator, round)
 }
 
 /// The reply to each command.

@@ -2,22 +2,16 @@
 
 use bytes::Bytes;
 use sterna_consensus::Position;
-use sterna_core::evaluation::{
-    Access, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, KeyRequest, KeyWrite,
-    Statement, Task,
-};
+use sterna_core::evaluation::{EvalRound, Evaluate as _, KeyRequest, KeyWrite, Task};
 use sterna_core::state::{KeyTime, Records, Sweepable};
 use sterna_core::{
-    CLUSTER_VERSION, Command, KeyspaceId, Memory, Origin, PageQuery, PartitionId, RecordKey,
-    RegionId, Reply, Rules, StateMachine, Timestamp, Wall, Write, WriteOp,
+    CLUSTER_VERSION, Command, Memory, Origin, PageQuery, RecordKey, RegionId, Reply, Rules,
+    StateMachine, Timestamp, Wall, Write, WriteOp,
 };
 
 use crate::Evaluator;
+use crate::testing::{PARTITION, alone, batch, round_of};
 
-const PARTITION: PartitionId = PartitionId {
-    keyspace: KeyspaceId(1),
-    index: PartitionId::ONLY,
-};
 const RULES: Rules = Rules {
     has_siblings: false,
     siblings_max: 1,
@@ -81,26 +75,18 @@ impl Region {
         let now = Wall(self.now_ms * 1000);
         let round = EvalRound {
             region: self.origin.region,
-            tasks: vec![task],
-            cluster_version: CLUSTER_VERSION,
             time: KeyTime {
                 now,
                 closed: Wall(0),
             },
             changed: self.changed.replace(Vec::new()),
             applied: self.applied,
-            cancelled: Vec::new(),
-            first_deadline: Wall(0),
             sweep: self.sweeps.then(|| Sweepable {
                 deadlines: Wall(0)..=now,
                 stable: self.machine.state().coverage.applied.clone(),
             }),
-            is_alone: false,
-            is_space_low: false,
-            cache: sterna_core::evaluation::EvictionWork::default(),
             key_bytes_max: 1 << 13,
-            value_bytes_max: 100,
-            effects_bytes_max: EFFECTS_BYTES_MAX,
+            ..round_of(vec![task])
         };
         self.rounds += 1;
         let outcome = (self.evaluator).evaluate(PARTITION, self.rounds, round, &self.store);
@@ -163,17 +149,8 @@ impl Region {
 }
 
 fn pipeline(commands: &str) -> Task {
-    let statement = |command: &str| Statement {
-        database: 0,
-        watched: None,
-        commands: vec![command.split(' ').map(|it| it.to_owned().into()).collect()],
-    };
-    Task::commands(CommandBatch {
-        protocol: 2,
-        access: Access::default(),
-        may_wait: false,
-        statements: commands.split('|').map(statement).collect(),
-    })
+    let words = |command: &str| command.split(' ').map(|it| it.to_owned().into()).collect();
+    Task::commands(batch(commands.split('|').map(words).map(alone)))
 }
 
 const NONE: [&str; 0] = [];
