@@ -4,22 +4,22 @@ use bytes::Bytes;
 use sterna_core::StoreError;
 use sterna_core::evaluation::{Awaited, Wanted};
 
-/// The result of a command, or of an element of one.
+/// The result of a command, or of a part of one.
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// Why a command has no result.
 #[derive(Clone, Debug)]
 pub(crate) enum Error {
-    /// The client gets this error: a word that command batches know, such as `ERR`, and a text.
+    /// An error reply: a code such as `ERR`, and a message.
     Reply(Bytes),
-    /// The same, because of a limit or permission that Redis does not have. The command has changed nothing, and a transaction or script
-    /// that fails with it must not, either.
+    /// An error reply caused by a limit or permission that Redis does not have. The command has changed nothing, and a transaction or
+    /// script that fails with it must not, either.
     Refused(Bytes),
-    /// There is nothing to take from these keys.
+    /// The command blocks on these keys.
     Wait(Vec<Bytes>, Wanted),
-    /// The command has done an element of its work, and goes on when its client sends it again.
+    /// The command has done a part of its work, and continues when it is sent again.
     Again,
-    /// The command must be evaluated again after this.
+    /// The command must be evaluated again after the awaited event.
     Deferred(Awaited),
     /// The client gets this error, and nothing that its command or transaction has changed is written.
     Stopped(Bytes),
@@ -28,7 +28,7 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// The refusal of a step that would change more than so many bytes.
+    /// The error for a statement that would change more than `bytes_max`.
     pub(crate) fn effects_too_large(bytes_max: usize) -> Self {
         let text = format!(
             "ERR the commands would change too much at once, more than {} MiB: nothing was written; use several smaller ones",
@@ -52,7 +52,6 @@ impl Error {
         Self::Reply(Bytes::from_static(text.as_bytes()))
     }
 
-    /// See [`Error::Refused`].
     pub(crate) fn refused(text: impl Into<Bytes>) -> Self {
         Self::Refused(text.into())
     }

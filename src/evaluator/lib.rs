@@ -1,10 +1,10 @@
-//! Evaluates Redis commands on the state of a partition, without I/O.
+//! Internal to the Sterna server: evaluates Redis commands on the state of a partition, without I/O.
 //!
-//! [`Evaluator`] keeps the objects that were used last in memory. Commands read and change these. In the end, what has changed becomes
+//! [`Evaluator`] keeps the most recently used objects in memory. Commands read and change these. In the end, what has changed becomes
 //! one [`KeyUpdate`](sterna_core::state::KeyUpdate) for each key, which the partition's leader writes to its log.
 //!
-//! No client waits for the size of another's key: a command batch that needs much of a large key is *deferred*, and each of the next rounds
-//! loads a slice of that key.
+//! A large key does not stall other clients: a command batch that needs much of it is *deferred*, and each of the next rounds loads a slice
+//! of that key.
 
 mod cache;
 mod commands;
@@ -51,12 +51,11 @@ pub use sterna_core::evaluation::Reply;
 
 /// The reply to a statement must fit into a message.
 const REPLY_BYTES_MAX: usize = 14 << 20;
-/// The refusal.
 const REPLY_TOO_LARGE: Error = Error::Stopped(Bytes::from_static(
     b"ERR the reply would take more than 14 MiB: nothing was written; ask for less at once",
 ));
 
-/// Evaluates command batches, and remembers what it has read.
+/// Evaluates rounds, and caches the keys that it has read.
 #[derive(Debug, Default)]
 pub struct Evaluator {
     caches: BTreeMap<PartitionId, ObjectCache>,
@@ -69,7 +68,7 @@ pub struct Evaluator {
 pub type Clock = fn() -> Time;
 
 impl Evaluator {
-    /// One that also limits the time of scripts. The default counts only their instructions, so that simulations repeat.
+    /// An evaluator that also limits the run time of scripts. The default counts only instructions, so that simulations are deterministic.
     pub fn with_clock(clock: Clock) -> Self {
         Self {
             scripts: Scripts::new(Some(clock)),
@@ -77,7 +76,7 @@ impl Evaluator {
         }
     }
 
-    /// The same with other sizes.
+    /// Replaces the default sizes.
     #[must_use]
     pub fn with_sizes(self, sizes: Sizes) -> Self {
         Self { sizes, ..self }
@@ -88,19 +87,19 @@ impl Evaluator {
         self.sizes = self.sizes.with_cache(bytes);
     }
 
-    /// Gives up all that it remembers of a partition, for another thread to free. The next round of that partition must not rely on
-    /// earlier ones: see [`EvalRound::changed`].
+    /// Removes the cache of a partition, for another thread to free. The next round of that partition must not rely on earlier ones: see
+    /// [`EvalRound::changed`].
     pub fn forget(&mut self, partition: PartitionId) -> Discarded {
         let cache = self.caches.remove(&partition).into_iter();
         cache.map(|cache| Box::new(cache) as _).collect()
     }
 
-    /// The memory of the keys that it remembers, in bytes.
+    /// The memory that the cached keys take.
     pub fn cached_bytes(&self) -> usize {
         self.caches.values().map(ObjectCache::bytes).sum()
     }
 
-    /// How many expired keys it has deleted.
+    /// How many expired keys this evaluator has deleted.
     pub fn expired_keys(&self) -> u64 {
         self.expired_keys
     }
@@ -111,7 +110,7 @@ impl Evaluator {
         caches.flat_map(ObjectCache::take_discarded).collect()
     }
 
-    /// Makes room between two rounds, first in the partition with the key that was not used for longest.
+    /// Shrinks the caches between rounds, starting with the partition that has the least recently used key.
     fn evict(&mut self) {
         let mut excess = self.cached_bytes().saturating_sub(self.sizes.cache_bytes);
         if excess > 0 {
@@ -152,7 +151,7 @@ impl Evaluate for Evaluator {
             sizes: self.sizes,
         };
         cache.schedule(&round, &source)?;
-        // The round is evaluated again without what was stopped, so that has changed nothing.
+        // To abort a statement, undo the round and evaluate it again without that statement.
         let mut stopped = BTreeMap::new();
         let began = self.scripts.now();
         loop {

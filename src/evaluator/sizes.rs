@@ -2,27 +2,27 @@
 
 use sterna_core::PartitionId;
 
-/// See the module. A record counts once more for each KiB.
+/// The evaluator's thresholds. In numbers of records, a record counts once more for each KiB.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sizes {
     /// The memory for the keys of all partitions.
     pub(crate) cache_bytes: usize,
-    /// A key with at most so many records is always read as a whole.
+    /// A key with at most this many records is always read as a whole.
     pub(crate) small: usize,
-    /// A command reads at most so many records of a key. Then it is deferred, and a job loads the key.
+    /// A command reads at most this many records of a key. Then it is deferred, and a job loads the key.
     pub(crate) large: usize,
-    /// So many records are loaded or removed in one slice of a job.
+    /// This many records are loaded or removed in one slice of a job.
     pub(crate) slice: usize,
     /// A command that removes more records leaves them to a job.
     pub(crate) bulk: usize,
     /// A trim of more items or entries may be written as one record.
     pub(crate) trim: usize,
-    /// A pipeline that has begun goes on until its round changes so many bytes. The rest costs its client another commit.
+    /// A pipeline that has begun continues until its round changes this many bytes. The rest costs its client another commit.
     pub(crate) pipeline_bytes: usize,
 }
 
 impl Sizes {
-    /// The usual ones. A slice takes about 5 ms.
+    /// The sizes for production. A slice takes about 5 ms.
     pub const DEFAULT: Self = Self {
         cache_bytes: 256 << 20,
         small: 64,
@@ -55,7 +55,7 @@ impl Sizes {
         self.cache_bytes
     }
 
-    /// The same with this memory for keys.
+    /// Replaces the memory limit for keys.
     #[must_use]
     pub fn with_cache(self, cache_bytes: usize) -> Self {
         Self {
@@ -71,8 +71,8 @@ impl Default for Sizes {
     }
 }
 
-/// A partition's element of the limits on what is remembered beside keys. All partitions of a keyspace together get at most four times
-/// as much as one alone. The default is all of it.
+/// A partition's share of the memory limits for watched and expired keys. All partitions of a keyspace together get at most four times as
+/// much as a single one. The default is the whole limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Share {
     /// How often the limits are halved.

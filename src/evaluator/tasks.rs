@@ -1,4 +1,4 @@
-//! Evaluates the command batches and requests of a round, one after the other.
+//! Evaluates the tasks of a round in order: command batches and HTTP requests.
 
 use std::collections::BTreeMap;
 
@@ -14,35 +14,35 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE, commands, requests};
 
-/// A round gets no further command batches if its effects are larger than those that a statement may have, divided by this.
+/// A round takes no further tasks once its effects exceed a statement's limit divided by this.
 const EFFECTS_FULL_DIVISOR: usize = 12;
-/// Nor does one that has read so many records.
+/// A round takes no further tasks after reading this many records.
 const RECORDS_READ_FULL: usize = 4_096;
-/// Nor does one that has taken so long. Changes of other regions wait for it.
+/// A round takes no further tasks after this time, because changes from other regions wait for it.
 const ROUND_TIME_FULL: Duration = Duration::from_secs(1);
-/// A command batch with replies of this size, in bytes, does no further statements.
+/// A command batch runs no further statements once its replies reach this size.
 const REPLY_BYTES_FULL: usize = 1 << 20;
 
-/// Something that must not have any effect, although it may have changed objects.
+/// Aborts a task or statement that may have changed objects, but must have no effect.
 pub(crate) struct Stop {
-    /// The number of the command batch in its round.
+    /// The index of the task in its round.
     pub(crate) batch: usize,
-    /// The number of the statement, unless the statements exceed a limit together.
+    /// The index of the statement. `None` if the statements exceed a limit together.
     pub(crate) statement: Option<usize>,
     pub(crate) error: Error,
 }
 
-/// The statements of a command batch that were stopped, with their errors.
+/// The aborted statements of a task, with their errors.
 #[derive(Default)]
 pub(crate) struct Stopped {
     pub(crate) statements: BTreeMap<usize, Bytes>,
-    /// The error for all other statements, if the command batch was stopped as a whole.
+    /// The error for all other statements, if the whole command batch was aborted.
     pub(crate) all: Option<Bytes>,
     /// The statement that was deferred after something had changed, and what it waits for.
     pub(crate) deferred: Option<(usize, Awaited)>,
 }
 
-/// Evaluates the tasks of a round that has begun at this time, without the statements that were stopped.
+/// Evaluates the tasks of a round, and skips the statements that earlier attempts have aborted.
 pub(crate) fn evaluate(
     db: &mut Db<'_>,
     round: &EvalRound,
@@ -60,7 +60,7 @@ pub(crate) fn evaluate(
         db.sweep(sweepable).map_err(stop)?;
     }
     db.evict(&round.cache.victims).map_err(stop)?;
-    // The first command batch gets its reply, and so does one that was stopped, however long that took.
+    // The first task and all aborted tasks get their replies, however long the round has taken.
     let last_stopped = stopped.last_key_value().map_or(0, |(index, _)| *index);
     let not_stopped = Stopped::default();
     for (number, task) in round.tasks.iter().enumerate() {
@@ -89,7 +89,7 @@ pub(crate) fn evaluate(
 
 /// The evaluation of one task.
 struct Run<'a> {
-    /// Its number in the round.
+    /// The index of the task in its round.
     number: usize,
     stopped: &'a Stopped,
     full_at: Time,
@@ -163,7 +163,7 @@ impl Run<'_> {
         Ok(Evaluated::Done(TaskOutcome::Resp(out.freeze())))
     }
 
-    /// The reply to a statement, or why it has none yet. If it is deferred, what has happened since `kept` changes must be undone.
+    /// The reply to a statement, or why it has none yet. A deferral needs an undo unless [`Db::changes`] still equals `kept`.
     fn statement(
         &self,
         db: &mut Db<'_>,

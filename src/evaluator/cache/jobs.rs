@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::object::{Need, Source};
 use crate::types::value::removal_bytes;
 
-/// While an older load runs, a key gets slices until it takes this element of the cache.
+/// While an older load runs, a key gets slices only until it fills the cache size divided by this.
 const SMALL_LOAD_DIVISOR: usize = 64;
 /// The keys in a slice of a sweep. The writer needs a few milliseconds for them.
 const SWEPT_KEYS: usize = 256;
@@ -23,7 +23,7 @@ const SWEPT_KEYS: usize = 256;
 enum Work {
     Load(Load),
     Removal(Removal),
-    /// With the last expired key that it has looked at.
+    /// Holds the last expired key that the sweep examined.
     Sweep(Option<Deadline>),
 }
 
@@ -33,16 +33,16 @@ struct Load {
     number: u64,
     key: Bytes,
     need: Need,
-    /// The keys of its command or transaction. They stay in memory, or one with several large keys might never have all.
+    /// The keys of the deferred statement. They stay in memory, or a statement with several large keys might never have all at once.
     pinned: BTreeSet<Bytes>,
 }
 
-/// Elements of a key that are gone in memory, and not yet in the log. Until they are, nobody may use the key.
+/// Elements that are removed in memory, but not yet in the log. Their key is locked until the log has the whole removal.
 #[derive(Debug)]
 struct Removal {
     key: Bytes,
     elements: VecDeque<Element>,
-    /// The number of the round that has left them.
+    /// The round that created this job.
     round: u64,
 }
 
@@ -59,19 +59,19 @@ impl Work {
 /// The jobs of a partition.
 #[derive(Debug, Default)]
 pub(crate) struct JobQueue {
-    /// The one that has had the last slice is at the back.
+    /// The job that ran last is at the back.
     queue: VecDeque<Work>,
     /// The job whose slice the current round does.
     turn: Option<Job>,
-    /// The last round with a slice that writes. The next one follows when that is applied, or clients would wait for many.
+    /// The last round whose slice wrote. The next such slice waits until that round is applied, so that clients never wait for several.
     written_at: u64,
     /// The number of the last load.
     loads: u64,
     /// The load that the current round has finished.
     loaded: Option<Load>,
-    /// Removals join the queue when their round ends, because that may be undone.
+    /// Removals join the queue only when their round ends, because the round may be undone.
     new_removals: Vec<Removal>,
-    /// The keys that clients have written since the sweep last went on.
+    /// How many keys clients have written since the sweep last ran.
     written_keys: usize,
 }
 
@@ -84,7 +84,6 @@ impl JobQueue {
         };
     }
 
-    /// The jobs that are left.
     pub(crate) fn unfinished(&self) -> Jobs {
         Jobs(self.queue.iter().map(Work::job).collect())
     }
@@ -112,7 +111,7 @@ impl JobQueue {
         })
     }
 
-    /// The keys with removals of earlier rounds.
+    /// The keys that are locked by removals from earlier rounds.
     pub(crate) fn locked(&self) -> impl Iterator<Item = &Bytes> {
         self.removals().map(|removal| &removal.key)
     }
@@ -134,7 +133,7 @@ impl JobQueue {
             .collect()
     }
 
-    /// Has a key loaded for a command that also uses these keys.
+    /// Queues a load of `key`, and pins the other keys that its statement has `used`.
     pub(super) fn add_load(
         &mut self,
         key: &Bytes,
@@ -160,7 +159,7 @@ impl JobQueue {
         Job::Load(self.loads)
     }
 
-    /// Has elements removed that the round with this number has cut from a key.
+    /// Queues the removal of elements that `round` has cut from a key.
     pub(crate) fn add_removal(&mut self, round: u64, key: Bytes, elements: Vec<Element>) {
         assert!(
             self.locked().all(|locked| *locked != key),
@@ -179,13 +178,13 @@ impl JobQueue {
         !self.new_removals.is_empty()
     }
 
-    /// Takes back the removals of the current round.
+    /// Cancels the current round's removals from a key, and returns their elements.
     pub(super) fn undo(&mut self, key: &Bytes) -> Vec<Element> {
         let undone = self.new_removals.extract_if(.., |it| it.key == key);
         undone.flat_map(|removal| removal.elements).collect()
     }
 
-    /// The current round writes a key. An element that it has written again must be removed before that, and not later.
+    /// Records a write to a key. If it rewrites an element that awaits removal, the removal moves into `change`, so that it comes first.
     pub(super) fn on_written(&mut self, key: &Bytes, change: &mut KeyChange) {
         self.written_keys += 1;
         for removal in self.new_removals.iter_mut().filter(|it| it.key == key) {
@@ -206,7 +205,7 @@ impl JobQueue {
             return None;
         };
         let (mut elements, mut cost) = (Vec::new(), 0);
-        // The elements of a member stand together, and go together.
+        // The elements of one member are adjacent, and must be removed in the same slice.
         let is_same_member = |elements: &[Element], next: &Element| {
             elements
                 .last()
@@ -235,8 +234,8 @@ impl JobQueue {
         })
     }
 
-    /// After which key the current round looks for expired ones, and for how many. Beside its slices, a sweep deletes as many keys as
-    /// clients write, so that expired keys go as fast as they come.
+    /// The sweep's cursor, and how many keys it may examine in this round. In addition to its slices, the sweep deletes as many keys as
+    /// clients write, so that it keeps up with them.
     pub(crate) fn sweep_slice(&mut self) -> (Option<Deadline>, usize) {
         let slice = if self.turn == Some(Job::Sweep) {
             SWEPT_KEYS
@@ -247,7 +246,7 @@ impl JobQueue {
         (after, slice + std::mem::take(&mut self.written_keys))
     }
 
-    /// The sweep will go on after this key.
+    /// Saves the cursor at which the sweep resumes.
     pub(crate) fn pause_sweep(&mut self, after: Deadline) {
         if let Some(cursor) = self.sweep_cursor() {
             *cursor = Some(after);
@@ -258,12 +257,12 @@ impl JobQueue {
         self.take(Job::Sweep);
     }
 
-    /// From now on, the keys with new removals are locked.
+    /// Queues the new removals, which locks their keys.
     pub(super) fn end_round(&mut self) {
         self.queue
             .extend(self.new_removals.drain(..).map(Work::Removal));
         if let Some(loaded) = &self.loaded {
-            // Its command batch may need a second key, which must not wait behind later loads. So those end, and their command batches ask again.
+            // The deferred batch may need a second key, which must not wait behind later loads. Cancel those: their batches will retry.
             self.queue
                 .retain(|work| !matches!(work, Work::Load(load) if load.number > loaded.number));
         }
@@ -293,7 +292,7 @@ impl ObjectCache {
                 match self.prepare(&load.key, load.need, source.sizes.slice, source) {
                     Err(Error::Store(error)) => return Err(error),
                     Ok(false) => self.jobs.queue.push_back(Work::Load(load)),
-                    // Its command batches will get the error.
+                    // The waiting command batches will get the error when they retry.
                     Ok(true) | Err(_) => self.jobs.loaded = Some(load),
                 }
             }
@@ -306,7 +305,7 @@ impl ObjectCache {
         Ok(())
     }
 
-    /// The first job that may go on. Beside the oldest load, one that is still small may, so that small keys need not wait for a huge one.
+    /// The first job that may run. Besides the oldest load, one small load may, so that small keys need not wait for a huge one.
     fn next_job(&self, small_bytes: usize) -> Option<Job> {
         let oldest = self.jobs.oldest_load().map(|load| load.number);
         let is_small = |load: &&Load| {

@@ -1,4 +1,4 @@
-//! The objects of a partition that were used last, and what the store does not have of them yet.
+//! The LRU cache of a partition's objects. It also holds the changes that the store has not applied yet.
 
 mod jobs;
 
@@ -19,32 +19,31 @@ use crate::sizes::{Share, Sizes};
 
 use jobs::JobQueue;
 
-/// To free more memory than this, in bytes, takes long.
+/// Values of this size are slow to free, so another thread frees them.
 const DISCARDED_BYTES_MIN: usize = 1 << 20;
-/// A key counts at most with this element of the cache. So a few keys that are larger than the cache can be used in turn.
+/// A key counts as at most the cache size divided by this. So a few keys that are larger than the cache can be used in turn.
 const LARGEST_SHARE: usize = 4;
 
 /// Memory that is no longer needed, and takes long to free.
 pub type Discarded = Vec<Box<dyn Send>>;
 
-/// An object in the cache.
 #[derive(Debug, Default)]
 struct Entry {
     object: Object,
-    /// What is counted of it in [`ObjectCache::bytes`].
+    /// This entry's share of [`ObjectCache::bytes`].
     bytes: usize,
-    /// What is counted of it in [`ObjectCache::effects_bytes`].
+    /// This entry's share of [`ObjectCache::effects_bytes`].
     effects_bytes: usize,
-    /// The numbers of the last rounds that have used it, and that have written it.
+    /// The last round that used the object, and the last that wrote it.
     used: u64,
     written: u64,
-    /// The last [statement](Cache::begin_step) that has used it, and the last that may have changed it.
+    /// The last statement that used the object, and the last that may have changed it.
     statement: u64,
     changed_statement: u64,
-    /// Whether the current round may have changed it.
+    /// Whether the current round may have changed the object.
     is_in_round: bool,
-    /// What it had before its changes were undone, which is read again at once. If that deferred their command batch, a transaction with
-    /// several such keys might never finish.
+    /// How much was loaded before an undo. That much is reloaded without a limit: if the reload deferred the command batch, a transaction
+    /// with several such keys might never finish.
     undone: Option<Need>,
 }
 
@@ -57,7 +56,7 @@ struct Memory {
 }
 
 impl Memory {
-    /// Counts an entry anew, and takes what it has discarded.
+    /// Updates the size of an entry, and collects the value that it has discarded.
     fn count(&mut self, key: &Bytes, entry: &mut Entry) {
         let bytes = (entry.object.size() + key.len()).min(self.entry_bytes_max);
         self.bytes = self.bytes + bytes - std::mem::replace(&mut entry.bytes, bytes);
@@ -87,20 +86,20 @@ impl std::fmt::Debug for Memory {
 /// The keys of one partition that are in memory.
 #[derive(Debug, Default)]
 pub(crate) struct ObjectCache {
-    /// The one that was used last is at the back.
+    /// The most recently used entry is at the back.
     entries: LinkedHashMap<Bytes, Entry>,
     memory: Memory,
     /// The number of the current round.
     pub(crate) number: u64,
-    /// The number of the current [statement](Cache::begin_step).
+    /// The number of the current statement.
     statement: u64,
     /// The store has the changes of the rounds up to this number.
     applied: u64,
-    /// The keys that later rounds have changed, by the numbers of these rounds.
+    /// The keys changed by each round after `applied`.
     unapplied: BTreeMap<u64, Vec<Bytes>>,
     /// The keys that the current round may have changed.
     changed: Vec<Bytes>,
-    /// The size of these changes in the log, in bytes.
+    /// The size of the current round's changes in the log.
     effects_bytes: usize,
     /// How many records the current round has read.
     records_read: usize,
@@ -120,7 +119,6 @@ impl ObjectCache {
         }
     }
 
-    /// Forgets everything.
     pub(crate) fn clear(&mut self) {
         let bytes = std::mem::take(&mut self.memory.bytes);
         let entries = std::mem::take(&mut self.entries);
@@ -131,14 +129,13 @@ impl ObjectCache {
         self.watches.clear();
     }
 
-    /// Takes over the time of a round. Returns false if the clock was set back: then keys may have expired here and not in the store,
-    /// or only there.
+    /// Advances to the time of a round. Returns false if the clock was set back: then the cache and the store may disagree about which keys
+    /// have expired.
     pub(crate) fn advance(&mut self, time: KeyTime) -> bool {
         let before = std::mem::replace(&mut self.time, time);
         time.now >= before.now && time.closed <= time.now.max(before.closed)
     }
 
-    /// Begins the round with this number.
     pub(crate) fn begin_round(&mut self, number: u64, applied: u64, sizes: Sizes) {
         (self.number, self.applied, self.records_read) = (number, applied, 0);
         self.begin_statement();
@@ -151,14 +148,13 @@ impl ObjectCache {
         self.statement += 1;
     }
 
-    /// Whether the current statement has used a key.
     pub(crate) fn has_statement_used_keys(&self) -> bool {
         self.entries
             .back()
             .is_some_and(|(_, entry)| entry.statement == self.statement)
     }
 
-    /// Others have changed these records. The store has them, and all changes of earlier rounds.
+    /// Invalidates records that changed outside the evaluator. The store must have them, and all changes of earlier rounds.
     pub(crate) fn on_merged(&mut self, changed: &[RecordKey]) {
         for records in changed.chunk_by(|a, b| a.key == b.key) {
             let Some(RecordKey { key, .. }) = records.first() else {
@@ -203,7 +199,7 @@ impl ObjectCache {
         self.records_read
     }
 
-    /// The current round has read so many records for another purpose than an object.
+    /// Counts records that the current round read without loading an object.
     pub(crate) fn count_read(&mut self, records: usize) {
         self.records_read += records;
     }
@@ -223,7 +219,7 @@ impl ObjectCache {
                     .back()
                     .is_some_and(|(_, entry)| entry.changed_statement == self.statement)
             {
-                // Its transaction is undone. Then the key has other ends, and to load only those might never be enough.
+                // The transaction will be undone. That changes the ends of the key, so loading only the ends might never suffice.
                 need = Need::ALL;
             }
             let used = self
@@ -236,13 +232,13 @@ impl ObjectCache {
                 .add_load(key, need, used.map(|(key, _)| key.clone()));
             return Err(Error::Deferred(Awaited::Job(load)));
         }
-        // It is the one that was used last.
+        // `prepare` has moved the entry to the back.
         let last = self.entries.values_mut().next_back();
         last.map(|entry| &mut entry.object)
             .ok_or(Error::new("ERR the key is no longer in memory"))
     }
 
-    /// See [`Object::prepare`].
+    /// Finds or creates the entry of a key, and reads up to `limit` records. Returns whether the object now satisfies `need`.
     fn prepare(
         &mut self,
         key: &Bytes,
@@ -260,7 +256,7 @@ impl ObjectCache {
                 if source.store.may_have(key)? {
                     entry.object = Object::unread();
                 }
-                // The key may be an element of a large buffer.
+                // Copy the key: it may be a slice of a large buffer.
                 free.insert(Bytes::copy_from_slice(key), entry).1
             }
         };
@@ -280,7 +276,7 @@ impl ObjectCache {
         is_ready
     }
 
-    /// Ends a key that may exist. It need not be loaded for that.
+    /// Deletes or evicts a key without loading it.
     pub(crate) fn end(&mut self, key: &Bytes, end: End) {
         let entry = self.entries.entry(Bytes::copy_from_slice(key));
         let unread = || Entry {
@@ -290,7 +286,7 @@ impl ObjectCache {
         let object = &mut entry.or_insert_with(unread).object;
         object.remove_unread(end);
         if self.watches.is_absent(key) {
-            // It had only records of what is gone, so this is no change.
+            // The key had only dead records, so reset the flag: `WATCH` must see no change.
             object.has_changed();
         }
     }
@@ -318,7 +314,7 @@ impl ObjectCache {
         }
     }
 
-    /// Ends a round that has swept these keys. Passes on the objects that it may have changed, each with its update if it has one.
+    /// Ends a round. `written` holds the keys that it swept. Visits each object that may have changed, with its update if it has one.
     pub(crate) fn end_round(
         &mut self,
         mut written: Vec<Bytes>,
@@ -404,12 +400,12 @@ impl ObjectCache {
         self.memory.bytes
     }
 
-    /// The last round that has used the object which was not used for longest.
+    /// The last round that used the least recently used object.
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.entries.front().map(|(_, entry)| entry.used)
     }
 
-    /// Forgets the objects that were not used for longest, to free so many bytes. Returns how many it could not free.
+    /// Drops the least recently used objects to free `bytes`. Returns how many bytes it could not free.
     pub(crate) fn evict(&mut self, mut bytes: usize) -> usize {
         let pinned = self.jobs.pinned();
         for _ in 0..self.entries.len() {

@@ -15,7 +15,6 @@ impl<'a> Arguments<'a> {
         Self(arguments)
     }
 
-    /// The next argument.
     pub(crate) fn next(&mut self) -> Result<&'a Bytes> {
         self.0.split_off_first().ok_or(Error::SYNTAX)
     }
@@ -54,7 +53,7 @@ impl<'a> Arguments<'a> {
         database.ok_or(Error::new("ERR DB index is out of range"))
     }
 
-    /// Takes the next argument if it is this word, in small or capital letters.
+    /// Takes the next argument if it is this word, ignoring case.
     pub(crate) fn accept(&mut self, word: &str) -> bool {
         let is_next = self
             .0
@@ -74,18 +73,18 @@ impl<'a> Arguments<'a> {
         self.0.len()
     }
 
-    /// All that are left.
+    /// The remaining arguments.
     pub(crate) fn rest(&self) -> &'a [Bytes] {
         self.0
     }
 
-    /// All that are left, as pairs.
+    /// The remaining arguments, as pairs.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&'a Bytes, &'a Bytes)> + use<'a> {
         let pairs = self.0.chunks_exact(2);
         pairs.filter_map(|pair| Some((pair.first()?, pair.last()?)))
     }
 
-    /// No argument may be left.
+    /// Fails if an argument is left.
     pub(crate) fn end(&self) -> Result<()> {
         if self.is_empty() {
             Ok(())

@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::write("bitop", -4, Keys::ALL_BUT_FIRST, bitop).reading(),
 ];
 
-/// Reads the number of a bit. Returns the number of its byte, and the byte in which only this bit is set.
+/// Reads a bit offset. Returns the index of its byte, and its mask.
 fn place(arguments: &mut Arguments<'_>) -> Result<(usize, u8)> {
     let bit = bit_offset(arguments.next()?, 1)?;
     Ok((bit / 8, 0x80 >> (bit % 8)))
@@ -66,7 +66,7 @@ fn getbit(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::count(usize::from(is_on)))
 }
 
-/// An element of a string, from one bit to another.
+/// An inclusive range of bits in a string.
 #[derive(Clone, Copy)]
 struct Range {
     first: usize,
@@ -74,7 +74,7 @@ struct Range {
 }
 
 impl Range {
-    /// Reads the numbers of the first and the last byte, or with `BIT` bit, of a string. `None` if there is nothing between them.
+    /// Resolves a range that is given in bytes, or in bits if `unit` is `BIT`. `None` if it is empty.
     fn read(text: &[u8], start: i64, end: i64, unit: Option<&Bytes>) -> Result<Option<Self>> {
         let unit_bits = match unit.map(|unit| unit.to_ascii_lowercase()).as_deref() {
             None | Some(b"byte") => 8,
@@ -95,7 +95,7 @@ impl Range {
         }))
     }
 
-    /// The bytes of the range, where other bits are 0. `flip` is 0xff to invert the bits before.
+    /// The bytes of the range, with the bits outside it cleared. `flip` is 0xff to invert the bits first.
     fn of(self, text: &[u8], flip: u8) -> Vec<u8> {
         let bytes = text.get(self.first / 8..=self.last / 8);
         let bytes = bytes.unwrap_or_default().iter();
@@ -160,7 +160,7 @@ fn bitpos(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let bytes = range.of(&text, flip);
     let found = bytes.iter().position(|byte| *byte != 0);
     let Some((index, byte)) = found.and_then(|index| Some((index, bytes.get(index)?))) else {
-        // Without an end, zeros follow the string.
+        // Without an end offset, the string counts as padded with zeros.
         let is_beyond = flip != 0 && !has_end;
         return Ok(if is_beyond {
             Reply::count(text.len() * 8)

@@ -1,6 +1,6 @@
-//! Commands that take something from the first key that has something. Some can wait for it.
+//! Commands that pop from the first non-empty key. Most of them can block.
 //!
-//! The endpoint watches the time: commands only check their timeout.
+//! The endpoint enforces timeouts: these commands only validate them.
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Wanted};
@@ -67,7 +67,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .not_in_scripts(),
 ];
 
-/// What was taken from a key, if it exists.
+/// The elements popped from a key. `None` if it does not exist.
 type Taken = Option<Vec<Reply>>;
 
 /// Checks a timeout in seconds.
@@ -89,7 +89,7 @@ fn check_timeout(db: &Db<'_>, text: &Bytes) -> Result<()> {
     Ok(())
 }
 
-/// Takes one thing from the first key that has one. The arguments are the keys and a timeout.
+/// Pops one element from the first non-empty key. The arguments are the keys and a timeout.
 fn pop(
     db: &mut Db<'_>,
     arguments: Arguments<'_>,
@@ -116,7 +116,7 @@ fn member(db: &mut Db<'_>, key: &Bytes, end: End) -> Result<Taken> {
     Ok(places.map(|places| places.flat_map(replies).collect()))
 }
 
-/// How to take several things from a type of keys.
+/// How to pop several elements from one type of key.
 #[derive(Clone, Copy)]
 struct Source {
     /// The word for each end.
@@ -142,7 +142,7 @@ const SORTED_SETS: Source = Source {
     },
 };
 
-/// Several things to take from the first key that has some.
+/// The arguments of `LMPOP`, `ZMPOP` and their blocking forms.
 struct MultiPop<'a> {
     keys: &'a [Bytes],
     source: Source,

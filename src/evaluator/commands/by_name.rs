@@ -2,12 +2,12 @@
 
 const BUCKETS: usize = 512;
 
-/// Values by the name of a command, in small or capital letters.
+/// Values by the name of a command, ignoring case.
 #[derive(Debug)]
 pub struct ByName<T>(Vec<Vec<(&'static str, T)>>);
 
 impl<T> ByName<T> {
-    /// The value with this name. Of two, the first.
+    /// The value for this name. If there are duplicates, the first.
     pub fn get(&self, name: &[u8]) -> Option<&T> {
         let mut similar = self.0.get(bucket(name))?.iter();
         let found = similar.find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
@@ -32,7 +32,7 @@ impl<T> FromIterator<(&'static str, T)> for ByName<T> {
     }
 }
 
-/// Goes by the length, and by the first and the last letter.
+/// Hashes the length, the first letter and the last letter.
 fn bucket(name: &[u8]) -> usize {
     let letter = |byte: Option<&u8>| byte.map_or(0, |byte| usize::from(byte.to_ascii_lowercase()));
     (letter(name.first()) * 131 + letter(name.last()) * 17 + name.len()) % BUCKETS

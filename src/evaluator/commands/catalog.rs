@@ -8,23 +8,23 @@ use crate::commands::{self, Command, Effect, Keys, Reads, permissions};
 pub use crate::commands::{Blocks, Joined, Routing};
 use crate::error::Error;
 
-/// A command.
+/// An entry of the command table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CommandInfo {
-    /// Its name, in small letters.
+    /// The name, in lowercase.
     pub name: &'static str,
-    /// The number of arguments with the name. If it is negative: at least so many.
+    /// The number of arguments, including the name. `-n` means at least `n`.
     pub arity: i32,
-    /// Whether it may change data.
+    /// Whether the command may change data.
     pub is_write: bool,
-    /// Whether it needs no data.
+    /// Whether the command needs no data.
     pub is_plain: bool,
     /// Of the keys with fixed positions: the first, the last (from the end if it is negative), and the distance between them. [`keys`]
     /// finds all.
     pub keys: (i32, i32, i32),
-    /// Whether it waits.
+    /// Whether the command blocks.
     pub blocks: Blocks,
-    /// Where it goes.
+    /// Which partitions get the command.
     pub routing: Routing,
 }
 
@@ -70,7 +70,7 @@ impl CommandInfo {
     }
 }
 
-/// Whether the leader will allow a command, apart from its keys. It begins with its name.
+/// Whether the leader will allow a command, apart from its keys. `command` begins with its name.
 pub fn is_allowed(access: &Access, command: &[Bytes]) -> bool {
     commands::known(command).is_ok_and(|found| permissions::check(access, found, command).is_ok())
 }
@@ -80,12 +80,12 @@ pub fn commands() -> impl Iterator<Item = CommandInfo> {
     commands::all().map(CommandInfo::new)
 }
 
-/// The command with this name, in small or capital letters.
+/// The command with this name, ignoring case.
 pub fn find(name: &[u8]) -> Option<CommandInfo> {
     commands::find(name).map(CommandInfo::new)
 }
 
-/// The keys that a command names. It begins with its name.
+/// The keys that a command names. `command` begins with its name.
 pub fn keys(command: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     let found = command.first().and_then(|name| commands::find(name));
     found.into_iter().flat_map(|found| found.keys.of(command))

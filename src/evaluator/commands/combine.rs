@@ -53,7 +53,7 @@ enum Operation {
     Difference,
 }
 
-/// How to make one score of two.
+/// How to combine two scores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Aggregate {
     Sum,
@@ -128,11 +128,11 @@ struct Query<'a> {
     keys: Vec<(&'a Bytes, f64)>,
     aggregate: Aggregate,
     has_scores: bool,
-    /// The most members to count. 0: all.
+    /// The `LIMIT` of `ZINTERCARD`. 0 means no limit.
     limit: usize,
 }
 
-/// What a command has beside its keys.
+/// What a command does with its result, which determines its options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Form {
     Replies,
@@ -197,7 +197,7 @@ impl<'a> Query<'a> {
             keys.push((Input::read(db, key)?.len(), key, weight));
         }
         if operation != Operation::Difference {
-            // Small ones first. The order also decides how sums are rounded.
+            // Small inputs come first. The order also decides how sums are rounded.
             keys.sort_by_key(|(len, _, _)| *len);
         }
         let mut keys = keys.into_iter().map(|(_, key, weight)| (key, weight));

@@ -12,7 +12,7 @@ pub(super) const COMMANDS: &[Command] = &[
         Ok(Reply::Bulk(arguments.next()?.clone()))
     }),
     Command::new("ping", -1, Effect::None, Keys::None, ping),
-    // For transactions and scripts. Elsewhere the endpoint does it.
+    // For transactions and scripts. Elsewhere the endpoint handles `SELECT`.
     Command::new(
         "select",
         2,

@@ -140,7 +140,7 @@ fn commands_of(key: &Bytes, payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<
             | RdbElement::Entry(..)
             | RdbElement::History(_)
             | RdbElement::Group(_)) => {
-                // The least that it can count. The exact size is checked when the key is built.
+                // A lower bound. The exact size is checked when the key is built.
                 bytes += element_bytes(element.bytes());
                 if let RdbElement::Entry(_, fields) = &element {
                     words += fields.len();
@@ -168,7 +168,7 @@ fn commands_of(key: &Bytes, payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<
     }
 }
 
-/// Evaluates a command as an element of this one: without permissions or notifications of its own.
+/// Evaluates a nested command, without checking permissions or publishing its events.
 fn run(db: &mut Db<'_>, command: &[Bytes]) -> Result<Reply> {
     let (name, arguments) = command.split_first().ok_or(Error::SYNTAX)?;
     (find(name).ok_or(Error::SYNTAX)?.run)(db, Arguments::new(arguments))

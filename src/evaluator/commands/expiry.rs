@@ -41,12 +41,12 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::remove("persist", 2, Keys::FIRST, persist),
 ];
 
-/// How a time is given.
+/// The unit and origin of a time argument.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Clock {
     /// The length of a unit, in milliseconds.
     unit_ms: i64,
-    /// Whether it begins now, not in 1970.
+    /// Whether the time counts from now, instead of from 1970.
     is_relative: bool,
 }
 
@@ -63,7 +63,7 @@ impl Clock {
         }
     }
 
-    /// The clock of an option, which is written in small letters.
+    /// The format of a lowercase option such as `ex`.
     pub(super) fn of(option: &[u8]) -> Option<Self> {
         match option {
             b"ex" => Some(Self::EX),
@@ -74,7 +74,7 @@ impl Clock {
         }
     }
 
-    /// When it began, in milliseconds since 1970.
+    /// The origin, in milliseconds since 1970.
     fn start(self, db: &Db<'_>) -> i64 {
         if self.is_relative {
             i64::try_from(db.now).unwrap_or(i64::MAX)

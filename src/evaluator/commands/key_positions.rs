@@ -8,15 +8,15 @@ use crate::number::parse_integer;
 /// Where a command names its keys. Its name has position 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Keys {
-    /// It uses no key.
+    /// The command uses no key.
     None,
-    /// It names none, and may use all.
+    /// The command names no key, and may use all.
     Keyspace,
     /// From `first` to `last`, which counts from the end if it is negative.
     Range { first: u8, last: i8, step: u8 },
-    /// Their number has this position, and they follow it.
+    /// `numkeys` is at this position, and the keys follow it.
     Counted(u8),
-    /// One that it writes, then the number of the others, then these.
+    /// A destination key, then `numkeys`, then the source keys.
     TargetAndCounted,
     /// The first half of what follows `STREAMS`.
     Streams,
@@ -31,7 +31,7 @@ impl Keys {
     pub(super) const EACH: Self = Self::range(1, -1, 1);
     pub(super) const ALL_BUT_FIRST: Self = Self::range(2, -1, 1);
     pub(super) const ALL_BUT_LAST: Self = Self::range(1, -2, 1);
-    /// Each has a value after it.
+    /// Keys alternate with values.
     pub(super) const PAIRS: Self = Self::range(1, -1, 2);
 
     const fn range(first: u8, last: i8, step: u8) -> Self {

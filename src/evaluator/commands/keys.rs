@@ -118,7 +118,7 @@ fn move_key(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::count(usize::from(is_moved)))
 }
 
-/// Copies a key of the current database to one of any. Returns whether it has.
+/// Copies a key from the current database to `database`. Returns whether it was copied.
 fn copy_to(
     db: &mut Db<'_>,
     from: &Bytes,

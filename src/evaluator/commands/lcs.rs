@@ -9,12 +9,12 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::value::{Kind as _, Text};
 
-/// The largest product of the two lengths. The table has four bytes for each.
+/// The limit on the product of the two lengths. Each cell of the table takes four bytes.
 const CELLS_MAX: usize = 16 << 20;
 
 pub(super) const COMMANDS: &[Command] = &[Command::read("lcs", -3, Keys::FIRST_TWO, lcs)];
 
-/// For the beginnings of two strings, the lengths of their longest common subsequences.
+/// The LCS length for each pair of prefixes of two strings.
 struct Table {
     width: usize,
     cells: Vec<u32>,

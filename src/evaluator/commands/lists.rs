@@ -86,7 +86,7 @@ fn pop(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End, name: &str) -> R
     Ok(take(db, key, end, count)?.map_or(Reply::NullArray, Reply::bulks))
 }
 
-/// Takes up to so many items from an end. `None` if the key does not exist.
+/// Pops up to `count` items from an end. `None` if the key does not exist.
 pub(super) fn take(
     db: &mut Db<'_>,
     key: &Bytes,
@@ -109,7 +109,7 @@ fn llen(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     db.len::<List>(arguments.next()?).map(Reply::count)
 }
 
-/// The indexes from `start` to `end`, of `len`. Negative numbers count from the end.
+/// Resolves an inclusive range of indexes in `len` items. Negative indexes count from the end.
 pub(super) fn indexes((start, end): (i64, i64), len: usize) -> Range<usize> {
     let index = |number: i64| {
         let distance = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX);
@@ -119,7 +119,7 @@ pub(super) fn indexes((start, end): (i64, i64), len: usize) -> Range<usize> {
             distance.min(len)
         }
     };
-    // After the last one, -1, comes the end, and not the first one.
+    // Adding 1 to the last index, -1, would wrap to the first.
     let end = if end == -1 {
         len
     } else {
@@ -147,7 +147,7 @@ fn lrange(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::bulks(list.range(indexes(ends, list.len())).cloned()))
 }
 
-/// The index that a number means, which counts from the end if it is negative.
+/// Resolves an index, which counts from the end if it is negative.
 fn index(number: i64, len: usize) -> Option<usize> {
     let distance = usize::try_from(number.unsigned_abs()).ok()?;
     if number < 0 {
@@ -204,7 +204,7 @@ fn lpos(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let or_all = |number: usize| if number == 0 { usize::MAX } else { number };
     let mut found = Vec::new();
     if let Some(list) = db.read::<List>(key)? {
-        // Redis takes the smallest number for -1.
+        // Redis treats `i64::MIN` as -1.
         let skipped = rank.checked_abs().map_or(0, |rank| rank - 1);
         let skipped = usize::try_from(skipped).unwrap_or(usize::MAX);
         let from = if rank > 0 { Left } else { Right };
@@ -281,7 +281,7 @@ fn ltrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let len = db.len::<List>(key)?;
     let kept = indexes(ends, len);
     if kept.is_empty() {
-        // Otherwise each item would be removed by itself.
+        // Otherwise each item would be removed individually.
         db.remove_all(key)?;
     } else if kept.len() < len {
         let (left, right) = (kept.start, len - kept.end);
@@ -335,7 +335,7 @@ pub(super) fn move_item(
     };
     let item = item.clone();
     let author = db.author;
-    // First add it: a list that became empty in between would lose its expiry.
+    // Push first: a list that became empty in between would lose its expiry.
     db.write_ends::<List>(target, 0)?
         .push(to, item.clone(), author);
     db.emit(Class::List, push_event(to), target);

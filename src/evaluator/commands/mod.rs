@@ -1,5 +1,5 @@
-//! The commands. Each file has those of one group, and lists them in its `COMMANDS`. Together these are the table of commands:
-//! permissions, scripts, the endpoint and `COMMAND` know nothing else about a command.
+//! The commands. Each file lists one group of them in its `COMMANDS`. Together these form the command table, which drives permissions,
+//! scripts, routing and `COMMAND`.
 
 mod arguments;
 mod bitfield;
@@ -58,26 +58,26 @@ pub(crate) use transactions::transaction;
 /// Evaluates a command. The arguments exclude its name.
 type Handler = fn(&mut Db<'_>, Arguments<'_>) -> Result<Reply>;
 
-/// A command.
+/// An entry of the command table.
 pub(crate) struct Command {
-    /// In small letters.
+    /// In lowercase.
     pub(crate) name: &'static str,
-    /// The number of arguments with the name. If it is negative: at least so many.
+    /// The number of arguments, including the name. `-n` means at least `n`.
     pub(crate) arity: i32,
     pub(crate) effect: Effect,
     pub(crate) reads: Reads,
     pub(crate) keys: Keys,
     pub(crate) blocks: Blocks,
     pub(crate) routing: Routing,
-    /// Whether it keeps its keys from being evicted.
+    /// Whether the command counts as a use of its keys for eviction.
     is_use: bool,
-    /// Whether scripts may call it.
+    /// Whether scripts may call the command.
     pub(crate) in_scripts: bool,
     run: Handler,
 }
 
 impl Command {
-    /// One that does not block, that scripts may call, and that needs the permission to read only with [`Effect::Read`].
+    /// By default, a command does not block, is allowed in scripts, and needs the read permission only with [`Effect::Read`].
     const fn new(name: &'static str, arity: i32, effect: Effect, keys: Keys, run: Handler) -> Self {
         Self {
             name,
@@ -113,7 +113,7 @@ impl Command {
         Self::new(name, arity, Effect::Remove, keys, run)
     }
 
-    /// A write that replies with stored values, or makes new values of them.
+    /// Marks a write that needs the read permission, because it returns stored values or derives new ones from them.
     const fn reading(self) -> Self {
         Self {
             reads: Reads::Always,
@@ -121,7 +121,7 @@ impl Command {
         }
     }
 
-    /// A write that does so with an option.
+    /// Marks a write that needs the read permission only with some option.
     const fn reading_if(self, has_option: fn(&[Bytes]) -> bool) -> Self {
         Self {
             reads: Reads::If(has_option),
@@ -137,7 +137,7 @@ impl Command {
         Self { routing, ..self }
     }
 
-    /// One that only looks at a key, as monitors do.
+    /// Marks a command that does not count as a use for eviction, because monitoring tools call it.
     const fn looking(self) -> Self {
         Self {
             is_use: false,
@@ -152,17 +152,17 @@ impl Command {
         }
     }
 
-    /// Whether it may use keys that it does not name: a script, or `SORT`.
+    /// Whether the command may use keys that it does not name: a script, or `SORT`.
     fn has_unnamed_keys(&self) -> bool {
         self.keys == Keys::Sort || self.effect == Effect::None && self.keys != Keys::None
     }
 
-    /// Whether it may change data or publish, and so needs the permission to write.
+    /// Whether the command may change data or publish, and so needs the write permission.
     pub(crate) fn has_effect(&self) -> bool {
         self.is_write() || self.effect == Effect::Publish
     }
 
-    /// Whether it may change data. A script may do so through other commands.
+    /// Whether the command itself may change data. A script does so only through other commands.
     pub(crate) fn is_write(&self) -> bool {
         matches!(self.effect, Effect::Write | Effect::Remove)
     }
@@ -171,15 +171,14 @@ impl Command {
 /// What a command may do to the data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
-    /// It needs no data.
+    /// Needs no data.
     None,
-    /// It only reads.
     Read,
-    /// It may need more space.
+    /// Writes, and may need more space.
     Write,
-    /// It writes, but needs no more space.
+    /// Writes, but needs no more space.
     Remove,
-    /// It sends a message to the channel in its first argument.
+    /// Sends a message to the channel in the first argument.
     Publish,
 }
 
@@ -191,22 +190,22 @@ pub(crate) enum Effect {
 pub(crate) enum Reads {
     Never,
     Always,
-    /// If this holds for the command, which begins with its name.
+    /// Only if the predicate holds for the command, including its name.
     If(fn(&[Bytes]) -> bool),
 }
 
 /// Whether the endpoint may have to send a command several times, and for how long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Blocks {
-    /// It is done at once.
+    /// Completes at once.
     Never,
-    /// It waits for the seconds in its first argument.
+    /// The first argument is a timeout in seconds.
     ForFirstArgument,
-    /// It waits for the seconds in its last argument.
+    /// The last argument is a timeout in seconds.
     ForLastArgument,
-    /// It waits for the milliseconds after the option `BLOCK`.
+    /// The option `BLOCK` gives a timeout in milliseconds.
     ForOption,
-    /// It waits for nothing, but works page by page.
+    /// Never blocks, but works page by page.
     UntilFinished,
 }
 
@@ -215,26 +214,26 @@ pub enum Blocks {
 pub enum Routing {
     /// To the partition of its keys, which must have one slot. Without keys, to any.
     Slot,
-    /// The same, and a transaction with it is never divided: it concerns the commands after it, or a leader may refuse all of them.
+    /// Like `Slot`, and its transaction is never divided: the command affects those after it, or a leader may refuse all of them.
     Joint,
-    /// It does the same with each key, so each partition gets its share.
+    /// The command treats each key independently, so each partition gets its own keys.
     Divided(Joined),
-    /// To each partition, because it concerns what each has for itself. In a transaction it is [`Routing::Joint`].
+    /// To every partition, because each has its own state. In a transaction, like [`Routing::Joint`].
     Everywhere,
 }
 
 /// How the replies of several partitions become one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Joined {
-    /// They are equal.
+    /// The replies are equal: take the first.
     First,
-    /// They are numbers.
+    /// The replies are integers: add them.
     Sum,
-    /// They are arrays, with a value for each key.
+    /// The replies are arrays with a value for each key.
     Values,
 }
 
-/// The error for an unknown command repeats so many bytes of its name, and about as many of its arguments.
+/// The error for an unknown command repeats this many bytes of its name, and about as many of its arguments.
 const UNKNOWN_BYTES_MAX: usize = 128;
 
 /// All commands by name.
@@ -278,16 +277,16 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command> {
     sorted.into_values()
 }
 
-/// The command with this name, in small or capital letters.
+/// The command with this name, ignoring case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
     COMMANDS.get(name).copied()
 }
 
-/// Finds a command, and checks whether it may be called with so many arguments. `command` begins with its name.
+/// Finds a command, and checks its arity. `command` begins with its name.
 pub(crate) fn known(command: &[Bytes]) -> Result<&'static Command> {
     let (name, arguments) = command.split_first().ok_or(Error::SYNTAX)?;
     let Some(found) = find(name) else {
-        // As in Redis, both elements have a limit.
+        // As in Redis, both the name and the arguments are truncated.
         let shortened = |text: &Bytes, limit: usize| {
             String::from_utf8_lossy(&text.slice(..text.len().min(limit))).into_owned()
         };
@@ -327,7 +326,7 @@ fn admit(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
     if found.effect == Effect::Write
         && let Some(eviction) = db.await_room()?
     {
-        // Command batches know the beginning.
+        // Client libraries recognize the start of this message.
         return Err(Error::refused(format!(
             "OOM command not allowed when used memory > 'maxmemory': {}",
             eviction.refusal()
@@ -364,7 +363,7 @@ fn run(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<Reply> {
     let mut arguments = command.get(1..).unwrap_or_default();
     let mut copies: Vec<Bytes> = Vec::new();
     if found.effect == Effect::Write {
-        // They are elements of what the client has sent, and what is remembered of them must not keep all of that in memory.
+        // The arguments are slices of the request buffer, which cached values must not keep alive.
         copies.extend(
             arguments
                 .iter()
@@ -384,7 +383,7 @@ fn run(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<Reply> {
     db.is_use = true;
     db.settle();
     match reply {
-        // Only the data could show this, such as a key that is too large to load. The command may have changed another key before.
+        // This refusal depends on the data, such as a key that is too large to load. The command may already have changed another key.
         Err(Error::Refused(text)) if found.is_write() && found.keys.of(command).count() > 1 => {
             Err(Error::Stopped(text))
         }

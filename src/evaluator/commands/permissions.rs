@@ -10,7 +10,7 @@ use crate::scripts::ScriptUse;
 /// Checks everything but single keys. `command` begins with its name.
 pub(crate) fn check(access: &Access, found: &Command, command: &[Bytes]) -> Result<()> {
     let name = found.name;
-    // It takes away the scripts of all tokens.
+    // `SCRIPT FLUSH` removes the scripts of all tokens.
     let flushes_scripts =
         name == "script" && matches!(ScriptUse::of(command), Some(ScriptUse::Flush));
     let changes_setting = name == "sterna.notify" && command.len() > 1;

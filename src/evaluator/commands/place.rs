@@ -1,4 +1,4 @@
-//! `PLACE`, a command of Sterna: puts an item or an entry where it was when the change feed showed it. To repeat it changes nothing.
+//! `PLACE`, an idempotent command of Sterna: restores an item or entry at the position that the change feed reported.
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[Command] = &[Command::write("place", -4, Keys::FIRS
 /// `PLACE key ITEM position [value]` or `PLACE key [ORIGIN region] [NUMBER number] ENTRY id field value …`.
 /// Without a value, removes what is there.
 ///
-/// `PLACE key GROUP group part name value …` does the same with a record of a group of consumers.
+/// `PLACE key GROUP group part name value …` does the same with a record of a consumer group.
 ///
 /// `PLACE key ALIAS alias` removes the member or field with a [long name](crate::types::long_names).
 fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -87,7 +87,7 @@ fn place_element(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> 
     let fields = arguments.rest();
     db.check_length(fields.iter().map(Bytes::len).sum())?;
     if fields.is_empty() {
-        // The change feed shows what the stream remembers in a line of its own.
+        // The change feed has a separate record for the stream's history.
         match db.edit::<Stream>(key)? {
             Some(stream) if id == EntryId::ZERO => stream.forget_history(),
             Some(stream) => stream.forget(id, origin),

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use super::arguments::Arguments;
 use crate::error::{Error, Result};
 
-/// The most that are returned more than once.
+/// The limit on a negative count, which allows repetitions.
 const REPEATED_MAX: u64 = 1 << 20;
 
-/// How many to choose. If it is negative, some may be chosen several times.
+/// Reads how many elements to choose. A negative count allows repetitions.
 pub(super) fn random_count(arguments: &mut Arguments<'_>) -> Result<i64> {
     let count = arguments.integer()?;
     if count == i64::MIN {

@@ -66,7 +66,7 @@ enum Direction {
     Down,
 }
 
-/// What the name of a command says about its range. The rest may be said by options.
+/// What the name of a command implies about its range. Options may specify the rest.
 #[derive(Clone, Copy, Debug)]
 struct Form {
     by: Option<By>,
@@ -94,14 +94,14 @@ impl Form {
     }
 }
 
-/// Members that follow each other.
+/// A range of members.
 #[derive(Debug)]
 enum Span {
     /// From one rank to another. Negative ones count from the end.
     Ranks(i64, i64),
-    /// From one score on, below another.
+    /// A half-open range of scores.
     Scores(f64, f64),
-    /// From one name on, below another. `None` comes after all names.
+    /// A half-open range of names. `None` comes after all names.
     Names(Option<Bytes>, Option<Bytes>),
 }
 
@@ -140,8 +140,8 @@ impl Span {
     }
 }
 
-/// Reads one end of a range of scores, and returns where the range begins, or where the rest begins. This is behind the score if its
-/// mark is `behind`: `(` excludes a score, and all others are included as if they had a `[`.
+/// Parses a score bound into the bound of a half-open range. The result is just above the score if its prefix equals `behind`. `(` marks an
+/// exclusive bound, and no prefix counts as `[`.
 fn score_from(text: &[u8], behind: u8) -> Result<f64> {
     let (mark, number) = match text.strip_prefix(b"(") {
         Some(number) => (b'(', number),
@@ -172,7 +172,7 @@ fn name_from(text: &[u8], behind: u8) -> Result<Option<Bytes>> {
     }
 }
 
-/// What a command of the `ZRANGE` family wants.
+/// The arguments of a command of the `ZRANGE` family.
 #[derive(Debug)]
 struct Query<'a> {
     key: &'a Bytes,
@@ -211,7 +211,7 @@ impl<'a> Query<'a> {
                     "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
                 ));
             }
-            // It is ignored.
+            // Redis ignores the offset here.
             offset = 0;
         }
         if by == By::Name && has_scores {
@@ -221,7 +221,7 @@ impl<'a> Query<'a> {
         }
         let span = match (direction, Span::parse(by, min, max)) {
             (Direction::Up, span) => span?,
-            // Rank 0 is the last one, -1.
+            // In reverse order, rank 0 is index -1.
             (Direction::Down, Ok(Span::Ranks(start, end))) => Span::Ranks(-1 - end, -1 - start),
             (Direction::Down, _) => Span::parse(by, max, min)?,
         };
@@ -239,7 +239,7 @@ impl<'a> Query<'a> {
         let Some(set) = db.read::<SortedSet>(self.key)? else {
             return Ok(Vec::new());
         };
-        // Nothing comes after a negative offset, and a negative limit is none.
+        // A negative offset selects nothing, and a negative limit means no limit.
         let Ok(offset) = usize::try_from(self.offset) else {
             return Ok(Vec::new());
         };
@@ -303,7 +303,7 @@ fn remove(db: &mut Db<'_>, mut arguments: Arguments<'_>, by: By) -> Result<Reply
     let ranks = span.ranks(set);
     let count = ranks.len();
     if count == set.len() {
-        // Otherwise each member would be removed by itself.
+        // Otherwise each member would be removed individually.
         db.remove_all(key)?;
     } else {
         let elements = set.cut(ranks);

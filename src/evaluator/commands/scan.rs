@@ -13,11 +13,11 @@ use crate::types::hash_ordered::CURSOR_SHIFT;
 
 /// The number of keys that are listed at a time.
 const PAGE: usize = 10_000;
-/// `RANDOMKEY` chooses one of so many neighbours.
+/// `RANDOMKEY` chooses one of this many neighbours.
 const NEIGHBOURS: usize = 64;
-/// Without a census, `DBSIZE` counts so many keys. If there are more, it estimates how many.
+/// Without a census, `DBSIZE` counts this many keys. If there are more, it estimates how many.
 const COUNTED_MAX: usize = 100_000;
-/// The most keys that are deleted in one round.
+/// How many keys a flush deletes in one round.
 const CLEARED_MAX: usize = 5_000;
 /// A smaller hash or set is returned as a whole.
 const WHOLE_MAX: usize = 512;
@@ -80,7 +80,7 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    /// How many to return of a hash or set with `len` elements.
+    /// How many elements to scan in a hash or set of `len`.
     pub(super) fn count_of(&self, len: usize) -> usize {
         scanned_of(len, self.count)
     }
@@ -91,7 +91,7 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// How many a scan returns of a hash or set with `len` elements, if it is asked for `count`.
+/// How many elements to scan in a hash or set of `len`, if the client asks for `count`.
 pub(crate) fn scanned_of(len: usize, count: usize) -> usize {
     if len <= WHOLE_MAX { len } else { count }
 }
@@ -190,7 +190,7 @@ fn flush(db: &mut Db<'_>, mut arguments: Arguments<'_>, databases: Databases) ->
             return Err(Error::Again);
         }
     } else {
-        // Within a transaction, all of it must happen at once.
+        // In a transaction or script, the flush must be atomic.
         db.clear(databases, usize::MAX)?;
     }
     Ok(Reply::OK)

@@ -47,7 +47,7 @@ fn evalsha(db: &mut Db<'_>, mut arguments: Arguments<'_>, is_read_only: bool) ->
     run(db, &script, &read_call(arguments, is_read_only)?)
 }
 
-/// Refuses a transaction that would run an unknown script. Redis does its other commands, but it does not forget scripts as we may.
+/// Refuses a transaction with an unknown script. Redis would run its other commands, but unlike Sterna it never evicts scripts.
 pub(super) fn check_known(db: &mut Db<'_>, commands: &[Vec<Bytes>]) -> Result<()> {
     let mut loaded = BTreeSet::new();
     for used in commands.iter().filter_map(|command| ScriptUse::of(command)) {

@@ -165,7 +165,6 @@ fn smove(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::count(usize::from(is_there)))
 }
 
-/// What is made of several sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Intersection,

@@ -31,12 +31,12 @@ pub(super) const COMMANDS: &[Command] = &[
 
 #[derive(Default)]
 struct Options<'a> {
-    /// The weight of an element is the value of another key.
+    /// `BY`: the pattern of the keys that hold the weights.
     by: Option<&'a Bytes>,
     is_descending: bool,
     /// Compare texts, not numbers.
     is_text: bool,
-    /// How many to skip, and how many to return. All if it is negative.
+    /// The offset and the count. A negative count means all.
     limit: Option<(i64, i64)>,
     /// What to return for each element.
     get: Vec<&'a Bytes>,
@@ -79,7 +79,7 @@ pub(super) fn target(command: &[Bytes]) -> Option<&Bytes> {
         .target
 }
 
-/// What a pattern such as `weight_*` or `user_*->age` means for an element.
+/// Looks up a pattern such as `weight_*` or `user_*->age` for an element.
 fn look_up(db: &mut Db<'_>, pattern: &Bytes, element: &Bytes) -> Result<Option<Bytes>> {
     if pattern.as_ref() == b"#" {
         return Ok(Some(element.clone()));

@@ -88,7 +88,7 @@ struct Options {
 }
 
 impl Options {
-    /// Adds those with which the arguments begin.
+    /// Adds the options at the start of the arguments.
     fn read(mut self, arguments: &mut Arguments<'_>) -> Self {
         let mut words = [
             ("nx", &mut self.only_new),
@@ -255,7 +255,7 @@ fn pop(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply>
     Ok(members(db, places, true))
 }
 
-/// Takes up to so many members with the lowest or highest scores. `None` if the key does not exist.
+/// Pops up to `count` members with the lowest or highest scores. `None` if the key does not exist.
 pub(super) fn take(
     db: &mut Db<'_>,
     key: &Bytes,

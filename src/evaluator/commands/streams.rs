@@ -1,4 +1,4 @@
-//! Streams. Their groups of consumers, and `XINFO`, are in [`super::groups`].
+//! Streams. Their consumer groups, and `XINFO`, are in [`super::groups`].
 
 use std::ops::RangeInclusive;
 
@@ -43,7 +43,7 @@ struct Options {
 }
 
 impl Options {
-    /// Reads options up to the first other argument. Like Redis, it takes the last argument for no option that needs a value.
+    /// Reads options up to the first other argument. As in Redis, the last argument is never taken as an option that needs a value.
     fn parse(arguments: &mut Arguments<'_>) -> Result<Self> {
         let mut options = Self::default();
         loop {
@@ -111,11 +111,11 @@ pub(super) fn count(arguments: &mut Arguments<'_>) -> Result<usize> {
     Ok(usize::try_from(arguments.integer()?).unwrap_or(0))
 }
 
-/// The id that a new entry is to get.
+/// The id argument of `XADD`.
 enum NewId {
-    /// The time, or the one after the last id.
+    /// `*`: the current time, or the successor of the last id.
     Any,
-    /// The first free one of this time.
+    /// `<time>-*`: the first free id with this time.
     OfTime(u64),
     This(EntryId),
 }
@@ -212,7 +212,7 @@ fn xtrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::count(count))
 }
 
-/// As much of a stream as a trim needs, also after one more entry, and what the trim means for that.
+/// Loads enough of a stream to trim it, even after one more entry. Returns the trim adjusted to the loaded part.
 fn for_trim<'d>(db: &'d mut Db<'_>, key: &Bytes, mut trim: Trim) -> Result<(&'d mut Stream, Trim)> {
     let stream = match &mut trim.kept {
         Kept::Last(count) => {
@@ -299,7 +299,7 @@ pub(super) fn entry((id, entry): (EntryId, &Bytes)) -> Reply {
     Reply::Array(vec![Reply::Bulk(id.into()), Reply::bulks(fields(entry))])
 }
 
-/// Reads an end of a range. It moves by `step` if the id after `(` does not belong to the range.
+/// Parses a bound of a range. `step` turns an exclusive bound, which begins with `(`, into an inclusive one.
 fn bound(
     text: &[u8],
     number: u64,
@@ -345,7 +345,7 @@ fn range(db: &mut Db<'_>, mut arguments: Arguments<'_>, order: Order) -> Result<
     })
 }
 
-/// The first entries with these ids in some order, at most `most`. `None` if the key does not exist.
+/// Up to `limit` entries with these ids, in `order`. `None` if the key does not exist.
 fn entries(
     db: &mut Db<'_>,
     key: &Bytes,
@@ -384,7 +384,7 @@ pub(super) fn check_timeout(db: &Db<'_>, text: &[u8]) -> Result<()> {
     Err(Error::new(error))
 }
 
-/// A command batch that waits is evaluated several times. So its node replaces `$`, the last id, before.
+/// A blocked command is evaluated several times, so the client's node first replaces `$` with the last id.
 fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (mut most, mut waits) = (0, false);
     while arguments.len() < 2 || !arguments.accept("streams") {

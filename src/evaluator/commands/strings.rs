@@ -86,7 +86,7 @@ enum Expiry<'a> {
 }
 
 impl<'a> Expiry<'a> {
-    /// Takes over the option `EX`, `PX`, `EXAT` or `PXAT`, of which only one may be used.
+    /// Reads the option `EX`, `PX`, `EXAT` or `PXAT`. They exclude each other.
     fn set(&mut self, option: &[u8], arguments: &mut Arguments<'a>) -> Result<()> {
         let clock = Clock::of(option).ok_or(Error::SYNTAX)?;
         match self {
@@ -176,7 +176,7 @@ fn getset(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 fn getdel(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     let old = get(db, key)?;
-    // A client that polls must not end a value which is still on its way to it.
+    // A polling client must not delete a value that is still on its way from another region.
     if old != Reply::Null {
         db.delete(key)?;
     }

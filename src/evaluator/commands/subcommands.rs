@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Command;
 
-/// Each command with its subcommands, and the number of arguments with both names. If it is negative: at least so many.
+/// The subcommands of each command, with their arities, which include both names. `-n` means at least `n`.
 pub(super) const SUBCOMMANDS: &[(&str, &[(&str, i32)])] = &[
     ("memory", &[("help", 2), ("usage", -3)]),
     (
@@ -47,7 +47,7 @@ pub(super) const SUBCOMMANDS: &[(&str, &[(&str, i32)])] = &[
     ),
 ];
 
-/// The name of a command, with that of its subcommand, and the number of its arguments. `None` if there is no such subcommand.
+/// The full name of a command, such as `script|load`, and its arity. `None` if there is no such subcommand.
 pub(crate) fn form(found: &Command, command: &[Bytes]) -> Option<(Cow<'static, str>, i32)> {
     let container = SUBCOMMANDS.iter().find(|(name, _)| *name == found.name);
     let (Some((name, subcommands)), Some(wanted)) = (container, command.get(1)) else {
@@ -59,7 +59,7 @@ pub(crate) fn form(found: &Command, command: &[Bytes]) -> Option<(Cow<'static, s
     Some((format!("{name}|{known}").into(), *arity))
 }
 
-/// Whether a command may have so many arguments, with its name.
+/// Whether a command, including its name, matches an arity.
 pub(crate) fn accepts(arity: i32, command: &[Bytes]) -> bool {
     let count = i32::try_from(command.len()).unwrap_or(i32::MAX);
     count == arity || arity < 0 && count >= -arity

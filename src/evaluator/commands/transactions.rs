@@ -13,7 +13,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("watch", -2, Keys::EACH, watch)
         .looking()
         .not_in_scripts(),
-    // In a transaction it has no effect, and elsewhere the endpoint does it.
+    // `UNWATCH` has no effect in a transaction, and elsewhere the endpoint handles it.
     Command::new("unwatch", 1, Effect::None, Keys::None, |_, _| Ok(Reply::OK)).not_in_scripts(),
 ];
 
@@ -26,8 +26,8 @@ fn watch(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::Array(versions.collect::<Result<_>>()?))
 }
 
-/// Evaluates the commands, unless a watched key has changed. Before each of these stands a byte with the number of its database. As
-/// in Redis, an error of one command does not undo the others. But if one is refused, none has an effect.
+/// Evaluates the commands, unless a watched key has changed. Each watched key is prefixed with a byte for its database. As in Redis, an
+/// error of one command does not undo the others. But if one is refused, none has an effect.
 pub(crate) fn transaction(
     db: &mut Db<'_>,
     watched: &[(Bytes, u64)],
@@ -45,7 +45,7 @@ pub(crate) fn transaction(
             return Ok(Reply::NullArray);
         }
     }
-    // To undo commands is dear, so most refusals are found first.
+    // Undoing commands is expensive, so look for refusals first.
     for command in commands {
         match known(command).and_then(|found| admit(db, found, command)) {
             Err(Error::Refused(text)) => return Err(Error::Refused(aborted(&text))),

@@ -14,16 +14,16 @@ use crate::error::Result;
 use crate::object::Need;
 use crate::types::value::Value;
 
-/// A page reads so many records for each key that it may have. Those of deleted and expired keys count, too.
+/// A page may read this many records per requested key. Records of deleted and expired keys count, too.
 const RECORDS_PER_KEY: usize = 10;
-/// It may always read so many.
+/// A page may always read this many records.
 const RECORDS_MIN: usize = 1_024;
-/// To list a key costs as much as to read so many records.
+/// Listing a key costs as much as reading this many records.
 const RECORDS_PER_LISTED_KEY: usize = 4;
-/// A count looks at no more expired keys than these.
+/// The census gives up if more expired keys than this await the sweep.
 const EXPIRED_KEYS_MAX: usize = 4_096;
 
-/// Which databases a command means.
+/// The databases to which a command applies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Databases {
     Current,
@@ -117,8 +117,8 @@ impl Db<'_> {
         Ok(next.is_some())
     }
 
-    /// Up to `limit` keys of the current database, in the order of their tokens, from one on. Returns the token to go on with, if there
-    /// may be more. A page may be short, or empty. Keys whose tokens have the same upper 52 bits are never separated.
+    /// Up to `limit` keys of the current database in token order, starting at `from`. Returns the next token if there may be more. A page
+    /// may be short or empty. Keys whose tokens have the same upper 52 bits are never separated.
     pub(crate) fn names(
         &mut self,
         from: Token,
@@ -129,7 +129,7 @@ impl Db<'_> {
         Ok((all.into_iter().filter_map(own).collect(), next))
     }
 
-    /// The same for all databases, with the keys as they are stored.
+    /// Like [`Db::names`], but for all databases, and with the keys in their stored form.
     pub(crate) fn all_names(
         &mut self,
         from: Token,
@@ -141,7 +141,7 @@ impl Db<'_> {
         self.cache
             .count_read(page.names.len() * RECORDS_PER_LISTED_KEY);
         let is_in_page = |token: Token| token >= from && next.is_none_or(|next| token < next);
-        // The cache knows these, or has them loaded.
+        // For these keys, ask the object cache, which loads them if necessary.
         let unapplied = self.cache.unapplied().cloned();
         let cached: BTreeSet<Bytes> = unapplied.chain(page.unknown).collect();
         let mut names = page.names;
@@ -178,7 +178,7 @@ impl Db<'_> {
         Ok(key_names(self.partition, 1, query, time, store)?)
     }
 
-    /// The key in the current database that is stored like this. `None` if it is in another one.
+    /// The client's name for a stored key. `None` if the key is not in the current database.
     fn unstored(&self, stored: &Bytes) -> Option<Bytes> {
         let (database, key) = client_key(stored);
         (database == self.database).then_some(key)

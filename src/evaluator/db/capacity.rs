@@ -1,4 +1,4 @@
-//! What a cache needs: evictions, the room for writes, the keys that clients use, and the default time to live.
+//! Support for cache keyspaces: eviction, the write budget, tracking of used keys, and the default TTL.
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Awaited, EvictionReport, EvictionWork, Victim, WriteBudget};
@@ -10,26 +10,26 @@ use crate::databases::client_key;
 use crate::error::{Error, Result};
 use crate::object::Need;
 
-/// The state of a round.
+/// The eviction state of one round.
 #[derive(Debug)]
 pub(super) struct Capacity {
     write_budget: WriteBudget,
     eviction: Eviction,
-    /// When a key expires that gets no time of its own, in milliseconds since 1970.
+    /// The deadline of keys that are created without a TTL, in milliseconds since 1970.
     default_deadline: Option<u64>,
-    /// The stored keys that the current command has created or overwritten, if there is such a default.
+    /// The stored keys that the current command has created or overwritten. Empty without a default TTL.
     created: Vec<Bytes>,
     /// The size of the evictions in the log, in bytes.
     eviction_bytes: usize,
-    /// What the written elements of collections count in the partition beyond their size in the log, in bytes.
+    /// How much more the written elements count towards the partition's size than they take in the log.
     element_bytes: usize,
-    /// Whether the room was used up when the current statement began. A statement that has begun may write any amount, or it might never end.
+    /// Whether the write budget was exhausted when the current statement began. Once begun, it may write any amount, or it might never end.
     is_used_up: bool,
     report: EvictionReport,
 }
 
 impl Capacity {
-    /// For a round at this time, in milliseconds since 1970.
+    /// `now` is in milliseconds since 1970.
     pub(super) fn new(work: &EvictionWork, now: u64) -> Self {
         let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         Self {
@@ -44,7 +44,7 @@ impl Capacity {
         }
     }
 
-    /// A client uses a stored key.
+    /// Records that a client used a stored key.
     pub(super) fn on_used(&mut self, key: &[u8]) {
         if self.eviction != Eviction::Never {
             let (token, used) = (Token::of(key), &mut self.report.used);
@@ -63,7 +63,7 @@ impl Db<'_> {
         for Victim { key, birth } in victims {
             let births = KeyView::plain(self.source.keyspace, key);
             if self.cache.is_unapplied(key) || births.last_birth(self.source.store)? > *birth {
-                // A client has written it since it was chosen.
+                // A client has written the key since it was chosen.
                 continue;
             }
             let is_locked = self.cache.jobs.locked().any(|locked| locked == key);
@@ -71,16 +71,16 @@ impl Db<'_> {
                 Ok(it) if it.value().is_none() => false,
                 Ok(it) if eviction.allows(it.expires().is_some()) => {
                     if !has_floors && it.expires().is_some() {
-                        // Its expiry would stay until the deadline.
+                        // Otherwise the expiry record would stay until the old deadline.
                         it.set_expires(Some(self.now + 1));
                     }
                     true
                 }
                 Err(error @ Error::Store(_)) => return Err(error),
-                // It would have to be loaded, and might be forgotten again before it is chosen next.
+                // Evict without loading: a loaded key might leave the object cache before it is chosen again.
                 Err(_) if eviction.allows(false) && !is_locked => true,
                 Ok(_) | Err(_) => {
-                    // The next round must choose another one.
+                    // Mark the key as used, so that the next round chooses another victim.
                     self.capacity.on_used(key);
                     continue;
                 }
@@ -99,14 +99,14 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// A command, a transaction or a request has room or not as a whole.
+    /// Checks the write budget once for a whole command, transaction or request.
     pub(super) fn measure_room(&mut self) {
         let written = self.written_bytes();
         self.capacity.is_used_up =
             matches!(self.capacity.write_budget, WriteBudget::Bytes(max) if written >= max);
     }
 
-    /// Defers a write until there is room. Returns the policy if none can be made.
+    /// Defers a write while the write budget is exhausted. Returns the eviction policy if no space can be freed.
     pub(crate) fn await_room(&self) -> Result<Option<Eviction>> {
         let capacity = &self.capacity;
         if capacity.is_used_up {
@@ -115,21 +115,21 @@ impl Db<'_> {
         Ok((capacity.write_budget == WriteBudget::Full).then_some(capacity.eviction))
     }
 
-    /// A command that needs room has these arguments. The log has the key once, but each element counts with it. Most take two arguments.
+    /// Estimates the overhead of a write. The log has the key once, but each stored element repeats it. Most elements take two arguments.
     pub(crate) fn estimate_elements(&mut self, arguments: &[Bytes]) {
         if let Some((key, rest)) = arguments.split_first() {
             self.capacity.element_bytes += rest.len() / 2 * (key.len() + LiveSize::RECORD_BYTES);
         }
     }
 
-    /// The current command creates or overwrites a key.
+    /// Records that the current command creates or overwrites a key.
     pub(super) fn on_created(&mut self, key: &Bytes) {
         if self.capacity.default_deadline.is_some() {
             self.capacity.created.push(self.stored(key));
         }
     }
 
-    /// The same if the key does not exist.
+    /// Calls [`Db::on_created`] if the key does not exist yet.
     pub(super) fn on_created_if_absent(&mut self, key: &Bytes, need: Need) -> Result<()> {
         if self.capacity.default_deadline.is_some() && self.object(key, need)?.value().is_none() {
             self.on_created(key);
@@ -137,7 +137,7 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// Ends a command: those of its new keys that it has given no time to live get the default.
+    /// Gives the default TTL to the keys that the current command has created without one.
     pub(super) fn expire_created(&mut self) {
         for key in self.capacity.created.drain(..) {
             if let Some(object) = self.cache.changed_object(&key)
@@ -149,7 +149,6 @@ impl Db<'_> {
         }
     }
 
-    /// Ends the round.
     pub(super) fn take_cache_report(&mut self) -> EvictionReport {
         EvictionReport {
             written_bytes: self.written_bytes(),
@@ -157,7 +156,7 @@ impl Db<'_> {
         }
     }
 
-    /// Without a limit, nothing counts.
+    /// How much of the write budget this round has used. 0 if the budget is unlimited.
     fn written_bytes(&self) -> usize {
         if self.capacity.write_budget == WriteBudget::Unlimited {
             return 0;

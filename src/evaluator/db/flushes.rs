@@ -1,4 +1,4 @@
-//! How far `FLUSHDB` and `FLUSHALL` have come. They delete page by page, and their client sends them again for each page.
+//! The progress of `FLUSHDB` and `FLUSHALL`. They delete page by page, and the client's node resends them for each page.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,18 +7,18 @@ use sterna_core::Token;
 
 use crate::databases::client_key;
 
-/// If keys of more bytes are written between two pages, the client has probably left. Otherwise it begins again.
+/// A flush is dropped if more bytes of keys are written between two pages. Its client has probably left; if not, the flush restarts.
 const WRITTEN_BYTES_MAX: usize = 4 << 20;
 
-/// The unfinished ones, by their database. `None` stands for all databases.
+/// The unfinished flushes, by database. `None` stands for all databases.
 #[derive(Debug, Default)]
 pub(crate) struct Flushes {
     unfinished: BTreeMap<Option<u8>, Flush>,
-    /// Whether the current round has gone on with any.
+    /// Whether the current round has advanced a flush.
     has_advanced: bool,
 }
 
-/// All keys before `next` are deleted, except those in `written`. So any client can go on with it.
+/// All keys before `next` are deleted, except those in `written`. So any client can resume the flush.
 #[derive(Debug)]
 pub(crate) struct Flush {
     pub(crate) next: Token,
@@ -37,7 +37,7 @@ impl Flush {
 }
 
 impl Flushes {
-    /// Where to go on.
+    /// Takes the unfinished flush of a database, or starts one.
     pub(crate) fn resume(&mut self, database: Option<u8>) -> Flush {
         self.has_advanced = true;
         self.unfinished
@@ -45,24 +45,24 @@ impl Flushes {
             .unwrap_or(Flush::at(Token(0)))
     }
 
-    /// All keys before `next` are deleted now.
+    /// Records that all keys before `next` are deleted.
     pub(crate) fn pause(&mut self, database: Option<u8>, next: Token) {
         self.unfinished.insert(database, Flush::at(next));
     }
 
-    /// What the current round has deleted is final.
+    /// Makes the progress of the current round final.
     pub(crate) fn commit(&mut self) {
         self.has_advanced = false;
     }
 
-    /// The current round is undone. If it has gone on with any, they begin again.
+    /// Restarts all flushes if the undone round has advanced one.
     pub(crate) fn undo(&mut self) {
         if self.has_advanced {
             *self = Self::default();
         }
     }
 
-    /// A key may exist now.
+    /// Records that a key may exist again.
     pub(crate) fn on_written(&mut self, key: &Bytes) {
         self.unfinished.retain(|database, flush| {
             let is_meant = database.is_none_or(|database| database == client_key(key).0);

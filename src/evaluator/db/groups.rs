@@ -1,4 +1,4 @@
-//! What groups of consumers must know about the other regions.
+//! What consumer groups must know about the other regions.
 
 use bytes::Bytes;
 use sterna_core::state::read_record;
@@ -36,7 +36,7 @@ impl Arrivals<'_> {
         Ok(siblings.versions.iter().any(|it| self.is_early(it.dot)))
     }
 
-    /// What an earlier incarnation has lost never comes.
+    /// Gaps in an earlier incarnation do not count: what it has lost never arrives.
     fn is_early(&self, dot: Dot) -> bool {
         let coverage = &self.state.coverage;
         let current = coverage.incarnations.get(&dot.origin.region);
@@ -53,7 +53,7 @@ impl<'a> Db<'a> {
         })
     }
 
-    /// The first id from this one on that no other region chooses.
+    /// The smallest id from `id` on that no other region would choose.
     pub(crate) fn own_id(&self, id: EntryId) -> Result<EntryId> {
         let state = State::load(self.partition, self.source.store)?;
         let regions = &state.coverage.incarnations;

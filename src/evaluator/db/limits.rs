@@ -71,7 +71,7 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// Refuses a change of so many elements before it is made, if it cannot fit. To undo it would take long.
+    /// Refuses a change of `count` elements in advance if it cannot fit, because undoing it would be slow.
     pub(crate) fn check_elements(count: usize) -> Result<()> {
         if count.saturating_mul(element_bytes(0)) > EFFECTS_BYTES_MAX {
             return Err(Error::effects_too_large(EFFECTS_BYTES_MAX));

@@ -36,17 +36,17 @@ use notifications::{Notifications, Written};
 /// The most memory that may be left of a key after a trim by one record, in bytes. It must fit into a page of the change feed.
 const TRIM_REST_BYTES_MAX: usize = 4 << 20;
 
-/// Whether a command that finds nothing to take may wait.
+/// Whether a blocking command may block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Waiting {
     Possible,
-    /// Its timeout has passed.
+    /// The command's timeout has passed.
     Over,
-    /// It is in a transaction or a script.
+    /// The command is in a transaction or a script.
     Never,
 }
 
-/// See the module.
+/// The databases of a partition during one round, and the context of the current command.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Db<'a> {
     partition: PartitionId,
@@ -58,7 +58,7 @@ pub(crate) struct Db<'a> {
     /// See [`EvalRound::first_deadline`].
     first_deadline: Wall,
     cluster_version: u16,
-    /// What holds for the lives of all keys.
+    /// The fields of [`Life`] that are the same for all keys.
     life: Life,
     pub(crate) region: RegionId,
     pub(crate) author: Author,
@@ -85,14 +85,14 @@ pub(crate) struct Db<'a> {
     pub(crate) slots: Option<Range<u16>>,
     /// What the current command batch may do.
     pub(crate) access: Access,
-    /// The version of the protocol that its client reads.
+    /// The RESP version of the current client.
     pub(crate) protocol: u8,
     pub(crate) waiting: Waiting,
     /// Whether the current command may make keys larger.
     pub(crate) needs_room: bool,
-    /// Whether it keeps the keys that it reads from being evicted.
+    /// Whether the current command's reads count as uses for eviction.
     pub(crate) is_use: bool,
-    /// Its name as the client has written it.
+    /// The name of the current command as the client spelled it.
     pub(crate) called_as: Bytes,
 }
 
@@ -163,27 +163,23 @@ impl<'a> Db<'a> {
         self.cache.begin_statement();
     }
 
-    /// Whether the current statement has used a key.
     pub(crate) fn has_statement_used_keys(&self) -> bool {
         self.cache.has_statement_used_keys()
     }
 
-    /// Begins a request of another client than those of Redis.
+    /// Begins a request that does not come from a Redis client.
     pub(crate) fn begin_request(&mut self) {
         (self.access, self.waiting, self.database) = (Access::default(), Waiting::Never, 0);
     }
 
-    /// Chooses a database.
     pub(crate) fn select(&mut self, database: u8) {
         self.database = database;
     }
 
-    /// The number of the current database.
     pub(crate) fn database(&self) -> u8 {
         self.database
     }
 
-    /// The cluster version of the partition.
     pub(crate) fn cluster_version(&self) -> u16 {
         self.cluster_version
     }
@@ -203,7 +199,7 @@ impl<'a> Db<'a> {
         self.cache.records_read()
     }
 
-    /// Another number after a command may have changed or published something.
+    /// A counter that grows whenever a command may have changed or published something.
     pub(crate) fn changes(&self) -> usize {
         self.changes
     }
@@ -241,13 +237,13 @@ impl<'a> Db<'a> {
         Ok(object)
     }
 
-    /// The current command changes a stored key.
+    /// Records that the current command changes a stored key.
     fn touch(&mut self, stored: Bytes) {
         self.touched.push(stored);
         self.changes += 1;
     }
 
-    /// What is needed of a key to use so many of its members or fields. Very many are not read one by one.
+    /// What to load to access `names` members or fields. For very many, that is the whole key.
     fn need_for<K: Kind>(&self, names: usize) -> Need {
         let are_few = names <= self.source.sizes.large;
         Need {
@@ -257,7 +253,7 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// What is needed of a list or stream to add to its ends, or to take so many elements from one.
+    /// What to load to push to a list or stream, or to pop `taken` elements from one end.
     fn need_at_ends<K: Kind>(&self, taken: usize) -> Need {
         Need {
             at_ends: taken <= self.source.sizes.large,
@@ -281,7 +277,7 @@ impl<'a> Db<'a> {
         of_type(self.object(key, self.need_at_ends::<K>(depth))?)
     }
 
-    /// The depth that a command needs: a small one if it says that so many elements at each end suffice, and otherwise all.
+    /// The depth for [`Db::read_ends`]: a small one if `suffice` accepts it, and otherwise the whole key.
     pub(crate) fn depth<K: Kind>(
         &mut self,
         key: &Bytes,
@@ -294,7 +290,7 @@ impl<'a> Db<'a> {
         Ok(if is_shallow { few } else { usize::MAX })
     }
 
-    /// Like [`Db::write`], only to add to the ends of a list or stream, or to take so many elements from one.
+    /// Like [`Db::write`], but only for pushing to a list or stream, or for popping `taken` elements from one end.
     pub(crate) fn write_ends<K: Kind>(&mut self, key: &Bytes, taken: usize) -> Result<&mut K> {
         self.write_with(key, self.need_at_ends::<K>(taken), [])
     }
@@ -308,12 +304,12 @@ impl<'a> Db<'a> {
         Ok(self.key_type(key)?.is_some())
     }
 
-    /// All of the value of a key, whatever its type.
+    /// The whole value of a key, whatever its type.
     pub(crate) fn value(&mut self, key: &Bytes) -> Result<Option<&Value>> {
         self.sample(key, usize::MAX)
     }
 
-    /// Like [`Db::value`], but if the value has more than so many elements, it may lack others.
+    /// Like [`Db::value`], but a value with more than `elements` elements may be incomplete.
     pub(crate) fn sample(&mut self, key: &Bytes, elements: usize) -> Result<Option<&Value>> {
         let need = Need {
             elements,
@@ -329,12 +325,12 @@ impl<'a> Db<'a> {
         Ok((!object.is_partial()).then(|| object.value().map_or(0, Value::len)))
     }
 
-    /// All of the value of a key, if it exists. Fails if it has another type.
+    /// The whole value of a key, if it exists. Fails if it has another type.
     pub(crate) fn read<K: Kind>(&mut self, key: &Bytes) -> Result<Option<&K>> {
         of_type(self.object(key, self.need_for::<K>(usize::MAX))?)
     }
 
-    /// Like [`Db::read`], but the value may have no more than these members or fields.
+    /// Like [`Db::read`], but only these members or fields are sure to be loaded.
     pub(crate) fn read_named<'n, K: Kind>(
         &mut self,
         key: &Bytes,
@@ -349,7 +345,7 @@ impl<'a> Db<'a> {
         of_type(object)
     }
 
-    /// All of the value of a key, to change it. Creates it if it does not exist. A value without any elements disappears again.
+    /// The whole value of a key, for writing. Creates a missing key, which disappears again if it stays empty.
     pub(crate) fn write<K: Kind>(&mut self, key: &Bytes) -> Result<&mut K> {
         self.write_with(key, self.need_for::<K>(usize::MAX), [])
     }
@@ -407,14 +403,14 @@ impl<'a> Db<'a> {
 
     /// Removes elements that were cut from the value of a key.
     ///
-    /// Many are removed by a job, in their order, and some stay if the leader fails meanwhile. A transaction or script is whole or
-    /// nothing: it removes them at once, and is refused if that is too large a change.
+    /// A job removes large numbers of them in order, and some stay if the leader fails meanwhile. A transaction or script is atomic: it
+    /// removes them at once, and is refused if that change is too large.
     pub(crate) fn remove_cut(&mut self, key: &Bytes, mut elements: Vec<Element>) -> Result<()> {
         if elements.is_empty() {
             return Ok(());
         }
         let is_alone = self.waiting != Waiting::Never;
-        // Up to cluster version 6, its client would not wait for the slices.
+        // Up to cluster version 6, the client would not wait for the slices.
         let is_bulk =
             Feature::Tasks.is_in(self.cluster_version) && elements.len() > self.source.sizes.bulk;
         let write_budget = self.effects_bytes_max.saturating_sub(self.effects_bytes());
@@ -468,7 +464,7 @@ impl<'a> Db<'a> {
         Ok(value.map(|value| value.copy(author)))
     }
 
-    /// Replaces the value of a key, whatever type it had, by one that was made with this round. It does not expire.
+    /// Replaces the value of a key, whatever its type, with one built in this round. Clears the TTL.
     pub(crate) fn replace(&mut self, key: &Bytes, value: Value) -> Result<()> {
         self.check_effects(value.written())?;
         self.object_mut(key, Need::TYPE)?.replace(value);
@@ -559,14 +555,14 @@ impl<'a> Db<'a> {
         self.published.push((channel, message));
     }
 
-    /// The same for a channel of `SPUBLISH`.
+    /// Like [`Db::publish`], for a shard channel.
     pub(crate) fn publish_to_shard(&mut self, channel: Bytes, message: Bytes) {
         self.published_bytes += channel.len() + message.len();
         self.changes += 1;
         self.shard_published.push((channel, message));
     }
 
-    /// There is nothing to take from these keys: waits, or replies with `instead` where no command may wait.
+    /// Blocks the command on these keys. In a transaction or script, replies with `instead`.
     pub(crate) fn wait(&self, keys: &[Bytes], wanted: Wanted, instead: Reply) -> Result<Reply> {
         match self.waiting {
             Waiting::Possible => {
@@ -598,7 +594,7 @@ impl<'a> Db<'a> {
         let cache = self.take_cache_report();
         let mut writes = std::mem::take(&mut self.swept);
         let swept = writes.iter().map(|write| write.key.clone()).collect();
-        // Before the keys that were created since.
+        // Flushes must precede the keys that were created after them.
         let flushes = self.flushed.drain(..).map(|database| Write {
             after: Timestamp::at(self.source.time.now),
             ..Write::new(Bytes::new(), WriteOp::Flush(database))

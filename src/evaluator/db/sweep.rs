@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::object::Need;
 use crate::types::value::Value;
 
-/// A round deletes no further keys when it has read so many records for each that it may delete.
+/// A round stops sweeping after reading this many records per key of its quota.
 const RECORDS_PER_KEY: usize = 16;
 
 impl Db<'_> {
@@ -22,9 +22,9 @@ impl Db<'_> {
             return Ok(());
         }
         let (keyspace, store) = (self.partition.records(), self.source.store);
-        // One more shows whether any are left.
+        // One extra key shows whether any are left.
         let due = sweepable.due(self.partition, after.as_ref(), limit + 1, store)?;
-        // Perhaps these no longer expire.
+        // Unapplied writes may have changed the deadlines of these keys.
         let mut unapplied = BTreeSet::new();
         if !due.is_empty() {
             unapplied.extend(self.cache.unapplied().cloned());
@@ -62,7 +62,7 @@ impl Db<'_> {
         };
         if view.has_passed() && key_type.is_some() && !Feature::KeyLife.is_in(self.cluster_version)
         {
-            // A region with a higher cluster version has written it again, and will sweep it. This one could only delete all of it.
+            // A region with a higher cluster version has rewritten the key, and will sweep it. This region could only delete all of it.
             return Ok(());
         }
         let update = KeyUpdate {

@@ -6,9 +6,9 @@ use hashlink::LinkedHashMap;
 use crate::db::Notifier;
 use crate::sizes::Share;
 
-/// Nobody says when a client no longer watches a key. Beyond so many bytes, those that were watched first count as changed.
+/// The leader is not told when a client stops watching. Beyond this size, the oldest watched keys count as changed.
 const BYTES_MAX: usize = 16 << 20;
-/// What a key costs in memory beside its name, in bytes.
+/// What a key costs in memory besides its name, in bytes.
 const KEY_BYTES: usize = 96;
 
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,7 @@ struct Watch {
 pub(crate) struct Watches {
     keys: LinkedHashMap<Bytes, Watch>,
     bytes: usize,
-    /// What the current round has replaced, in order.
+    /// The undo log of the current round.
     replaced: Vec<(Bytes, Option<Watch>)>,
     last_version: u64,
     /// Keyspace notifications watch all keys.
@@ -77,7 +77,7 @@ impl Watches {
         }
     }
 
-    /// What has happened so far is final.
+    /// Makes the changes so far final, and enforces the memory limit.
     pub(crate) fn commit(&mut self, share: Share) {
         self.replaced.clear();
         while self.bytes > share.limit(BYTES_MAX)

@@ -15,7 +15,7 @@ use crate::types::value::{Kind as _, Text};
 pub(crate) enum ElementView {
     /// The text of a string, a field or an item.
     Text(Bytes),
-    /// A member of a set is there.
+    /// A member of a set, which has no value.
     Member,
     /// The score of a member, as a text.
     Score(String),

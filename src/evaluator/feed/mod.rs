@@ -1,4 +1,4 @@
-//! The keys of a `redis` keyspace as lines of the change feed, and the commands with which these lines come back.
+//! Translates the keys of a `redis` keyspace to change records, and change records to the commands that restore them.
 
 pub(crate) mod elements;
 
@@ -13,13 +13,13 @@ use crate::types::groups::split_position;
 use crate::types::long_names;
 use elements::{ElementView, entry_id_text, entry_origin, position_text};
 
-/// The line for what an element of a key has. `None` if clients do not see it.
+/// The change record for an element of a key. `None` if clients do not see the element.
 ///
 /// The deletion of a member or field with a long name has its alias.
 pub fn change_record_of(key: &RecordKey, mut shown: VisibleValue) -> Option<ChangeRecord> {
     let mut stored = key.element.clone();
     let (database, key) = client_key(&key.key);
-    // The setting of notifications is no key of clients.
+    // The notification setting is not a client's key.
     if database >= DATABASES {
         return None;
     }
@@ -111,10 +111,10 @@ fn content_of(element: Deletion, view: ElementView) -> Option<Content> {
     })
 }
 
-/// The commands that write a line at this time. If the line deletes something, a key of another type is no error.
+/// The commands that apply a change record at `now`. If the record is a deletion, a key of another type is not an error.
 ///
 /// # Errors
-/// No key can have what the line says.
+/// No key can have what the change record says.
 pub fn commands_of(line: &ChangeRecord, now: Wall) -> Result<Vec<Vec<Bytes>>, ChangeRecordError> {
     if line.database >= DATABASES {
         return Err(ChangeRecordError::Database);
@@ -122,7 +122,7 @@ pub fn commands_of(line: &ChangeRecord, now: Wall) -> Result<Vec<Vec<Bytes>>, Ch
     let key = &line.key;
     let expire = |at: Wall| command("PEXPIREAT", key, &[&text(&(at.0 / 1000))]);
     Ok(match &line.change {
-        // What was there before must go, too.
+        // The record has expired, so the previous value must go, too.
         Change::Put {
             expires: Some(at), ..
         }
@@ -172,7 +172,7 @@ fn delete(key: &Bytes, deletion: &Deletion) -> Vec<Vec<Bytes>> {
                 .into();
         }
         Deletion::Field(name) | Deletion::FieldCounter(name) => command("HDEL", key, &[name]),
-        // It deletes only strings.
+        // `GETDEL` deletes only strings.
         Deletion::Value | Deletion::Counter => command("GETDEL", key, &[]),
         Deletion::Item(at) => command("PLACE", key, &[&"ITEM".into(), &text(at)]),
         Deletion::Entry(id) => place_entry(key, id, None, &[]),

@@ -1,6 +1,7 @@
 //! Numbers with a precision of 64 bits, as Redis uses them for `INCRBYFLOAT`.
 //!
-//! With the 53 bits of an `f64`, 0.1 and 0.2 would add up to 0.30000000000000004.
+//! With the 53 bits of an `f64`, 0.1 and 0.2 would add up to 0.30000000000000004. `rustc_apfloat` is no substitute: it accepts other
+//! syntax, cannot print a fixed number of decimals, and takes quadratic time to parse long input.
 
 use std::fmt;
 
@@ -17,7 +18,7 @@ const EXPONENT_MAX: i32 = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LongDouble {
     is_negative: bool,
-    /// Its highest bit is set, or it is zero.
+    /// Normalized: the highest bit is set, unless the number is zero.
     mantissa: u64,
     exponent: i32,
 }
@@ -80,7 +81,7 @@ impl LongDouble {
                             number = longer;
                             power = power.saturating_sub(i32::from(has_point));
                         }
-                        // It does not fit: the digit has no influence except on rounding.
+                        // The digit does not fit, and affects only rounding.
                         None => {
                             is_inexact |= digit > 0;
                             power = power.saturating_add(i32::from(!has_point));
@@ -124,7 +125,7 @@ impl LongDouble {
         Self::rounded(quotient, exponent, is_inexact || rest > 0)
     }
 
-    /// The nearest number to `wide` times 2 to the power of `exponent`. `is_inexact`: it is in fact a bit larger.
+    /// Rounds `wide` times 2 to the power of `exponent`. `is_inexact` means that the true value is slightly larger.
     fn rounded(wide: u128, exponent: i32, is_inexact: bool) -> Self {
         if wide == 0 {
             return Self::ZERO;
@@ -141,7 +142,7 @@ impl LongDouble {
         }
     }
 
-    /// The sum. `None` if it is infinite or no number.
+    /// The sum. `None` if it is infinite or NaN.
     pub(crate) fn add(self, other: Self) -> Option<Self> {
         if self.is_infinite() || other.is_infinite() {
             return None;

@@ -16,7 +16,7 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Reads a floating-point number. `nan` is none, and neither is what is too large or too small for 64 bits.
+/// Parses a floating-point number. Rejects `nan`, and numbers that overflow or underflow an `f64`.
 pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let value: f64 = text.parse().ok()?;
@@ -28,7 +28,7 @@ pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
     (!value.is_nan() && !is_rounded_away).then_some(value)
 }
 
-/// Reads a weight of `SORT`: up to a zero byte, perhaps after spaces. Nothing means 0.
+/// Parses a weight of `SORT`. It may have leading spaces, and ends at a zero byte. An empty string means 0.
 pub(crate) fn parse_weight(text: &[u8]) -> Option<f64> {
     match text.split(|byte| *byte == 0).next().unwrap_or_default() {
         [] => Some(0.0),
@@ -36,7 +36,7 @@ pub(crate) fn parse_weight(text: &[u8]) -> Option<f64> {
     }
 }
 
-/// Reads an end of a range of scores. There, spaces may come first, a number may be too large, and nothing means 0.
+/// Parses a bound of a score range. Leading spaces and overflow are allowed, and an empty string means 0.
 pub(crate) fn parse_bound(text: &[u8]) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);

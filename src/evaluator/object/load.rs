@@ -1,4 +1,4 @@
-//! Reads an object from the store: no more than a command needs, and only so much at once.
+//! Loads an object from the store: no more than a command needs, and a limited amount at a time.
 //!
 //! A large key is *partial* until a command needs all of it. Then its value has the elements at its ends, and the members or fields that
 //! commands have named. Elements that other regions have changed are *stale*, and are read again before the next command.
@@ -20,7 +20,7 @@ use crate::types::value::Value;
 
 /// A key that takes more memory than this, in bytes, cannot be used as a whole.
 const OBJECT_BYTES_MAX: usize = 1 << 30;
-/// See [`Object::on_stored`].
+/// A partial object forgets which names it has read beyond this many, once the store has its changes.
 const NAMES_MAX: usize = 10_000;
 /// What a stale element or a known name costs in memory, in bytes.
 const NAME_BYTES: usize = 96;
@@ -50,13 +50,13 @@ impl Source<'_> {
 /// How much of a key a command needs. It always gets its type and its expiry, and all of a string.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Need {
-    /// More than so many elements. If it removes so many, it must still know whether the key exists.
+    /// Load more than this many elements: a command that removes them must still know whether the key exists.
     pub(crate) elements: usize,
-    /// Only of a key with this type.
+    /// Load the elements only if the key has this type.
     pub(crate) of: Option<KeyType>,
-    /// Whether it needs these elements at each end of a list or stream. Otherwise any will do.
+    /// Whether the elements are needed at each end of a list or stream. Otherwise any will do.
     pub(crate) at_ends: bool,
-    /// Whether it needs the number of all elements.
+    /// Whether the total number of elements is needed.
     pub(crate) length: bool,
 }
 
@@ -72,13 +72,13 @@ impl Need {
         ..Self::TYPE
     };
 
-    /// Whether its command fails with a collection of this type.
+    /// Whether the command fails on a collection of this type.
     fn rejects(self, key_type: KeyType) -> bool {
         key_type != KeyType::String && self.of.is_some_and(|of| of != key_type)
     }
 }
 
-/// The next read of a partial object: so many more elements from one end.
+/// The next read of a partial object: how many more elements, and from which end.
 #[derive(Clone, Copy)]
 struct NextRead {
     order: Order,
@@ -88,13 +88,13 @@ struct NextRead {
 /// What is known about the elements of a partial object that were not read yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unread {
-    /// How to judge them, since the first were read. The store's expiry may lag behind the object's.
+    /// Decides which elements are visible. Kept from the first read, because the store's expiry may lag behind the object's.
     view: Option<KeyView>,
-    /// Where they are. Commands change no item or entry in there, so it does not matter if the store lags.
+    /// The unread range. Commands change no item or entry in it, so it does not matter if the store lags.
     range: ElementRange,
     /// How many elements the value lacks, if the store has counted them.
     elements: Option<usize>,
-    /// The stored names of the members or fields that were read by themselves. The store may not have their changes yet.
+    /// The stored names of the members or fields that were read individually. The store may not have their changes yet.
     known: BTreeSet<Bytes>,
 }
 
@@ -120,13 +120,13 @@ impl Object {
         self.unread.as_ref().and_then(|it| it.elements).unwrap_or(0)
     }
 
-    /// The memory for knowing what to read, in bytes.
+    /// The memory that tracks known names and stale elements.
     pub(super) fn unread_bytes(&self) -> usize {
         let known = self.unread.as_ref().map_or(0, |unread| unread.known.len());
         (known + self.stale.len()) * NAME_BYTES
     }
 
-    /// Reads about `budget` records at most, until the object is current and has what is needed. Returns whether it has.
+    /// Reads up to about `budget` records. Returns whether the object is now current and satisfies `need`.
     pub(crate) fn prepare(
         &mut self,
         key: &Bytes,
@@ -155,7 +155,7 @@ impl Object {
         Ok(true)
     }
 
-    /// `None` if it has what is needed.
+    /// `None` if the object satisfies `need`.
     fn next_read(&self, need: Need) -> Option<NextRead> {
         let unread = self.unread.as_ref()?;
         let lacking = |order, has: usize| {
@@ -185,7 +185,7 @@ impl Object {
         }
     }
 
-    /// Whether it could not grow if its unread elements were like those of its value. Only reading them tells.
+    /// Extrapolates from the loaded elements whether the key is too large to grow. Only a full load can confirm that.
     fn seems_too_large(&self, value: &Value) -> bool {
         let each = value.size() / value.len().max(1);
         value.size() + each * self.unread_elements() >= GROWS_BYTES_MAX
@@ -203,7 +203,7 @@ impl Object {
         Ok(())
     }
 
-    /// Notes that elements were read since the value had so many.
+    /// Updates the count of unread elements after a read. `before` is the earlier length of the value.
     fn count_read(&mut self, before: usize) {
         let read = self.loaded_elements().saturating_sub(before);
         if let Some(unread) = &mut self.unread {
@@ -211,7 +211,6 @@ impl Object {
         }
     }
 
-    /// Reads the next elements.
     fn read_on(
         &mut self,
         key: &Bytes,
@@ -247,7 +246,7 @@ impl Object {
                 });
                 if visible.key_type() != key_type {
                     self.has_other_type = true;
-                    // Types follow each other, except that entries and items may be mixed.
+                    // Elements are sorted by type, except that stream entries and list items may be mixed.
                     (has_hidden, is_whole) = (true, visible.key_type() < KeyType::Stream);
                 } else if !is_known {
                     self.load(element, shown.value);
@@ -311,7 +310,7 @@ impl Object {
         else {
             return Ok(());
         };
-        // The name may be an element of a large buffer.
+        // Copy the name: it may be a slice of a large buffer.
         let name = Bytes::copy_from_slice(&name);
         let (mut found, before) = (Vec::new(), value.len());
         for element in value.elements_named(&name) {
@@ -336,7 +335,7 @@ impl Object {
         self.long_names.get(alias).cloned()
     }
 
-    /// The store has all changes of the object, so it need not remember many names.
+    /// Called when the store has all changes of the object. Drops state that was needed only while the store lagged.
     pub(crate) fn on_stored(&mut self) {
         if self.early == Early::VisibleValue {
             self.begin_anew();
@@ -347,13 +346,13 @@ impl Object {
         }
     }
 
-    /// The store has this element in another state. Returns false if it is better to forget the object.
+    /// Marks an element as different in the store. Returns false if the whole object should be dropped instead.
     pub(crate) fn mark_stale(&mut self, element: &Element) -> bool {
         let key_type = KeyType::of(element);
         let fits = match (&self.value, &self.unread) {
             (Some(Value::String(_)), _) | (None, None) => false,
             (Some(value), _) => key_type == Some(value.key_type()) || *element == Element::Expiry,
-            // Only tombstones were read so far. If each merge made that begin anew, it might never end.
+            // Only tombstones were read so far. If each merge restarted the load, it might never end.
             (None, Some(unread)) => {
                 let is_element = key_type.is_some_and(|it| it != KeyType::String);
                 unread.view.is_some() && (is_element || *element == Element::Expiry)
@@ -367,8 +366,8 @@ impl Object {
         is_kept
     }
 
-    /// Reads stale elements again. The store must have all changes of the object. If its type may be another one now, or other elements may be
-    /// visible, it begins anew.
+    /// Rereads stale elements. The store must have all changes of the object. Resets the object if its type or the visibility of other
+    /// elements may have changed.
     fn refresh(&mut self, key: &Bytes, budget: &mut usize, source: &Source<'_>) -> Result<()> {
         let view = source.view(key)?;
         // Nobody reports that the sweep has removed the expiry of a deleted key.
@@ -395,7 +394,7 @@ impl Object {
                     .map_or(Keep::Nothing, |it| Keep::Only(it.key_type()));
             }
             if let (None, Some(unread), Some(_)) = (&self.value, &mut self.unread, &shown.value) {
-                // Reading goes on with this element at the latest, and finds the other stale ones after it.
+                // Rewind the load to this element. It will then pass the other stale elements, too.
                 if !(unread.range.start.as_ref(), Bound::Unbounded).contains(&element) {
                     unread.range.start = Bound::Included(element);
                 }
@@ -418,7 +417,7 @@ impl Object {
         self.discarded = old.value.map(Box::new);
     }
 
-    /// Takes over a stored element.
+    /// Loads a stored element into the value, and resolves its alias.
     fn load(&mut self, mut element: Element, mut stored: Option<ElementValue>) {
         if let Some(name) = long_names::name_of(&mut element)
             && long_names::is_alias(name)

@@ -16,10 +16,10 @@ pub(crate) use load::{Need, Source};
 
 /// A key that takes more memory than this, in bytes, can only shrink.
 const GROWS_BYTES_MAX: usize = 512 << 20;
-/// What an update takes in the log beside its key and its elements, in bytes.
+/// What an update takes in the log besides its key and its elements, in bytes.
 const UPDATE_BYTES: usize = 64;
 
-/// What the store has of a collection whose creation has not arrived.
+/// The state of a collection's elements that were replicated before the write that created it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Early {
     #[default]
@@ -29,43 +29,43 @@ enum Early {
     VisibleValue,
 }
 
-/// See the module. Also exists for a key that does not.
+/// A cached key. The cache also has objects for missing keys.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Object {
-    /// It may be empty after its last element was removed. Then the key does not exist.
+    /// Empty after the last element was removed. Then the key does not exist.
     value: Option<Value>,
     /// In milliseconds since 1970.
     expires: Option<u64>,
     /// `None` if the value has all elements.
     unread: Option<Box<Unread>>,
-    /// The store has these elements in another state.
+    /// Elements that differ in the store, and must be read again.
     stale: BTreeSet<Element>,
     /// The long names of its members or fields, by their aliases.
     long_names: BTreeMap<Bytes, Bytes>,
-    /// What the next update keeps of what the store has.
+    /// Which stored elements the next update keeps.
     keep: Keep,
     /// Whether the store may have a deadline, even if the key shows none.
     has_stored_expiry: bool,
-    /// Whether it was deleted, or has another expiry, since the last update.
+    /// Whether the key was deleted, or its expiry changed, since the last update.
     is_changed: bool,
-    /// How it has ended since the last update, and whether it was created after that.
+    /// Whether the key was deleted or evicted since the last update, and whether it was created after that.
     end: End,
     is_created: bool,
     /// See [`Life::birth`].
     birth: Timestamp,
-    /// Whether another type would show if it were empty.
+    /// Whether elements of another type would become visible if the value were empty.
     has_other_type: bool,
     early: Early,
-    /// The deadline that it was given since the last update. It is written even if the key is deleted then.
+    /// The deadline set since the last update. It is written even if the key is deleted afterwards.
     new_deadline: Option<u64>,
-    /// Stored elements that the next update removes, of which the value knows nothing, and their size.
+    /// Stored elements that the next update removes and that the value does not track, and their size.
     removed: (Vec<Element>, usize),
     /// The ends of a list or stream that the next update removes as a whole.
     trimmed: Vec<TrimRange>,
     /// [`Value::edits`] when [`Object::has_changed`] was last called.
     seen_edits: u64,
-    /// What it was before the current round deleted it, unless that is cheap to read again.
+    /// The object before the current round deleted it, for an undo. `None` if it is cheap to read again.
     deleted: Option<Box<Self>>,
     /// The type of the collection that its last update has deleted.
     deleted_type: Option<KeyType>,
@@ -123,7 +123,7 @@ impl Object {
         is_there
     }
 
-    /// Removes all elements that it has, as if one by one.
+    /// Removes all locally known elements, as if one by one.
     pub(crate) fn remove_all(&mut self) {
         if self.value.is_some() {
             self.replace_by_nothing();
@@ -165,13 +165,13 @@ impl Object {
         }
     }
 
-    /// Has the next update remove stored elements that were cut from the value.
+    /// Adds stored elements that were cut from the value to the next update's removals.
     pub(crate) fn remove_stored(&mut self, mut elements: Vec<Element>) {
         self.removed.1 += elements.iter().map(removal_bytes).sum::<usize>();
         self.removed.0.append(&mut elements);
     }
 
-    /// Has the next update remove ends that were cut from the value.
+    /// Adds ranges that were cut from the ends of the value to the next update's trims.
     pub(crate) fn trim_stored(&mut self, ranges: impl IntoIterator<Item = TrimRange>) {
         self.trimmed.extend(ranges);
     }
@@ -188,10 +188,10 @@ impl Object {
         }
     }
 
-    /// How many waiting command batches this update could serve. `None` if the key has nothing to take.
+    /// How many blocked clients this update could serve. `None` if the key has nothing to pop or read.
     pub(crate) fn takeable(&self, update: &KeyUpdate) -> Option<usize> {
         if self.deleted_type == Some(KeyType::Stream) {
-            // Its consumers must learn that their groups are gone.
+            // Blocked consumers must learn that their groups are gone.
             return Some(usize::MAX);
         }
         let count = self.value()?.takeable()?;
@@ -207,18 +207,17 @@ impl Object {
         })
     }
 
-    /// Whether it may get more elements.
     pub(crate) fn may_grow(&self) -> bool {
         self.size() < GROWS_BYTES_MAX
     }
 
-    /// Whether it has changed since the last call.
+    /// Whether the object has changed since the last call.
     pub(crate) fn has_changed(&mut self) -> bool {
         let edits = self.value.as_ref().map_or(0, Value::edits);
         std::mem::replace(&mut self.seen_edits, edits) != edits
     }
 
-    /// Its approximate size in memory, in bytes.
+    /// The approximate size in memory, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.value.as_ref().map_or(0, Value::size) + self.unread_bytes() + size_of::<Self>()
     }
@@ -249,8 +248,8 @@ impl Object {
         change
     }
 
-    /// Undoes what has changed since the last update, and the removal of these stored elements: they will be read again. Returns how much
-    /// of the key it had. `None` if nothing has changed.
+    /// Undoes the changes since the last update, and the removal of `removed`, by marking them to be read again. Returns how much of the
+    /// key was loaded, or `None` if nothing has changed.
     pub(crate) fn undo(&mut self, removed: Vec<Element>) -> Option<Need> {
         let is_changed = self.is_changed;
         if let Some(deleted) = self.deleted.take() {
@@ -275,12 +274,12 @@ impl Object {
         if !self.trimmed.is_empty() || !elements.all(|element| self.mark_stale(&element)) {
             self.begin_anew();
         }
-        // It may have to be read anew, also later, if it turns out to be empty.
+        // The object may need a reload, now or later if it turns out to be empty.
         Some(if was_whole { Need::ALL } else { Need::TYPE })
     }
 
-    /// What has changed since the last call, for a partition of this cluster version. `None` if nothing has: then what is hidden stays, too.
-    /// `life` says what holds for all keys.
+    /// Takes the changes since the last call. `None` if there are none: then hidden elements stay, too. `life` has the fields that are the
+    /// same for all keys.
     pub(crate) fn take_update(
         &mut self,
         time: KeyTime,

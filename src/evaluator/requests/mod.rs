@@ -1,4 +1,4 @@
-//! Strings, sets and hashes as values, counters, sets and maps, for other clients than those of Redis.
+//! Requests of HTTP clients, which see strings, sets and hashes as values, counters, sets and maps.
 
 mod page;
 mod read;
@@ -17,7 +17,7 @@ pub use page::PagePosition;
 
 /// Why a request has changed nothing.
 enum Failure {
-    /// Its client must know.
+    /// An error for the client.
     Answer(KeyError),
     Error(Error),
 }

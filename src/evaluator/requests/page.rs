@@ -5,11 +5,11 @@ use sterna_core::Element;
 
 use crate::types::long_names::stored;
 
-/// The most members or fields that are scanned for a page, unless the whole set or hash is small.
+/// The limit on members or fields that are scanned for a page, unless the whole set or hash is small.
 const SCAN_MAX: usize = 1000;
 
 /// Where a page begins: a cursor of `SSCAN` or `HSCAN`. These return a small set or hash as a whole, which may be more than a page, so
-/// the next one goes on after a member.
+/// the next one resumes after a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PagePosition {
     /// The cursor.
@@ -29,13 +29,13 @@ impl PagePosition {
         })
     }
 
-    /// How many to scan for a page of so many.
+    /// The `COUNT` of the scan for a page of `limit` items.
     pub fn count(limit: usize) -> usize {
         limit.min(SCAN_MAX)
     }
 
-    /// Chooses a page from the names and values of a scan that goes on at `next`, in the order of their stored names: at most so many, and about so many
-    /// bytes. Returns where the next page begins.
+    /// Reduces the result of a scan, whose next cursor is `next`, to a page in the order of stored names: at most `limit` items and about
+    /// `bytes_max` bytes. Returns where the next page begins.
     pub fn page(
         &self,
         items: &mut Vec<(Bytes, Bytes)>,

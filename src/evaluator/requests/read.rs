@@ -19,11 +19,11 @@ use crate::types::hash::Hash;
 use crate::types::hash_ordered::CURSOR_SHIFT;
 use crate::types::set::Set;
 
-/// The most bytes of members in a page.
+/// The size limit of a page of members.
 const MEMBERS_BYTES_MAX: usize = 4 << 20;
-/// So many keys are counted at a time.
+/// How many keys one request counts.
 const COUNTED_STEP: usize = 1_000;
-/// A listing looks at so many keys at a time, and for at most so many times, so that others need not wait.
+/// A listing reads this many keys per step, and has a limited number of steps, so that other clients need not wait.
 const LISTED_STEP: usize = 10;
 const LISTED_STEPS_MAX: usize = 100;
 
@@ -156,7 +156,7 @@ pub(super) fn count(db: &mut Db<'_>, from: Token) -> Result<KeyAnswer> {
     Ok(KeyAnswer::Counted(counts, next))
 }
 
-/// Makes the values of a key. Nobody knows when they were written, or where.
+/// Returns a constructor for the values of a key. The time and region of their writes are unknown.
 fn live(db: &mut Db<'_>, key: &Bytes) -> Result<impl Fn(Bytes) -> LiveValue + use<>> {
     let expires = db.expires(key)?.map(|at| Wall(at.saturating_mul(1000)));
     let region = db.region;

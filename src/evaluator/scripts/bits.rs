@@ -4,12 +4,9 @@ use mlua::{Lua, MultiValue, Table};
 
 use super::inputs::{Inputs, lower_half};
 
-/// A function on one argument.
 type Change = fn(u32) -> u32;
-/// A function on the first argument and another one.
 type Operation = fn(u32, u32) -> u32;
 
-/// Makes the library.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let bit = lua.create_table()?;
     let with_one: [(&str, Change); 3] = [

@@ -17,7 +17,7 @@ use crate::commands;
 use crate::db::Db;
 use crate::error::Error;
 
-/// A command counts as so many instructions.
+/// A command counts as this many instructions.
 const CALL_INSTRUCTIONS: u64 = 200;
 
 /// What the functions of one run share.
@@ -27,7 +27,7 @@ pub(super) struct Caller<'a, 'db> {
     pub(super) is_read_only: bool,
     /// The bytes that the round has changed before the script.
     pub(super) effects_before: usize,
-    /// Whether a command that writes or publishes was done.
+    /// Whether the script has run a command that writes or publishes.
     pub(super) has_written: bool,
     /// The error of the last command that was refused.
     pub(super) refusal: Option<Bytes>,
@@ -116,7 +116,7 @@ fn read_command(lua: &Lua, arguments: &MultiValue) -> mlua::Result<Vec<Bytes>> {
         .ok_or_else(|| refused("ERR Lua redis lib command arguments must be strings or integers"))
 }
 
-/// The command cannot be called.
+/// The error for a command that a script cannot call.
 fn refuse(text: &'static str) -> mlua::Error {
     Raised::Reply(Bytes::from_static(text.as_bytes())).into()
 }
@@ -166,7 +166,7 @@ pub(super) fn library(lua: &Lua, guard: &Arc<Guard>) -> mlua::Result<Table> {
     Ok(redis)
 }
 
-/// The function was called in a wrong way.
+/// The error for a library function that got wrong arguments.
 fn refused(text: &'static str) -> mlua::Error {
     Raised::Refused(text).into()
 }
@@ -221,7 +221,7 @@ fn status_reply(lua: &Lua, values: MultiValue) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// Checks its argument: everything is replicated.
+/// Only validates the argument, because all writes are replicated.
 fn set_repl(lua: &Lua, values: MultiValue) -> mlua::Result<()> {
     let inputs = Inputs::new(lua, values);
     if inputs.len() != 1 {

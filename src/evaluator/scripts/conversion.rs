@@ -10,9 +10,9 @@ use super::inputs::truncate;
 use super::meter::Meter;
 use super::number::format_general;
 
-/// Tables that are deeper inside others become an error.
+/// Tables that are nested more deeply become an error.
 const DEPTH_MAX: usize = 500;
-/// What each part of a reply counts for. It takes more, but every reply must fit that is not too long for a client.
+/// The memory charged for each value of a reply. Less than the real cost, because every reply within the client's limit must fit.
 const REPLY_BYTES: usize = 12;
 
 /// An argument of `redis.call`. `None` if it is neither a string nor a number.
@@ -33,7 +33,7 @@ fn copy(text: &LuaString) -> Bytes {
     Bytes::copy_from_slice(&text.as_bytes())
 }
 
-/// The reply to a command, as a script gets it in this version of the protocol.
+/// The reply to a command and the script's RESP version, for conversion to Lua.
 #[derive(Clone, Copy)]
 pub(super) struct Received<'a>(pub(super) &'a Reply, pub(super) u8);
 
@@ -92,7 +92,7 @@ impl IntoLua for Received<'_> {
     }
 }
 
-/// What a script has returned, as a reply. In version 3 of the protocol there are booleans.
+/// Converts the result of a script to a reply. Only RESP3 has booleans.
 pub(super) fn to_reply(lua: &Lua, value: &Value, protocol: u8) -> mlua::Result<Reply> {
     let mut returned = Returned {
         meter: Meter::new(lua),
@@ -102,7 +102,7 @@ pub(super) fn to_reply(lua: &Lua, value: &Value, protocol: u8) -> mlua::Result<R
     returned.reply(value)
 }
 
-/// Converts a value, at some depth of tables in tables.
+/// Converts Lua values to replies, within the limits on memory and nesting.
 struct Returned<'a> {
     meter: Meter<'a>,
     protocol: u8,
@@ -112,7 +112,7 @@ struct Returned<'a> {
 impl Returned<'_> {
     fn reply(&mut self, value: &Value) -> mlua::Result<Reply> {
         let reply = self.convert(value)?;
-        // The items of a table were counted.
+        // The items of a table are already counted.
         let has_items = matches!(reply, Reply::Array(_) | Reply::Map(_) | Reply::Set(_));
         let bytes = if has_items { 0 } else { reply.size() };
         self.meter.take(bytes + REPLY_BYTES)?;

@@ -11,19 +11,19 @@ use sterna_core::Time;
 use crate::Clock;
 use crate::error::Error;
 
-/// A script may execute so many instructions: for about a second on a slow machine.
+/// A script may execute this many instructions: for about a second on a slow machine.
 const INSTRUCTIONS_MAX: u64 = 50_000_000;
-/// After calls that may have read so many bytes, the time is checked.
+/// After calls that may have read this many bytes, the time is checked.
 const CALL_BYTES_PER_CHECK: usize = 32 << 20;
 
 /// An error that a function written in Rust raises in a script.
 #[derive(Clone, Debug)]
 pub(super) enum Raised {
-    /// A text.
+    /// A plain message.
     Text(String),
     /// The error of a command: a table with the field `err`.
     Reply(Bytes),
-    /// The same, for a command that was called in a wrong way.
+    /// A table with the field `err`, for a function that got wrong arguments.
     Refused(&'static str),
     /// The script is stopped. See [`Guard::stop`].
     Stopped,
@@ -58,7 +58,7 @@ pub(super) fn failure(lua: &Lua, text: impl fmt::Display) -> mlua::Error {
     Raised::Text(format!("{place}{text}")).into()
 }
 
-/// An argument of the current function is wrong.
+/// The error for a wrong argument of the current function.
 pub(super) fn bad_argument(lua: &Lua, number: usize, reason: impl fmt::Display) -> mlua::Error {
     let name = lua.inspect_stack(0, |function| Some(function.names().name?.into_owned()));
     let name = name.flatten().unwrap_or_else(|| "?".to_owned());
@@ -75,17 +75,16 @@ pub(super) struct Guard {
     instructions: AtomicU64,
     /// See [`Guard::count_call`].
     call_bytes: AtomicUsize,
-    /// Until when it may run, in microseconds of `clock`.
+    /// When the script must end, in microseconds of `clock`.
     deadline: AtomicU64,
     clock: Option<Clock>,
-    /// The version of the protocol in which it gets replies.
+    /// The RESP version in which the script gets replies.
     pub(super) protocol: AtomicU8,
-    /// Why it must stop.
+    /// Why the script must stop.
     stopped: Mutex<Option<Error>>,
 }
 
 impl Guard {
-    /// Before the first script.
     pub(super) fn new(clock: Option<Clock>) -> Self {
         Self {
             clock,
@@ -97,7 +96,7 @@ impl Guard {
         }
     }
 
-    /// A script begins, which may run until then.
+    /// Resets the limits for a new script.
     pub(super) fn begin(&self, deadline: Time) {
         self.instructions.store(INSTRUCTIONS_MAX, Ordering::Relaxed);
         self.call_bytes.store(0, Ordering::Relaxed);

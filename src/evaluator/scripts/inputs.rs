@@ -6,7 +6,7 @@ use mlua::{Lua, LuaString, MultiValue, Value};
 use super::error::bad_argument;
 use super::meter::Meter;
 
-/// A function of Lua returns at most so many values.
+/// A function of Lua returns at most this many values.
 pub(super) const RESULTS_MAX: usize = 8000;
 
 /// The arguments of the current function. They are counted from 1.
@@ -64,7 +64,7 @@ impl<'a> Inputs<'a> {
         Ok(Bytes::copy_from_slice(&self.lua_string(number)?.as_bytes()))
     }
 
-    /// The same, without a copy.
+    /// Like [`Inputs::string`], without a copy.
     pub(super) fn lua_string(&self, number: usize) -> mlua::Result<LuaString> {
         let value = self.get(number).cloned().unwrap_or(Value::Nil);
         let found = match value {
@@ -86,7 +86,7 @@ pub(super) fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// The integer part, or the lowest number if it does not fit, as on the processors of most servers.
+/// The integer part, or `i64::MIN` if it does not fit, as on x86-64.
 pub(super) fn truncate(number: f64) -> i64 {
     if number.abs() < 9_223_372_036_854_775_808.0 {
         #[expect(clippy::cast_possible_truncation, reason = "it fits")]

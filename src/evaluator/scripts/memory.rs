@@ -1,13 +1,13 @@
-//! The limit of memory, and how to do without it for a moment.
+//! The memory limit of scripts, and how to suspend it briefly.
 
 use mlua::Lua;
 
 /// The Lua state may take this much memory, in bytes, and so may each function that it calls.
 pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
-/// See [`without_limit`].
+/// The largest input for which [`without_limit`] suspends the limit.
 const UNLIMITED_BYTES_MAX: usize = 1 << 18;
 
-/// Works without the limit of memory, which costs time at each step. Only for few bytes: tables may take a hundred times as much.
+/// Runs `work` without the memory limit, which slows each call into Lua. Only for small inputs: tables may be a hundred times larger.
 pub(super) fn without_limit<R>(
     lua: &Lua,
     bytes: usize,

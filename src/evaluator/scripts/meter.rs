@@ -8,12 +8,12 @@ use mlua::Lua;
 use super::error::{Guard, Raised};
 use super::memory::MEMORY_BYTES_MAX;
 
-/// After so many steps, the time is checked.
+/// After this many steps, the time is checked.
 const STEPS_PER_CHECK: usize = 1024;
-/// So many steps count as one instruction.
+/// This many steps count as one instruction.
 const STEPS_PER_INSTRUCTION: usize = 16;
 
-/// See the module. Its errors stop the script.
+/// Counts the work and memory of one function call. Its errors stop the script.
 pub(super) struct Meter<'a> {
     lua: &'a Lua,
     steps: usize,
@@ -29,7 +29,7 @@ impl<'a> Meter<'a> {
         }
     }
 
-    /// Counts small steps, such as looks at one character.
+    /// Counts small steps, such as examining one character.
     pub(super) fn work(&mut self, steps: usize) -> mlua::Result<()> {
         self.steps += steps;
         if self.steps < STEPS_PER_CHECK {
@@ -39,7 +39,7 @@ impl<'a> Meter<'a> {
         self.guard()?.count(instructions as u64)
     }
 
-    /// Counts memory outside of Lua, before it is taken.
+    /// Counts memory outside of Lua, before it is allocated.
     pub(super) fn take(&mut self, bytes: usize) -> mlua::Result<()> {
         self.bytes += bytes;
         if self.bytes > MEMORY_BYTES_MAX {

@@ -42,21 +42,21 @@ use sandbox::Sandbox;
 pub(crate) use run::{Call, run};
 pub use texts::{NO_SCRIPT, ScriptTexts, ScriptUse};
 
-/// The most memory that the known scripts take, as text, in bytes. Each half is forgotten as a whole.
+/// The size limit of the script cache, measured in source text. The older half is evicted as a whole.
 const SCRIPTS_BYTES_MAX: usize = 8 << 20;
-/// A script may run for so long, because one instruction can copy megabytes. Redis answers `BUSY` after the same time.
+/// The time limit of a script, needed because one instruction can copy megabytes. Redis answers `BUSY` after the same time.
 const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The known scripts. They are forgotten after a restart, and when there are too many: nodes or clients then send them again.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
     clock: Option<Clock>,
-    /// Until when those of the current command batch may run.
+    /// When the scripts of the current command batch must end.
     deadline: Time,
     sandbox: Option<Arc<Sandbox>>,
     recent: HashMap<Bytes, Script, Xxh3DefaultBuilder>,
     recent_bytes: usize,
-    /// They are forgotten when `recent` is full.
+    /// The previous generation, which is dropped when `recent` is full.
     older: HashMap<Bytes, Script, Xxh3DefaultBuilder>,
     pub(crate) texts: ScriptTexts,
 }
@@ -64,16 +64,16 @@ pub(crate) struct Scripts {
 /// A compiled script.
 #[derive(Clone, Debug)]
 pub(crate) struct Script {
-    /// The SHA-1 of its text, in small hexadecimal digits.
+    /// The SHA-1 of its text, in lowercase hexadecimal digits.
     pub(crate) sha: Bytes,
     /// Not a `Function`: Lua has room for only 8,000 such handles, and the arguments of `redis.call` need them.
     function: Arc<RegistryKey>,
     text_bytes: usize,
-    /// If it begins with `#!lua`.
+    /// `None` unless the script begins with `#!lua`.
     flags: Option<Flags>,
 }
 
-/// What the first line of a script says.
+/// The flags in the shebang line of a script.
 #[derive(Clone, Copy, Debug, Default)]
 struct Flags {
     no_writes: bool,
@@ -93,12 +93,12 @@ impl Scripts {
         self.clock.map_or(Time(0), |clock| clock())
     }
 
-    /// A command batch begins.
+    /// Starts the time limit that the scripts of a command batch share.
     pub(crate) fn begin_batch(&mut self) {
         self.deadline = self.now().after(SCRIPTS_TIME_MAX);
     }
 
-    /// Until when a script that begins now may run.
+    /// The deadline of a script that begins now.
     fn script_deadline(&self) -> Time {
         self.deadline.min(self.now().after(SCRIPT_TIME_MAX))
     }
@@ -179,7 +179,7 @@ impl Script {
     }
 }
 
-/// The SHA-1 of a text, in small hexadecimal digits.
+/// The SHA-1 of a text, in lowercase hexadecimal digits.
 fn sha1(text: &[u8]) -> Vec<u8> {
     let digest = digest(&SHA1_FOR_LEGACY_USE_ONLY, text);
     let digit = |value: u8| value + if value < 10 { b'0' } else { b'a' - 10 };

@@ -14,10 +14,9 @@ use super::meter::Meter;
 
 /// Deeper tables are written as nil.
 const WRITE_DEPTH_MAX: usize = 16;
-/// Deeper ones are not read.
+/// Deeper tables cannot be unpacked.
 const READ_DEPTH_MAX: usize = 500;
 
-/// Makes the library.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.set("pack", lua.create_function(pack)?)?;
@@ -136,7 +135,7 @@ fn unpack_limit(lua: &Lua, values: MultiValue) -> mlua::Result<MultiValue> {
     unpack_from(&inputs, inputs.integer(2)?, inputs.integer_or(3, 0)?)
 }
 
-/// Reads up to `limit` values. Returns first where to go on, or -1. Without limit and offset: returns all values, and nothing else.
+/// Returns the next offset or -1, followed by up to `limit` values. Without limit and offset, returns only the values, all of them.
 fn unpack_from(inputs: &Inputs<'_>, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
     let data = inputs.string(1)?;
     let (Ok(most), Ok(start)) = (usize::try_from(limit), usize::try_from(offset)) else {
@@ -215,7 +214,7 @@ fn read(lua: &Lua, rest: &mut &[u8], depth: usize) -> Result<Value, Stop> {
         0xcc => Value::Integer(rest.try_get_u8()?.into()),
         0xcd => Value::Integer(rest.try_get_u16()?.into()),
         0xce => Value::Integer(rest.try_get_u32()?.into()),
-        // The first bit counts as the sign, too.
+        // As in Redis, an unsigned 64-bit integer is read as signed.
         0xcf | 0xd3 => Value::Integer(rest.try_get_i64()?),
         0xd0 => Value::Integer(rest.try_get_i8()?.into()),
         0xd1 => Value::Integer(rest.try_get_i16()?.into()),

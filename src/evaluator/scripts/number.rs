@@ -1,6 +1,6 @@
 //! Numbers as C writes them.
 
-/// Writes a number with so many significant digits, like `%.17g` in C.
+/// Writes a number with this many significant digits, like `%.17g` in C.
 pub(super) fn format_general(value: f64, digits: usize) -> String {
     if !value.is_finite() {
         let sign = if value.is_sign_negative() { "-" } else { "" };

@@ -10,7 +10,6 @@ use super::meter::Meter;
 /// The largest integer, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
 
-/// Makes the library.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.set("pack", lua.create_function(pack)?)?;
@@ -30,9 +29,9 @@ enum Item {
     Double,
     /// A zero byte.
     Padding,
-    /// Characters. 0: all, or as many as the number before says.
+    /// A fixed-length string. Length 0 packs the whole string, and unpacks as many bytes as the previous number says.
     Characters(usize),
-    /// Ends with a zero byte.
+    /// A zero-terminated string.
     String,
 }
 
@@ -143,7 +142,7 @@ impl<'a> Format<'a> {
         size.wrapping_sub(position & (size - 1)) & (size - 1)
     }
 
-    /// Changes the order of bytes between that of the format and from the lowest to the highest.
+    /// Converts between the byte order of the format and little-endian.
     fn order<const N: usize>(&self, mut bytes: [u8; N]) -> [u8; N] {
         if self.is_big_endian {
             bytes.reverse();
@@ -170,7 +169,7 @@ impl<'a> Format<'a> {
 }
 
 fn pack(lua: &Lua, mut values: MultiValue) -> mlua::Result<LuaString> {
-    // Redis calls an argument that is missing `nil` here.
+    // Redis reports a missing argument as `nil` here.
     values.push_back(Value::Nil);
     let inputs = Inputs::new(lua, values);
     let mut format = Format::new(&inputs)?;

@@ -8,7 +8,7 @@ use mlua::{Lua, MultiValue, Table};
 use super::error::failure;
 use super::inputs::{Inputs, lower_half};
 
-/// Numbers are below this.
+/// The exclusive upper bound of the generator's output.
 const LIMIT: u32 = (1 << 31) - 1;
 
 /// The generator of `lrand48` in C.
@@ -21,7 +21,7 @@ impl Random {
         self.0.store(seed << 16 | 0x330E, Ordering::Relaxed);
     }
 
-    /// A number from 0 to 1, which is excluded.
+    /// A number in `0.0..1.0`.
     fn next(&self) -> f64 {
         let state = self.0.load(Ordering::Relaxed);
         let state = state.wrapping_mul(0x0005_DEEC_E66D).wrapping_add(0xB) & ((1 << 48) - 1);

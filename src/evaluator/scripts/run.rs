@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 pub(crate) struct Call<'a> {
     pub(crate) keys: &'a [Bytes],
     pub(crate) arguments: &'a [Bytes],
-    /// It may not write.
+    /// Set for `EVAL_RO` and `EVALSHA_RO`.
     pub(crate) is_read_only: bool,
 }
 
@@ -67,7 +67,7 @@ fn run_in(
     call: &Call<'_>,
 ) -> mlua::Result<Reply> {
     let (lua, guard) = (&sandbox.lua, &sandbox.guard);
-    // Strings whose hashes collide take long.
+    // Interning strings with colliding hashes is slow.
     let mut meter = Meter::new(lua);
     let mut strings = |values: &[Bytes]| {
         let table = lua.create_table_with_capacity(values.len(), 0)?;

@@ -35,7 +35,7 @@ for _, name in ipairs {
   globals[name] = _G[name]
 end
 
--- Scripts see an empty table in place of each protected one, which has the original behind it.
+-- Scripts see an empty proxy in place of each protected table.
 local originals = {}
 local function protect(original)
   local guard = {}
@@ -107,7 +107,7 @@ local function compile(text, name)
   if byte(text) == 27 then
     return nil, 'compiled code cannot be loaded'
   end
-  -- C would make a new string of what comes before a zero byte, and nothing would keep that one.
+  -- C would copy the name up to a zero byte into a new string, which nothing would protect from the garbage collector.
   name = sub(name, 1, (find(name, '\0', 1, true) or 0) - 1)
   local at = 0
   local chunk, reason = load(function()
@@ -143,8 +143,8 @@ function globals.collectgarbage(what)
   return what == 'count' and collectgarbage('count') or 0
 end
 
--- Functions in C that trust their numbers, or whose time has no bound in the memory that a script uses. They get the numbers that were
--- checked, not the original arguments. What is no number is left to them, because they name the error.
+-- Wrappers for C functions that trust their numeric arguments, or whose run time the memory limit does not bound. The functions get the
+-- checked numbers, not the original arguments. Non-numbers are passed on, so that the functions report the error.
 
 local unpack, rep, insert, remove, sort = unpack, string.rep, table.insert, table.remove, table.sort
 -- As in Lua's `luaconf.h`.
@@ -152,13 +152,13 @@ local RESULTS_MAX = 8000
 -- More items do not fit into the memory. But a table with gaps may have any length.
 local ITEMS_MAX = 2 ^ 22
 
--- A number without its fraction, as C takes it. `nil` if the value is none.
+-- Truncates a number as C does. `nil` if the value is not a number.
 local function integer(value)
   local number = tonumber(value)
   return number and number % 1 ~= 0 and modf(number) or number
 end
 
--- Whether C can also compute the numbers before and after this one.
+-- Whether the number and both its neighbours fit into a C `int`.
 local function is_small(number)
   return number > -2 ^ 31 and number < 2 ^ 31 - 1
 end
@@ -189,7 +189,7 @@ function string.rep(text, times)
   return rep(text, text == '' and number and 0 or number or times)
 end
 
--- Before the items from a position to the end of a table are moved.
+-- Checks the cost of shifting the items from a position to the end of a table.
 local function check_move(name, values, at)
   local moved = #values - at
   if not is_small(at) or moved > ITEMS_MAX then

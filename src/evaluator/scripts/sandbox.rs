@@ -12,12 +12,12 @@ use super::random::{self, Random};
 use super::{bits, call, json, msgpack, packing, search, sort};
 use crate::Clock;
 
-/// When more is left after a script, it is cleaned up.
+/// Garbage is collected after a script that leaves more memory in use than this.
 const MEMORY_BYTES_KEPT: usize = 24 << 20;
 /// How often the instructions are counted. One of them may copy or compare megabytes.
 const HOOK_INSTRUCTIONS: u32 = 100;
 
-/// See the module.
+/// A Lua state with the libraries and limits for scripts.
 #[derive(Debug)]
 pub(super) struct Sandbox {
     pub(super) lua: Lua,
@@ -75,7 +75,7 @@ impl Sandbox {
             move |lua, debug| {
                 match debug.event() {
                     DebugEvent::Count => guard.count(HOOK_INSTRUCTIONS.into())?,
-                    // Also where C calls a function, and where Rust makes a value under the limit of memory.
+                    // Call events also fire when C calls a function, and when Rust creates a value under the memory limit.
                     _ => guard.count_call(lua.used_memory())?,
                 }
                 Ok(VmState::Continue)
@@ -113,7 +113,7 @@ impl Sandbox {
         result
     }
 
-    /// Frees memory after a script that took much.
+    /// Collects garbage after a script that used much memory.
     pub(super) fn clean(&self) {
         if self.lua.used_memory() > MEMORY_BYTES_KEPT {
             // The script may have filled these tables.
@@ -121,7 +121,7 @@ impl Sandbox {
                 _ = self.globals.raw_set(name, false);
             }
             self.lua.expire_registry_values();
-            // It fails only if the time ends just now. Then the next script cleans up.
+            // Fails only if the deadline passes just now. Then the next script cleans up.
             _ = self.lua.gc_collect();
         }
     }

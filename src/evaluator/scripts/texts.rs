@@ -9,7 +9,7 @@ use super::{SCRIPTS_BYTES_MAX, sha1};
 
 /// The error for a script that is not known.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-/// A longer text is not kept, in bytes.
+/// Longer scripts are not cached.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 /// What a script takes besides its text, in bytes.
 const ENTRY_BYTES: usize = 256;
@@ -17,20 +17,20 @@ const ENTRY_BYTES: usize = 256;
 /// What a command does with scripts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScriptUse<'a> {
-    /// It makes this text known.
+    /// `SCRIPT LOAD`: caches this text.
     Load(&'a Bytes),
-    /// It runs this text, which also makes it known.
+    /// `EVAL`: runs and caches this text.
     Eval(&'a Bytes),
-    /// It runs the script with this SHA-1.
+    /// `EVALSHA`: runs the script with this SHA-1.
     Run(&'a Bytes),
-    /// It asks whether the scripts with these SHA-1 are known.
+    /// `SCRIPT EXISTS`: asks whether these SHA-1 are cached.
     Exists(&'a [Bytes]),
-    /// It forgets all scripts.
+    /// `SCRIPT FLUSH`: empties the cache.
     Flush,
 }
 
 impl<'a> ScriptUse<'a> {
-    /// That of a command, which begins with its name.
+    /// Classifies a command, which begins with its name.
     pub fn of(command: &'a [Bytes]) -> Option<Self> {
         let [name, first, rest @ ..] = command else {
             return None;
@@ -55,7 +55,7 @@ impl<'a> ScriptUse<'a> {
     }
 }
 
-/// The texts that were used last, up to 8 MiB. Each half is forgotten as a whole.
+/// The most recently used scripts, up to 8 MiB. The older half is evicted as a whole.
 #[derive(Debug, Default)]
 pub struct ScriptTexts {
     recent: Half,
@@ -65,7 +65,7 @@ pub struct ScriptTexts {
 #[derive(Debug, Default)]
 struct Half {
     texts: HashMap<Bytes, Bytes, Xxh3DefaultBuilder>,
-    /// To look a text up takes much less time than to compute its SHA-1.
+    /// The SHA-1 of each text, because a lookup is much faster than computing it.
     shas: HashMap<Bytes, Bytes, Xxh3DefaultBuilder>,
     bytes: usize,
 }
@@ -78,13 +78,13 @@ impl ScriptTexts {
         }
         let sha = self.sha(text);
         if text.len() <= TEXT_BYTES_MAX {
-            // The text may be a part of a large buffer.
+            // Copy the text: it may be a slice of a large buffer.
             self.keep(sha.clone(), Bytes::copy_from_slice(text));
         }
         sha
     }
 
-    /// The text with this SHA-1, in small or capital letters.
+    /// The text with this SHA-1, ignoring case.
     pub fn text(&mut self, sha: &[u8]) -> Option<Bytes> {
         let sha = sha.to_ascii_lowercase();
         if let Some(text) = self.recent.texts.get(sha.as_slice()) {

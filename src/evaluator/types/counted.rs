@@ -1,7 +1,7 @@
-//! A text that can also be counted, as a string or a field of a hash.
+//! A string or hash field that can be incremented.
 //!
-//! `INCR` does not change the text, but adds to a counter beside it, because the additions of all regions must count. The
-//! integers in that counter show beside a text that is an integer, and its [fractions](super::fraction) beside any number.
+//! `INCR` does not change the text, but adds to a separate counter, because the increments of all regions must count. The counter's
+//! integers apply if the text is an integer, and its [fractions](super::fraction) if the text is any number.
 
 use bytes::Bytes;
 use sterna_core::{Added, Element, KeyChange};
@@ -18,19 +18,17 @@ pub(crate) struct Counted {
     text: Option<Bytes>,
     added: Option<i64>,
     fraction: Fraction,
-    /// What has changed since the last round: the text, the counter before the additions, and the additions.
+    /// The changes since the last round: whether the text was set, whether the counter was reset, and the increments after that.
     is_set: bool,
     is_reset: bool,
     delta: Option<i64>,
 }
 
 impl Counted {
-    /// Takes over the stored text.
     pub(crate) fn load_text(&mut self, text: Option<Bytes>) {
         self.text = text;
     }
 
-    /// Takes over the stored counter.
     pub(crate) fn load_added(&mut self, added: Option<&Added>) {
         let clamp =
             |sum: i128| i64::try_from(sum).unwrap_or(if sum < 0 { i64::MIN } else { i64::MAX });
@@ -53,7 +51,7 @@ impl Counted {
             (Some(text), None) => text.clone(),
             (text, _) => match (self.integer(), text) {
                 (Some(sum), _) => Bytes::from(sum.to_string()),
-                // The counter does not show beside a text that is no number.
+                // The counter is hidden if the text is not a number.
                 (None, text) => text.clone().unwrap_or_default(),
             },
         }
@@ -67,14 +65,14 @@ impl Counted {
         Some(self.written()?.saturating_add(self.added.unwrap_or(0)))
     }
 
-    /// The same without the additions.
+    /// The written text as an integer, without the increments.
     fn written(&self) -> Option<i64> {
         self.text
             .as_ref()
             .map_or(Some(0), |text| parse_integer(text))
     }
 
-    /// Its value in the units of fractions, if it is a number.
+    /// The value in fixed point, if it is a number.
     fn units(&self) -> Option<i128> {
         let written = self.text.as_deref().map_or(Some(0), text_units)?;
         let whole = self.written().and(self.added).unwrap_or(0);
@@ -87,13 +85,13 @@ impl Counted {
         self.text.as_ref()
     }
 
-    /// Resets the counter, to which something else than a number is then added.
+    /// Resets the counter before a sketch is added to it.
     pub(crate) fn restart_counter(&mut self) {
         self.is_reset |= self.added.is_some();
         (self.added, self.delta, self.fraction) = (Some(0), None, Fraction::default());
     }
 
-    /// Adds what is missing to this number. If no addition leads to exactly this text, writes it.
+    /// Increments the value to `sum`. If no increment gives exactly this text, overwrites the value.
     pub(crate) fn add_up_to(&mut self, sum: Bytes) {
         if let Some((after, before)) = text_units(&sum).zip(self.units()) {
             self.fraction.add(after.wrapping_sub(before));
@@ -114,17 +112,17 @@ impl Counted {
         self.fraction = Fraction::default();
     }
 
-    /// Adds to an integer. Returns `None`, and changes nothing, if it is none or would overflow.
+    /// Adds to an integer. Returns `None`, and changes nothing, if the value is not an integer or would overflow.
     pub(crate) fn add(&mut self, delta: i64) -> Option<i64> {
         let sum = self.integer()?.checked_add(delta)?;
         if self.written().is_none() {
-            // Only fractions have made it an integer.
+            // The value is an integer only because of fractional increments.
             self.add_up_to(Bytes::from(sum.to_string()));
             return Some(sum);
         }
         let added = self.added.unwrap_or(0).checked_add(delta);
         let is_small = |number: i64| number.unsigned_abs() < COUNTER_MAX;
-        // Additions of several regions together may have passed the greatest integer, which then shows.
+        // The increments of several regions together may overflow. The visible value then saturates.
         let is_exact = self
             .written()?
             .checked_add(self.added.unwrap_or(0))
@@ -139,7 +137,7 @@ impl Counted {
         Some(sum)
     }
 
-    /// Its size in memory, in bytes.
+    /// The size in memory, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.text.as_ref().map_or(0, Bytes::len) + 96
     }
@@ -150,7 +148,7 @@ impl Counted {
         text.map_or(0, Bytes::len)
     }
 
-    /// Passes on what has changed.
+    /// Moves the changes since the last call into `change`.
     pub(crate) fn take_change(&mut self, text: Element, counter: Element, change: &mut KeyChange) {
         if std::mem::take(&mut self.is_reset) {
             change.remove.push(counter.clone());

@@ -32,7 +32,7 @@ impl EntryId {
         self.0.checked_add(1).map(Self)
     }
 
-    /// The first id from this one on whose number leaves `rank` when it is divided by `count`.
+    /// The smallest id from this one on whose sequence number is `rank` modulo `count`.
     pub(crate) fn aligned(self, rank: u64, count: u64) -> Self {
         let missing = (rank + count - self.number() % count) % count;
         Self(self.0.saturating_add(missing.into()))
@@ -55,7 +55,7 @@ impl EntryId {
     }
 }
 
-/// Reads a half of an id.
+/// Parses the time or the sequence number of an id.
 fn half(text: &[u8]) -> Result<u64> {
     let text = std::str::from_utf8(text.trim_ascii_start()).or(Err(EntryId::INVALID))?;
     text.parse().or(Err(EntryId::INVALID))

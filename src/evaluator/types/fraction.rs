@@ -1,4 +1,4 @@
-//! Increments by fractions that all count, also those of different regions. Since cluster version 7.
+//! Fractional increments that add up across regions. Since cluster version 7.
 //!
 //! A command computes its result as Redis does. What it adds to the counter is the exact difference between that result and the value
 //! before, in fixed point. So a single writer sees the digits of Redis, and the sum does not depend on the order of merges.
@@ -10,16 +10,16 @@ use crate::number::long_double::LongDouble;
 
 /// The decimals of a text. Redis writes no more.
 const DECIMALS: usize = 17;
-/// 1 in the units of a text.
+/// The fixed-point scale of texts.
 pub(crate) const TEXT_ONE: i128 = 100_000_000_000_000_000;
-/// Texts below 10^20 have units, so that the additions of many regions fit into 128 bits.
+/// Only texts below 10^20 are converted to fixed point, so that the increments of many regions fit into 128 bits.
 const TEXT_DIGITS_MAX: usize = 20;
-/// 1 in the units of a score: 2^76. All scores from 2^-24 on are multiples of this unit.
+/// The fixed-point scale of scores: 2^76. It represents all scores from 2^-24 on exactly.
 const SCORE_ONE: f64 = 75_557_863_725_914_323_419_136.0;
-/// Scores below 2^49 have units.
+/// Only scores below 2^49 are converted to fixed point.
 const SCORE_END: f64 = 562_949_953_421_312.0;
 
-/// The fractions that were added to a string, a field or a score. Most have none, so these take little memory.
+/// The fractions added to a string, field or score. Boxed to save memory, because most values have none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fraction(Option<Box<Units>>);
 
@@ -45,7 +45,7 @@ impl Fraction {
         units.delta = Some(units.delta.unwrap_or(0).wrapping_add(delta));
     }
 
-    /// Passes on what has changed.
+    /// Moves the increment since the last call into `change`.
     pub(crate) fn take_change(&mut self, counter: &Element, change: &mut KeyChange) {
         if let Some(delta) = self.0.as_mut().and_then(|units| units.delta.take()) {
             let addition = Addition::Fraction(delta).encode();
@@ -54,7 +54,7 @@ impl Fraction {
     }
 }
 
-/// The units of a text. `None` if it is no number, or too large.
+/// Converts a text to fixed point. `None` if it is not a number, or too large.
 pub(crate) fn text_units(text: &[u8]) -> Option<i128> {
     let rounded = || {
         let number = LongDouble::parse(text).filter(|number| !number.is_infinite())?;
@@ -63,7 +63,7 @@ pub(crate) fn text_units(text: &[u8]) -> Option<i128> {
     plain_units(std::str::from_utf8(text).ok()?).or_else(rounded)
 }
 
-/// The same for digits with at most a minus and a point.
+/// Converts a plain decimal number, without an exponent, to fixed point.
 fn plain_units(text: &str) -> Option<i128> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let (whole, decimals) = digits.split_once('.').unwrap_or((digits, ""));
@@ -76,7 +76,7 @@ fn plain_units(text: &str) -> Option<i128> {
     Some(if digits == text { units } else { -units })
 }
 
-/// The text with so many units, as Redis writes it.
+/// Formats a fixed-point number as Redis would.
 pub(crate) fn text_of(units: i128) -> Bytes {
     let sign = if units < 0 { "-" } else { "" };
     let (whole, decimals) = ((units / TEXT_ONE).abs(), (units % TEXT_ONE).abs());
@@ -87,13 +87,13 @@ pub(crate) fn text_of(units: i128) -> Bytes {
     format!("{sign}{whole}.{}", decimals.trim_end_matches('0')).into()
 }
 
-/// The units of a score, without what is smaller than one. `None` if it is too large.
+/// Converts a score to fixed point, by truncation. `None` if it is too large.
 #[expect(clippy::cast_possible_truncation, reason = "it is in range")]
 pub(crate) fn score_units(score: f64) -> Option<i128> {
     (score.abs() < SCORE_END).then_some((score * SCORE_ONE) as i128)
 }
 
-/// The score that is nearest to so many units.
+/// The score nearest to a fixed-point number.
 #[expect(clippy::cast_precision_loss, reason = "it rounds")]
 pub(crate) fn score_of(units: i128) -> f64 {
     units as f64 / SCORE_ONE

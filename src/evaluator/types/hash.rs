@@ -73,7 +73,7 @@ impl Hash {
         field.is_none_or(|field| field.integer().is_some())
     }
 
-    /// Adds to a field, or creates it. Returns `None`, and changes nothing, if it is no integer or would overflow.
+    /// Adds to a field, or creates it. Returns `None`, and changes nothing, if it is not an integer or would overflow.
     pub(crate) fn add(&mut self, name: &Bytes, delta: i64) -> Option<i64> {
         let field = self.fields.get(name);
         let value = field.map_or(Some(0), Counted::integer)?;

@@ -1,20 +1,20 @@
 //! A map in the order of the hashes of its names.
 //!
-//! So a scan can go on after changes, after a restart, and on another node: its cursor is an element of a hash.
+//! So a scan can resume after changes, after a restart, and on another node: its cursor is the upper bits of a hash.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The lowest bits of a hash are not element of a cursor, so that JavaScript can hold it.
+/// A scan cursor omits the lowest bits of a hash or token, so that it fits into a JavaScript number.
 pub(crate) const CURSOR_SHIFT: u32 = 12;
 /// A page of a scan is no larger than this, in bytes, or than its first element. So it fits in a reply.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// A random name of a larger map is one of so many after a random hash.
+/// In a larger map, a random name is drawn from this many names that follow a random hash.
 const NEIGHBOURS: usize = 64;
 
-/// See the module.
+/// A map that is ordered by hash, then by name.
 #[derive(Clone, Debug)]
 pub(crate) struct HashOrdered<V>(BTreeMap<(u64, Bytes), V>);
 
@@ -70,8 +70,7 @@ impl<V> HashOrdered<V> {
         self.0.iter().map(|((_, name), value)| (name, value))
     }
 
-    /// At least `count` names from a cursor on, unless they are large, and the cursor to go on with. It is 0 at the beginning and at
-    /// the end.
+    /// At least `count` names from `cursor` on, unless they are large, and the next cursor. A scan begins and ends with cursor 0.
     pub(crate) fn scan(
         &self,
         cursor: u64,
@@ -87,7 +86,7 @@ impl<V> HashOrdered<V> {
             let next = hash >> CURSOR_SHIFT;
             bytes += name.len() + bytes_of(value);
             let is_full = page.len() >= count || !page.is_empty() && bytes > PAGE_BYTES_MAX;
-            // Names with the same cursor come together.
+            // Names with the same cursor must be on the same page.
             if is_full && next != last {
                 return (page, next);
             }

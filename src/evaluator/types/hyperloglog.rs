@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::error::{Error, Result};
 
-/// So many bits of a hash choose the register.
+/// This many bits of a hash choose the register.
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
 /// The greatest value that an element can give a register.
@@ -18,19 +18,19 @@ const SPARSE: u8 = 1;
 const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
 /// A longer sparse string becomes dense, as with the default of `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3_000;
-/// So does one with a greater register.
+/// A sparse string with a greater register becomes dense.
 const SPARSE_VALUE_MAX: u8 = 32;
-/// In the last byte of the header: the count before it is out of date.
+/// A flag in the last byte of the header: the cached count is out of date.
 const STALE: u8 = 0x80;
 
 const NO_SKETCH: Error = Error::new("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPT: Error = Error::new("INVALIDOBJ Corrupted HLL object detected");
 
-/// See the module.
+/// A decoded `HyperLogLog`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Sketch {
     registers: Vec<u8>,
-    /// Once it is dense, it stays so.
+    /// A dense sketch never becomes sparse again.
     is_dense: bool,
 }
 
@@ -57,7 +57,7 @@ impl Sketch {
         })
     }
 
-    /// Its string. The header has no count, because `PFCOUNT` writes nothing.
+    /// Encodes the sketch as a string. The header has no cached count, because `PFCOUNT` writes nothing.
     pub(crate) fn encode(&self) -> Bytes {
         let sparse = (!self.is_dense).then(|| self.sparse()).flatten();
         sparse.unwrap_or_else(|| self.dense()).into()
@@ -70,7 +70,7 @@ impl Sketch {
         lower.map(|register| *register = rank).is_some()
     }
 
-    /// Adds all elements of another one.
+    /// Adds all elements of `other`.
     pub(crate) fn merge(&mut self, other: &Self) {
         self.is_dense |= other.is_dense;
         for (ours, theirs) in self.registers.iter_mut().zip(&other.registers) {
@@ -105,7 +105,7 @@ impl Sketch {
         text
     }
 
-    /// `None` if it does not fit into that form.
+    /// The sparse encoding, if the sketch fits into it.
     fn sparse(&self) -> Option<Vec<u8>> {
         let mut text = header(SPARSE);
         for run in self.registers.chunk_by(|a, b| a == b) {

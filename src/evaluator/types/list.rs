@@ -13,10 +13,10 @@ use sterna_core::{Element, KeyChange, RegionId, TrimRange, Wall};
 use super::sequence::Sequence;
 use super::value::{Kind, Value, element_bytes};
 
-/// What an item costs in memory beside its value, in bytes.
+/// What an item costs in memory besides its value, in bytes.
 const ITEM_BYTES: usize = 112;
-/// A position has one or more steps. Each has a number of 8 bytes, and the region that has made it, with 4 bytes. So no position is as
-/// long as those in streams, which are stored in the same way.
+/// A position consists of segments, each an 8-byte number and the 4-byte region that chose it. So no position has the length of a stream's
+/// positions, which are stored in the same way.
 const STEP_BYTES: usize = 12;
 /// The number of the first item.
 const MIDDLE: u64 = 1 << 63;
@@ -38,11 +38,11 @@ pub(crate) enum End {
     Right,
 }
 
-/// The round that inserts an item. It is the last step of the item's position.
+/// Identifies the region and round that insert an item. It is the last segment of the item's position.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Author {
     region: RegionId,
-    /// Another one for each round of the region. Later ones are greater, unless the clock was set back.
+    /// Unique for each round of the region. It increases, unless the clock was set back.
     round: u64,
 }
 
@@ -54,15 +54,15 @@ impl Author {
     }
 }
 
-/// The number in a step.
+/// The number in a segment.
 fn number(step: &[u8]) -> u64 {
     step.first_chunk()
         .map_or(MIDDLE, |number| u64::from_be_bytes(*number))
 }
 
-/// A position between two others. They are empty at the ends of the list.
+/// A position between `before` and `after`, which are empty at the ends of the list.
 ///
-/// Many insertions in a row at the same place do not make it longer: they count up or down.
+/// Repeated insertions at the same place do not make positions longer: they count up or down.
 fn between(before: &[u8], after: &[u8], author: Author) -> Bytes {
     let (mut left, mut right) = (before.chunks(STEP_BYTES), after.chunks(STEP_BYTES));
     let mut position = BytesMut::with_capacity(before.len() + 2 * STEP_BYTES);
@@ -70,7 +70,7 @@ fn between(before: &[u8], after: &[u8], author: Author) -> Bytes {
         match (left.next(), right.next()) {
             (Some(step), Some(other)) if step == other => position.put_slice(step),
             (Some(step), Some(other)) if number(other).saturating_sub(number(step)) < 2 => {
-                // There is no room at this step: go on behind `before`.
+                // No number is free in this segment: continue after `before`.
                 position.put_slice(step);
                 right = [].chunks(STEP_BYTES);
             }
@@ -147,7 +147,7 @@ impl List {
         left.map(TrimRange::ItemsUpTo).into_iter().chain(right)
     }
 
-    /// Removes items, each by the index that it has when it is its turn. Returns their elements, which [`Kind::take_change`] may not name.
+    /// Removes items; each index applies after the earlier removals. Returns their elements, which [`Kind::take_change`] may not report.
     pub(crate) fn cut(&mut self, indexes: impl Iterator<Item = usize>) -> Vec<Element> {
         let removed = indexes.filter_map(|index| self.remove(index));
         removed
@@ -162,7 +162,7 @@ impl List {
         Some((position, value))
     }
 
-    /// The item at a position is gone, or has a new value with so many bytes.
+    /// Records that the item at a position was removed, or has a new value of `bytes` bytes.
     fn note(&mut self, position: Bytes, bytes: usize) {
         self.written += element_bytes(position.len() + bytes);
         self.edits += 1;

@@ -13,7 +13,7 @@ const SHORT_BYTES_MAX: usize = 8 << 10;
 const MARK: &[u8; 16] = b"\xff\x8e\x1b\xd4\x67\x00\xa9\x3c\xf2\x55\x91\x0d\xc8\x7a\xe3\x26";
 const ALIAS_BYTES: usize = MARK.len() + SHA256_OUTPUT_LEN;
 
-/// Whether a name is stored under an alias. So is one that looks like an alias.
+/// Whether a name is stored under an alias: it is too long, or looks like an alias itself.
 pub(crate) fn is_long(name: &[u8]) -> bool {
     name.len() > SHORT_BYTES_MAX || is_alias(name)
 }
@@ -60,7 +60,7 @@ pub(crate) fn name_of(element: &mut Element) -> Option<&mut Bytes> {
     }
 }
 
-/// Replaces a long name by its alias. Then returns both.
+/// Replaces a long name with its alias, and returns the alias and the name.
 pub(crate) fn shorten(element: &mut Element) -> Option<(Bytes, Bytes)> {
     let name = name_of(element).filter(|name| is_long(name))?;
     let alias = stored(name);

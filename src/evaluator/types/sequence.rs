@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-/// A node with so many elements or children is split.
+/// A node with this many elements or children is split.
 const WIDTH_FULL: usize = 64;
 
-/// See the module. Also a node of the tree. Only the root may be empty.
+/// A counted B-tree, or one of its nodes. Only the root may be empty.
 #[derive(Clone, Debug)]
 pub(crate) struct Sequence<T> {
     len: usize,

@@ -11,7 +11,7 @@ use super::list::Author;
 use super::long_names::stored_bytes;
 use super::value::{Kind, Value, element_bytes};
 
-/// What a member costs in memory beside its name, in bytes.
+/// What a member costs in memory besides its name, in bytes.
 const MEMBER_BYTES: usize = 48;
 
 /// The members of a set.
@@ -54,7 +54,7 @@ impl Set {
             self.bytes += member.len() + MEMBER_BYTES;
             self.edits += 1;
         }
-        // Also one that was there already: the addition wins over a removal in another region.
+        // Write an existing member, too: the addition wins over a concurrent removal in another region.
         if self.changed.insert(member.clone()) || is_new {
             self.written += element_bytes(member.len());
         }

@@ -15,9 +15,9 @@ use super::long_names::is_long;
 use super::sequence::Sequence;
 use super::value::{Kind, Value, element_bytes, named_removal_bytes};
 
-/// What a member costs in memory beside its name, in bytes.
+/// What a member costs in memory besides its name, in bytes.
 const MEMBER_BYTES: usize = 192;
-/// Up to this, integers are exact in a score. A sum of two halves is, too.
+/// Integer scores up to this are exact. So is the sum of two integers below half of it.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// What a member costs in memory, in bytes.
@@ -55,7 +55,7 @@ impl Score {
         self.units().map_or_else(inexact, score_of)
     }
 
-    /// Its value in the units of fractions.
+    /// The score in fixed point.
     fn units(&self) -> Option<i128> {
         score_units(self.without_fraction())?.checked_add(self.fraction.sum())
     }
@@ -70,7 +70,7 @@ impl Score {
         self.fraction = Fraction::default();
     }
 
-    /// Adds to its counter, so that the additions of all regions count. If that does not lead to exactly the sum, writes it.
+    /// Adds to the counter, so that the increments of all regions count. If that does not give the exact sum, overwrites the score.
     fn add(&mut self, delta: f64, fractions: Fractions) {
         let sum = self.value() + delta;
         let is_exact = |number: f64| number.fract() == 0.0 && number.abs() < EXACT_MAX / 2.0;
@@ -95,28 +95,28 @@ impl Score {
     }
 }
 
-/// What an addition does if it or the score is no integer.
+/// How an increment is stored if it or the score is not an integer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fractions {
-    /// It counts beside those of other regions. Since cluster version 7.
+    /// It adds up with the increments of other regions. Since cluster version 7.
     Count,
-    /// It writes the sum.
+    /// The sum overwrites the score.
     Overwrite,
 }
 
-/// A place in the order of a sorted set: by score, then by name.
+/// A score and its member, ordered by score, then by name.
 #[derive(Clone, Debug)]
 pub(crate) struct Place(pub(crate) f64, pub(crate) Bytes);
 
 impl Place {
-    /// Behind all members.
+    /// Sorts after all members.
     pub(crate) const END: Self = Self(f64::NAN, Bytes::new());
 }
 
 impl Ord for Place {
     fn cmp(&self, other: &Self) -> Ordering {
         let scores = self.0.partial_cmp(&other.0);
-        // What is no number comes last, see `Place::END`.
+        // NaN sorts last, see `Place::END`.
         let scores = scores.unwrap_or_else(|| self.0.is_nan().cmp(&other.0.is_nan()));
         scores.then_with(|| self.1.cmp(&other.1))
     }
@@ -175,7 +175,7 @@ impl SortedSet {
         Some(Place(score.value(), member.clone()))
     }
 
-    /// How many members come before a place.
+    /// How many members sort before `place`.
     pub(crate) fn rank_of(&self, place: &Place) -> usize {
         self.order.partition_point(|other| other < place)
     }
@@ -196,7 +196,7 @@ impl SortedSet {
         Some(place)
     }
 
-    /// Removes the members with these ranks, from the outside in. Returns their elements, which [`Kind::take_change`] will not name.
+    /// Removes the members with these ranks, from the outside in. Returns their elements, which [`Kind::take_change`] will not report.
     pub(crate) fn cut(&mut self, ranks: Range<usize>) -> Vec<Element> {
         let mut elements = Vec::with_capacity(ranks.len());
         let is_at_end = ranks.end == self.len();
@@ -261,7 +261,7 @@ impl SortedSet {
     }
 
     fn replace(&mut self, member: &Bytes, before: Option<f64>, after: Option<Score>) {
-        // The copy of the name that the set has already, so that it keeps only one.
+        // Reuse the set's copy of the name, so that it keeps only one.
         let mut member = member.clone();
         if let Some(before) = before {
             let rank = self.rank_of(&Place(before, member.clone()));

@@ -16,19 +16,19 @@ use super::groups::Groups;
 use super::list::Author;
 use super::value::{Kind, Value, element_bytes};
 
-/// What an entry costs in memory beside its value, in bytes.
+/// What an entry costs in memory besides its value, in bytes.
 const ENTRY_BYTES: usize = 144;
-/// With this byte, stored values begin.
+/// The first byte of stored values.
 const FORMAT: u8 = 1;
 /// The fields of an entry follow after the format and the entry's number.
 const FIELDS_START: usize = 9;
-/// When a stream is trimmed approximately, so many entries are removed together.
+/// When a stream is trimmed approximately, this many entries are removed together.
 const BLOCK_ENTRIES: u64 = 100;
 
 /// The region of entries that were placed without one, as in older backups. Any region matches it.
 pub(crate) const UNKNOWN_ORIGIN: RegionId = RegionId(0);
 
-/// Where an entry is.
+/// Identifies an entry: its id, and the region that added it.
 pub(crate) type Place = (EntryId, RegionId);
 
 /// What is known about all entries that a stream has ever had.
@@ -38,19 +38,19 @@ pub(crate) struct History {
     pub(crate) last: EntryId,
     /// The number of entries that were added.
     pub(crate) added: u64,
-    /// The highest id that was deleted by itself.
+    /// The highest id that `XDEL` has deleted.
     pub(crate) deleted: EntryId,
 }
 
 /// The entries of a stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
-    /// With their stored values.
+    /// The encoded entries.
     entries: BTreeMap<Place, Bytes>,
     /// The ids of each region's entries.
     origins: BTreeMap<RegionId, BTreeSet<EntryId>>,
     changed: BTreeSet<Place>,
-    /// As in Redis, changes of these are none for `WATCH`.
+    /// As in Redis, changes to groups do not trigger `WATCH`.
     pub(crate) groups: Groups,
     /// The stored history. Entries that were added later continue it.
     history: Option<History>,
@@ -63,9 +63,9 @@ pub(crate) struct Stream {
 /// Which entries stay when a stream is trimmed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kept {
-    /// So many of the last ones.
+    /// `MAXLEN`: this many of the newest entries.
     Last(usize),
-    /// Those from this id on.
+    /// `MINID`: the entries from this id on.
     From(EntryId),
 }
 
@@ -73,13 +73,13 @@ pub(crate) enum Kept {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trim {
     pub(crate) kept: Kept,
-    /// Otherwise only whole blocks are removed.
+    /// If false, only whole blocks are removed.
     pub(crate) is_exact: bool,
-    /// The most entries to remove.
+    /// The limit on removed entries.
     pub(crate) limit: usize,
 }
 
-/// Where the entries with an id may be.
+/// The range that covers an id in all regions.
 pub(crate) fn places(id: EntryId) -> RangeInclusive<Place> {
     (id, RegionId(0))..=(id, RegionId(u32::MAX))
 }
@@ -102,13 +102,12 @@ pub(crate) fn place(mut position: &[u8]) -> Option<Place> {
     Some((EntryId(id), RegionId(position.try_get_u32().ok()?)))
 }
 
-/// Which entry of its stream this was, from 1 on.
+/// The ordinal of an entry in its stream, starting at 1.
 pub(crate) fn number(entry: &Bytes) -> u64 {
     let number = entry.get(1..FIELDS_START);
     number.map_or(0, |mut number| number.get_u64())
 }
 
-/// The block of an entry.
 fn block(entry: &Bytes) -> u64 {
     number(entry).saturating_sub(1) / BLOCK_ENTRIES
 }
@@ -137,7 +136,7 @@ pub(crate) fn encode_entry(number: u64, fields: &[Bytes]) -> Bytes {
 }
 
 impl History {
-    /// Its place. No entry can have this id.
+    /// Where the history is stored. No entry can have this id.
     const PLACE: Place = (EntryId::ZERO, RegionId(0));
 
     fn encode(&self) -> Bytes {
@@ -149,7 +148,7 @@ impl History {
         value.freeze()
     }
 
-    /// As the fields of an entry whose id is 0-0, for the change feed.
+    /// The history as the fields of an entry with id 0-0, for the change feed.
     pub(crate) fn fields(self) -> [Bytes; 6] {
         [
             "last".into(),
@@ -208,7 +207,7 @@ impl Stream {
         }
     }
 
-    /// As in Redis, this is no change for `WATCH`.
+    /// As in Redis, this does not trigger `WATCH`.
     pub(crate) fn set_history(&mut self, history: History) {
         self.history = Some(history);
         self.is_history_changed = true;
@@ -219,14 +218,14 @@ impl Stream {
         self.is_history_changed = true;
     }
 
-    /// Lets it exist if it has nothing else.
+    /// Keeps the key in existence when the stream has no other record.
     pub(crate) fn keep(&mut self) {
         if self.is_empty() {
             self.set_history(History::default());
         }
     }
 
-    /// Counts its creation as a change for `WATCH`, if it does not exist yet.
+    /// Triggers `WATCH` if the stream does not exist yet.
     pub(crate) fn create(&mut self) {
         self.edits += u64::from(self.is_empty());
     }
@@ -235,7 +234,7 @@ impl Stream {
         self.entries.get(&place)
     }
 
-    /// Where the entries with an id are.
+    /// The keys of all entries with this id.
     pub(crate) fn places_of(&self, id: EntryId) -> impl Iterator<Item = Place> {
         self.entries.range(places(id)).map(|(place, _)| *place)
     }
@@ -281,7 +280,7 @@ impl Stream {
         })
     }
 
-    /// Adds an entry, or gives the one that is there other fields.
+    /// Adds an entry, or replaces the fields of an existing one.
     pub(crate) fn add(&mut self, id: EntryId, fields: &[Bytes], region: RegionId) {
         let mut entries = self.entries.range(places(id));
         let before = entries.find(|((_, of), _)| [region, UNKNOWN_ORIGIN].contains(of));
@@ -324,7 +323,7 @@ impl Stream {
         self.edits += u64::from(self.take(place));
     }
 
-    /// Removes the entry with an id that a region has made, or those of all. Unlike [`Stream::delete`], remembers nothing of them.
+    /// Removes the entries with an id, of one region or of all. Unlike [`Stream::delete`], leaves the history unchanged.
     pub(crate) fn forget(&mut self, id: EntryId, region: Option<RegionId>) {
         let is_meant =
             |place: &Place| region.is_none_or(|region| [region, UNKNOWN_ORIGIN].contains(&place.1));
@@ -355,11 +354,11 @@ impl Stream {
         places.len()
     }
 
-    /// Removes entries from the beginning. Returns their elements, which [`Kind::take_change`] may not name.
+    /// Removes entries from the beginning. Returns their elements, which [`Kind::take_change`] may not report.
     pub(crate) fn trim(&mut self, trim: Trim) -> Vec<Element> {
         let mut removed = Vec::new();
         while let Some((_, first)) = self.entries.first_key_value() {
-            // The usual case, without a look at the first block.
+            // The usual case needs no scan of the first block.
             if matches!(trim.kept, Kept::Last(count) if self.len() <= count) {
                 break;
             }
@@ -463,7 +462,7 @@ impl Kind for Stream {
         }
     }
 
-    /// The entries keep their ids, and so their places.
+    /// The entries keep their ids, and so their positions.
     fn copy(&self, _: Author) -> Self {
         let bytes = |entry: &Bytes| element_bytes(STREAM_POSITION_BYTES + entry.len());
         Self {

@@ -15,28 +15,28 @@ use super::set::Set;
 use super::sorted_set::SortedSet;
 use super::stream::Stream;
 
-/// What an element takes in the log beside its name and value, in bytes.
+/// What an element takes in the log besides its name and value, in bytes.
 const ELEMENT_BYTES: usize = 4;
-/// An element counts with at least so many bytes, because a change of very many takes long.
+/// An element counts with at least this many bytes, because a change of very many takes long.
 const ELEMENT_BYTES_MIN: usize = 32;
 
-/// What an element counts in the size of a change, if its name and value have so many bytes.
+/// The size that an element adds to a change, if its name and value take `bytes`.
 pub(crate) fn element_bytes(bytes: usize) -> usize {
     (bytes + ELEMENT_BYTES).max(ELEMENT_BYTES_MIN)
 }
 
-/// The same for the removal of a member or field.
+/// The size that the removal of a member or field adds to a change.
 pub(crate) fn named_removal_bytes(name: &[u8]) -> usize {
-    // It has a value and a counter.
+    // Two records are removed: the value and the counter.
     element_bytes(2 * long_names::stored_bytes(name) + ELEMENT_BYTES)
 }
 
-/// The same for the removal of a stored element.
+/// The size that the removal of a stored element adds to a change.
 pub(crate) fn removal_bytes(element: &Element) -> usize {
     element_bytes(element.name().len())
 }
 
-/// A type of objects. It remembers which of its elements have changed.
+/// A Redis data type. Its values track which of their elements have changed.
 pub(crate) trait Kind: Default {
     const TYPE: KeyType;
 
@@ -46,22 +46,22 @@ pub(crate) trait Kind: Default {
 
     fn into_value(self) -> Value;
 
-    /// Takes over a stored element. `None` if it is not there.
+    /// Loads a stored element. `None` means that the element is absent.
     fn load(&mut self, element: &Element, value: Option<ElementValue>);
 
-    /// Whether it has no elements. Then the key does not exist.
+    /// Whether the value has no elements. Then the key does not exist.
     fn is_empty(&self) -> bool;
 
-    /// How often it has changed.
+    /// How often the value has changed.
     fn edits(&self) -> u64;
 
-    /// Its approximate size in memory, in bytes.
+    /// The approximate size in memory, in bytes.
     fn size(&self) -> usize;
 
     /// The size of what has changed since [`Kind::take_change`], in bytes. It may count an element several times.
     fn written(&self) -> usize;
 
-    /// Passes on what has changed since the last call.
+    /// Moves the changes since the last call into `change`.
     fn take_change(&mut self, change: &mut KeyChange);
 
     /// A copy for another key, in which everything is new.
@@ -132,7 +132,6 @@ impl Value {
         each!(self, inner => inner.size())
     }
 
-    /// The number of its elements.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::String(_) => 1,
@@ -144,7 +143,7 @@ impl Value {
         }
     }
 
-    /// How many items or entries it has before a range, and after it. Each is counted up to `limit`.
+    /// How many items or entries are loaded before a range, and how many after it. Each is counted up to `limit`.
     pub(crate) fn count_outside(&self, range: &ElementRange, limit: usize) -> (usize, usize) {
         let is_before = |position: &[u8]| matches!(&range.start, Bound::Excluded(Element::Item(last)) if *position <= **last);
         let is_after = |position: &[u8]| matches!(&range.end, Some(Element::Item(first)) if *position >= **first);
@@ -192,12 +191,12 @@ impl Value {
         each!(self, inner => inner.copy(author).into_value())
     }
 
-    /// How many waiting command batches it could serve.
+    /// How many blocked clients the value could serve.
     pub(crate) fn takeable(&self) -> Option<usize> {
         match self {
             Self::SortedSet(set) => Some(set.len()),
             Self::List(list) => Some(list.len()),
-            // Reading takes nothing.
+            // Reading a stream does not consume it.
             Self::Stream(_) => Some(usize::MAX),
             Self::String(_) | Self::Hash(_) | Self::Set(_) => None,
         }
@@ -208,9 +207,9 @@ impl Value {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Text {
     value: Counted,
-    /// What regions have added to it as a `HyperLogLog`.
+    /// The `HyperLogLog` sketches that regions have added to the string.
     sketches: Vec<Bytes>,
-    /// Whether the only one of these is new since the last round.
+    /// Whether `sketches` holds a single sketch that is new since the last round.
     has_new_sketch: bool,
     edits: u64,
 }
@@ -254,12 +253,12 @@ impl Text {
         self.value.set(text);
     }
 
-    /// Its value as an integer. `None` if it is none. 0 for a string that has not been written yet.
+    /// The value as an integer, if it is one. 0 for a string that has not been written yet.
     pub(crate) fn integer(&self) -> Option<i64> {
         self.value.integer().filter(|_| self.union().is_none())
     }
 
-    /// Adds to an integer. Returns `None`, and changes nothing, if it is none or would overflow.
+    /// Adds to an integer. Returns `None`, and changes nothing, if the value is not an integer or would overflow.
     pub(crate) fn add(&mut self, delta: i64) -> Option<i64> {
         self.integer()?;
         let sum = self.value.add(delta)?;

@@ -1,4 +1,4 @@
-//! Finds the members within a circle or a box: only those in the cell of its center and the eight around it can be.
+//! Finds the members within a circle or a box, by searching the cell of its center and the eight neighbours.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ const NEIGHBOURS: [(i32, i32); 9] = [
     (-1, -1),
 ];
 
-/// Its lengths are in the unit of its [`Area`].
+/// The shape of an [`Area`], with lengths in that area's unit.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shape {
     Circle { radius: f64 },
@@ -40,12 +40,12 @@ pub(super) struct Area {
 pub(super) struct Found {
     pub(super) member: Bytes,
     pub(super) score: f64,
-    /// From the center.
+    /// The distance from the center.
     pub(super) meters: f64,
 }
 
 impl Area {
-    /// Its members, cell by cell.
+    /// The members in the area, cell by cell.
     pub(super) fn members(self, set: &SortedSet) -> impl Iterator<Item = Found> {
         let rank = move |score| set.rank_of(&Place(score, Bytes::new()));
         let scores = self.cells().into_iter().map(Cell::scores);
@@ -78,7 +78,7 @@ impl Area {
         (!is_outside).then(|| self.center.distance(point))
     }
 
-    /// The cells that cover it.
+    /// The cells that cover the area.
     fn cells(self) -> Vec<Cell> {
         let (low, high) = self.corners();
         let mut bits = self.estimate_bits();
@@ -105,7 +105,7 @@ impl Area {
         cells
     }
 
-    /// The corners in the southwest and the northeast of a box around it.
+    /// The southwest and northeast corners of the bounding box.
     fn corners(self) -> (Point, Point) {
         let (across, along) = match self.shape {
             Shape::Circle { radius } => (radius, radius),
@@ -116,7 +116,7 @@ impl Area {
             latitude,
         } = self.center;
         let north = degrees(self.unit_meters * along / EARTH_METERS);
-        // It spans most degrees at the edge that is nearer to a pole.
+        // The area spans the most degrees at the edge nearer to a pole.
         let edge = latitude + if latitude < 0.0 { -north } else { north };
         let east = degrees(self.unit_meters * across / EARTH_METERS / radians(edge).cos());
         let corner = |sign: f64| Point {

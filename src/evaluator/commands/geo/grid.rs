@@ -27,7 +27,7 @@ pub(super) fn degrees(radians: f64) -> f64 {
     radians / RADIANS_PER_DEGREE
 }
 
-/// In degrees.
+/// A position, in degrees.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(super) struct Point {
     pub(super) longitude: f64,
@@ -62,7 +62,7 @@ impl Point {
         self.cell(BITS_MAX).code()
     }
 
-    /// The cell around it, in a grid with so many bits for each coordinate.
+    /// The cell that contains the point, in a grid with `bits` bits for each coordinate.
     pub(super) fn cell(self, bits: u32) -> Cell {
         self.cell_within(LATITUDE_MAX, bits)
     }
@@ -85,7 +85,7 @@ impl Point {
         letters.chain(b"0").copied().collect()
     }
 
-    /// The way to another point on a sphere, in meters.
+    /// The great-circle distance, in meters.
     pub(super) fn distance(self, to: Self) -> f64 {
         let across = ((radians(to.longitude) - radians(self.longitude)) / 2.0).sin();
         if across == 0.0 {
@@ -97,7 +97,7 @@ impl Point {
         2.0 * EARTH_METERS * haversine.sqrt().asin()
     }
 
-    /// The same only north or south.
+    /// The north-south distance, in meters.
     pub(super) fn distance_in_latitude(self, to: Self) -> f64 {
         EARTH_METERS * (radians(to.latitude) - radians(self.latitude)).abs()
     }
@@ -112,7 +112,7 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// The cell so many columns to the east and rows to the north. The grid wraps around.
+    /// The cell at an offset of `east` columns and `north` rows. The grid wraps around.
     pub(super) fn moved(self, east: i32, north: i32) -> Self {
         let moved = |index: u32, by: i32| match by {
             0 => index,
@@ -138,13 +138,13 @@ impl Cell {
         edge(index)..edge(index.wrapping_add(1))
     }
 
-    /// The scores of all points in it.
+    /// The scores of all points in the cell.
     pub(super) fn scores(self) -> Range<f64> {
         let score = |code: u64| (code << (2 * (BITS_MAX - self.bits))) as f64;
         score(self.code())..score(self.code() + 1)
     }
 
-    /// The bits of the column and the row, in turns.
+    /// The bits of the column and the row, interleaved.
     fn code(self) -> u64 {
         (spread(self.column) << 1) | spread(self.row)
     }

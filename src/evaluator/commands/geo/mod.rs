@@ -46,7 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
     .reading(),
 ];
 
-/// It is a `ZADD` with scores instead of coordinates.
+/// Converts the coordinates to scores, and runs `ZADD`.
 fn geoadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let mut translated = vec![arguments.next()?.clone()];
     let mut options = Vec::new();

@@ -4,11 +4,11 @@
 
 use std::cmp::Ordering;
 
-/// More are sorted by the standard library, because a quicksort may take quadratic time.
+/// Longer inputs are sorted by the standard library, because a quicksort may take quadratic time.
 const QUICKSORT_MAX: usize = 2_000;
-/// The quicksort leaves fewer to a stable sort.
+/// Shorter inputs get a stable sort.
 const QUICKSORT_MIN: usize = 7;
-/// With more, the pivot is the median of three medians.
+/// For longer inputs, the pivot is the median of three medians.
 const MEDIAN_OF_THREE_MAX: usize = 40;
 
 /// Keeps the `count` items with the lowest weights, in order.
@@ -58,10 +58,10 @@ fn pivot<T>(items: &[(f64, T)]) -> usize {
     }
 }
 
-/// Moves those that are lower than the first item to the front, and the higher ones to the end. Returns how many there are of each.
+/// Partitions around the first item. Returns how many items are lower, and how many are higher.
 fn partition<T>(items: &mut [(f64, T)]) -> (usize, usize) {
     let len = items.len();
-    // Equal ones gather before `front` and from `back` on. Those from `left` up to `right` are still unknown.
+    // Items equal to the pivot gather before `front` and from `back` on. `left..right` is not examined yet.
     let (mut front, mut left, mut right, mut back) = (1, 1, len, len);
     while left < right {
         match (compare(items, left, 0), compare(items, right - 1, 0)) {

@@ -45,7 +45,7 @@ enum Center {
 )]
 struct Query<'a> {
     center: Option<Center>,
-    /// With the length of its unit in meters.
+    /// The shape, and the length of its unit in meters.
     shape: Option<(Shape, f64)>,
     /// 1 for the nearest first, -1 for the farthest.
     direction: Option<f64>,

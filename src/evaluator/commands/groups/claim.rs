@@ -19,22 +19,22 @@ use crate::types::stream::{Place, Stream};
 const COUNT_DEFAULT: usize = 100;
 /// The greatest `COUNT` that Redis accepts.
 const COUNT_MAX: i64 = i64::MAX / 16;
-/// For each of these, it looks at so many pending entries at most.
+/// `XAUTOCLAIM` examines at most `COUNT` times this many pending entries.
 const ATTEMPTS_FACTOR: usize = 10;
 
-/// Who claims, and how.
+/// The options and results of one `XCLAIM` or `XAUTOCLAIM`.
 struct Claim<'a> {
     group: &'a Bytes,
     consumer: Bytes,
     absences: Absences,
     now: u64,
     idle_min: i64,
-    /// What claimed entries get as the time of their last delivery, and perhaps as the number of deliveries.
+    /// The new delivery time of claimed entries, and their new delivery count if `RETRYCOUNT` is given.
     time: u64,
     deliveries: Option<i64>,
-    /// `FORCE`: also entries that are not pending.
+    /// `FORCE`: also claim entries that are not pending.
     is_forced: bool,
-    /// `JUSTID`: this is no delivery.
+    /// `JUSTID`: the claim does not count as a delivery.
     is_just_id: bool,
     /// The replies for the claimed entries, and for the deleted ones.
     claimed: Vec<Reply>,

@@ -115,7 +115,7 @@ fn progress(stream: &Stream, group: &Group) -> Pairs {
     ]
 }
 
-/// The first pending entries of a consumer, or of all with their names.
+/// The first pending entries of one consumer, or of all consumers with their names.
 fn pending(group: &Group, consumer: Option<&Bytes>, limit: usize) -> Reply {
     let entries = group.pending_in(EntryId::ZERO..=EntryId::MAX, consumer);
     let entries = entries.take(limit).map(|((id, _), pending)| {

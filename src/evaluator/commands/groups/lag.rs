@@ -24,7 +24,7 @@ pub(super) fn read_and_lag(stream: &Stream, progress: &Progress) -> (Option<i64>
     (progress.read, read.map(|read| counts.added - read))
 }
 
-/// What tells how many entries were added up to an id.
+/// The stream statistics from which `entries-read` is estimated.
 pub(super) struct Counts {
     added: i64,
     len: i64,
@@ -46,7 +46,7 @@ impl Counts {
         }
     }
 
-    /// How many entries a group has read with this one, if it had read so many before.
+    /// The `entries-read` of a group after it reads `id`, given the value `before`.
     pub(super) fn with(&self, id: EntryId, before: Option<i64>) -> Option<i64> {
         match before {
             Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),

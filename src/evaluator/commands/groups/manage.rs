@@ -107,7 +107,7 @@ fn entries_read(count: i64) -> Result<Option<i64>> {
     }
 }
 
-/// Where a group starts. `$` passes only what this region has, and an id also what arrives later.
+/// Where a group starts. `$` skips only the entries that this region has; an id also skips lower ids that arrive later.
 fn start(id: &[u8], stream: Option<&Stream>, region: RegionId) -> Result<Progress> {
     if id != b"$" {
         let id = EntryId::parse(id, 0)?;

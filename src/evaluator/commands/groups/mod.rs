@@ -1,4 +1,4 @@
-//! The commands for [groups of consumers](crate::types::groups).
+//! The commands for [consumer groups](crate::types::groups).
 
 mod claim;
 mod info;
@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::types::groups::{Group, check_name};
 use crate::types::stream::{Place, Stream};
 
-// Consumers must be able to work off a stream when the disk is nearly full, so their commands count as removals.
+// Consumers must be able to drain a stream when the disk is nearly full, so their commands count as removals.
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("xgroup", -2, Keys::SECOND, manage::xgroup),
     Command::remove("xreadgroup", -7, Keys::Streams, read::xreadgroup)
@@ -41,7 +41,7 @@ fn find<'a>(
     Ok(stream.and_then(|stream| Some((stream, stream.groups.get(name)?))))
 }
 
-/// The same, or an error.
+/// A stream and one of its groups, or the error `NOGROUP`.
 fn existing<'a>(db: &'a mut Db<'_>, key: &Bytes, name: &Bytes) -> Result<(&'a Stream, &'a Group)> {
     find(db, key, name)?.ok_or_else(|| no_key_or_group(key, name, ""))
 }
@@ -80,13 +80,13 @@ fn wrong_subcommand(command: &str, name: &Bytes) -> Error {
         .into()
 }
 
-/// Checks the name of a consumer, and copies it out of what the client has sent.
+/// Checks the name of a consumer, and copies it out of the request buffer.
 fn consumer_name(name: &Bytes) -> Result<Bytes> {
     check_name(name)?;
     Ok(Bytes::copy_from_slice(name))
 }
 
-/// What a command has delivered. It stops before it would be refused as too large, because that would happen again and again.
+/// The size of what a command has delivered. The command stops before it gets too large, because each retry would be refused, too.
 #[derive(Default)]
 struct Delivered {
     reply_bytes: usize,
@@ -95,9 +95,9 @@ struct Delivered {
 
 impl Delivered {
     const REPLY_BYTES_FULL: usize = 4 << 20;
-    /// The records of pending entries must fit into a step of a strong keyspace.
+    /// The records of pending entries must fit into a statement of a strong keyspace.
     const PENDING_BYTES_FULL: usize = 3 << 19;
-    /// The most that such a record takes beside the names of its group and consumer.
+    /// The maximum size of a pending entry's record, without the names of its group and consumer.
     const PENDING_BYTES: usize = 150;
 
     fn has_room(&self) -> bool {
@@ -110,7 +110,7 @@ impl Delivered {
     }
 }
 
-/// Tells why the stream lacks an entry that is pending: another region may have delivered it before it has arrived here.
+/// Tells why the stream lacks a pending entry: it was deleted, or another region delivered it before it arrived here.
 #[derive(Clone, Copy)]
 struct Absences {
     region: RegionId,
@@ -125,7 +125,7 @@ impl Absences {
         })
     }
 
-    /// Whether this region surely had the entry.
+    /// Whether this region certainly had the missing entry before.
     fn is_deleted(self, stream: &Stream, group: &Group, (id, origin): Place) -> bool {
         let cursor = group.cursor(self.region);
         let has_later = || stream.ids_after(origin, id).next().is_some();

@@ -18,13 +18,13 @@ use crate::types::entry_id::EntryId;
 use crate::types::groups::{Pending, Progress, Record};
 use crate::types::stream::Stream;
 
-/// Who reads, and how.
+/// The options and progress of one `XREADGROUP`.
 struct Reader<'a> {
     group: &'a Bytes,
     consumer: Bytes,
-    /// The most entries of each stream.
+    /// The limit on entries from each stream.
     limit: usize,
-    /// Otherwise what it reads does not become pending.
+    /// False with `NOACK`: delivered entries do not become pending.
     acknowledges: bool,
     delivered: Delivered,
 }
@@ -94,7 +94,7 @@ fn parse_id(text: &[u8]) -> Result<EntryId> {
 }
 
 impl Reader<'_> {
-    /// Delivers entries that the group has not passed. If there are none, it changes nothing: that would wake other readers.
+    /// Delivers entries that are new to the group. If there are none, it changes nothing, because a change would wake other readers.
     fn read_new(&mut self, db: &mut Db<'_>, key: &Bytes) -> Result<Vec<Reply>> {
         let (arrivals, now, region) = (db.arrivals(key)?, db.now, db.region);
         let (stream, group) = existing(db, key, self.group)?;

@@ -16,11 +16,11 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::sizes::Share;
 
-/// A round reads at most so many deadlines.
+/// A round reads at most this many deadlines.
 const DEADLINES_MAX: usize = 2_048;
-/// It reads no further ones after so many records.
+/// A round reads no further deadlines after this many records.
 const RECORDS_FULL: usize = 16 * DEADLINES_MAX;
-/// So many expired keys are remembered, in about 12 MiB. For an earlier one, the sweep of another region looks like a deletion.
+/// How many expired keys are remembered, in about 12 MiB. For a forgotten key, another region's sweep looks like a deletion.
 const GONE_MAX: usize = 200_000;
 
 /// A key that a round has written.
@@ -44,19 +44,19 @@ pub(super) struct Expiries {
     cursor: Cursor,
     /// The tokens of keys whose deadlines have passed, and that were not written since. They get no further event.
     gone: LinkedHashSet<u64>,
-    /// Deadlines that the store may not have yet, in milliseconds since 1970, after the numbers of their rounds.
+    /// Deadlines that the store may not have yet: the round that set each, and the time in milliseconds since 1970.
     unapplied: BTreeMap<Bytes, (u64, u64)>,
 }
 
 impl Expiries {
-    /// Nothing up to this time gets an event.
+    /// Skips all deadlines up to `now`.
     pub(super) fn after(now: Wall) -> Self {
         let mut expiries = Self::default();
         expiries.cursor.from = Wall(now.0 + 1);
         expiries
     }
 
-    /// A round has published its events.
+    /// Commits the progress of a round that has published its events.
     pub(super) fn on_notified(
         &mut self,
         now: Wall,
@@ -78,7 +78,7 @@ impl Expiries {
         }
     }
 
-    /// The round with this number has written keys.
+    /// Records the keys that round `number` has written.
     pub(super) fn on_written(&mut self, number: u64, written: Vec<Written>) {
         for written in written {
             if written.exists {
@@ -111,7 +111,7 @@ impl Db<'_> {
                     self.notifications.is_gone.insert(Token::of(&key).0, false);
                     self.notify_stored(Class::of(key_type), "set", &key);
                 }
-                // Another region has swept it.
+                // Another region has swept the expired key.
                 Ok(None) if self.is_gone(&key) => {}
                 Ok(None) => self.notify_stored(Class::Generic, "del", &key),
                 Err(Error::Deferred(_)) => self.notifications.unloaded.push(key),
@@ -169,7 +169,7 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// While more keys expire than the rounds read: publishes `expired` for a key before a command uses it.
+    /// If the deadline scan is behind, publishes `expired` for a key before a command uses it.
     pub(crate) fn catch_up_on(&mut self, key: &Bytes) -> Result<()> {
         if self.notifications.behind_at.is_none() {
             return Ok(());
@@ -181,7 +181,7 @@ impl Db<'_> {
         self.notify_if_expired(&key, &mut 0).map(drop)
     }
 
-    /// The same before the sweep deletes it.
+    /// If the deadline scan is behind, publishes `expired` for a key before the sweep deletes it.
     pub(in crate::db) fn catch_up_on_swept(&mut self, deadline: &Deadline) -> Result<()> {
         let behind_at = self.notifications.behind_at.as_ref();
         if behind_at.is_some_and(|cursor| cursor.from <= deadline.at) {
@@ -190,7 +190,7 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// Publishes `expired` once, if the deadline hides all that a stored key has. Returns whether it does. Counts the records.
+    /// Returns whether all of a stored key has expired, and if so publishes `expired` once. Adds the records read to `records`.
     fn notify_if_expired(&mut self, key: &Bytes, records: &mut usize) -> Result<bool> {
         let (source, view) = (self.source, self.source.view(key)?);
         if !view.has_passed() {

@@ -38,7 +38,7 @@ impl Class {
 
 /// All letters, in the order in which Redis shows them.
 const LETTERS: &str = "g$lshzxetdnKEm";
-/// The first ten, for which `A` stands.
+/// The first ten letters, which `A` abbreviates.
 const ALL: u16 = (1 << 10) - 1;
 
 /// A set of letters.
@@ -64,7 +64,7 @@ impl Classes {
         self.0 != 0 && (self.has(Class::KeyChannels) || self.has(Class::EventChannels))
     }
 
-    /// The text from which [`Classes::parse`] gets them back.
+    /// The inverse of [`Classes::parse`].
     pub(super) fn stored(self) -> Vec<u8> {
         let letters = LETTERS.bytes();
         letters.filter(|letter| self.has_letter(*letter)).collect()

@@ -24,18 +24,18 @@ pub(super) use background::Written;
 use background::{Cursor, Expiries};
 pub(crate) use classes::{Class, Classes};
 
-/// A round drops further events when they take so many bytes. They are not in the log, so its limits do not hold for them.
+/// A round drops further events when they take this many bytes. They are not in the log, so its limits do not hold for them.
 const EVENTS_BYTES_MAX: usize = 32 << 20;
-/// What a message costs in memory beside the key, in bytes.
+/// What a message costs in memory besides the key, in bytes.
 const MESSAGE_BYTES: usize = 112;
 
 /// What a partition remembers from one round to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
-    /// `None` if they must be read from the store.
+    /// `None` if the setting must be read from the store.
     classes: Option<Classes>,
     is_active: bool,
-    /// The keys that the current command has changed. Between two rounds: those that other regions have.
+    /// The keys changed by the current command or, between rounds, by other regions.
     changed: Vec<Bytes>,
     /// Keys that other regions have changed, and that have had no event yet.
     merged: Vec<Bytes>,
@@ -43,7 +43,7 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// A command or another region has changed a stored key.
+    /// Records that a command or another region has changed a stored key.
     pub(crate) fn on_changed(&mut self, key: &Bytes) {
         if *key == NOTIFY_SETTING {
             self.classes = None;
@@ -60,7 +60,7 @@ pub(super) struct Notifications {
     bytes: usize,
     /// The events that the current command has emitted.
     pending: Vec<emit::Event>,
-    /// How far `expired` has come, if not up to the present.
+    /// The cursor of the deadline scan, if it has not reached the present.
     behind_at: Option<Cursor>,
     /// Whether keys are gone by expiry, by their tokens.
     is_gone: BTreeMap<u64, bool>,
@@ -82,7 +82,7 @@ impl Db<'_> {
         if self.notifies() {
             self.notify_merged()?;
         }
-        // For `del`, too: the sweep of another region is no deletion.
+        // For `del`, too: the sweep of another region is not a deletion.
         if self.notifies() && (self.notifies_of(Class::Expired) || self.notifies_of(Class::Generic))
         {
             self.notify_expired(applied)?;
@@ -109,7 +109,7 @@ impl Db<'_> {
         &mut self.cache.watches.notifier
     }
 
-    /// The setting.
+    /// The value of `notify-keyspace-events`.
     pub(crate) fn classes(&self) -> Classes {
         self.notifications.classes
     }
@@ -139,12 +139,12 @@ impl Db<'_> {
         self.classes().are_active()
     }
 
-    /// Whether those of this class are, if any are.
+    /// Whether the setting has this class. Events are published only if [`Db::notifies`] holds, too.
     pub(crate) fn notifies_of(&self, class: Class) -> bool {
         self.classes().has(class)
     }
 
-    /// Begins a command for [`Db::has_changed`].
+    /// Resets [`Db::has_changed`].
     pub(super) fn forget_changed(&mut self) {
         self.notifier().changed.clear();
     }

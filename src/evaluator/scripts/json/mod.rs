@@ -18,15 +18,15 @@ const DEPTH_MAX: i32 = 2000;
 pub(super) struct Settings {
     /// Write arrays with too many gaps as objects. Otherwise they are an error.
     converts_sparse: bool,
-    /// An array has too many gaps if it is more than so many times longer than the number of its elements. 0: never.
+    /// An array is too sparse if its length exceeds its number of elements times this. 0 disables the check.
     sparse_ratio: i32,
     /// Shorter arrays may have gaps.
     sparse_safe: i32,
     write_depth_max: i32,
     read_depth_max: i32,
-    /// How to write infinity and what is not a number.
+    /// How to encode infinity and NaN.
     invalid_numbers: Invalid,
-    /// Whether to read them.
+    /// Whether to decode infinity, NaN and other numbers that JSON forbids.
     reads_invalid_numbers: bool,
     /// The number of significant digits.
     precision: i32,
@@ -69,13 +69,12 @@ impl Shared {
         *settings
     }
 
-    /// For the next script.
+    /// Restores the defaults for the next script.
     pub(super) fn reset(&self) {
         self.change(|settings| *settings = Settings::default());
     }
 }
 
-/// Makes the library.
 pub(super) fn library(lua: &Lua, shared: &Arc<Shared>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.set("null", Value::NULL)?;
@@ -115,7 +114,7 @@ pub(super) fn library(lua: &Lua, shared: &Arc<Shared>) -> mlua::Result<Table> {
         let set = |settings: &mut Settings| replace(&mut settings.precision, digits);
         one(Value::Integer(shared.change(set).precision.into()))
     })?;
-    // There is no buffer.
+    // This setting has no effect: no buffer is kept.
     add("encode_keep_buffer", |inputs, _| {
         one(Value::Boolean(switch(inputs, 1)?.unwrap_or(true)))
     })?;
@@ -181,7 +180,7 @@ fn check_count(inputs: &Inputs<'_>, most: usize) -> mlua::Result<()> {
     Ok(())
 }
 
-/// A number for a setting, between two others.
+/// Reads an optional integer setting, and checks its range.
 fn limit(
     inputs: &Inputs<'_>,
     number: usize,

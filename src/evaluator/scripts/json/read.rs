@@ -45,7 +45,7 @@ enum Token {
 }
 
 impl Token {
-    /// Its name in errors.
+    /// The token's name in error messages.
     fn name(&self) -> &'static str {
         match self {
             Self::ObjectBegin => "T_OBJ_BEGIN",
@@ -70,7 +70,7 @@ struct Reader<'a> {
     text: &'a [u8],
     /// The next byte to read.
     at: usize,
-    /// Where the last token began, or why it is wrong.
+    /// The offset of the last token, or of the error in it.
     start: usize,
     depth: i32,
 }
@@ -150,7 +150,7 @@ impl Reader<'_> {
         Ok(Value::Table(table))
     }
 
-    /// What follows, without white space. A zero byte ends the text.
+    /// The next token. A zero byte ends the text.
     fn next(&mut self) -> Token {
         let rest = self.text.get(self.at..).unwrap_or_default();
         let is_space = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r');
@@ -186,7 +186,7 @@ impl Reader<'_> {
         Token::Wrong("invalid token")
     }
 
-    /// A string. Its first quote is next.
+    /// Reads a string, starting at its opening quote.
     fn string(&mut self) -> Token {
         self.at += 1;
         let mut text = Vec::new();
@@ -235,7 +235,7 @@ impl Reader<'_> {
         Token::Wrong(reason)
     }
 
-    /// The character whose code follows in hexadecimal digits. Larger codes are divided into two.
+    /// Reads the hexadecimal digits of a `\u` escape, or of a surrogate pair.
     fn character(&mut self) -> Option<char> {
         let rest = self.text.get(self.at..)?;
         let first = hexadecimal(rest.get(..4)?)?;

@@ -25,7 +25,7 @@ struct Writer<'a> {
     meter: Meter<'a>,
     settings: Settings,
     out: Vec<u8>,
-    /// How many of its bytes the meter knows.
+    /// How many bytes of `out` the meter has counted.
     counted: usize,
 }
 

@@ -15,19 +15,19 @@ const CAPTURES_MAX: usize = 32;
 /// What a pair of round brackets has matched.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Capture {
-    /// It begins here, and has not ended yet.
+    /// The start of a capture that is not closed yet.
     Open(usize),
     Text(Range<usize>),
-    /// Of `()`.
+    /// The position that `()` captures.
     Position(usize),
 }
 
-/// See the module.
+/// A backtracking matcher for one text.
 pub(super) struct Matcher<'a> {
     lua: &'a Lua,
     pub(super) meter: Meter<'a>,
     pub(super) text: &'a [u8],
-    /// Of the last match.
+    /// The captures of the last match.
     pub(super) captures: Vec<Capture>,
     depth: usize,
 }
@@ -267,7 +267,7 @@ fn is_in_set(byte: u8, mut set: &[u8]) -> bool {
     }
 }
 
-/// A capital letter names all that is not in the class. What names no class stands for itself.
+/// An uppercase letter negates its class. A character that names no class matches itself.
 fn is_in_named_class(byte: u8, name: u8) -> bool {
     let is_in = match name.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

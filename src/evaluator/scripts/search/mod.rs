@@ -76,7 +76,7 @@ fn first_match(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result
     }
 }
 
-/// Searches after so many bytes. Returns where to go on, and the captures.
+/// Searches from the offset in the third argument. Returns the next offset, and the captures.
 fn next_match(inputs: &Inputs<'_>, text: &[u8], pattern: &[u8]) -> mlua::Result<Vec<Value>> {
     let from = usize::try_from(inputs.integer(3)?).unwrap_or(usize::MAX);
     let mut matcher = Matcher::new(inputs.lua, text);
@@ -232,7 +232,7 @@ fn start(inputs: &Inputs<'_>, text: &[u8]) -> mlua::Result<usize> {
     })
 }
 
-/// The first match from a place on.
+/// The first match at or after `from`.
 fn search(
     matcher: &mut Matcher<'_>,
     from: usize,
@@ -248,7 +248,7 @@ fn search(
     Ok(None)
 }
 
-/// All captures. Without any, the match.
+/// All captures, or the whole match if the pattern has none.
 fn captures(lua: &Lua, matcher: &Matcher<'_>, found: &Range<usize>) -> mlua::Result<Vec<Value>> {
     let indexes = 0..matcher.captures.len().max(1);
     indexes

@@ -6,7 +6,7 @@ use crate::counting::Cost;
 use crate::large::NOW;
 use crate::region::{Region, pipeline, words};
 
-/// A command is sent for so many keys in one pipeline, so that what a round costs is rounded away.
+/// A command is sent for this many keys in one pipeline, so that what a round costs is rounded away.
 const KEYS: usize = 200;
 const NINE_FIELDS: &str = "HSET k# a 1 b 2 c 3 d 4 e 5 f 6 g 7 h 8 i 9";
 

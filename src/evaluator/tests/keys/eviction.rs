@@ -13,7 +13,7 @@ use crate::region::{SIZED, pipeline, transaction, words};
 
 /// What a key of [`set`] counts, in bytes.
 const KEY_BYTES: u64 = 200;
-/// The limit has room for so many of them.
+/// The limit has room for this many of them.
 const KEYS: u64 = 1_000;
 const LIMIT: u64 = KEYS * KEY_BYTES;
 

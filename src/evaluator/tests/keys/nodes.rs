@@ -21,9 +21,9 @@ use sterna_wire::resp::encode_all;
 
 use crate::region::{RULES, SIZED, batch, batch_of, shown};
 
-/// Time passes in steps of so many microseconds.
+/// Time passes in steps of this many microseconds.
 const STEP: u64 = 5_000;
-/// A message takes so many microseconds.
+/// A message takes this many microseconds.
 const DELAY: u64 = 40_000;
 /// Stands for all requests of [`Nodes::await_replication`].
 const WAIT: RequestId = RequestId(0);
@@ -262,7 +262,7 @@ impl Nodes {
         Vec::new()
     }
 
-    /// The request for the steps of a call that have no reply yet.
+    /// The request for the statements of a call that have no reply yet.
     fn request(&self, id: RequestId) -> Option<Input> {
         let call = &self.calls[&id];
         let rest = &call.batch.statements[call.replies.len()..];

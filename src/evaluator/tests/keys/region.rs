@@ -137,7 +137,7 @@ impl Region {
         Self::open(self.partition, self.origin, store, sizes)
     }
 
-    /// Gives so many more records head rows.
+    /// Gives this many more records head rows.
     pub(crate) fn convert(&mut self, records: usize) {
         self.machine.convert(records, &mut self.store).unwrap();
     }

@@ -1,4 +1,4 @@
-//! What the records of one group mean together.
+//! The state of one consumer group, derived from its records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -10,14 +10,14 @@ use super::record::{Name, Pending, Progress, Record, Stamp};
 use crate::types::entry_id::EntryId;
 use crate::types::stream::{Place, places};
 
-/// A group of consumers. It exists if it has a start: other records may arrive before that, or outlive it.
+/// A consumer group. It exists if it has a start: other records may arrive before that, or outlive it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Group {
-    /// If regions have created it at the same time, the first one counts, as on one server.
+    /// If regions have created the group concurrently, the first start wins, as on one server.
     starts: BTreeMap<Stamp, Progress>,
-    /// Only those count that began at that start.
+    /// The cursor of each region. Only those that belong to the winning start count.
     cursors: BTreeMap<RegionId, (Stamp, Progress)>,
-    /// The start, joined with these cursors.
+    /// The winning start, joined with its cursors.
     progress: Progress,
     seen: BTreeMap<Bytes, u64>,
     /// The length of the names in `seen`.
@@ -28,7 +28,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// The start that counts.
+    /// The stamp of the winning start.
     pub(crate) fn stamp(&self) -> Option<Stamp> {
         self.starts.keys().next().copied()
     }
@@ -90,7 +90,7 @@ impl Group {
         self.starts.len() + self.cursors.len() + self.seen.len() + self.pending.len()
     }
 
-    /// The records that say how far it has come. The starts are last.
+    /// The records of the group's progress: cursors, then starts.
     pub(super) fn positions(&self) -> impl Iterator<Item = Record> {
         let cursors = self.cursors.clone().into_iter();
         let cursors = cursors.map(|(region, (stamp, it))| Record::Cursor(region, stamp, it));

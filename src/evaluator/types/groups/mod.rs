@@ -1,4 +1,4 @@
-//! The groups of consumers of a stream. Since cluster version 7.
+//! The consumer groups of a stream. Since cluster version 7.
 //!
 //! Entries of another region may arrive after entries with greater ids were delivered. But those of each region arrive in order. So a
 //! group remembers the last delivered id *of each region*, and skips nothing. Each region notes what it delivers in a record of its own,
@@ -22,10 +22,10 @@ pub(crate) use record::{Name, Pending, Progress, Record, check_name, split_posit
 /// About what a record costs in memory, in bytes.
 const RECORD_BYTES: usize = 256;
 
-/// See the module.
+/// The consumer groups of one stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Groups {
-    /// Each has a record.
+    /// Each group here has at least one record.
     groups: BTreeMap<Bytes, Group>,
     /// The positions that have changed since the last round, with their values.
     changed: BTreeMap<Bytes, Option<Bytes>>,
@@ -62,10 +62,10 @@ impl Groups {
         self.take(group, name);
     }
 
-    /// Creates a group, or puts it to another place. What regions have delivered since earlier starts no longer counts.
+    /// Creates a group, or sets its id. What regions have delivered since earlier starts no longer counts.
     pub(crate) fn start(&mut self, group: &Bytes, now: u64, region: RegionId, start: Progress) {
         let found = self.groups.get(group);
-        // A cursor that is on its way must not fit to the new start.
+        // A cursor that is still being replicated must not match the new start.
         let replaced = found.and_then(Group::stamp);
         let time = replaced.map_or(now, |(time, _)| now.max(time.saturating_add(1)));
         let old: Vec<Record> = found.into_iter().flat_map(Group::positions).collect();
@@ -86,14 +86,14 @@ impl Groups {
         }
     }
 
-    /// Removes a group. Returns its elements, which [`Groups::take_change`] will not name.
+    /// Removes a group. Returns its elements, which [`Groups::take_change`] will not report.
     pub(crate) fn cut_group(&mut self, name: &Bytes) -> Vec<Element> {
         let group = self.groups.get(name).into_iter();
         let names = group.flat_map(Group::records).map(|record| record.name());
         self.cut(name, &names.collect::<Vec<_>>())
     }
 
-    /// The same for a consumer with its pending entries.
+    /// Like [`Groups::cut_group`], for a consumer and its pending entries.
     pub(crate) fn cut_consumer(&mut self, name: &Bytes, consumer: &Bytes) -> Vec<Element> {
         let group = self.groups.get(name).into_iter();
         let owned =
@@ -103,7 +103,7 @@ impl Groups {
         self.cut(name, &names)
     }
 
-    /// Takes over a stored record. `None` if it is not there.
+    /// Loads a stored record. `None` means that the record is absent.
     pub(crate) fn load(&mut self, position: &Bytes, value: Option<&Bytes>) {
         let Some((group, Some(name))) =
             split_position(position).map(|(group, name)| (group, Name::parse(&name)))
@@ -122,7 +122,7 @@ impl Groups {
         self.groups.is_empty()
     }
 
-    /// Their approximate size in memory, in bytes.
+    /// The approximate size in memory, in bytes.
     pub(crate) fn size(&self) -> usize {
         let size = |(name, group): (&Bytes, &Group)| {
             name.len() + group.name_bytes + group.len() * RECORD_BYTES
@@ -135,7 +135,7 @@ impl Groups {
         self.written
     }
 
-    /// Passes on what has changed since the last call.
+    /// Moves the changes since the last call into `change`.
     pub(crate) fn take_change(&mut self, change: &mut KeyChange) {
         self.written = 0;
         for (position, value) in std::mem::take(&mut self.changed) {
@@ -172,7 +172,7 @@ impl Groups {
 
     fn insert(&mut self, group: &Bytes, record: Record) {
         if !self.groups.contains_key(group) {
-            // The name may be an element of a large buffer.
+            // Copy the name: it may be a slice of a large buffer.
             let name = Bytes::copy_from_slice(group);
             self.groups.insert(name, Group::default());
         }

@@ -17,16 +17,16 @@ const NAME_BYTES_MAX: usize = 4_000;
 /// When and where a group was created or set to another id. The time is in milliseconds since 1970.
 pub(crate) type Stamp = (u64, RegionId);
 
-/// How far a group has come.
+/// Which entries a group has delivered or skipped.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Progress {
-    /// The greatest id, which clients see.
+    /// The `last-delivered-id` that clients see.
     pub(crate) last: EntryId,
-    /// The entries of all regions up to this id are passed, also those that arrive later.
+    /// The entries of all regions up to this id count as delivered, even those that arrive later.
     pub(crate) floor: EntryId,
-    /// So are those of each of these regions up to its id.
+    /// The last delivered id among the entries of each region.
     pub(crate) origins: BTreeMap<RegionId, EntryId>,
-    /// How many entries the stream had got up to `last`, if that is known.
+    /// The group's `entries-read`, if it is known.
     pub(crate) read: Option<i64>,
 }
 
@@ -34,12 +34,12 @@ pub(crate) struct Progress {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Pending {
     pub(crate) consumer: Bytes,
-    /// Of the last delivery, in milliseconds since 1970.
+    /// The time of the last delivery, in milliseconds since 1970.
     pub(crate) time: u64,
     pub(crate) deliveries: i64,
 }
 
-/// Which record of a group.
+/// Identifies a record within its group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Name {
     Start(Stamp),
@@ -161,13 +161,13 @@ impl Record {
 }
 
 impl Progress {
-    /// The entries of a region up to this id are passed.
+    /// The id up to which the entries of a region count as delivered.
     pub(crate) fn of(&self, origin: RegionId) -> EntryId {
         let own = self.origins.get(&origin).copied();
         own.unwrap_or_default().max(self.floor)
     }
 
-    /// Also passes what the other one has passed.
+    /// Advances to include everything that `other` has delivered.
     pub(super) fn join(&mut self, other: &Self) {
         if other.last >= self.last {
             (self.last, self.read) = (other.last, other.read);
