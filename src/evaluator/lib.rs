@@ -34,7 +34,7 @@ use error::Error;
 use object::Source;
 use scripts::Scripts;
 use sizes::Share;
-use tasks::Stopped;
+use tasks::Aborts;
 
 pub use cache::Discarded;
 pub use commands::by_name::ByName;
@@ -152,20 +152,20 @@ impl Evaluate for Evaluator {
         };
         cache.schedule(&round, &source)?;
         // To abort a statement, undo the round and evaluate it again without that statement.
-        let mut stopped = BTreeMap::new();
+        let mut aborts = BTreeMap::new();
         let began = self.scripts.now();
         loop {
             let mut db = Db::new(partition, &round, cache, &mut self.scripts, source);
-            let stop = match tasks::evaluate(&mut db, &round, &stopped, began) {
+            let abort = match tasks::evaluate(&mut db, &round, &aborts, began) {
                 Ok(results) => {
                     self.expired_keys += db.swept_keys() as u64;
                     let evaluation = db.finish(results);
                     self.evict();
                     return Ok(RoundOutcome::Evaluated(evaluation));
                 }
-                Err(stop) => stop,
+                Err(abort) => abort,
             };
-            let text = match stop.error {
+            let text = match abort.error {
                 Error::Store(error) => return Err(error),
                 Error::Deferred(awaited) => Err(awaited),
                 Error::Stopped(text) | Error::Refused(text) | Error::Reply(text) => Ok(text),
@@ -177,11 +177,11 @@ impl Evaluate for Evaluator {
                 return Ok(RoundOutcome::Postponed);
             }
             let has_time = self.scripts.now() < began.after(RESTART_TIME_MAX);
-            let batch: &mut Stopped = stopped.entry(stop.batch).or_default();
-            match (text, stop.statement.filter(|_| has_time)) {
-                (Err(awaited), _) => batch.deferred = stop.statement.zip(Some(awaited)),
-                (Ok(text), Some(statement)) => drop(batch.statements.insert(statement, text)),
-                (Ok(text), None) => batch.all = Some(text),
+            let task: &mut Aborts = aborts.entry(abort.task).or_default();
+            match (text, abort.statement.filter(|_| has_time)) {
+                (Err(awaited), _) => task.deferred = abort.statement.zip(Some(awaited)),
+                (Ok(text), Some(statement)) => drop(task.statements.insert(statement, text)),
+                (Ok(text), None) => task.all = Some(text),
             }
         }
     }

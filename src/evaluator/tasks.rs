@@ -24,9 +24,9 @@ const ROUND_TIME_FULL: Duration = Duration::from_secs(1);
 const REPLY_BYTES_FULL: usize = 1 << 20;
 
 /// Aborts a task or statement that may have changed objects, but must have no effect.
-pub(crate) struct Stop {
+pub(crate) struct Abort {
     /// The index of the task in its round.
-    pub(crate) batch: usize,
+    pub(crate) task: usize,
     /// The index of the statement. `None` if the statements exceed a limit together.
     pub(crate) statement: Option<usize>,
     pub(crate) error: Error,
@@ -34,7 +34,7 @@ pub(crate) struct Stop {
 
 /// The aborted statements of a task, with their errors.
 #[derive(Default)]
-pub(crate) struct Stopped {
+pub(crate) struct Aborts {
     pub(crate) statements: BTreeMap<usize, Bytes>,
     /// The error for all other statements, if the whole command batch was aborted.
     pub(crate) all: Option<Bytes>,
@@ -46,30 +46,30 @@ pub(crate) struct Stopped {
 pub(crate) fn evaluate(
     db: &mut Db<'_>,
     round: &EvalRound,
-    stopped: &BTreeMap<usize, Stopped>,
+    aborts: &BTreeMap<usize, Aborts>,
     began: Time,
-) -> Result<Vec<Evaluated>, Stop> {
+) -> Result<Vec<Evaluated>, Abort> {
     let mut results = Vec::with_capacity(round.tasks.len());
-    let stop = |error| Stop {
-        batch: 0,
+    let abort = |error| Abort {
+        task: 0,
         statement: None,
         error,
     };
-    db.begin_notifications(round.applied).map_err(stop)?;
+    db.begin_notifications(round.applied).map_err(abort)?;
     if let Some(sweepable) = &round.sweep {
-        db.sweep(sweepable).map_err(stop)?;
+        db.sweep(sweepable).map_err(abort)?;
     }
-    db.evict(&round.cache.victims).map_err(stop)?;
+    db.evict(&round.cache.victims).map_err(abort)?;
     // The first task and all aborted tasks get their replies, however long the round has taken.
-    let last_stopped = stopped.last_key_value().map_or(0, |(index, _)| *index);
-    let not_stopped = Stopped::default();
+    let last_aborted = aborts.last_key_value().map_or(0, |(index, _)| *index);
+    let no_aborts = Aborts::default();
     for (number, task) in round.tasks.iter().enumerate() {
         let run = Run {
             number,
-            stopped: stopped.get(&number).unwrap_or(&not_stopped),
+            aborts: aborts.get(&number).unwrap_or(&no_aborts),
             full_at: began.after(ROUND_TIME_FULL),
         };
-        if has_many_effects(db) || number > last_stopped && run.has_run_long(db) {
+        if has_many_effects(db) || number > last_aborted && run.has_run_long(db) {
             break;
         }
         db.begin_statement();
@@ -91,7 +91,7 @@ pub(crate) fn evaluate(
 struct Run<'a> {
     /// The index of the task in its round.
     number: usize,
-    stopped: &'a Stopped,
+    aborts: &'a Aborts,
     full_at: Time,
 }
 
@@ -101,23 +101,23 @@ impl Run<'_> {
         db.records_read() > RECORDS_READ_FULL || db.scripts.now() > self.full_at
     }
 
-    fn stop(&self, statement: Option<usize>, error: Error) -> Stop {
-        Stop {
-            batch: self.number,
+    fn abort(&self, statement: Option<usize>, error: Error) -> Abort {
+        Abort {
+            task: self.number,
             statement,
             error,
         }
     }
 
     /// Evaluates statements until the round is full, or one is deferred.
-    fn first_statements(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Stop> {
+    fn first_statements(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Abort> {
         db.begin(batch);
         let (mut replies, mut bytes) = (Vec::with_capacity(batch.statements.len()), 0);
         let (unchanged, mut has_used_keys) = (db.changes(), false);
-        let last_stopped = self.stopped.statements.keys().next_back().copied();
+        let last_aborted = self.aborts.statements.keys().next_back().copied();
         for (index, statement) in batch.statements.iter().enumerate() {
             let is_full = has_many_effects(db) && db.is_pipeline_full() || bytes > REPLY_BYTES_FULL;
-            let has_run_long = || index > last_stopped.unwrap_or(0) && self.has_run_long(db);
+            let has_run_long = || index > last_aborted.unwrap_or(0) && self.has_run_long(db);
             if is_full || db.has_left_removals() || has_run_long() {
                 break;
             }
@@ -131,7 +131,7 @@ impl Run<'_> {
                 Err(unfinished) if index == 0 => return Ok(unfinished),
                 // The earlier statements may only have loaded scripts. After a partial reply, their node would resend them at once.
                 Err(deferred @ Evaluated::Deferred(_))
-                    if db.changes() == unchanged && !has_used_keys && last_stopped.is_none() =>
+                    if db.changes() == unchanged && !has_used_keys && last_aborted.is_none() =>
                 {
                     return Ok(deferred);
                 }
@@ -142,8 +142,8 @@ impl Run<'_> {
     }
 
     /// Evaluates all statements or none, and replies in RESP.
-    fn all_statements(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Stop> {
-        if let Some((_, awaited)) = self.stopped.deferred {
+    fn all_statements(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Abort> {
+        if let Some((_, awaited)) = self.aborts.deferred {
             return Ok(Evaluated::Deferred(awaited));
         }
         db.begin(batch);
@@ -155,11 +155,11 @@ impl Run<'_> {
                 Err(unfinished) => return Ok(unfinished),
             }
             if out.len() > REPLY_BYTES_MAX {
-                return Err(self.stop(None, REPLY_TOO_LARGE));
+                return Err(self.abort(None, REPLY_TOO_LARGE));
             }
         }
         db.check_effects(db.effects_bytes().saturating_sub(before))
-            .map_err(|error| self.stop(None, error))?;
+            .map_err(|error| self.abort(None, error))?;
         Ok(Evaluated::Done(TaskOutcome::Resp(out.freeze())))
     }
 
@@ -170,12 +170,12 @@ impl Run<'_> {
         index: usize,
         statement: &Statement,
         kept: usize,
-    ) -> Result<Result<Reply, Evaluated>, Stop> {
-        let Stopped {
+    ) -> Result<Result<Reply, Evaluated>, Abort> {
+        let Aborts {
             statements,
             all,
             deferred,
-        } = self.stopped;
+        } = self.aborts;
         if let Some(text) = statements.get(&index).or(all.as_ref()) {
             return Ok(Ok(Reply::Error(text.clone())));
         }
@@ -186,7 +186,7 @@ impl Run<'_> {
         let result = run_statement(db, statement);
         assert_eq!(
             db.waiting, waiting,
-            "a transaction or script has ended with its step"
+            "a transaction or script has ended with its statement"
         );
         Ok(match result {
             Ok(reply) => Ok(reply),
@@ -202,11 +202,11 @@ impl Run<'_> {
             Err(Error::Again) if statement.watched.is_none() => {
                 Err(Evaluated::Done(TaskOutcome::SendAgain))
             }
-            Err(error) => return Err(self.stop(Some(index), error)),
+            Err(error) => return Err(self.abort(Some(index), error)),
         })
     }
 
-    fn request(&self, db: &mut Db<'_>, request: &KeyRequest) -> Result<Evaluated, Stop> {
+    fn request(&self, db: &mut Db<'_>, request: &KeyRequest) -> Result<Evaluated, Abort> {
         let answer = match requests::answer(db, request) {
             Ok(answer) => answer,
             Err(Error::Deferred(awaited)) => return Ok(Evaluated::Deferred(awaited)),
@@ -216,7 +216,7 @@ impl Run<'_> {
                     text.trim_start_matches("ERR ").to_owned(),
                 ))
             }
-            Err(error @ Error::Store(_)) => return Err(self.stop(None, error)),
+            Err(error @ Error::Store(_)) => return Err(self.abort(None, error)),
             Err(_) => KeyAnswer::Failed(KeyError::Invalid),
         };
         let outcome = TaskOutcome::Key(Box::new(answer), BTreeMap::new());

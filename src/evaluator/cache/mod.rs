@@ -297,7 +297,7 @@ impl ObjectCache {
     }
 
     /// Ends a command that may have changed an object.
-    pub(crate) fn settle(&mut self, key: &Bytes) {
+    pub(crate) fn end_command(&mut self, key: &Bytes) {
         let Some(entry) = self.entries.get_mut(key) else {
             return;
         };

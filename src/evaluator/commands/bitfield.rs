@@ -15,14 +15,14 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::write("bitfield", -2, Keys::FIRST, bitfield).reading(),
     Command::read("bitfield_ro", -2, Keys::FIRST, |db, mut arguments| {
         let key = arguments.next()?;
-        let steps = read_steps(arguments)?;
-        if steps.iter().any(|step| step.change != Change::None) {
+        let ops = read_operations(arguments)?;
+        if ops.iter().any(|op| op.change != Change::None) {
             return Err(Error::new(
                 "ERR BITFIELD_RO only supports the GET subcommand",
             ));
         }
         let mut text = BytesMut::from(text(db, key)?);
-        let replies = steps.iter().map(|step| step.run(&mut text));
+        let replies = ops.iter().map(|op| op.run(&mut text));
         Ok(Reply::Array(replies.collect()))
     }),
 ];
@@ -51,7 +51,7 @@ enum Change {
     Add(i64),
 }
 
-struct Step {
+struct Operation {
     field: Field,
     change: Change,
     overflow: Overflow,
@@ -113,12 +113,12 @@ impl Field {
 
     /// The number that has the same lowest bits, and fits.
     fn wrap(self, number: i128) -> i128 {
-        let (least, _) = self.limits();
-        (number - least).rem_euclid(1 << self.width) + least
+        let (min, _) = self.limits();
+        (number - min).rem_euclid(1 << self.width) + min
     }
 }
 
-impl Step {
+impl Operation {
     fn run(&self, text: &mut [u8]) -> Reply {
         let field = self.field;
         let old = field.get(text);
@@ -129,11 +129,11 @@ impl Step {
             Change::Set(number) => i128::from(number),
             Change::Add(delta) => old + i128::from(delta),
         };
-        let (least, limit) = field.limits();
+        let (min, max) = field.limits();
         let fitting = match self.overflow {
             Overflow::Wrap => field.wrap(wanted),
-            Overflow::Saturate => wanted.clamp(least, limit),
-            Overflow::Fail if wanted < least || wanted > limit => return Reply::Null,
+            Overflow::Saturate => wanted.clamp(min, max),
+            Overflow::Fail if wanted < min || wanted > max => return Reply::Null,
             Overflow::Fail => wanted,
         };
         field.set(text, fitting);
@@ -149,8 +149,8 @@ fn integer(number: i128) -> Reply {
     Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-fn read_steps(mut arguments: Arguments<'_>) -> Result<Vec<Step>> {
-    let (mut steps, mut overflow) = (Vec::new(), Overflow::Wrap);
+fn read_operations(mut arguments: Arguments<'_>) -> Result<Vec<Operation>> {
+    let (mut ops, mut overflow) = (Vec::new(), Overflow::Wrap);
     while !arguments.is_empty() {
         let left = arguments.len() - 1;
         let mut change: fn(i64) -> Change = |_| Change::None;
@@ -174,26 +174,26 @@ fn read_steps(mut arguments: Arguments<'_>) -> Result<Vec<Step>> {
             Change::None => Change::None,
             Change::Set(_) | Change::Add(_) => change(arguments.integer()?),
         };
-        steps.push(Step {
+        ops.push(Operation {
             field,
             change,
             overflow,
         });
     }
-    Ok(steps)
+    Ok(ops)
 }
 
 fn bitfield(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
-    let steps = read_steps(arguments)?;
+    let ops = read_operations(arguments)?;
     let before = text(db, key)?;
-    let changing = steps.iter().filter(|step| step.change != Change::None);
-    let ends = changing.map(|step| (step.field.start + step.field.width).div_ceil(8));
+    let changing = ops.iter().filter(|op| op.change != Change::None);
+    let ends = changing.map(|op| (op.field.start + op.field.width).div_ceil(8));
     let length = ends.max().unwrap_or(0).max(before.len());
     db.check_length(length)?;
     let mut after = BytesMut::from(before.as_ref());
     after.resize(length, 0);
-    let replies = steps.iter().map(|step| step.run(&mut after)).collect();
+    let replies = ops.iter().map(|op| op.run(&mut after)).collect();
     if *after != *before {
         db.set_text(key, after.freeze(), true)?;
         db.emit(Class::String, "setbit", key);

@@ -12,7 +12,7 @@ use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::number::parse_float;
 use crate::types::list::End;
-use crate::types::sorted_set::Place;
+use crate::types::sorted_set::ScoreEntry;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::remove("blpop", -3, Keys::ALL_BUT_LAST, |db, arguments| {
@@ -68,7 +68,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// The elements popped from a key. `None` if it does not exist.
-type Taken = Option<Vec<Reply>>;
+type PopResult = Option<Vec<Reply>>;
 
 /// Checks a timeout in seconds.
 fn check_timeout(db: &Db<'_>, text: &Bytes) -> Result<()> {
@@ -93,7 +93,7 @@ fn check_timeout(db: &Db<'_>, text: &Bytes) -> Result<()> {
 fn pop(
     db: &mut Db<'_>,
     arguments: Arguments<'_>,
-    take: fn(&mut Db<'_>, &Bytes) -> Result<Taken>,
+    take: fn(&mut Db<'_>, &Bytes) -> Result<PopResult>,
 ) -> Result<Reply> {
     let (timeout, keys) = arguments.rest().split_last().ok_or(Error::SYNTAX)?;
     check_timeout(db, timeout)?;
@@ -106,13 +106,13 @@ fn pop(
     db.wait(keys, Wanted::Element, Reply::NullArray)
 }
 
-fn item(db: &mut Db<'_>, key: &Bytes, end: End) -> Result<Taken> {
+fn item(db: &mut Db<'_>, key: &Bytes, end: End) -> Result<PopResult> {
     (LISTS.take)(db, key, end, 1)
 }
 
-fn member(db: &mut Db<'_>, key: &Bytes, end: End) -> Result<Taken> {
+fn member(db: &mut Db<'_>, key: &Bytes, end: End) -> Result<PopResult> {
     let places = sorted_sets::take(db, key, end, 1)?.map(Vec::into_iter);
-    let replies = |Place(score, member)| [Reply::Bulk(member), Reply::Double(score)];
+    let replies = |ScoreEntry(score, member)| [Reply::Bulk(member), Reply::Double(score)];
     Ok(places.map(|places| places.flat_map(replies).collect()))
 }
 
@@ -121,7 +121,7 @@ fn member(db: &mut Db<'_>, key: &Bytes, end: End) -> Result<Taken> {
 struct Source {
     /// The word for each end.
     ends: [(&'static str, End); 2],
-    take: fn(&mut Db<'_>, &Bytes, End, usize) -> Result<Taken>,
+    take: fn(&mut Db<'_>, &Bytes, End, usize) -> Result<PopResult>,
 }
 
 const LISTS: Source = Source {
@@ -136,8 +136,9 @@ const SORTED_SETS: Source = Source {
     ends: [("min", End::Left), ("max", End::Right)],
     take: |db, key, end, count| {
         let places = sorted_sets::take(db, key, end, count)?.map(Vec::into_iter);
-        let pair =
-            |Place(score, member)| Reply::Array(vec![Reply::Bulk(member), Reply::Double(score)]);
+        let pair = |ScoreEntry(score, member)| {
+            Reply::Array(vec![Reply::Bulk(member), Reply::Double(score)])
+        };
         Ok(places.map(|places| places.map(pair).collect()))
     },
 };

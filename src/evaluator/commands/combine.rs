@@ -12,7 +12,7 @@ use super::{Command, Keys};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::set::Set;
-use crate::types::sorted_set::{Place, SortedSet};
+use crate::types::sorted_set::{ScoreEntry, SortedSet};
 use crate::types::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -118,7 +118,7 @@ impl<'a> Input<'a> {
             Self::SortedSet(set) => set
                 .order()
                 .iter()
-                .for_each(|Place(score, member)| visit(member, *score)),
+                .for_each(|ScoreEntry(score, member)| visit(member, *score)),
         }
     }
 }
@@ -191,7 +191,7 @@ impl<'a> Query<'a> {
     }
 
     /// The members of the result, in order.
-    fn combine(self, db: &mut Db<'_>, operation: Operation) -> Result<Vec<Place>> {
+    fn combine(self, db: &mut Db<'_>, operation: Operation) -> Result<Vec<ScoreEntry>> {
         let mut keys = Vec::with_capacity(self.keys.len());
         for (key, weight) in self.keys {
             keys.push((Input::read(db, key)?.len(), key, weight));
@@ -226,9 +226,9 @@ impl<'a> Query<'a> {
                 Operation::Difference => scores.retain(|member, _| input.score(member).is_none()),
             }
         }
-        let mut places: Vec<Place> = scores
+        let mut places: Vec<ScoreEntry> = scores
             .into_iter()
-            .map(|(member, score)| Place(score, member))
+            .map(|(member, score)| ScoreEntry(score, member))
             .collect();
         places.sort();
         Ok(places)

@@ -107,7 +107,7 @@ fn restore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     db.delete(key)?;
     for command in commands {
-        db.settle();
+        db.end_command();
         // The key has changed already, so a failure must undo that.
         if let Err(error) = run(db, &command) {
             let (Error::Reply(text) | Error::Refused(text)) = error else {

@@ -11,46 +11,46 @@ use crate::number::parse_integer;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::remove("expire", -3, Keys::FIRST, |db, arguments| {
-        expire(db, arguments, Clock::EX, "expire")
+        expire(db, arguments, TimeFormat::EX, "expire")
     }),
     Command::remove("pexpire", -3, Keys::FIRST, |db, arguments| {
-        expire(db, arguments, Clock::PX, "pexpire")
+        expire(db, arguments, TimeFormat::PX, "pexpire")
     }),
     Command::remove("expireat", -3, Keys::FIRST, |db, arguments| {
-        expire(db, arguments, Clock::EXAT, "expireat")
+        expire(db, arguments, TimeFormat::EXAT, "expireat")
     }),
     Command::remove("pexpireat", -3, Keys::FIRST, |db, arguments| {
-        expire(db, arguments, Clock::PXAT, "pexpireat")
+        expire(db, arguments, TimeFormat::PXAT, "pexpireat")
     }),
     Command::read("ttl", 2, Keys::FIRST, |db, arguments| {
-        remaining(db, arguments, Clock::EX)
+        remaining(db, arguments, TimeFormat::EX)
     })
-    .looking(),
+    .no_touch(),
     Command::read("pttl", 2, Keys::FIRST, |db, arguments| {
-        remaining(db, arguments, Clock::PX)
+        remaining(db, arguments, TimeFormat::PX)
     })
-    .looking(),
+    .no_touch(),
     Command::read("expiretime", 2, Keys::FIRST, |db, arguments| {
-        remaining(db, arguments, Clock::EXAT)
+        remaining(db, arguments, TimeFormat::EXAT)
     })
-    .looking(),
+    .no_touch(),
     Command::read("pexpiretime", 2, Keys::FIRST, |db, arguments| {
-        remaining(db, arguments, Clock::PXAT)
+        remaining(db, arguments, TimeFormat::PXAT)
     })
-    .looking(),
+    .no_touch(),
     Command::remove("persist", 2, Keys::FIRST, persist),
 ];
 
 /// The unit and origin of a time argument.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Clock {
+pub(super) struct TimeFormat {
     /// The length of a unit, in milliseconds.
     unit_ms: i64,
     /// Whether the time counts from now, instead of from 1970.
     is_relative: bool,
 }
 
-impl Clock {
+impl TimeFormat {
     pub(super) const EX: Self = Self::new(1000, true);
     pub(super) const PX: Self = Self::new(1, true);
     const EXAT: Self = Self::new(1000, false);
@@ -105,7 +105,7 @@ fn invalid_time(command: &str) -> Error {
 fn expire(
     db: &mut Db<'_>,
     mut arguments: Arguments<'_>,
-    clock: Clock,
+    format: TimeFormat,
     command: &str,
 ) -> Result<Reply> {
     let (key, time) = (arguments.next()?, arguments.next()?);
@@ -133,7 +133,9 @@ fn expire(
             "ERR GT and LT options at the same time are not compatible",
         ));
     }
-    let time = clock.read(db, time)?.ok_or_else(|| invalid_time(command))?;
+    let time = format
+        .read(db, time)?
+        .ok_or_else(|| invalid_time(command))?;
     let time = u64::try_from(time).unwrap_or(0);
     if !db.exists(key)? {
         return Ok(Reply::ZERO);
@@ -152,7 +154,7 @@ fn expire(
     Ok(Reply::ONE)
 }
 
-fn remaining(db: &mut Db<'_>, mut arguments: Arguments<'_>, clock: Clock) -> Result<Reply> {
+fn remaining(db: &mut Db<'_>, mut arguments: Arguments<'_>, format: TimeFormat) -> Result<Reply> {
     let key = arguments.next()?;
     if !db.exists(key)? {
         return Ok(Reply::Integer(-2));
@@ -160,9 +162,9 @@ fn remaining(db: &mut Db<'_>, mut arguments: Arguments<'_>, clock: Clock) -> Res
     let Some(expires) = db.expires(key)? else {
         return Ok(Reply::Integer(-1));
     };
-    let time = i64::try_from(expires).unwrap_or(i64::MAX) - clock.start(db);
+    let time = i64::try_from(expires).unwrap_or(i64::MAX) - format.start(db);
     Ok(Reply::Integer(
-        time.saturating_add(clock.unit_ms / 2) / clock.unit_ms,
+        time.saturating_add(format.unit_ms / 2) / format.unit_ms,
     ))
 }
 

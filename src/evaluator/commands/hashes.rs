@@ -193,7 +193,7 @@ fn hscan(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(hash) = db.read::<Hash>(key)? else {
         return Ok(scan_reply(0, Vec::new()));
     };
-    let options = ScanOptions::read_for_element(arguments)?;
+    let options = ScanOptions::read_for_collection(arguments)?;
     let (page, next) = hash.scan(cursor, options.count_of(hash.len()));
     let page = page.into_iter().filter(|(name, _)| options.fits(name));
     let replies = page.flat_map(|(name, value)| [Reply::Bulk(name.clone()), Reply::Bulk(value)]);

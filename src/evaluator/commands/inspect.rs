@@ -11,8 +11,8 @@ use crate::number::parse_integer;
 use crate::types::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::read("object", -2, Keys::SECOND, object).looking(),
-    Command::read("memory", -2, Keys::SECOND, memory).looking(),
+    Command::read("object", -2, Keys::SECOND, object).no_touch(),
+    Command::read("memory", -2, Keys::SECOND, memory).no_touch(),
 ];
 
 /// Redis packs no collection with more elements.

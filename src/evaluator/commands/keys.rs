@@ -13,10 +13,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::remove("del", -2, Keys::EACH, delete).routed(Routing::Divided(Joined::Sum)),
     Command::remove("unlink", -2, Keys::EACH, delete).routed(Routing::Divided(Joined::Sum)),
     Command::read("exists", -2, Keys::EACH, exists)
-        .looking()
+        .no_touch()
         .routed(Routing::Divided(Joined::Sum)),
     Command::read("touch", -2, Keys::EACH, exists).routed(Routing::Divided(Joined::Sum)),
-    Command::read("type", 2, Keys::FIRST, key_type).looking(),
+    Command::read("type", 2, Keys::FIRST, key_type).no_touch(),
     Command::write("rename", 3, Keys::FIRST_TWO, |db, arguments| {
         rename(db, arguments, Target::Any).map(|_renamed| Reply::OK)
     }),

@@ -340,7 +340,7 @@ pub(super) fn move_item(
         .push(to, item.clone(), author);
     db.emit(Class::List, push_event(to), target);
     // A key that is too large to grow may shrink.
-    db.needs_room = false;
+    db.needs_space = false;
     take(db, source, from, 1)?;
     Ok(Some(item))
 }

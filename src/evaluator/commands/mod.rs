@@ -51,7 +51,7 @@ use crate::error::{Error, Result};
 use arguments::Arguments;
 
 pub(crate) use key_positions::Keys;
-pub(crate) use scan::scanned_of;
+pub(crate) use scan::scan_count;
 pub(crate) use subcommands::{accepts, form};
 pub(crate) use transactions::transaction;
 
@@ -70,7 +70,7 @@ pub(crate) struct Command {
     pub(crate) blocks: Blocks,
     pub(crate) routing: Routing,
     /// Whether the command counts as a use of its keys for eviction.
-    is_use: bool,
+    updates_lru: bool,
     /// Whether scripts may call the command.
     pub(crate) in_scripts: bool,
     run: Handler,
@@ -95,7 +95,7 @@ impl Command {
             } else {
                 Routing::Slot
             },
-            is_use: true,
+            updates_lru: true,
             in_scripts: true,
             run,
         }
@@ -138,9 +138,9 @@ impl Command {
     }
 
     /// Marks a command that does not count as a use for eviction, because monitoring tools call it.
-    const fn looking(self) -> Self {
+    const fn no_touch(self) -> Self {
         Self {
-            is_use: false,
+            updates_lru: false,
             ..self
         }
     }
@@ -324,7 +324,7 @@ fn admit(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
         ));
     }
     if found.effect == Effect::Write
-        && let Some(eviction) = db.await_room()?
+        && let Some(eviction) = db.await_write_budget()?
     {
         // Client libraries recognize the start of this message.
         return Err(Error::refused(format!(
@@ -364,24 +364,20 @@ fn run(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<Reply> {
     let mut copies: Vec<Bytes> = Vec::new();
     if found.effect == Effect::Write {
         // The arguments are slices of the request buffer, which cached values must not keep alive.
-        copies.extend(
-            arguments
-                .iter()
-                .map(|element| Bytes::copy_from_slice(element)),
-        );
+        copies.extend(arguments.iter().map(|it| Bytes::copy_from_slice(it)));
         arguments = &copies;
         db.estimate_elements(arguments);
     }
-    db.needs_room = found.effect == Effect::Write;
-    db.is_use = found.is_use;
+    db.needs_space = found.effect == Effect::Write;
+    db.updates_lru = found.updates_lru;
     let run = |db: &mut Db<'_>| (found.run)(db, Arguments::new(arguments));
     let reply = if db.slots.is_some() && found.has_unnamed_keys() {
         db.in_slot_of(found.keys.of(command).next(), run)
     } else {
         run(db)
     };
-    db.is_use = true;
-    db.settle();
+    db.updates_lru = true;
+    db.end_command();
     match reply {
         // This refusal depends on the data, such as a key that is too large to load. The command may already have changed another key.
         Err(Error::Refused(text)) if found.is_write() && found.keys.of(command).count() > 1 => {

@@ -31,7 +31,7 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
     let reply = place_element(db, key, arguments)?;
     if db.notifies() {
-        db.settle();
+        db.end_command();
         if db.has_changed(key) && db.exists(key)? {
             db.emit(Class::Generic, "restore", key);
         }
@@ -42,7 +42,7 @@ fn place(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 fn place_element(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> Result<Reply> {
     if arguments.accept("alias") {
         if let Some(name) = db.long_name(key, arguments.next()?)? {
-            db.needs_room = false;
+            db.needs_space = false;
             match db.key_type(key)? {
                 Some(KeyType::Hash) => db.write::<Hash>(key)?.remove(&name),
                 Some(KeyType::Set) => db.write::<Set>(key)?.remove(&name),

@@ -12,8 +12,8 @@ const REPEATED_MAX: u64 = 1 << 20;
 pub(super) fn random_count(arguments: &mut Arguments<'_>) -> Result<i64> {
     let count = arguments.integer()?;
     if count == i64::MIN {
-        let (least, limit) = (-i64::MAX, i64::MAX);
-        let text = format!("ERR value is out of range, value must between {least} and {limit}");
+        let (min, max) = (-i64::MAX, i64::MAX);
+        let text = format!("ERR value is out of range, value must between {min} and {max}");
         return Err(text.into());
     }
     Ok(count)

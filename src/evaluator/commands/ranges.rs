@@ -12,7 +12,7 @@ use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_bound;
-use crate::types::sorted_set::{Place, SortedSet};
+use crate::types::sorted_set::{ScoreEntry, SortedSet};
 use crate::types::value::Kind as _;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -124,7 +124,7 @@ impl Span {
         let Range { start, end } = match self {
             Self::Ranks(start, end) => indexes((*start, *end), set.len()),
             Self::Scores(min, max) => {
-                let rank = |score: &f64| set.rank_of(&Place(*score, Bytes::new()));
+                let rank = |score: &f64| set.rank_of(&ScoreEntry(*score, Bytes::new()));
                 rank(min)..rank(max)
             }
             // With different scores, the result is defined only if the names rise with them.
@@ -150,7 +150,7 @@ fn score_from(text: &[u8], behind: u8) -> Result<f64> {
     let score = parse_bound(number).ok_or(Error::new("ERR min or max is not a float"))?;
     Ok(match score {
         _ if mark != behind => score,
-        f64::INFINITY => Place::END.0,
+        f64::INFINITY => ScoreEntry::END.0,
         _ => score.next_up(),
     })
 }
@@ -235,7 +235,7 @@ impl<'a> Query<'a> {
         })
     }
 
-    fn select(&self, db: &mut Db<'_>) -> Result<Vec<Place>> {
+    fn select(&self, db: &mut Db<'_>) -> Result<Vec<ScoreEntry>> {
         let Some(set) = db.read::<SortedSet>(self.key)? else {
             return Ok(Vec::new());
         };
@@ -275,12 +275,12 @@ fn zrangestore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 pub(super) fn store(
     db: &mut Db<'_>,
     target: &Bytes,
-    members: impl ExactSizeIterator<Item = Place>,
+    members: impl ExactSizeIterator<Item = ScoreEntry>,
     event: &'static str,
 ) -> Result<Reply> {
     Db::check_elements(members.len())?;
     let mut set = SortedSet::default();
-    for Place(score, member) in members {
+    for ScoreEntry(score, member) in members {
         set.set(&member, score);
     }
     db.store(target, set.into_value(), event)

@@ -72,7 +72,7 @@ impl<'a> ScanOptions<'a> {
     }
 
     /// The options of a scan of a hash or set, which has no types.
-    pub(super) fn read_for_element(arguments: Arguments<'a>) -> Result<Self> {
+    pub(super) fn read_for_collection(arguments: Arguments<'a>) -> Result<Self> {
         let options = Self::read(arguments)?;
         if options.key_type.is_some() {
             return Err(Error::SYNTAX);
@@ -82,7 +82,7 @@ impl<'a> ScanOptions<'a> {
 
     /// How many elements to scan in a hash or set of `len`.
     pub(super) fn count_of(&self, len: usize) -> usize {
-        scanned_of(len, self.count)
+        scan_count(len, self.count)
     }
 
     pub(super) fn fits(&self, name: &[u8]) -> bool {
@@ -92,7 +92,7 @@ impl<'a> ScanOptions<'a> {
 }
 
 /// How many elements to scan in a hash or set of `len`, if the client asks for `count`.
-pub(crate) fn scanned_of(len: usize, count: usize) -> usize {
+pub(crate) fn scan_count(len: usize, count: usize) -> usize {
     if len <= WHOLE_MAX { len } else { count }
 }
 

@@ -152,7 +152,7 @@ fn smove(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         // This can fail, so it comes first.
         let is_added = db.write_named::<Set>(to, [member])?.add(member);
         // A key that is too large to grow may shrink.
-        db.needs_room = false;
+        db.needs_space = false;
         db.write_named::<Set>(from, [member])?.remove(member);
         db.emit(Class::Set, "srem", from);
         if db.notifies() && !db.exists(from)? {
@@ -242,7 +242,7 @@ fn sscan(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(set) = db.read::<Set>(key)? else {
         return Ok(scan_reply(0, Vec::new()));
     };
-    let options = ScanOptions::read_for_element(arguments)?;
+    let options = ScanOptions::read_for_collection(arguments)?;
     let (page, next) = set.scan(cursor, options.count_of(set.len()));
     let page = page.into_iter().filter(|member| options.fits(member));
     Ok(scan_reply(next, page.cloned().map(Reply::Bulk).collect()))

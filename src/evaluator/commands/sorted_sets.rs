@@ -14,7 +14,7 @@ use super::{Command, Keys, permissions};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::list::End;
-use crate::types::sorted_set::{Fractions, Place, SortedSet};
+use crate::types::sorted_set::{Fractions, ScoreEntry, SortedSet};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("zadd", -4, Keys::FIRST, |db, arguments| {
@@ -54,14 +54,14 @@ pub(super) const COMMANDS: &[Command] = &[
 /// Members, with their scores if wanted.
 pub(super) fn members(
     db: &Db<'_>,
-    members: impl IntoIterator<Item = Place>,
+    members: impl IntoIterator<Item = ScoreEntry>,
     has_scores: bool,
 ) -> Reply {
     let members = members.into_iter();
-    let pair = |Place(score, member)| [Reply::Bulk(member), Reply::Double(score)];
+    let pair = |ScoreEntry(score, member)| [Reply::Bulk(member), Reply::Double(score)];
     Reply::Array(if !has_scores {
         members
-            .map(|Place(_, member)| Reply::Bulk(member))
+            .map(|ScoreEntry(_, member)| Reply::Bulk(member))
             .collect()
     } else if db.protocol < 3 {
         members.flat_map(pair).collect()
@@ -241,7 +241,7 @@ fn pop(db: &mut Db<'_>, mut arguments: Arguments<'_>, end: End) -> Result<Reply>
     let key = arguments.next()?;
     if arguments.is_empty() {
         let place = take(db, key, end, 1)?.and_then(|mut places| places.pop());
-        let Some(Place(score, member)) = place else {
+        let Some(ScoreEntry(score, member)) = place else {
             return Ok(Reply::Array(Vec::new()));
         };
         return Ok(Reply::Array(vec![
@@ -261,7 +261,7 @@ pub(super) fn take(
     key: &Bytes,
     end: End,
     count: usize,
-) -> Result<Option<Vec<Place>>> {
+) -> Result<Option<Vec<ScoreEntry>>> {
     let Some(set) = db.edit::<SortedSet>(key)? else {
         return Ok(None);
     };
@@ -281,7 +281,9 @@ fn zrandmember(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if arguments.is_empty() {
         let set = db.read::<SortedSet>(key)?;
         let chosen = set.and_then(|set| set.random(&mut rng));
-        return Ok(Reply::bulk_or_null(chosen.map(|Place(_, member)| member)));
+        return Ok(Reply::bulk_or_null(
+            chosen.map(|ScoreEntry(_, member)| member),
+        ));
     }
     let (count, has_scores) = random_options(arguments, "withscores")?;
     let Some(set) = db.read::<SortedSet>(key)? else {
@@ -301,12 +303,12 @@ fn zscan(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(set) = db.read::<SortedSet>(key)? else {
         return Ok(scan_reply(0, Vec::new()));
     };
-    let options = ScanOptions::read_for_element(arguments)?;
+    let options = ScanOptions::read_for_collection(arguments)?;
     let (page, next) = set.scan(cursor, options.count_of(set.len()));
     let page = page.into_iter();
-    let page = page.filter(|Place(_, member)| options.fits(member));
+    let page = page.filter(|ScoreEntry(_, member)| options.fits(member));
     // Scores are strings here in both versions of the protocol.
-    let replies = page.flat_map(|Place(score, member)| {
+    let replies = page.flat_map(|ScoreEntry(score, member)| {
         let score = if score.fract() == 0.0 && score.abs() <= INTEGER_MAX {
             format!("{score:.0}")
         } else {

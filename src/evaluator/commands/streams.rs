@@ -12,7 +12,7 @@ use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 use crate::types::entry_id::EntryId;
-use crate::types::stream::{History, Kept, Stream, Trim, fields};
+use crate::types::stream::{History, Stream, Trim, TrimStrategy, fields};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("xadd", -5, Keys::FIRST, xadd),
@@ -35,7 +35,7 @@ const TRIMMED_MAX: usize = 10_000;
 /// The options of `XADD` and `XTRIM`.
 #[derive(Default)]
 struct Options {
-    kept: Option<Kept>,
+    kept: Option<TrimStrategy>,
     is_approximate: bool,
     limit: Option<usize>,
     /// `NOMKSTREAM`: only add to a stream that exists.
@@ -51,10 +51,10 @@ impl Options {
             if has_value && arguments.accept("maxlen") {
                 options.begin_kept(arguments)?;
                 let error = "ERR The MAXLEN argument must be >= 0.";
-                options.kept = Some(Kept::Last(not_negative(arguments, error)?));
+                options.kept = Some(TrimStrategy::Last(not_negative(arguments, error)?));
             } else if has_value && arguments.accept("minid") {
                 options.begin_kept(arguments)?;
-                options.kept = Some(Kept::From(EntryId::parse(arguments.next()?, 0)?));
+                options.kept = Some(TrimStrategy::From(EntryId::parse(arguments.next()?, 0)?));
             } else if has_value && arguments.accept("limit") {
                 let error = "ERR The LIMIT argument must be >= 0.";
                 options.limit = Some(not_negative(arguments, error)?);
@@ -85,7 +85,7 @@ impl Options {
             (None, Some(1..)) => "specifying a trimming strategy",
             (_, Some(_)) if !self.is_approximate => "the special ~ option",
             _ => {
-                let most = match self.limit {
+                let limit = match self.limit {
                     Some(0) => usize::MAX,
                     None if !self.is_approximate => usize::MAX,
                     limit => limit.unwrap_or(TRIMMED_MAX),
@@ -93,7 +93,7 @@ impl Options {
                 return Ok(self.kept.map(|kept| Trim {
                     kept,
                     is_exact: !self.is_approximate,
-                    limit: most,
+                    limit,
                 }));
             }
         };
@@ -215,13 +215,13 @@ fn xtrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 /// Loads enough of a stream to trim it, even after one more entry. Returns the trim adjusted to the loaded part.
 fn for_trim<'d>(db: &'d mut Db<'_>, key: &Bytes, mut trim: Trim) -> Result<(&'d mut Stream, Trim)> {
     let stream = match &mut trim.kept {
-        Kept::Last(count) => {
+        TrimStrategy::Last(count) => {
             let len = db.len::<Stream>(key)?;
             let stream = db.write_ends::<Stream>(key, (len + 1).saturating_sub(*count))?;
             *count -= len - stream.len();
             stream
         }
-        Kept::From(id) => {
+        TrimStrategy::From(id) => {
             let depth = db.depth(key, |ends: &Stream, few| ends.ids().nth(few) >= Some(*id))?;
             db.write_ends(key, depth)?
         }
@@ -332,15 +332,15 @@ fn range(db: &mut Db<'_>, mut arguments: Arguments<'_>, order: Order) -> Result<
         std::mem::swap(&mut from, &mut to);
     }
     let (from, to) = (first_id(from)?, last_id(to)?);
-    let mut most = usize::MAX;
+    let mut limit = usize::MAX;
     while !arguments.is_empty() {
         if arguments.len() < 2 || !arguments.accept("count") {
             return Err(Error::SYNTAX);
         }
-        most = count(&mut arguments)?;
+        limit = count(&mut arguments)?;
     }
-    Ok(match entries(db, key, from..=to, order, most)? {
-        Some(_) if most == 0 => Reply::NullArray,
+    Ok(match entries(db, key, from..=to, order, limit)? {
+        Some(_) if limit == 0 => Reply::NullArray,
         entries => Reply::Array(entries.unwrap_or_default()),
     })
 }
@@ -351,7 +351,7 @@ fn entries(
     key: &Bytes,
     ids: RangeInclusive<EntryId>,
     order: Order,
-    most: usize,
+    limit: usize,
 ) -> Result<Option<Vec<Reply>>> {
     let (from, to) = (*ids.start(), *ids.end());
     let depth = db.depth(key, |ends: &Stream, few| {
@@ -361,13 +361,13 @@ fn entries(
             .filter(|id| ids.contains(id));
         ends.ids().nth_back(few) < Some(from)
             || ends.ids().nth(few) > Some(to)
-            || first.count() >= most
+            || first.count() >= limit
     })?;
     let stream = db.read_ends::<Stream>(key, depth)?;
     Ok(stream.map(|stream| {
         order
             .arrange(stream.range(from, to))
-            .take(most)
+            .take(limit)
             .map(entry)
             .collect()
     }))
@@ -386,14 +386,14 @@ pub(super) fn check_timeout(db: &Db<'_>, text: &[u8]) -> Result<()> {
 
 /// A blocked command is evaluated several times, so the client's node first replaces `$` with the last id.
 fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let (mut most, mut waits) = (0, false);
+    let (mut limit, mut waits) = (0, false);
     while arguments.len() < 2 || !arguments.accept("streams") {
         let has_value = arguments.len() > 1;
         if has_value && arguments.accept("block") {
             check_timeout(db, arguments.next()?)?;
             waits = true;
         } else if has_value && arguments.accept("count") {
-            most = count(&mut arguments)?;
+            limit = count(&mut arguments)?;
         } else if arguments.len() > 2 && arguments.accept("group") {
             return Err(only_with_group("GROUP"));
         } else if arguments.accept("noack") {
@@ -416,11 +416,11 @@ fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             id => EntryId::parse(id, 0)?,
         });
     }
-    let most = if most == 0 { usize::MAX } else { most };
+    let limit = if limit == 0 { usize::MAX } else { limit };
     let mut found = Vec::new();
     for (key, after) in keys.iter().zip(after) {
         if let Some(from) = after.next()
-            && let Some(entries) = entries(db, key, from..=EntryId::MAX, Order::Ascending, most)?
+            && let Some(entries) = entries(db, key, from..=EntryId::MAX, Order::Ascending, limit)?
             && !entries.is_empty()
         {
             found.push((Reply::Bulk(key.clone()), Reply::Array(entries)));

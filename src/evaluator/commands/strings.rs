@@ -5,7 +5,7 @@ use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
-use super::expiry::Clock;
+use super::expiry::TimeFormat;
 use super::{Command, Joined, Keys, Routing, permissions};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
@@ -19,10 +19,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::write("set", -3, Keys::FIRST, set).reading_if(permissions::set_has_get),
     Command::write("setnx", 3, Keys::FIRST, setnx),
     Command::write("setex", 4, Keys::FIRST, |db, arguments| {
-        set_for(db, arguments, Clock::EX, "setex")
+        set_for(db, arguments, TimeFormat::EX, "setex")
     }),
     Command::write("psetex", 4, Keys::FIRST, |db, arguments| {
-        set_for(db, arguments, Clock::PX, "psetex")
+        set_for(db, arguments, TimeFormat::PX, "psetex")
     }),
     Command::write("getset", 3, Keys::FIRST, getset).reading(),
     Command::remove("getdel", 2, Keys::FIRST, getdel).reading(),
@@ -82,19 +82,19 @@ enum Expiry<'a> {
     Default,
     Keep,
     Remove,
-    At(Clock, &'a Bytes),
+    At(TimeFormat, &'a Bytes),
 }
 
 impl<'a> Expiry<'a> {
     /// Reads the option `EX`, `PX`, `EXAT` or `PXAT`. They exclude each other.
     fn set(&mut self, option: &[u8], arguments: &mut Arguments<'a>) -> Result<()> {
-        let clock = Clock::of(option).ok_or(Error::SYNTAX)?;
+        let format = TimeFormat::of(option).ok_or(Error::SYNTAX)?;
         match self {
             Self::Default => {}
-            Self::At(other, _) if *other == clock => {}
+            Self::At(other, _) if *other == format => {}
             Self::Keep | Self::Remove | Self::At(..) => return Err(Error::SYNTAX),
         }
-        *self = Self::At(clock, arguments.next()?);
+        *self = Self::At(format, arguments.next()?);
         Ok(())
     }
 }
@@ -112,7 +112,7 @@ fn set(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         }
     }
     let expires = match expiry {
-        Expiry::At(clock, time) => Some(clock.read_positive(db, time, "set")?),
+        Expiry::At(format, time) => Some(format.read_positive(db, time, "set")?),
         Expiry::Default | Expiry::Keep | Expiry::Remove => None,
     };
     let old = if returns_old {
@@ -153,11 +153,11 @@ fn setnx(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 fn set_for(
     db: &mut Db<'_>,
     mut arguments: Arguments<'_>,
-    clock: Clock,
+    format: TimeFormat,
     command: &str,
 ) -> Result<Reply> {
     let (key, time) = (arguments.next()?, arguments.next()?);
-    let expires = clock.read_positive(db, time, command)?;
+    let expires = format.read_positive(db, time, command)?;
     db.set_text(key, arguments.next()?.clone(), false)?;
     db.emit(Class::String, "set", key);
     db.set_expires(key, Some(expires))?;
@@ -206,8 +206,8 @@ fn getex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             }
             db.set_expires(key, None)?;
         }
-        Expiry::At(clock, time) => {
-            let expires = clock.read_positive(db, time, "getex")?;
+        Expiry::At(format, time) => {
+            let expires = format.read_positive(db, time, "getex")?;
             db.set_expires(key, Some(expires))?;
             if expires > db.now {
                 db.emit(Class::Generic, "expire", key);
@@ -315,19 +315,19 @@ fn getrange(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn setrange(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let (key, offset, element) = (arguments.next()?, arguments.integer()?, arguments.next()?);
+    let (key, offset, patch) = (arguments.next()?, arguments.integer()?, arguments.next()?);
     let offset =
         usize::try_from(offset).map_err(|_negative| Error::new("ERR offset is out of range"))?;
     let text = text(db, key)?;
-    if element.is_empty() {
+    if patch.is_empty() {
         return Ok(Reply::count(text.len()));
     }
-    let end = offset.saturating_add(element.len());
+    let end = offset.saturating_add(patch.len());
     db.check_length(end)?;
     let mut changed = BytesMut::from(text);
     changed.resize(changed.len().max(end), 0);
     if let Some(range) = changed.get_mut(offset..end) {
-        range.copy_from_slice(element);
+        range.copy_from_slice(patch);
     }
     let length = changed.len();
     db.set_text(key, changed.freeze(), true)?;

@@ -11,7 +11,7 @@ use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::read("watch", -2, Keys::EACH, watch)
-        .looking()
+        .no_touch()
         .not_in_scripts(),
     // `UNWATCH` has no effect in a transaction, and elsewhere the endpoint handles it.
     Command::new("unwatch", 1, Effect::None, Keys::None, |_, _| Ok(Reply::OK)).not_in_scripts(),

@@ -82,10 +82,10 @@ impl Db<'_> {
         let flush = self.cache.flushes.resume(database);
         let mut page = self.stored_names(flush.next, limit)?;
         // A page of long keys would be too large a change.
-        let write_budget = self.effects_bytes_max / 2;
+        let bytes_max = self.effects_bytes_max / 2;
         let bytes: usize = page.names.iter().map(|name| name.key.len()).sum();
-        if limit < usize::MAX && bytes > write_budget {
-            page = self.stored_names(flush.next, write_budget / self.key_bytes_max)?;
+        if limit < usize::MAX && bytes > bytes_max {
+            page = self.stored_names(flush.next, bytes_max / self.key_bytes_max)?;
         }
         let NamesPage {
             names,
@@ -107,8 +107,8 @@ impl Db<'_> {
             self.changes += 1;
         }
         for stored in all {
-            let is_meant = databases == Databases::All || self.unstored(&stored).is_some();
-            if is_meant && stored != NOTIFY_SETTING {
+            let is_selected = databases == Databases::All || self.unstored(&stored).is_some();
+            if is_selected && stored != NOTIFY_SETTING {
                 self.cache
                     .end(&stored, if ends_unseen { End::Deleted } else { End::None });
                 self.touch(stored);
@@ -125,8 +125,9 @@ impl Db<'_> {
         limit: usize,
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
         let (all, next) = self.all_names(from, limit)?;
-        let own = |name: KeyName| self.unstored(&name.key).map(|key| KeyName { key, ..name });
-        Ok((all.into_iter().filter_map(own).collect(), next))
+        let in_database =
+            |name: KeyName| self.unstored(&name.key).map(|key| KeyName { key, ..name });
+        Ok((all.into_iter().filter_map(in_database).collect(), next))
     }
 
     /// Like [`Db::names`], but for all databases, and with the keys in their stored form.

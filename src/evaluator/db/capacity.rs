@@ -94,20 +94,20 @@ impl Db<'_> {
             }
             self.touch(key.clone());
         }
-        self.settle();
+        self.end_command();
         self.capacity.eviction_bytes = self.cache.effects_bytes();
         Ok(())
     }
 
     /// Checks the write budget once for a whole command, transaction or request.
-    pub(super) fn measure_room(&mut self) {
+    pub(super) fn check_write_budget(&mut self) {
         let written = self.written_bytes();
         self.capacity.is_used_up =
             matches!(self.capacity.write_budget, WriteBudget::Bytes(max) if written >= max);
     }
 
     /// Defers a write while the write budget is exhausted. Returns the eviction policy if no space can be freed.
-    pub(crate) fn await_room(&self) -> Result<Option<Eviction>> {
+    pub(crate) fn await_write_budget(&self) -> Result<Option<Eviction>> {
         let capacity = &self.capacity;
         if capacity.is_used_up {
             return Err(Error::Deferred(Awaited::WriteBudget));

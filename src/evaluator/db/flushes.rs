@@ -65,8 +65,8 @@ impl Flushes {
     /// Records that a key may exist again.
     pub(crate) fn on_written(&mut self, key: &Bytes) {
         self.unfinished.retain(|database, flush| {
-            let is_meant = database.is_none_or(|database| database == client_key(key).0);
-            if is_meant
+            let is_selected = database.is_none_or(|database| database == client_key(key).0);
+            if is_selected
                 && Token::of(key) < flush.next
                 && flush.written.insert(Bytes::copy_from_slice(key))
             {

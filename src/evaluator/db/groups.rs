@@ -8,7 +8,7 @@ use super::Db;
 use crate::error::{Error, Result};
 use crate::object::Source;
 use crate::types::entry_id::EntryId;
-use crate::types::stream::{Place, position};
+use crate::types::stream::{EntryKey, position};
 
 /// Tells whether entries of a stream have arrived before earlier ones of their region. Anti-entropy brings them in any order.
 pub(crate) struct Arrivals<'a> {
@@ -24,7 +24,7 @@ impl Arrivals<'_> {
     }
 
     /// Whether entries that were added before this one may still arrive.
-    pub(crate) fn is_entry_early(&self, place: Place) -> Result<bool> {
+    pub(crate) fn is_entry_early(&self, place: EntryKey) -> Result<bool> {
         if self.are_in_order() {
             return Ok(false);
         }

@@ -25,13 +25,13 @@ use crate::databases::stored_key;
 use crate::error::{Error, Result};
 use crate::object::{Need, Object, Source};
 use crate::scripts::Scripts;
-use crate::types::list::Author;
+use crate::types::list::InsertId;
 use crate::types::value::{Kind, Text, Value, removal_bytes};
 
 pub(crate) use all_keys::Databases;
 use capacity::Capacity;
 pub(crate) use notifications::{Class, Classes, Notifier};
-use notifications::{Notifications, Written};
+use notifications::{Notifications, WrittenKey};
 
 /// The most memory that may be left of a key after a trim by one record, in bytes. It must fit into a page of the change feed.
 const TRIM_REST_BYTES_MAX: usize = 4 << 20;
@@ -61,7 +61,7 @@ pub(crate) struct Db<'a> {
     /// The fields of [`Life`] that are the same for all keys.
     life: Life,
     pub(crate) region: RegionId,
-    pub(crate) author: Author,
+    pub(crate) author: InsertId,
     pub(crate) rng: fastrand::Rng,
     pub(crate) is_space_low: bool,
     pub(crate) key_bytes_max: usize,
@@ -89,9 +89,9 @@ pub(crate) struct Db<'a> {
     pub(crate) protocol: u8,
     pub(crate) waiting: Waiting,
     /// Whether the current command may make keys larger.
-    pub(crate) needs_room: bool,
+    pub(crate) needs_space: bool,
     /// Whether the current command's reads count as uses for eviction.
-    pub(crate) is_use: bool,
+    pub(crate) updates_lru: bool,
     /// The name of the current command as the client spelled it.
     pub(crate) called_as: Bytes,
 }
@@ -104,7 +104,7 @@ impl<'a> Db<'a> {
         scripts: &'a mut Scripts,
         source: Source<'a>,
     ) -> Self {
-        let author = Author::new(round.region, round.time.now, cache.number);
+        let author = InsertId::new(round.region, round.time.now, cache.number);
         Self {
             partition,
             source,
@@ -139,8 +139,8 @@ impl<'a> Db<'a> {
             access: Access::default(),
             protocol: 2,
             waiting: Waiting::Never,
-            needs_room: false,
-            is_use: true,
+            needs_space: false,
+            updates_lru: true,
             called_as: Bytes::new(),
         }
     }
@@ -159,7 +159,7 @@ impl<'a> Db<'a> {
 
     /// Begins a command, a transaction or a request.
     pub(crate) fn begin_statement(&mut self) {
-        self.measure_room();
+        self.check_write_budget();
         self.cache.begin_statement();
     }
 
@@ -218,7 +218,7 @@ impl<'a> Db<'a> {
         self.check_key(key)?;
         let stored = self.stored(key);
         let object = self.cache.object(&stored, need, &self.source)?;
-        if self.is_use && object.value().is_some() {
+        if self.updates_lru && object.value().is_some() {
             self.capacity.on_used(&stored);
         }
         Ok(object)
@@ -229,7 +229,7 @@ impl<'a> Db<'a> {
         self.check_key(key)?;
         let stored = self.stored(key);
         let object = self.cache.object(&stored, need, &self.source)?;
-        if self.needs_room || object.value().is_some() {
+        if self.needs_space || object.value().is_some() {
             self.capacity.on_used(&stored);
         }
         self.touched.push(stored);
@@ -366,11 +366,11 @@ impl<'a> Db<'a> {
         need: Need,
         names: impl IntoIterator<Item = &'n Bytes>,
     ) -> Result<&mut K> {
-        let (needs_room, store) = (self.needs_room, self.source.store);
+        let (needs_space, store) = (self.needs_space, self.source.store);
         self.on_created_if_absent(key, need)?;
         let object = self.object_mut(key, need)?;
         of_type::<K>(object)?;
-        if needs_room && !object.may_grow() {
+        if needs_space && !object.may_grow() {
             return Err(Error::refused(
                 "ERR the key takes more than 512 MiB of memory: divide it among several keys",
             ));
@@ -413,11 +413,10 @@ impl<'a> Db<'a> {
         // Up to cluster version 6, the client would not wait for the slices.
         let is_bulk =
             Feature::Tasks.is_in(self.cluster_version) && elements.len() > self.source.sizes.bulk;
-        let write_budget = self.effects_bytes_max.saturating_sub(self.effects_bytes());
+        let bytes_left = self.effects_bytes_max.saturating_sub(self.effects_bytes());
         let object = self.object_mut(key, Need::TYPE)?;
         object.shorten_removed(&mut elements);
-        if is_alone && (is_bulk || elements.iter().map(removal_bytes).sum::<usize>() > write_budget)
-        {
+        if is_alone && (is_bulk || elements.iter().map(removal_bytes).sum::<usize>() > bytes_left) {
             self.cache
                 .jobs
                 .add_removal(self.cache.number, self.stored(key), elements);
@@ -438,9 +437,9 @@ impl<'a> Db<'a> {
         ranges: impl IntoIterator<Item = TrimRange>,
     ) -> Result<()> {
         if elements.len() > self.source.sizes.trim && Feature::Trims.is_in(self.cluster_version) {
-            let write_budget = self.effects_bytes_max.saturating_sub(self.effects_bytes());
+            let bytes_left = self.effects_bytes_max.saturating_sub(self.effects_bytes());
             let is_refused = self.waiting == Waiting::Never
-                && elements.iter().map(removal_bytes).sum::<usize>() > write_budget;
+                && elements.iter().map(removal_bytes).sum::<usize>() > bytes_left;
             let object = self.object_mut(key, Need::TYPE)?;
             let rest = object.value().map_or(0, Value::size);
             if is_refused || rest <= TRIM_REST_BYTES_MAX && !object.is_partial() {
@@ -575,16 +574,16 @@ impl<'a> Db<'a> {
     }
 
     /// Ends a command: notes what it has changed.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn end_command(&mut self) {
         self.expire_created();
         for key in self.touched.drain(..) {
-            self.cache.settle(&key);
+            self.cache.end_command(&key);
         }
     }
 
     /// Undoes what the round has changed. Returns false if it cannot begin again before the store has the changes of earlier rounds.
     pub(crate) fn undo(mut self) -> bool {
-        self.settle();
+        self.end_command();
         self.forget_changed();
         self.cache.undo_round()
     }
@@ -603,15 +602,15 @@ impl<'a> Db<'a> {
         let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
         let (version, life, slice) = (self.cluster_version, self.life, self.source.sizes.slice);
         let visit = |key: &Bytes, object: Option<&Object>, update: Option<(KeyUpdate, Life)>| {
-            let takeable = object
+            let ready_count = object
                 .zip(update.as_ref())
-                .and_then(|(object, (update, _))| object.takeable(update));
-            ready.extend(takeable.map(|count| (key.clone(), count)));
+                .and_then(|(object, (update, _))| object.ready_count(update));
+            ready.extend(ready_count.map(|count| (key.clone(), count)));
             if notifies
                 && update.is_some()
                 && let Some(object) = object
             {
-                written.push(Written {
+                written.push(WrittenKey {
                     key: key.clone(),
                     exists: object.value().is_some(),
                     expires: object.expires(),

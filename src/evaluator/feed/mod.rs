@@ -16,7 +16,7 @@ use elements::{ElementView, entry_id_text, entry_origin, position_text};
 /// The change record for an element of a key. `None` if clients do not see the element.
 ///
 /// The deletion of a member or field with a long name has its alias.
-pub fn change_record_of(key: &RecordKey, mut shown: VisibleValue) -> Option<ChangeRecord> {
+pub fn change_record_of(key: &RecordKey, mut visible: VisibleValue) -> Option<ChangeRecord> {
     let mut stored = key.element.clone();
     let (database, key) = client_key(&key.key);
     // The notification setting is not a client's key.
@@ -27,7 +27,7 @@ pub fn change_record_of(key: &RecordKey, mut shown: VisibleValue) -> Option<Chan
         && let VisibleValue::Object {
             written: Some(value),
             ..
-        } = &mut shown
+        } = &mut visible
     {
         (*name, *value) = long_names::split(value.clone())?;
     }
@@ -39,7 +39,7 @@ pub fn change_record_of(key: &RecordKey, mut shown: VisibleValue) -> Option<Chan
             version: None,
         })
     };
-    let change = match shown {
+    let change = match visible {
         VisibleValue::Object { expires, .. } if element == Deletion::Expiry => {
             expires.map_or(Change::Delete(element), Change::Expire)
         }
@@ -77,10 +77,7 @@ fn deletion_of(element: &Element) -> Option<Deletion> {
                 Deletion::Entry(EntryId { id, origin })
             }
             None => match split_position(position) {
-                Some((group, element)) => Deletion::Group(GroupPart {
-                    group,
-                    part: element,
-                }),
+                Some((group, part)) => Deletion::Group(GroupPart { group, part }),
                 None => Deletion::Item(position_text(position)),
             },
         },
@@ -115,13 +112,13 @@ fn content_of(element: Deletion, view: ElementView) -> Option<Content> {
 ///
 /// # Errors
 /// No key can have what the change record says.
-pub fn commands_of(line: &ChangeRecord, now: Wall) -> Result<Vec<Vec<Bytes>>, ChangeRecordError> {
-    if line.database >= DATABASES {
+pub fn commands_of(record: &ChangeRecord, now: Wall) -> Result<Vec<Vec<Bytes>>, ChangeRecordError> {
+    if record.database >= DATABASES {
         return Err(ChangeRecordError::Database);
     }
-    let key = &line.key;
+    let key = &record.key;
     let expire = |at: Wall| command("PEXPIREAT", key, &[&text(&(at.0 / 1000))]);
-    Ok(match &line.change {
+    Ok(match &record.change {
         // The record has expired, so the previous value must go, too.
         Change::Put {
             expires: Some(at), ..
@@ -218,8 +215,8 @@ mod tests {
 
     #[test]
     fn the_setting_of_notifications_is_not_in_the_feed() {
-        let line =
+        let record =
             |key| change_record_of(&RecordKey::new(key, Element::Value), VisibleValue::Nothing);
-        assert!(line("key".into()).is_some() && line(NOTIFY_SETTING).is_none());
+        assert!(record("key".into()).is_some() && record(NOTIFY_SETTING).is_none());
     }
 }

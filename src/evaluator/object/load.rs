@@ -12,7 +12,7 @@ use sterna_core::state::{
 };
 use sterna_core::{Element, KeyspaceId, Order, Read, StoreError};
 
-use super::{Early, GROWS_BYTES_MAX, Object};
+use super::{EarlyElements, GROWS_BYTES_MAX, Object};
 use crate::error::{Error, Result};
 use crate::sizes::Sizes;
 use crate::types::long_names;
@@ -87,7 +87,7 @@ struct NextRead {
 
 /// What is known about the elements of a partial object that were not read yet.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unread {
+pub(super) struct UnreadRange {
     /// Decides which elements are visible. Kept from the first read, because the store's expiry may lag behind the object's.
     view: Option<KeyView>,
     /// The unread range. Commands change no item or entry in it, so it does not matter if the store lags.
@@ -150,7 +150,7 @@ impl Object {
                     "ERR the key takes more than 1 GiB of memory, which is too much for this command: divide it among several keys",
                 ));
             }
-            self.read_on(key, need, next, budget, source)?;
+            self.read_next(key, need, next, budget, source)?;
         }
         Ok(true)
     }
@@ -211,7 +211,7 @@ impl Object {
         }
     }
 
-    fn read_on(
+    fn read_next(
         &mut self,
         key: &Bytes,
         need: Need,
@@ -228,20 +228,20 @@ impl Object {
             let view = source.view(key)?;
             (self.expires, self.has_stored_expiry) = (view.deadline(), view.has_stored_expiry());
             if view.has_early() {
-                self.early = Early::Hidden;
+                self.early = EarlyElements::Hidden;
             }
             view
         };
         let had_type = self.value.is_some();
         let before = self.loaded_elements();
         let (mut count, mut has_hidden, mut is_whole) = (0, false, false);
-        let mut visit = |key_type, mut element: Element, shown: ElementShown| {
-            has_hidden |= shown.has_expired;
+        let mut visit = |key_type, mut element: Element, current: ElementShown| {
+            has_hidden |= current.has_expired;
             let is_known =
                 long_names::name_of(&mut element).is_some_and(|it| unread.known.contains(it));
-            if shown.value.is_some() {
+            if current.value.is_some() {
                 let visible = self.value.get_or_insert_with(|| {
-                    self.birth = shown.mark;
+                    self.birth = current.mark;
                     Value::new(key_type)
                 });
                 if visible.key_type() != key_type {
@@ -249,7 +249,7 @@ impl Object {
                     // Elements are sorted by type, except that stream entries and list items may be mixed.
                     (has_hidden, is_whole) = (true, visible.key_type() < KeyType::Stream);
                 } else if !is_known {
-                    self.load(element, shown.value);
+                    self.load(element, current.value);
                     next.elements = if need.rejects(key_type) {
                         0
                     } else {
@@ -314,11 +314,11 @@ impl Object {
         let name = Bytes::copy_from_slice(&name);
         let (mut found, before) = (Vec::new(), value.len());
         for element in value.elements_named(&name) {
-            let shown = view.element(element.clone(), store)?;
-            if shown.has_expired {
+            let current = view.element(element.clone(), store)?;
+            if current.has_expired {
                 self.keep = Keep::Only(value.key_type());
             }
-            found.extend(shown.value.map(|value| (element, value)));
+            found.extend(current.value.map(|value| (element, value)));
         }
         if is_written || !found.is_empty() {
             unread.known.insert(name);
@@ -337,8 +337,8 @@ impl Object {
 
     /// Called when the store has all changes of the object. Drops state that was needed only while the store lagged.
     pub(crate) fn on_stored(&mut self) {
-        if self.early == Early::VisibleValue {
-            self.begin_anew();
+        if self.early == EarlyElements::Visible {
+            self.reset();
         } else if let Some(unread) = &mut self.unread
             && unread.known.len() > NAMES_MAX
         {
@@ -373,38 +373,38 @@ impl Object {
         // Nobody reports that the sweep has removed the expiry of a deleted key.
         if self.stale.remove(&Element::Expiry) || view.deadline() != self.expires {
             if view.has_passed() || self.keep != Keep::All {
-                self.begin_anew();
+                self.reset();
                 return Ok(());
             }
             (self.expires, self.has_stored_expiry) = (view.deadline(), view.has_stored_expiry());
         }
         if self.expires.is_some_and(|expires| expires <= source.now()) {
-            self.begin_anew();
+            self.reset();
             return Ok(());
         }
         while *budget > 0
             && let Some(element) = self.stale.pop_first()
         {
-            let shown = view.element(element.clone(), source.store)?;
-            *budget = budget.saturating_sub(shown.cost());
-            if shown.has_expired {
+            let current = view.element(element.clone(), source.store)?;
+            *budget = budget.saturating_sub(current.cost());
+            if current.has_expired {
                 self.keep = self
                     .value
                     .as_ref()
                     .map_or(Keep::Nothing, |it| Keep::Only(it.key_type()));
             }
-            if let (None, Some(unread), Some(_)) = (&self.value, &mut self.unread, &shown.value) {
+            if let (None, Some(unread), Some(_)) = (&self.value, &mut self.unread, &current.value) {
                 // Rewind the load to this element. It will then pass the other stale elements, too.
                 if !(unread.range.start.as_ref(), Bound::Unbounded).contains(&element) {
                     unread.range.start = Bound::Included(element);
                 }
                 self.stale.clear();
             } else {
-                self.load(element, shown.value);
+                self.load(element, current.value);
             }
         }
         if self.stale.is_empty() && self.value.as_ref().is_some_and(Value::is_empty) {
-            self.begin_anew();
+            self.reset();
         } else if let Some(unread) = &mut self.unread {
             unread.view = Some(view);
             self.count_unread(source)?;
@@ -412,7 +412,7 @@ impl Object {
         Ok(())
     }
 
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn reset(&mut self) {
         let old = std::mem::replace(self, Self::unread());
         self.discarded = old.value.map(Box::new);
     }

@@ -11,7 +11,7 @@ use sterna_core::{Element, Feature, KeyChange, Timestamp, TrimRange};
 use crate::types::long_names;
 use crate::types::value::{Value, removal_bytes};
 
-use load::Unread;
+use load::UnreadRange;
 pub(crate) use load::{Need, Source};
 
 /// A key that takes more memory than this, in bytes, can only shrink.
@@ -21,12 +21,12 @@ const UPDATE_BYTES: usize = 64;
 
 /// The state of a collection's elements that were replicated before the write that created it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Early {
+enum EarlyElements {
     #[default]
     Nothing,
     Hidden,
     /// The key was created here, too. Once the store has that, it shows these elements, as if they had arrived just afterwards.
-    VisibleValue,
+    Visible,
 }
 
 /// A cached key. The cache also has objects for missing keys.
@@ -38,7 +38,7 @@ pub(crate) struct Object {
     /// In milliseconds since 1970.
     expires: Option<u64>,
     /// `None` if the value has all elements.
-    unread: Option<Box<Unread>>,
+    unread: Option<Box<UnreadRange>>,
     /// Elements that differ in the store, and must be read again.
     stale: BTreeSet<Element>,
     /// The long names of its members or fields, by their aliases.
@@ -56,7 +56,7 @@ pub(crate) struct Object {
     birth: Timestamp,
     /// Whether elements of another type would become visible if the value were empty.
     has_other_type: bool,
-    early: Early,
+    early: EarlyElements,
     /// The deadline set since the last update. It is written even if the key is deleted afterwards.
     new_deadline: Option<u64>,
     /// Stored elements that the next update removes and that the value does not track, and their size.
@@ -134,7 +134,7 @@ impl Object {
     pub(crate) fn remove_unread(&mut self, end: End) {
         let is_current = self.unread.is_none() && self.stale.is_empty();
         let is_missing =
-            self.value.is_none() && self.keep == Keep::All && self.early == Early::Nothing;
+            self.value.is_none() && self.keep == Keep::All && self.early == EarlyElements::Nothing;
         let is_evicted = matches!(end, End::Evicted(_));
         if !is_current || !is_missing || is_evicted {
             self.replace_by_nothing();
@@ -153,8 +153,8 @@ impl Object {
         let is_collection = |value: &Value| value.key_type() != KeyType::String;
         let first = old.deleted.take();
         self.deleted = first.or_else(|| {
-            let is_dear = old.value.as_ref().is_some_and(is_collection);
-            is_dear.then(|| Box::new(old))
+            let is_costly = old.value.as_ref().is_some_and(is_collection);
+            is_costly.then(|| Box::new(old))
         });
     }
 
@@ -189,12 +189,12 @@ impl Object {
     }
 
     /// How many blocked clients this update could serve. `None` if the key has nothing to pop or read.
-    pub(crate) fn takeable(&self, update: &KeyUpdate) -> Option<usize> {
+    pub(crate) fn ready_count(&self, update: &KeyUpdate) -> Option<usize> {
         if self.deleted_type == Some(KeyType::Stream) {
             // Blocked consumers must learn that their groups are gone.
             return Some(usize::MAX);
         }
-        let count = self.value()?.takeable()?;
+        let count = self.value()?.ready_count()?;
         let is_added = |(element, _): &&(Element, Bytes)| {
             matches!(element, Element::Score(_))
                 || matches!(element, Element::Item(position) if group_record(position).is_none())
@@ -272,7 +272,7 @@ impl Object {
         let mut elements = elements.chain([Element::Expiry]);
         let was_whole = !self.is_partial();
         if !self.trimmed.is_empty() || !elements.all(|element| self.mark_stale(&element)) {
-            self.begin_anew();
+            self.reset();
         }
         // The object may need a reload, now or later if it turns out to be empty.
         Some(if was_whole { Need::ALL } else { Need::TYPE })
@@ -316,9 +316,9 @@ impl Object {
             self.birth = Timestamp::at(time.now);
         }
         if life.is_cache && end != End::None {
-            self.early = Early::Nothing;
-        } else if is_created && self.early == Early::Hidden {
-            self.early = Early::VisibleValue;
+            self.early = EarlyElements::Nothing;
+        } else if is_created && self.early == EarlyElements::Hidden {
+            self.early = EarlyElements::Visible;
         }
         let life = Life {
             has_expiry: self.has_stored_expiry,

@@ -45,7 +45,7 @@ pub(crate) fn answer(db: &mut Db<'_>, request: &KeyRequest) -> crate::error::Res
         KeyRequest::Count(from) => read::count(db, *from),
         KeyRequest::Write(change) => write::write(db, change),
     };
-    db.settle();
+    db.end_command();
     match answer {
         Ok(answer) => Ok(answer),
         Err(Failure::Answer(error)) => Ok(KeyAnswer::Failed(error)),

@@ -11,7 +11,7 @@ use sterna_core::{
 };
 
 use super::{PagePosition, Result, check_type, counter, etag, text};
-use crate::commands::scanned_of;
+use crate::commands::scan_count;
 use crate::databases::client_key;
 use crate::db::Db;
 use crate::parse_integer;
@@ -61,7 +61,7 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
         ReadWhat::Members { after, limit } => {
             let (position, count) = (position(after)?, PagePosition::count(*limit));
             let set = db.read::<Set>(key)?;
-            let scan = set.map(|set| set.scan(position.cursor, scanned_of(set.len(), count)));
+            let scan = set.map(|set| set.scan(position.cursor, scan_count(set.len(), count)));
             let (found, next) = scan.unwrap_or_default();
             let found = found.into_iter().map(|name| (name.clone(), Bytes::new()));
             let mut items = found.collect();
@@ -78,7 +78,7 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
         } => {
             let (position, count) = (position(after)?, PagePosition::count(*limit));
             let hash = db.read::<Hash>(key)?;
-            let scan = hash.map(|hash| hash.scan(position.cursor, scanned_of(hash.len(), count)));
+            let scan = hash.map(|hash| hash.scan(position.cursor, scan_count(hash.len(), count)));
             let (found, next) = scan.unwrap_or_default();
             let found = found.into_iter().map(|(name, text)| (name.clone(), text));
             let mut items = found.collect();
@@ -112,10 +112,10 @@ pub(super) fn list(db: &mut Db<'_>, query: &KeyQuery) -> Result<Data> {
         };
         let names;
         (names, next) = db.names(from, LISTED_STEP.min(query.limit - items.len()))?;
-        let is_meant =
+        let is_selected =
             |it: &KeyName| it.key_type == Some(key_type) && it.key.starts_with(&query.prefix);
         let mut last_cursor = None;
-        for KeyName { token, key, .. } in names.into_iter().filter(is_meant) {
+        for KeyName { token, key, .. } in names.into_iter().filter(is_selected) {
             let cursor = token.0 >> CURSOR_SHIFT;
             if bytes >= query.bytes_max && last_cursor != Some(cursor) {
                 next = Some(token);

@@ -23,7 +23,7 @@ pub(super) fn write(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
     db.catch_up_on(key)?;
     let existing = db.begin_events(&[key])?;
     let answer = apply(db, write)?;
-    db.settle();
+    db.end_command();
     if db.has_changed(key) {
         db.publish_events(&[key], existing)?;
     }
@@ -32,12 +32,12 @@ pub(super) fn write(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
 
 fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
     let KeyWrite { key, op, .. } = write;
-    db.needs_room = !op.frees_space();
-    if db.needs_room && db.is_space_low {
+    db.needs_space = !op.frees_space();
+    if db.needs_space && db.is_space_low {
         return Err(KeyError::DiskFull.into());
     }
-    if db.needs_room
-        && let Some(eviction) = db.await_room()?
+    if db.needs_space
+        && let Some(eviction) = db.await_write_budget()?
     {
         return Err(KeyError::Full(eviction).into());
     }
@@ -47,7 +47,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
     let (mut new_etag, mut sum) = (None, None);
     match op {
         WriteOp::Put { value, .. } => {
-            db.set_text(key, own(value), false)?;
+            db.set_text(key, detach(value), false)?;
             let millis = write
                 .ttl
                 .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
@@ -86,7 +86,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
                 set.remove(member);
             }
             for member in add {
-                set.add(&own(member));
+                set.add(&detach(member));
             }
             db.emit_counted(Class::Set, "srem", key, remove.len());
             db.emit_counted(Class::Set, "sadd", key, add.len());
@@ -135,10 +135,10 @@ fn change_map(
     }
     let hash = db.write_named::<Hash>(key, written.chain(remove))?;
     for (name, delta) in add {
-        hash.add(&own(name), *delta);
+        hash.add(&detach(name), *delta);
     }
     for (name, value) in put {
-        hash.set(&own(name), own(value));
+        hash.set(&detach(name), detach(value));
     }
     for name in remove {
         hash.remove(name);
@@ -150,6 +150,6 @@ fn change_map(
 }
 
 /// A copy that does not keep the whole request in memory.
-fn own(bytes: &Bytes) -> Bytes {
+fn detach(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }

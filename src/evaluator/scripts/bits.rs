@@ -4,12 +4,12 @@ use mlua::{Lua, MultiValue, Table};
 
 use super::inputs::{Inputs, lower_half};
 
-type Change = fn(u32) -> u32;
-type Operation = fn(u32, u32) -> u32;
+type UnaryOp = fn(u32) -> u32;
+type BinaryOp = fn(u32, u32) -> u32;
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let bit = lua.create_table()?;
-    let with_one: [(&str, Change); 3] = [
+    let with_one: [(&str, UnaryOp); 3] = [
         ("tobit", |value| value),
         ("bnot", |value| !value),
         ("bswap", u32::swap_bytes),
@@ -21,7 +21,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
         };
         bit.set(name, lua.create_function(function)?)?;
     }
-    let with_many: [(&str, Operation); 3] = [
+    let with_many: [(&str, BinaryOp); 3] = [
         ("band", |left, right| left & right),
         ("bor", |left, right| left | right),
         ("bxor", |left, right| left ^ right),
@@ -37,7 +37,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
         };
         bit.set(name, lua.create_function(function)?)?;
     }
-    let shifts: [(&str, Operation); 5] = [
+    let shifts: [(&str, BinaryOp); 5] = [
         ("lshift", u32::wrapping_shl),
         ("rshift", u32::wrapping_shr),
         ("arshift", |value, by| {

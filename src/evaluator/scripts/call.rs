@@ -7,8 +7,8 @@ use bytes::Bytes;
 use mlua::{IntoLua as _, Lua, LuaString, MultiValue, Table, Value};
 use sterna_core::evaluation::Reply;
 
-use super::conversion::{Received, argument};
-use super::error::{Guard, Raised, error_table};
+use super::conversion::{LuaReply, argument};
+use super::error::{Guard, ScriptError, error_table};
 use super::inputs::{Inputs, string_bytes};
 use super::memory::without_limit;
 use super::meter::Meter;
@@ -52,36 +52,40 @@ impl Caller<'_, '_> {
     pub(super) fn call(&mut self, lua: &Lua, arguments: &MultiValue) -> mlua::Result<Value> {
         let command = read_command(lua, arguments)?;
         if (command.first()).is_some_and(|name| name.eq_ignore_ascii_case(b"pubsub")) {
-            return Err(refuse(
+            return Err(command_error(
                 "ERR scripts run apart from the subscriptions, and cannot call PUBSUB: send it outside of the script",
             ));
         }
         let found = command.first().and_then(|name| commands::find(name));
         let found = found.and_then(|found| Some((found, commands::form(found, &command)?)));
         let Some((found, (_, arity))) = found else {
-            return Err(refuse("ERR Unknown Redis command called from script"));
+            return Err(command_error(
+                "ERR Unknown Redis command called from script",
+            ));
         };
         if !commands::accepts(arity, &command) {
-            return Err(refuse(
+            return Err(command_error(
                 "ERR Wrong number of args calling Redis command from script",
             ));
         }
         if !found.in_scripts {
-            return Err(refuse("ERR This Redis command is not allowed from script"));
+            return Err(command_error(
+                "ERR This Redis command is not allowed from script",
+            ));
         }
         let is_write = found.has_effect();
         if self.is_read_only && is_write {
-            return Err(refuse(
+            return Err(command_error(
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
         self.db.protocol = self.guard.protocol.load(Ordering::Relaxed);
         let reply = match commands::call(self.db, &command) {
             Ok(reply) => reply,
-            Err(Error::Reply(text)) => return Err(Raised::Reply(text).into()),
+            Err(Error::Reply(text)) => return Err(ScriptError::Reply(text).into()),
             Err(Error::Refused(text)) => {
                 self.refusal = Some(text.clone());
-                return Err(Raised::Reply(text).into());
+                return Err(ScriptError::Reply(text).into());
             }
             Err(Error::Wait(..) | Error::Again) => {
                 let text = format!(
@@ -99,26 +103,27 @@ impl Caller<'_, '_> {
         (self.db.check_effects(effects)).map_err(|error| self.guard.stop(error))?;
         self.guard.count(CALL_INSTRUCTIONS)?;
         without_limit(lua, reply.size(), || {
-            Received(&reply, self.db.protocol).into_lua(lua)
+            LuaReply(&reply, self.db.protocol).into_lua(lua)
         })
     }
 }
 
 fn read_command(lua: &Lua, arguments: &MultiValue) -> mlua::Result<Vec<Bytes>> {
     if arguments.is_empty() {
-        return Err(refused(
+        return Err(usage_error(
             "ERR Please specify at least one argument for this redis lib call",
         ));
     }
     Meter::new(lua).take(arguments.iter().map(string_bytes).sum())?;
     let command: Option<Vec<Bytes>> = arguments.iter().map(argument).collect();
-    command
-        .ok_or_else(|| refused("ERR Lua redis lib command arguments must be strings or integers"))
+    command.ok_or_else(|| {
+        usage_error("ERR Lua redis lib command arguments must be strings or integers")
+    })
 }
 
 /// The error for a command that a script cannot call.
-fn refuse(text: &'static str) -> mlua::Error {
-    Raised::Reply(Bytes::from_static(text.as_bytes())).into()
+fn command_error(text: &'static str) -> mlua::Error {
+    ScriptError::Reply(Bytes::from_static(text.as_bytes())).into()
 }
 
 /// Makes the library, without `call` and `pcall`.
@@ -153,12 +158,12 @@ pub(super) fn library(lua: &Lua, guard: &Arc<Guard>) -> mlua::Result<Table> {
     let setresp = move |lua: &Lua, values: MultiValue| {
         let inputs = Inputs::new(lua, values);
         if inputs.len() != 1 {
-            return Err(refused("ERR redis.setresp() requires one argument."));
+            return Err(usage_error("ERR redis.setresp() requires one argument."));
         }
         match inputs.integer(1) {
             Ok(2) => guard.protocol.store(2, Ordering::Relaxed),
             Ok(3) => guard.protocol.store(3, Ordering::Relaxed),
-            _ => return Err(refused("ERR RESP version must be 2 or 3.")),
+            _ => return Err(usage_error("ERR RESP version must be 2 or 3.")),
         }
         Ok(())
     };
@@ -167,14 +172,14 @@ pub(super) fn library(lua: &Lua, guard: &Arc<Guard>) -> mlua::Result<Table> {
 }
 
 /// The error for a library function that got wrong arguments.
-fn refused(text: &'static str) -> mlua::Error {
-    Raised::Refused(text).into()
+fn usage_error(text: &'static str) -> mlua::Error {
+    ScriptError::Refused(text).into()
 }
 
 fn sha1hex(lua: &Lua, values: MultiValue) -> mlua::Result<LuaString> {
     let inputs = Inputs::new(lua, values);
     if inputs.len() != 1 {
-        return Err(refused("ERR wrong number of arguments"));
+        return Err(usage_error("ERR wrong number of arguments"));
     }
     lua.create_string(sha1(&inputs.string(1).unwrap_or_default()))
 }
@@ -183,12 +188,16 @@ fn sha1hex(lua: &Lua, values: MultiValue) -> mlua::Result<LuaString> {
 fn log(lua: &Lua, values: MultiValue) -> mlua::Result<()> {
     let inputs = Inputs::new(lua, values);
     if inputs.len() < 2 {
-        return Err(refused("ERR redis.log() requires two arguments or more."));
+        return Err(usage_error(
+            "ERR redis.log() requires two arguments or more.",
+        ));
     }
     match inputs.integer(1) {
         Ok(0..=3) => Ok(()),
-        Ok(_) => Err(refused("ERR Invalid debug level.")),
-        Err(_) => Err(refused("ERR First argument must be a number (log level).")),
+        Ok(_) => Err(usage_error("ERR Invalid debug level.")),
+        Err(_) => Err(usage_error(
+            "ERR First argument must be a number (log level).",
+        )),
     }
 }
 
@@ -225,11 +234,11 @@ fn status_reply(lua: &Lua, values: MultiValue) -> mlua::Result<Table> {
 fn set_repl(lua: &Lua, values: MultiValue) -> mlua::Result<()> {
     let inputs = Inputs::new(lua, values);
     if inputs.len() != 1 {
-        return Err(refused("ERR redis.set_repl() requires two arguments."));
+        return Err(usage_error("ERR redis.set_repl() requires two arguments."));
     }
     match inputs.integer(1) {
         Ok(0..=3) => Ok(()),
-        _ => Err(refused(
+        _ => Err(usage_error(
             "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
         )),
     }
@@ -241,5 +250,5 @@ fn acl_check_cmd(lua: &Lua, values: MultiValue) -> mlua::Result<bool> {
     let found = command.first().and_then(|name| commands::find(name));
     found
         .map(|_| true)
-        .ok_or_else(|| refused("ERR Invalid command passed to redis.acl_check_cmd()"))
+        .ok_or_else(|| usage_error("ERR Invalid command passed to redis.acl_check_cmd()"))
 }

@@ -35,9 +35,9 @@ fn copy(text: &LuaString) -> Bytes {
 
 /// The reply to a command and the script's RESP version, for conversion to Lua.
 #[derive(Clone, Copy)]
-pub(super) struct Received<'a>(pub(super) &'a Reply, pub(super) u8);
+pub(super) struct LuaReply<'a>(pub(super) &'a Reply, pub(super) u8);
 
-impl IntoLua for Received<'_> {
+impl IntoLua for LuaReply<'_> {
     fn into_lua(self, lua: &Lua) -> mlua::Result<Value> {
         let Self(reply, protocol) = self;
         let is_new = protocol >= 3;
@@ -47,7 +47,7 @@ impl IntoLua for Received<'_> {
             table.raw_set(name, value)?;
             Ok(Value::Table(table))
         };
-        let inner = |reply| Received(reply, protocol);
+        let inner = |reply| LuaReply(reply, protocol);
         match reply {
             Reply::Status(text) => field("ok", string(text)?),
             Reply::Error(text) => error_table(lua, text, true).map(Value::Table),
@@ -94,22 +94,22 @@ impl IntoLua for Received<'_> {
 
 /// Converts the result of a script to a reply. Only RESP3 has booleans.
 pub(super) fn to_reply(lua: &Lua, value: &Value, protocol: u8) -> mlua::Result<Reply> {
-    let mut returned = Returned {
+    let mut builder = ReplyBuilder {
         meter: Meter::new(lua),
         protocol,
         depth: 0,
     };
-    returned.reply(value)
+    builder.reply(value)
 }
 
 /// Converts Lua values to replies, within the limits on memory and nesting.
-struct Returned<'a> {
+struct ReplyBuilder<'a> {
     meter: Meter<'a>,
     protocol: u8,
     depth: usize,
 }
 
-impl Returned<'_> {
+impl ReplyBuilder<'_> {
     fn reply(&mut self, value: &Value) -> mlua::Result<Reply> {
         let reply = self.convert(value)?;
         // The items of a table are already counted.

@@ -18,7 +18,7 @@ const CALL_BYTES_PER_CHECK: usize = 32 << 20;
 
 /// An error that a function written in Rust raises in a script.
 #[derive(Clone, Debug)]
-pub(super) enum Raised {
+pub(super) enum ScriptError {
     /// A plain message.
     Text(String),
     /// The error of a command: a table with the field `err`.
@@ -29,7 +29,7 @@ pub(super) enum Raised {
     Stopped,
 }
 
-impl fmt::Display for Raised {
+impl fmt::Display for ScriptError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) => out.write_str(text),
@@ -40,10 +40,10 @@ impl fmt::Display for Raised {
     }
 }
 
-impl std::error::Error for Raised {}
+impl std::error::Error for ScriptError {}
 
-impl From<Raised> for mlua::Error {
-    fn from(raised: Raised) -> Self {
+impl From<ScriptError> for mlua::Error {
+    fn from(raised: ScriptError) -> Self {
         Self::external(raised)
     }
 }
@@ -55,7 +55,7 @@ pub(super) fn failure(lua: &Lua, text: impl fmt::Display) -> mlua::Error {
         Some(format!("{}:{line}: ", caller.source().short_src?))
     });
     let place = place.flatten().unwrap_or_default();
-    Raised::Text(format!("{place}{text}")).into()
+    ScriptError::Text(format!("{place}{text}")).into()
 }
 
 /// The error for a wrong argument of the current function.
@@ -112,7 +112,7 @@ impl Guard {
     pub(super) fn stop(&self, reason: Error) -> mlua::Error {
         let mut stopped = self.stopped.lock().unwrap_or_else(PoisonError::into_inner);
         stopped.get_or_insert(reason);
-        Raised::Stopped.into()
+        ScriptError::Stopped.into()
     }
 
     /// Stops a script that takes too much memory.
@@ -160,7 +160,7 @@ impl Guard {
     /// What a script gets when it has caught an error. Fails if the script was stopped.
     pub(super) fn caught(&self, lua: &Lua, value: Value) -> mlua::Result<Value> {
         if self.is_stopped() {
-            return Err(Raised::Stopped.into());
+            return Err(ScriptError::Stopped.into());
         }
         let is_out_of_memory = match &value {
             Value::String(text) => *text.as_bytes() == *b"not enough memory",
@@ -174,13 +174,13 @@ impl Guard {
             return Ok(value);
         };
         let error = cause(error);
-        match error.downcast_ref::<Raised>() {
-            Some(Raised::Reply(text)) => error_table(lua, text, true).map(Value::Table),
-            Some(Raised::Refused(text)) => {
+        match error.downcast_ref::<ScriptError>() {
+            Some(ScriptError::Reply(text)) => error_table(lua, text, true).map(Value::Table),
+            Some(ScriptError::Refused(text)) => {
                 error_table(lua, text.as_bytes(), false).map(Value::Table)
             }
-            Some(Raised::Text(text)) => lua.create_string(text).map(Value::String),
-            Some(Raised::Stopped) => Err(Raised::Stopped.into()),
+            Some(ScriptError::Text(text)) => lua.create_string(text).map(Value::String),
+            Some(ScriptError::Stopped) => Err(ScriptError::Stopped.into()),
             None => lua.create_string(error.to_string()).map(Value::String),
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mlua::Lua;
 
-use super::error::{Guard, Raised};
+use super::error::{Guard, ScriptError};
 use super::memory::MEMORY_BYTES_MAX;
 
 /// After this many steps, the time is checked.
@@ -50,6 +50,6 @@ impl<'a> Meter<'a> {
 
     fn guard(&self) -> mlua::Result<Arc<Guard>> {
         let guard = self.lua.app_data_ref::<Arc<Guard>>();
-        Ok(Arc::clone(&*guard.ok_or(Raised::Stopped)?))
+        Ok(Arc::clone(&*guard.ok_or(ScriptError::Stopped)?))
     }
 }

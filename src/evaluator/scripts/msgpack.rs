@@ -138,7 +138,7 @@ fn unpack_limit(lua: &Lua, values: MultiValue) -> mlua::Result<MultiValue> {
 /// Returns the next offset or -1, followed by up to `limit` values. Without limit and offset, returns only the values, all of them.
 fn unpack_from(inputs: &Inputs<'_>, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
     let data = inputs.string(1)?;
-    let (Ok(most), Ok(start)) = (usize::try_from(limit), usize::try_from(offset)) else {
+    let (Ok(count), Ok(start)) = (usize::try_from(limit), usize::try_from(offset)) else {
         let length = data.len();
         let text =
             format!("Invalid request to unpack with offset of {offset} and limit of {length}.");
@@ -149,9 +149,9 @@ fn unpack_from(inputs: &Inputs<'_>, limit: i64, offset: i64) -> mlua::Result<Mul
         let text = format!("Start offset {start} greater than input length {length}.");
         return Err(failure(inputs.lua, text));
     };
-    let has_limit = most > 0 || start > 0;
+    let has_limit = count > 0 || start > 0;
     let mut results = Vec::new();
-    while !rest.is_empty() && (results.len() < most || !has_limit) {
+    while !rest.is_empty() && (results.len() < count || !has_limit) {
         if results.len() == RESULTS_MAX {
             return Err(failure(inputs.lua, "too many results to unpack"));
         }

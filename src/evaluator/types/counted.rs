@@ -14,7 +14,7 @@ const COUNTER_MAX: u64 = 1 << 59;
 
 /// A text, and what was added to it since it was written.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Counted {
+pub(crate) struct CounterText {
     text: Option<Bytes>,
     added: Option<i64>,
     fraction: Fraction,
@@ -24,7 +24,7 @@ pub(crate) struct Counted {
     delta: Option<i64>,
 }
 
-impl Counted {
+impl CounterText {
     pub(crate) fn load_text(&mut self, text: Option<Bytes>) {
         self.text = text;
     }
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn additions_go_to_the_counter_and_a_new_text_resets_it() {
-        let mut value = Counted::default();
+        let mut value = CounterText::default();
         value.load_text(Some(Bytes::from("10")));
         assert_eq!(value.add(5), Some(15));
         let mut change = KeyChange::default();
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn large_numbers_are_texts() {
-        let mut value = Counted::default();
+        let mut value = CounterText::default();
         assert_eq!(value.add(i64::MAX), Some(i64::MAX));
         assert_eq!(value.add(1), None);
         assert_eq!(value.text(), i64::MAX.to_string());

@@ -6,16 +6,16 @@ use bytes::Bytes;
 use sterna_core::state::{ElementValue, KeyType};
 use sterna_core::{Element, KeyChange};
 
-use super::counted::Counted;
+use super::counted::CounterText;
 use super::hash_ordered::HashOrdered;
-use super::list::Author;
+use super::list::InsertId;
 use super::long_names::is_long;
 use super::value::{Kind, Value, element_bytes, named_removal_bytes};
 
 /// The fields of a hash.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hash {
-    fields: HashOrdered<Counted>,
+    fields: HashOrdered<CounterText>,
     /// Fields that were set or added to.
     changed: BTreeSet<Bytes>,
     /// Fields that were removed, and perhaps set again.
@@ -26,7 +26,7 @@ pub(crate) struct Hash {
 }
 
 /// What a field costs in memory, in bytes.
-fn cost(name: &Bytes, field: &Counted) -> usize {
+fn cost(name: &Bytes, field: &CounterText) -> usize {
     if field.is_absent() {
         0
     } else {
@@ -40,7 +40,7 @@ impl Hash {
     }
 
     pub(crate) fn get(&self, name: &Bytes) -> Option<Bytes> {
-        self.fields.get(name).map(Counted::text)
+        self.fields.get(name).map(CounterText::text)
     }
 
     /// The fields with their values.
@@ -76,7 +76,7 @@ impl Hash {
     /// Adds to a field, or creates it. Returns `None`, and changes nothing, if it is not an integer or would overflow.
     pub(crate) fn add(&mut self, name: &Bytes, delta: i64) -> Option<i64> {
         let field = self.fields.get(name);
-        let value = field.map_or(Some(0), Counted::integer)?;
+        let value = field.map_or(Some(0), CounterText::integer)?;
         let sum = value.checked_add(delta)?;
         if is_long(name) {
             self.set(name, sum.to_string().into());
@@ -85,7 +85,7 @@ impl Hash {
         self.change(name, |field| field.add(delta))
     }
 
-    /// See [`Counted::add_up_to`].
+    /// See [`CounterText::add_up_to`].
     pub(crate) fn add_up_to(&mut self, name: &Bytes, sum: Bytes) {
         if is_long(name) {
             self.set(name, sum);
@@ -94,7 +94,7 @@ impl Hash {
         }
     }
 
-    fn change<T>(&mut self, name: &Bytes, change: impl FnOnce(&mut Counted) -> T) -> T {
+    fn change<T>(&mut self, name: &Bytes, change: impl FnOnce(&mut CounterText) -> T) -> T {
         let field = self.fields.entry(name);
         let (before, written) = (cost(name, field), field.written_bytes());
         let result = change(field);
@@ -192,7 +192,7 @@ impl Kind for Hash {
         }
     }
 
-    fn copy(&self, _: Author) -> Self {
+    fn copy(&self, _: InsertId) -> Self {
         let mut copy = Self::default();
         for (name, text) in self.iter() {
             copy.set(name, text);

@@ -114,8 +114,8 @@ impl Sketch {
                 (0, [0, short @ ..0x40]) => text.push(short),
                 (0, [high, low]) => text.extend([0x40 | high, low]),
                 (value @ ..=SPARSE_VALUE_MAX, _) => {
-                    for element in run.chunks(4) {
-                        text.push(0x80 | (value - 1) << 2 | u8::try_from(element.len() - 1).ok()?);
+                    for chunk in run.chunks(4) {
+                        text.push(0x80 | (value - 1) << 2 | u8::try_from(chunk.len() - 1).ok()?);
                     }
                 }
                 _ => return None,

@@ -17,7 +17,7 @@ use super::value::{Kind, Value, element_bytes};
 const ITEM_BYTES: usize = 112;
 /// A position consists of segments, each an 8-byte number and the 4-byte region that chose it. So no position has the length of a stream's
 /// positions, which are stored in the same way.
-const STEP_BYTES: usize = 12;
+const SEGMENT_BYTES: usize = 12;
 /// The number of the first item.
 const MIDDLE: u64 = 1 << 63;
 
@@ -40,13 +40,13 @@ pub(crate) enum End {
 
 /// Identifies the region and round that insert an item. It is the last segment of the item's position.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Author {
+pub(crate) struct InsertId {
     region: RegionId,
     /// Unique for each round of the region. It increases, unless the clock was set back.
     round: u64,
 }
 
-impl Author {
+impl InsertId {
     pub(crate) fn new(region: RegionId, now: Wall, round: u64) -> Self {
         // Many rounds have the same millisecond, and the next leader numbers its rounds anew.
         let round = (now.0 / 1000) << 20 | round & 0xf_ffff;
@@ -55,26 +55,27 @@ impl Author {
 }
 
 /// The number in a segment.
-fn number(step: &[u8]) -> u64 {
-    step.first_chunk()
+fn number(segment: &[u8]) -> u64 {
+    segment
+        .first_chunk()
         .map_or(MIDDLE, |number| u64::from_be_bytes(*number))
 }
 
 /// A position between `before` and `after`, which are empty at the ends of the list.
 ///
 /// Repeated insertions at the same place do not make positions longer: they count up or down.
-fn between(before: &[u8], after: &[u8], author: Author) -> Bytes {
-    let (mut left, mut right) = (before.chunks(STEP_BYTES), after.chunks(STEP_BYTES));
-    let mut position = BytesMut::with_capacity(before.len() + 2 * STEP_BYTES);
+fn between(before: &[u8], after: &[u8], author: InsertId) -> Bytes {
+    let (mut left, mut right) = (before.chunks(SEGMENT_BYTES), after.chunks(SEGMENT_BYTES));
+    let mut position = BytesMut::with_capacity(before.len() + 2 * SEGMENT_BYTES);
     let number = loop {
         match (left.next(), right.next()) {
-            (Some(step), Some(other)) if step == other => position.put_slice(step),
-            (Some(step), Some(other)) if number(other).saturating_sub(number(step)) < 2 => {
+            (Some(segment), Some(other)) if segment == other => position.put_slice(segment),
+            (Some(segment), Some(other)) if number(other).saturating_sub(number(segment)) < 2 => {
                 // No number is free in this segment: continue after `before`.
-                position.put_slice(step);
-                right = [].chunks(STEP_BYTES);
+                position.put_slice(segment);
+                right = [].chunks(SEGMENT_BYTES);
             }
-            (Some(step), _) => break number(step).saturating_add(1),
+            (Some(segment), _) => break number(segment).saturating_add(1),
             (None, Some(other)) => break number(other).saturating_sub(1),
             (None, None) => break MIDDLE,
         }
@@ -118,7 +119,7 @@ impl List {
         last.map(|(_, value)| value)
     }
 
-    pub(crate) fn push(&mut self, end: End, value: Bytes, author: Author) {
+    pub(crate) fn push(&mut self, end: End, value: Bytes, author: InsertId) {
         let index = match end {
             End::Left => 0,
             End::Right => self.len(),
@@ -180,7 +181,7 @@ impl List {
     }
 
     /// Inserts an item before the one with this index, or at the end.
-    pub(crate) fn insert(&mut self, index: usize, value: Bytes, author: Author) {
+    pub(crate) fn insert(&mut self, index: usize, value: Bytes, author: InsertId) {
         let position = |index: Option<usize>| {
             let item = index.and_then(|index| self.items.get(index));
             item.map_or(&[][..], |(position, _)| position)
@@ -204,7 +205,7 @@ impl List {
 
     /// Whether items can have this position.
     pub(crate) fn is_position(position: &[u8]) -> bool {
-        !position.is_empty() && position.len().is_multiple_of(STEP_BYTES)
+        !position.is_empty() && position.len().is_multiple_of(SEGMENT_BYTES)
     }
 
     /// The index that an item at this position has, or would get.
@@ -288,7 +289,7 @@ impl Kind for List {
         }
     }
 
-    fn copy(&self, author: Author) -> Self {
+    fn copy(&self, author: InsertId) -> Self {
         let mut copy = Self::default();
         for value in self.iter() {
             copy.push(End::Right, value.clone(), author);
@@ -303,7 +304,7 @@ mod tests {
 
     #[test]
     fn there_is_always_room_between_two_positions() {
-        let author = Author::new(RegionId(0), Wall(1_000), 1);
+        let author = InsertId::new(RegionId(0), Wall(1_000), 1);
         let mut rng = fastrand::Rng::with_seed(1);
         let mut list = List::default();
         for number in 0..2_000 {
@@ -324,7 +325,7 @@ mod tests {
 
     #[test]
     fn positions_stay_short_when_items_are_inserted_in_order() {
-        let author = Author::new(RegionId(0), Wall(1_000), 1);
+        let author = InsertId::new(RegionId(0), Wall(1_000), 1);
         let mut list = List::default();
         for value in ["a", "z"] {
             list.push(End::Right, Bytes::from(value), author);
@@ -334,6 +335,6 @@ mod tests {
             list.insert(1, Bytes::from("after a"), author);
         }
         let longest = list.items.iter().map(|(position, _)| position.len()).max();
-        assert_eq!(longest, Some(4 * STEP_BYTES));
+        assert_eq!(longest, Some(4 * SEGMENT_BYTES));
     }
 }

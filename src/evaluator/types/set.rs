@@ -7,7 +7,7 @@ use sterna_core::state::{ElementValue, KeyType};
 use sterna_core::{Element, KeyChange};
 
 use super::hash_ordered::HashOrdered;
-use super::list::Author;
+use super::list::InsertId;
 use super::long_names::stored_bytes;
 use super::value::{Kind, Value, element_bytes};
 
@@ -137,7 +137,7 @@ impl Kind for Set {
         }
     }
 
-    fn copy(&self, _: Author) -> Self {
+    fn copy(&self, _: InsertId) -> Self {
         let mut copy = Self::default();
         for member in self.iter() {
             copy.add(member);

@@ -10,7 +10,7 @@ use sterna_core::{Element, KeyChange};
 
 use super::fraction::{Fraction, score_of, score_units};
 use super::hash_ordered::HashOrdered;
-use super::list::{Author, End};
+use super::list::{End, InsertId};
 use super::long_names::is_long;
 use super::sequence::Sequence;
 use super::value::{Kind, Value, element_bytes, named_removal_bytes};
@@ -106,41 +106,41 @@ pub(crate) enum Fractions {
 
 /// A score and its member, ordered by score, then by name.
 #[derive(Clone, Debug)]
-pub(crate) struct Place(pub(crate) f64, pub(crate) Bytes);
+pub(crate) struct ScoreEntry(pub(crate) f64, pub(crate) Bytes);
 
-impl Place {
+impl ScoreEntry {
     /// Sorts after all members.
     pub(crate) const END: Self = Self(f64::NAN, Bytes::new());
 }
 
-impl Ord for Place {
+impl Ord for ScoreEntry {
     fn cmp(&self, other: &Self) -> Ordering {
         let scores = self.0.partial_cmp(&other.0);
-        // NaN sorts last, see `Place::END`.
+        // NaN sorts last, see `ScoreEntry::END`.
         let scores = scores.unwrap_or_else(|| self.0.is_nan().cmp(&other.0.is_nan()));
         scores.then_with(|| self.1.cmp(&other.1))
     }
 }
 
-impl PartialOrd for Place {
+impl PartialOrd for ScoreEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Place {
+impl PartialEq for ScoreEntry {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Place {}
+impl Eq for ScoreEntry {}
 
 /// The members of a sorted set, with their scores.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SortedSet {
     scores: HashOrdered<Score>,
-    order: Sequence<Place>,
+    order: Sequence<ScoreEntry>,
     changed: BTreeSet<Bytes>,
     /// Members that were removed, and perhaps added again.
     removed: BTreeSet<Bytes>,
@@ -159,34 +159,34 @@ impl SortedSet {
     }
 
     /// All members by score, then by name.
-    pub(crate) fn order(&self) -> &Sequence<Place> {
+    pub(crate) fn order(&self) -> &Sequence<ScoreEntry> {
         &self.order
     }
 
     /// See [`HashOrdered::scan`].
-    pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<Place>, u64) {
+    pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<ScoreEntry>, u64) {
         let (page, next) = self.scores.scan(cursor, count, |_| 0);
-        let place = |(member, score): (&Bytes, &Score)| Place(score.value(), member.clone());
+        let place = |(member, score): (&Bytes, &Score)| ScoreEntry(score.value(), member.clone());
         (page.into_iter().map(place).collect(), next)
     }
 
-    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<Place> {
+    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<ScoreEntry> {
         let (member, score) = self.scores.random(rng)?;
-        Some(Place(score.value(), member.clone()))
+        Some(ScoreEntry(score.value(), member.clone()))
     }
 
     /// How many members sort before `place`.
-    pub(crate) fn rank_of(&self, place: &Place) -> usize {
+    pub(crate) fn rank_of(&self, place: &ScoreEntry) -> usize {
         self.order.partition_point(|other| other < place)
     }
 
     /// How many members come before this one.
     pub(crate) fn rank(&self, member: &Bytes) -> Option<usize> {
-        Some(self.rank_of(&Place(self.score(member)?, member.clone())))
+        Some(self.rank_of(&ScoreEntry(self.score(member)?, member.clone())))
     }
 
     /// Takes the member with the lowest score from the left, or the one with the highest from the right.
-    pub(crate) fn pop(&mut self, end: End) -> Option<Place> {
+    pub(crate) fn pop(&mut self, end: End) -> Option<ScoreEntry> {
         let place = match end {
             End::Left => self.order.first(),
             End::Right => self.order.last(),
@@ -202,7 +202,7 @@ impl SortedSet {
         let is_at_end = ranks.end == self.len();
         for rank in ranks.clone().rev() {
             let outermost = if is_at_end { rank } else { ranks.start };
-            let Some(Place(_, member)) = self.order.remove(outermost) else {
+            let Some(ScoreEntry(_, member)) = self.order.remove(outermost) else {
                 break;
             };
             let score = self.scores.remove(&member).unwrap_or_default();
@@ -239,7 +239,7 @@ impl SortedSet {
         if self.changed.insert(member.clone()) {
             self.written += element_bytes(member.len() + size_of::<f64>());
         }
-        let place = |score: f64| Place(score, Bytes::new());
+        let place = |score: f64| ScoreEntry(score, Bytes::new());
         if before.map(place) != Some(place(after)) {
             self.edits += 1;
         }
@@ -264,13 +264,13 @@ impl SortedSet {
         // Reuse the set's copy of the name, so that it keeps only one.
         let mut member = member.clone();
         if let Some(before) = before {
-            let rank = self.rank_of(&Place(before, member.clone()));
+            let rank = self.rank_of(&ScoreEntry(before, member.clone()));
             member = self.order.remove(rank).map_or(member, |place| place.1);
             self.bytes = self.bytes.saturating_sub(cost(&member));
         }
         let member = &member;
         if let Some(after) = after {
-            let place = Place(after.value(), member.clone());
+            let place = ScoreEntry(after.value(), member.clone());
             self.order.insert(self.rank_of(&place), place);
             self.scores.insert(member, after);
             self.bytes += cost(member);
@@ -366,9 +366,9 @@ impl Kind for SortedSet {
         }
     }
 
-    fn copy(&self, _: Author) -> Self {
+    fn copy(&self, _: InsertId) -> Self {
         let mut copy = Self::default();
-        for Place(score, member) in self.order.iter() {
+        for ScoreEntry(score, member) in self.order.iter() {
             copy.set(member, *score);
         }
         copy

@@ -13,7 +13,7 @@ use sterna_core::{Element, KeyChange, RegionId};
 
 use super::entry_id::EntryId;
 use super::groups::Groups;
-use super::list::Author;
+use super::list::InsertId;
 use super::value::{Kind, Value, element_bytes};
 
 /// What an entry costs in memory besides its value, in bytes.
@@ -29,7 +29,7 @@ const BLOCK_ENTRIES: u64 = 100;
 pub(crate) const UNKNOWN_ORIGIN: RegionId = RegionId(0);
 
 /// Identifies an entry: its id, and the region that added it.
-pub(crate) type Place = (EntryId, RegionId);
+pub(crate) type EntryKey = (EntryId, RegionId);
 
 /// What is known about all entries that a stream has ever had.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -46,10 +46,10 @@ pub(crate) struct History {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
     /// The encoded entries.
-    entries: BTreeMap<Place, Bytes>,
+    entries: BTreeMap<EntryKey, Bytes>,
     /// The ids of each region's entries.
     origins: BTreeMap<RegionId, BTreeSet<EntryId>>,
-    changed: BTreeSet<Place>,
+    changed: BTreeSet<EntryKey>,
     /// As in Redis, changes to groups do not trigger `WATCH`.
     pub(crate) groups: Groups,
     /// The stored history. Entries that were added later continue it.
@@ -62,7 +62,7 @@ pub(crate) struct Stream {
 
 /// Which entries stay when a stream is trimmed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Kept {
+pub(crate) enum TrimStrategy {
     /// `MAXLEN`: this many of the newest entries.
     Last(usize),
     /// `MINID`: the entries from this id on.
@@ -72,7 +72,7 @@ pub(crate) enum Kept {
 /// How to trim a stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trim {
-    pub(crate) kept: Kept,
+    pub(crate) kept: TrimStrategy,
     /// If false, only whole blocks are removed.
     pub(crate) is_exact: bool,
     /// The limit on removed entries.
@@ -80,16 +80,16 @@ pub(crate) struct Trim {
 }
 
 /// The range that covers an id in all regions.
-pub(crate) fn places(id: EntryId) -> RangeInclusive<Place> {
+pub(crate) fn places(id: EntryId) -> RangeInclusive<EntryKey> {
     (id, RegionId(0))..=(id, RegionId(u32::MAX))
 }
 
 /// The name of the record of an entry.
-pub(crate) fn position(place: Place) -> Bytes {
+pub(crate) fn position(place: EntryKey) -> Bytes {
     Bytes::copy_from_slice(&position_bytes(place))
 }
 
-fn position_bytes((id, region): Place) -> [u8; STREAM_POSITION_BYTES] {
+fn position_bytes((id, region): EntryKey) -> [u8; STREAM_POSITION_BYTES] {
     let mut position = [0; STREAM_POSITION_BYTES];
     let mut rest = position.as_mut_slice();
     rest.put_u128(id.0);
@@ -97,7 +97,7 @@ fn position_bytes((id, region): Place) -> [u8; STREAM_POSITION_BYTES] {
     position
 }
 
-pub(crate) fn place(mut position: &[u8]) -> Option<Place> {
+pub(crate) fn place(mut position: &[u8]) -> Option<EntryKey> {
     let id = position.try_get_u128().ok()?;
     Some((EntryId(id), RegionId(position.try_get_u32().ok()?)))
 }
@@ -137,7 +137,7 @@ pub(crate) fn encode_entry(number: u64, fields: &[Bytes]) -> Bytes {
 
 impl History {
     /// Where the history is stored. No entry can have this id.
-    const PLACE: Place = (EntryId::ZERO, RegionId(0));
+    const KEY: EntryKey = (EntryId::ZERO, RegionId(0));
 
     fn encode(&self) -> Bytes {
         let mut value = BytesMut::new();
@@ -230,12 +230,12 @@ impl Stream {
         self.edits += u64::from(self.is_empty());
     }
 
-    pub(crate) fn get(&self, place: Place) -> Option<&Bytes> {
+    pub(crate) fn get(&self, place: EntryKey) -> Option<&Bytes> {
         self.entries.get(&place)
     }
 
     /// The keys of all entries with this id.
-    pub(crate) fn places_of(&self, id: EntryId) -> impl Iterator<Item = Place> {
+    pub(crate) fn places_of(&self, id: EntryId) -> impl Iterator<Item = EntryKey> {
         self.entries.range(places(id)).map(|(place, _)| *place)
     }
 
@@ -290,7 +290,7 @@ impl Stream {
     }
 
     /// Like [`Stream::add`], for an entry that has its [`number`] already.
-    pub(crate) fn put(&mut self, (id, region): Place, number: u64, fields: &[Bytes]) {
+    pub(crate) fn put(&mut self, (id, region): EntryKey, number: u64, fields: &[Bytes]) {
         self.forget(id, Some(region));
         let entry = encode_entry(number, fields);
         self.written += element_bytes(STREAM_POSITION_BYTES + entry.len());
@@ -299,14 +299,14 @@ impl Stream {
         self.insert((id, region), entry);
     }
 
-    fn insert(&mut self, (id, region): Place, entry: Bytes) {
+    fn insert(&mut self, (id, region): EntryKey, entry: Bytes) {
         self.bytes += entry.len() + ENTRY_BYTES;
         self.origins.entry(region).or_default().insert(id);
         self.entries.insert((id, region), entry);
     }
 
     /// Takes an entry out of memory. Returns whether it was there.
-    fn take(&mut self, (id, region): Place) -> bool {
+    fn take(&mut self, (id, region): EntryKey) -> bool {
         let Some(entry) = self.entries.remove(&(id, region)) else {
             return false;
         };
@@ -315,7 +315,7 @@ impl Stream {
         true
     }
 
-    fn remove(&mut self, place: Place) {
+    fn remove(&mut self, place: EntryKey) {
         let history = self.history();
         if place.0 == history.last && self.history != Some(history) {
             self.set_history(history);
@@ -325,9 +325,10 @@ impl Stream {
 
     /// Removes the entries with an id, of one region or of all. Unlike [`Stream::delete`], leaves the history unchanged.
     pub(crate) fn forget(&mut self, id: EntryId, region: Option<RegionId>) {
-        let is_meant =
-            |place: &Place| region.is_none_or(|region| [region, UNKNOWN_ORIGIN].contains(&place.1));
-        let places: Vec<Place> = self.places_of(id).filter(is_meant).collect();
+        let is_selected = |place: &EntryKey| {
+            region.is_none_or(|region| [region, UNKNOWN_ORIGIN].contains(&place.1))
+        };
+        let places: Vec<EntryKey> = self.places_of(id).filter(is_selected).collect();
         for place in places {
             self.take(place);
             self.written += element_bytes(STREAM_POSITION_BYTES);
@@ -338,7 +339,7 @@ impl Stream {
 
     /// Deletes the entries with an id. Returns how many there were: usually one, but another region may have added one, too.
     pub(crate) fn delete(&mut self, id: EntryId) -> usize {
-        let places: Vec<Place> = self.places_of(id).collect();
+        let places: Vec<EntryKey> = self.places_of(id).collect();
         for place in &places {
             self.remove(*place);
             self.written += element_bytes(STREAM_POSITION_BYTES);
@@ -359,17 +360,17 @@ impl Stream {
         let mut removed = Vec::new();
         while let Some((_, first)) = self.entries.first_key_value() {
             // The usual case needs no scan of the first block.
-            if matches!(trim.kept, Kept::Last(count) if self.len() <= count) {
+            if matches!(trim.kept, TrimStrategy::Last(count) if self.len() <= count) {
                 break;
             }
             let first = block(first);
             let same = self.entries.iter();
             let same = same.take_while(|(_, entry)| block(entry) == first);
             let limit = if trim.is_exact { 1 } else { usize::MAX };
-            let places: Vec<Place> = same.take(limit).map(|(place, _)| *place).collect();
+            let places: Vec<EntryKey> = same.take(limit).map(|(place, _)| *place).collect();
             let is_needed = match trim.kept {
-                Kept::Last(count) => self.len() - places.len() < count,
-                Kept::From(id) => places.last().is_some_and(|(last, _)| *last >= id),
+                TrimStrategy::Last(count) => self.len() - places.len() < count,
+                TrimStrategy::From(id) => places.last().is_some_and(|(last, _)| *last >= id),
             };
             if is_needed || removed.len() + places.len() > trim.limit {
                 break;
@@ -416,7 +417,7 @@ impl Kind for Stream {
         if group_record(position).is_some() {
             return self.groups.load(position, value.as_ref());
         }
-        if place == History::PLACE {
+        if place == History::KEY {
             self.history = value.and_then(History::decode);
             return;
         }
@@ -454,7 +455,7 @@ impl Kind for Stream {
             }
         }
         if std::mem::take(&mut self.is_history_changed) {
-            let element = Element::Item(position(History::PLACE));
+            let element = Element::Item(position(History::KEY));
             match self.history {
                 Some(history) => change.put.push((element, history.encode())),
                 None => change.remove.push(element),
@@ -463,7 +464,7 @@ impl Kind for Stream {
     }
 
     /// The entries keep their ids, and so their positions.
-    fn copy(&self, _: Author) -> Self {
+    fn copy(&self, _: InsertId) -> Self {
         let bytes = |entry: &Bytes| element_bytes(STREAM_POSITION_BYTES + entry.len());
         Self {
             written: self.entries.values().map(bytes).sum(),
@@ -519,7 +520,7 @@ mod tests {
         }
         stream.delete(EntryId::new(2, 0));
         stream.trim(Trim {
-            kept: Kept::Last(0),
+            kept: TrimStrategy::Last(0),
             is_exact: true,
             limit: usize::MAX,
         });

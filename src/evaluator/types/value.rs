@@ -6,10 +6,10 @@ use bytes::Bytes;
 use sterna_core::state::{ElementRange, ElementValue, KeyType};
 use sterna_core::{Addition, Element, KeyChange, Order};
 
-use super::counted::Counted;
+use super::counted::CounterText;
 use super::hash::Hash;
 use super::hyperloglog::Sketch;
-use super::list::{Author, List};
+use super::list::{InsertId, List};
 use super::long_names;
 use super::set::Set;
 use super::sorted_set::SortedSet;
@@ -65,7 +65,7 @@ pub(crate) trait Kind: Default {
     fn take_change(&mut self, change: &mut KeyChange);
 
     /// A copy for another key, in which everything is new.
-    fn copy(&self, author: Author) -> Self;
+    fn copy(&self, author: InsertId) -> Self;
 }
 
 /// The value of a key.
@@ -187,12 +187,12 @@ impl Value {
     }
 
     /// A copy for another key, in which everything is new.
-    pub(crate) fn copy(&self, author: Author) -> Self {
+    pub(crate) fn copy(&self, author: InsertId) -> Self {
         each!(self, inner => inner.copy(author).into_value())
     }
 
     /// How many blocked clients the value could serve.
-    pub(crate) fn takeable(&self) -> Option<usize> {
+    pub(crate) fn ready_count(&self) -> Option<usize> {
         match self {
             Self::SortedSet(set) => Some(set.len()),
             Self::List(list) => Some(list.len()),
@@ -206,7 +206,7 @@ impl Value {
 /// A string.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Text {
-    value: Counted,
+    value: CounterText,
     /// The `HyperLogLog` sketches that regions have added to the string.
     sketches: Vec<Bytes>,
     /// Whether `sketches` holds a single sketch that is new since the last round.
@@ -241,7 +241,7 @@ impl Text {
         (self.sketches, self.has_new_sketch) = (vec![sketch], true);
     }
 
-    /// See [`Counted::add_up_to`].
+    /// See [`CounterText::add_up_to`].
     pub(crate) fn add_up_to(&mut self, sum: Bytes) {
         self.edits += 1;
         self.value.add_up_to(sum);
@@ -332,7 +332,7 @@ impl Kind for Text {
         }
     }
 
-    fn copy(&self, _: Author) -> Self {
+    fn copy(&self, _: InsertId) -> Self {
         let mut copy = Self::default();
         copy.set(self.get());
         copy

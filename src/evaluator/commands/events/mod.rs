@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[Command] =
 /// `STERNA.NOTIFY [classes]` reads or stores `notify-keyspace-events`.
 fn setting(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     match arguments.rest() {
-        [] => Ok(Reply::Bulk(db.classes().shown().into())),
+        [] => Ok(Reply::Bulk(db.classes().config_text().into())),
         [text] => {
             let classes = Classes::parse(text).ok_or(Error::new(
                 "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - Invalid event class character. Use 'Ag$lshzxeKEtmdn'.",

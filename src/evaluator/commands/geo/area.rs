@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::grid::{BITS_MAX, Cell, EARTH_METERS, Point, degrees, radians};
-use crate::types::sorted_set::{Place, SortedSet};
+use crate::types::sorted_set::{ScoreEntry, SortedSet};
 
 /// Half the width of the Mercator projection, in meters.
 const MERCATOR_METERS: f64 = 20_037_726.37;
@@ -37,7 +37,7 @@ pub(super) struct Area {
 
 /// A member in an [`Area`].
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct Match {
     pub(super) member: Bytes,
     pub(super) score: f64,
     /// The distance from the center.
@@ -46,13 +46,13 @@ pub(super) struct Found {
 
 impl Area {
     /// The members in the area, cell by cell.
-    pub(super) fn members(self, set: &SortedSet) -> impl Iterator<Item = Found> {
-        let rank = move |score| set.rank_of(&Place(score, Bytes::new()));
+    pub(super) fn members(self, set: &SortedSet) -> impl Iterator<Item = Match> {
+        let rank = move |score| set.rank_of(&ScoreEntry(score, Bytes::new()));
         let scores = self.cells().into_iter().map(Cell::scores);
         let places = scores.flat_map(move |it| set.order().range(rank(it.start)..rank(it.end)));
-        places.filter_map(move |Place(score, member)| {
+        places.filter_map(move |ScoreEntry(score, member)| {
             let meters = self.distance_if_inside(Point::of_score(*score))?;
-            Some(Found {
+            Some(Match {
                 member: member.clone(),
                 score: *score,
                 meters,

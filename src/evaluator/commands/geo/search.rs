@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
-use super::area::{Area, Found, Shape};
+use super::area::{Area, Match, Shape};
 use super::grid::Point;
 use super::order::keep_first;
 use super::{distance_reply, point, point_reply, position, unit};
@@ -11,7 +11,7 @@ use crate::commands::arguments::Arguments;
 use crate::commands::ranges::store;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::types::sorted_set::{Place, SortedSet};
+use crate::types::sorted_set::{ScoreEntry, SortedSet};
 
 /// How a command names its area.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,7 +101,7 @@ pub(super) fn search(
         };
         let members = found.into_iter().map(|found| {
             let distance = query.stores_distance.then(|| query.distance(&found));
-            Place(distance.unwrap_or(found.score), found.member)
+            ScoreEntry(distance.unwrap_or(found.score), found.member)
         });
         return store(db, key, members, event);
     }
@@ -202,7 +202,7 @@ impl<'a> Query<'a> {
         Err(format!("ERR {text}").into())
     }
 
-    fn find(&self, set: &SortedSet) -> Vec<Found> {
+    fn find(&self, set: &SortedSet) -> Vec<Match> {
         let (
             Some(Center::Given(center) | Center::Member(Some(center))),
             Some((shape, unit_meters)),
@@ -229,11 +229,11 @@ impl<'a> Query<'a> {
     }
 
     /// The distance of a member, in the unit of the search.
-    fn distance(&self, found: &Found) -> f64 {
+    fn distance(&self, found: &Match) -> f64 {
         found.meters / self.shape.map_or(1.0, |(_, unit_meters)| unit_meters)
     }
 
-    fn reply(&self, found: Found, protocol: u8) -> Reply {
+    fn reply(&self, found: Match, protocol: u8) -> Reply {
         if !self.has_details() {
             return Reply::Bulk(found.member);
         }

@@ -6,14 +6,16 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::lag::integer;
-use super::{Absences, Delivered, consumer_name, count_consumers, emit_consumer_change, existing};
+use super::{
+    DeliverySize, MissingEntries, consumer_name, count_consumers, emit_consumer_change, existing,
+};
 use crate::commands::arguments::Arguments;
 use crate::commands::streams::{entry, first_id};
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;
 use crate::types::groups::{Name, Pending, Progress, Record};
-use crate::types::stream::{Place, Stream};
+use crate::types::stream::{EntryKey, Stream};
 
 /// How many entries `XAUTOCLAIM` takes without `COUNT`.
 const COUNT_DEFAULT: usize = 100;
@@ -26,7 +28,7 @@ const ATTEMPTS_FACTOR: usize = 10;
 struct Claim<'a> {
     group: &'a Bytes,
     consumer: Bytes,
-    absences: Absences,
+    missing: MissingEntries,
     now: u64,
     idle_min: i64,
     /// The new delivery time of claimed entries, and their new delivery count if `RETRYCOUNT` is given.
@@ -39,7 +41,7 @@ struct Claim<'a> {
     /// The replies for the claimed entries, and for the deleted ones.
     claimed: Vec<Reply>,
     deleted: Vec<Reply>,
-    delivered: Delivered,
+    delivered: DeliverySize,
 }
 
 impl<'a> Claim<'a> {
@@ -47,7 +49,7 @@ impl<'a> Claim<'a> {
         Ok(Self {
             group,
             consumer: consumer_name(consumer)?,
-            absences: Absences::new(db, key)?,
+            missing: MissingEntries::new(db, key)?,
             now: db.now,
             idle_min: 0,
             time: db.now,
@@ -56,18 +58,18 @@ impl<'a> Claim<'a> {
             is_just_id: false,
             claimed: Vec::new(),
             deleted: Vec::new(),
-            delivered: Delivered::default(),
+            delivered: DeliverySize::default(),
         })
     }
 
     /// Claims an entry if it is idle. If it was deleted, it is no longer pending.
-    fn take(&mut self, stream: &mut Stream, place: Place) {
+    fn take(&mut self, stream: &mut Stream, place: EntryKey) {
         let Some(group) = stream.groups.get(self.group) else {
             return;
         };
         let (pending, id) = (group.pending().get(&place), Reply::Bulk(place.0.into()));
         let Some(stored) = stream.get(place) else {
-            if pending.is_some() && self.absences.is_deleted(stream, group, place) {
+            if pending.is_some() && self.missing.is_deleted(stream, group, place) {
                 stream.groups.remove(self.group, &Name::Pending(place));
                 self.deleted.push(id);
                 self.delivered.add(None, self.group, &self.consumer);
@@ -153,7 +155,7 @@ pub(super) fn xclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
         let group = stream.groups.get(name).into_iter();
         let pending = group.flat_map(|group| group.pending_in(id..=id, None));
         let places = pending.map(|(place, _)| place).chain(stream.places_of(id));
-        for place in places.collect::<BTreeSet<Place>>() {
+        for place in places.collect::<BTreeSet<EntryKey>>() {
             claim.take(stream, place);
         }
     }
@@ -182,17 +184,17 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
     let attempts = limit.saturating_mul(ATTEMPTS_FACTOR);
     let (stream, group) = existing(db, key, name)?;
     // Entries that may not have arrived yet must not use up the attempts.
-    let is_known = |place: &Place| {
-        stream.get(*place).is_some() || claim.absences.is_deleted(stream, group, *place)
+    let is_known = |place: &EntryKey| {
+        stream.get(*place).is_some() || claim.missing.is_deleted(stream, group, *place)
     };
     let pending = group.pending_in(from..=EntryId::MAX, None);
     let places = pending.map(|(place, _)| place).filter(is_known);
-    let places: Vec<Place> = places.take(attempts.saturating_add(1)).collect();
+    let places: Vec<EntryKey> = places.take(attempts.saturating_add(1)).collect();
     let consumers = count_consumers(db, key, name)?;
     let (stream, mut next) = (db.write::<Stream>(key)?, EntryId::ZERO);
     for (attempt, place) in places.into_iter().enumerate() {
         let is_full =
-            claim.claimed.len() + claim.deleted.len() == limit || !claim.delivered.has_room();
+            claim.claimed.len() + claim.deleted.len() == limit || !claim.delivered.has_capacity();
         if attempt == attempts || is_full {
             next = place.0;
             break;

@@ -71,7 +71,7 @@ pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
         (b"delconsumer", Some(group)) if !group.has_consumer(argument) => return Ok(Reply::ZERO),
         (b"delconsumer", Some(group)) => {
             let count = group.owned_count(argument);
-            db.needs_room = false;
+            db.needs_space = false;
             let elements = db.write::<Stream>(key)?.groups.cut_consumer(name, argument);
             db.remove_cut(key, elements)?;
             db.emit(Class::Stream, "xgroup-delconsumer", key);
@@ -129,7 +129,7 @@ fn start(id: &[u8], stream: Option<&Stream>, region: RegionId) -> Result<Progres
 
 /// Also removes what other regions have written for a group that was destroyed before.
 fn destroy(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Result<Reply> {
-    db.needs_room = false;
+    db.needs_space = false;
     let stream = db.edit::<Stream>(key)?.ok_or(NO_KEY)?;
     let existed = stream.groups.get(name).is_some();
     let elements = stream.groups.cut_group(name);

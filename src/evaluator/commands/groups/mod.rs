@@ -16,7 +16,7 @@ use super::{Blocks, Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::groups::{Group, check_name};
-use crate::types::stream::{Place, Stream};
+use crate::types::stream::{EntryKey, Stream};
 
 // Consumers must be able to drain a stream when the disk is nearly full, so their commands count as removals.
 pub(super) const COMMANDS: &[Command] = &[
@@ -88,19 +88,19 @@ fn consumer_name(name: &Bytes) -> Result<Bytes> {
 
 /// The size of what a command has delivered. The command stops before it gets too large, because each retry would be refused, too.
 #[derive(Default)]
-struct Delivered {
+struct DeliverySize {
     reply_bytes: usize,
     pending_bytes: usize,
 }
 
-impl Delivered {
+impl DeliverySize {
     const REPLY_BYTES_FULL: usize = 4 << 20;
     /// The records of pending entries must fit into a statement of a strong keyspace.
     const PENDING_BYTES_FULL: usize = 3 << 19;
     /// The maximum size of a pending entry's record, without the names of its group and consumer.
     const PENDING_BYTES: usize = 150;
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.reply_bytes < Self::REPLY_BYTES_FULL && self.pending_bytes < Self::PENDING_BYTES_FULL
     }
 
@@ -112,12 +112,12 @@ impl Delivered {
 
 /// Tells why the stream lacks a pending entry: it was deleted, or another region delivered it before it arrived here.
 #[derive(Clone, Copy)]
-struct Absences {
+struct MissingEntries {
     region: RegionId,
     are_in_order: bool,
 }
 
-impl Absences {
+impl MissingEntries {
     fn new(db: &Db<'_>, key: &Bytes) -> Result<Self> {
         Ok(Self {
             region: db.region,
@@ -126,7 +126,7 @@ impl Absences {
     }
 
     /// Whether this region certainly had the missing entry before.
-    fn is_deleted(self, stream: &Stream, group: &Group, (id, origin): Place) -> bool {
+    fn is_deleted(self, stream: &Stream, group: &Group, (id, origin): EntryKey) -> bool {
         let cursor = group.cursor(self.region);
         let has_later = || stream.ids_after(origin, id).next().is_some();
         // A region adds an entry before it delivers it.

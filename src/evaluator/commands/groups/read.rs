@@ -7,8 +7,8 @@ use sterna_core::evaluation::{Reply, Wanted};
 
 use super::lag::Counts;
 use super::{
-    Absences, Delivered, consumer_name, count_consumers, emit_consumer_change, existing, find,
-    no_key_or_group,
+    DeliverySize, MissingEntries, consumer_name, count_consumers, emit_consumer_change, existing,
+    find, no_key_or_group,
 };
 use crate::commands::arguments::Arguments;
 use crate::commands::streams::{by_stream, check_timeout, count, entry, keys_and_ids};
@@ -26,7 +26,7 @@ struct Reader<'a> {
     limit: usize,
     /// False with `NOACK`: delivered entries do not become pending.
     acknowledges: bool,
-    delivered: Delivered,
+    delivered: DeliverySize,
 }
 
 pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -61,7 +61,7 @@ pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
         consumer: consumer_name(consumer)?,
         limit: if limit == 0 { usize::MAX } else { limit },
         acknowledges,
-        delivered: Delivered::default(),
+        delivered: DeliverySize::default(),
     };
     let mut found = Vec::new();
     for (key, after) in keys.iter().zip(after) {
@@ -111,7 +111,7 @@ impl Reader<'_> {
             .collect();
         let (mut places, mut replies) = (Vec::new(), Vec::new());
         while replies.len() < self.limit
-            && self.delivered.has_room()
+            && self.delivered.has_capacity()
             && let Some((id, origin)) = next.pop_first()
         {
             if !arrivals.is_entry_early((id, origin))?
@@ -143,13 +143,14 @@ impl Reader<'_> {
 
     /// Delivers the consumer's pending entries from an id on.
     fn read_again(&mut self, db: &mut Db<'_>, key: &Bytes, from: EntryId) -> Result<Vec<Reply>> {
-        let (absences, now) = (Absences::new(db, key)?, db.now);
+        let (missing, now) = (MissingEntries::new(db, key)?, db.now);
         let (stream, group) = existing(db, key, self.group)?;
         let mut records = vec![Record::Consumer(self.consumer.clone(), now)];
         let mut replies = Vec::new();
         for (place, pending) in group.pending_in(from..=EntryId::MAX, Some(&self.consumer)) {
             // An empty reply would say that nothing is pending.
-            if replies.len() == self.limit || !replies.is_empty() && !self.delivered.has_room() {
+            if replies.len() == self.limit || !replies.is_empty() && !self.delivered.has_capacity()
+            {
                 break;
             }
             self.delivered
@@ -158,12 +159,12 @@ impl Reader<'_> {
                 let again = self.pending(now, pending.deliveries.saturating_add(1));
                 records.push(Record::Pending(place, again));
                 replies.push(entry((place.0, stored)));
-            } else if absences.is_deleted(stream, group, place) {
+            } else if missing.is_deleted(stream, group, place) {
                 let id = Reply::Bulk(place.0.into());
                 replies.push(Reply::Array(vec![id, Reply::NullArray]));
             }
         }
-        db.needs_room = !group.has_consumer(&self.consumer);
+        db.needs_space = !group.has_consumer(&self.consumer);
         let groups = &mut db.write::<Stream>(key)?.groups;
         for record in records {
             groups.put(self.group, record);

@@ -24,7 +24,7 @@ const RECORDS_FULL: usize = 16 * DEADLINES_MAX;
 const GONE_MAX: usize = 200_000;
 
 /// A key that a round has written.
-pub(in crate::db) struct Written {
+pub(in crate::db) struct WrittenKey {
     pub(in crate::db) key: Bytes,
     pub(in crate::db) exists: bool,
     /// In milliseconds since 1970.
@@ -40,7 +40,7 @@ pub(super) struct Cursor {
 
 /// Which deadlines have had their events.
 #[derive(Debug, Default)]
-pub(super) struct Expiries {
+pub(super) struct ExpiryEvents {
     cursor: Cursor,
     /// The tokens of keys whose deadlines have passed, and that were not written since. They get no further event.
     gone: LinkedHashSet<u64>,
@@ -48,7 +48,7 @@ pub(super) struct Expiries {
     unapplied: BTreeMap<Bytes, (u64, u64)>,
 }
 
-impl Expiries {
+impl ExpiryEvents {
     /// Skips all deadlines up to `now`.
     pub(super) fn after(now: Wall) -> Self {
         let mut expiries = Self::default();
@@ -79,7 +79,7 @@ impl Expiries {
     }
 
     /// Records the keys that round `number` has written.
-    pub(super) fn on_written(&mut self, number: u64, written: Vec<Written>) {
+    pub(super) fn on_written(&mut self, number: u64, written: Vec<WrittenKey>) {
         for written in written {
             if written.exists {
                 self.gone.remove(&Token::of(&written.key).0);

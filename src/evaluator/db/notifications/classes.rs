@@ -71,7 +71,7 @@ impl Classes {
     }
 
     /// The text of `CONFIG GET`. Like Redis 7.0, it leaves out `n` beside `A`.
-    pub(crate) fn shown(self) -> Vec<u8> {
+    pub(crate) fn config_text(self) -> Vec<u8> {
         let mut text = self.stored();
         if self.0 & ALL == ALL {
             text.retain(|letter| b"KEm".contains(letter));
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn letters_are_shown_as_redis_shows_them() {
-        for (given, shown) in [
+        for (given, config_text) in [
             ("", ""),
             ("KA", "AK"),
             ("Egx", "gxE"),
@@ -105,7 +105,7 @@ mod tests {
             ("g$lshzxetdnE", "AE"),
         ] {
             let classes = Classes::parse(given.as_bytes()).unwrap();
-            assert_eq!(classes.shown(), shown.as_bytes());
+            assert_eq!(classes.config_text(), config_text.as_bytes());
             assert_eq!(Classes::parse(&classes.stored()), Some(classes));
         }
         assert_eq!(Classes::parse(b"Kq"), None);

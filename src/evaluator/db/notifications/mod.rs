@@ -20,8 +20,8 @@ use crate::object::Need;
 use crate::sizes::Share;
 use crate::types::value::{Kind as _, Text};
 
-pub(super) use background::Written;
-use background::{Cursor, Expiries};
+pub(super) use background::WrittenKey;
+use background::{Cursor, ExpiryEvents};
 pub(crate) use classes::{Class, Classes};
 
 /// A round drops further events when they take this many bytes. They are not in the log, so its limits do not hold for them.
@@ -39,7 +39,7 @@ pub(crate) struct Notifier {
     changed: Vec<Bytes>,
     /// Keys that other regions have changed, and that have had no event yet.
     merged: Vec<Bytes>,
-    expiries: Expiries,
+    expiries: ExpiryEvents,
 }
 
 impl Notifier {
@@ -177,7 +177,7 @@ impl Db<'_> {
     }
 
     /// Ends a round that has written these keys.
-    pub(super) fn end_notifications(&mut self, written: Vec<Written>) {
+    pub(super) fn end_notifications(&mut self, written: Vec<WrittenKey>) {
         let done = std::mem::take(&mut self.notifications);
         let now = self.source.time.now;
         let (number, share) = (self.cache.number, Share::of(self.partition));
@@ -190,7 +190,7 @@ impl Db<'_> {
             expiries.on_notified(now, done.behind_at, done.is_gone, share);
             expiries.on_written(number, written);
         } else {
-            *expiries = Expiries::after(now);
+            *expiries = ExpiryEvents::after(now);
         }
     }
 }

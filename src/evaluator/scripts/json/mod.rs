@@ -173,9 +173,9 @@ fn only<'a>(inputs: &'a Inputs<'_>) -> mlua::Result<&'a Value> {
     value.ok_or_else(|| inputs.error(1, "expected 1 argument"))
 }
 
-fn check_count(inputs: &Inputs<'_>, most: usize) -> mlua::Result<()> {
-    if inputs.len() > most {
-        return Err(inputs.error(most + 1, "found too many arguments"));
+fn check_count(inputs: &Inputs<'_>, max: usize) -> mlua::Result<()> {
+    if inputs.len() > max {
+        return Err(inputs.error(max + 1, "found too many arguments"));
     }
     Ok(())
 }
@@ -185,15 +185,15 @@ fn limit(
     inputs: &Inputs<'_>,
     number: usize,
     arguments_max: usize,
-    (least, most): (i32, i32),
+    (min, max): (i32, i32),
 ) -> mlua::Result<Option<i32>> {
     check_count(inputs, arguments_max)?;
     if matches!(inputs.get(number), None | Some(Value::Nil)) {
         return Ok(None);
     }
     let value = lower_half(inputs.integer(number)?);
-    if value < least || value > most {
-        let text = format!("expected integer between {least} and {most}");
+    if value < min || value > max {
+        let text = format!("expected integer between {min} and {max}");
         return Err(inputs.error(1, &text));
     }
     Ok(Some(value))

@@ -10,7 +10,7 @@ use std::ops::Range;
 use memchr::{memchr, memmem};
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
-use super::error::{Raised, failure};
+use super::error::{ScriptError, failure};
 use super::inputs::{Inputs, lower_half, type_name};
 use matcher::{Capture, Matcher};
 
@@ -194,9 +194,9 @@ fn call(lua: &Lua, function: &Function, arguments: Vec<Value>) -> mlua::Result<V
         Value::Error(error) => *error,
         Value::Table(table) if table.contains_key("err")? => {
             let text: LuaString = table.get("err")?;
-            Raised::Reply(text.as_bytes().to_vec().into()).into()
+            ScriptError::Reply(text.as_bytes().to_vec().into()).into()
         }
-        error => Raised::Text(error.to_string()?).into(),
+        error => ScriptError::Text(error.to_string()?).into(),
     })
 }
 

@@ -49,11 +49,11 @@ impl Nodes {
     /// Each of these regions writes keys of its own as fast as it may, in pipelines of 50. Nothing may be refused.
     fn flood(&mut self, regions: &[u32], keys: Range<u64>, command: impl Fn(u64) -> String) {
         for first in keys.step_by(50) {
-            let tasks = regions.iter().map(|region| {
+            let batches = regions.iter().map(|region| {
                 let first = first + 1_000_000 * u64::from(*region);
                 (*region, each(first..first + 50, &command))
             });
-            for reply in self.call_all(tasks.collect()).concat() {
+            for reply in self.call_all(batches.collect()).concat() {
                 assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
             }
         }
@@ -331,14 +331,14 @@ fn a_region_that_stays_away_is_given_up_and_filled_anew() {
     nodes.run(2, "STERNA.NOTIFY Ee");
     nodes.run(2, "SET changed new");
     nodes.advance(Duration::from_secs(11));
-    let mut most = 0;
+    let mut peak = 0;
     for first in (0..60 * KEYS).step_by(2_000) {
         nodes.run(0, "GET changed");
         nodes.flood(&[0], first..first + 2_000, set);
-        most = most.max(nodes.stored_records(0));
+        peak = peak.max(nodes.stored_records(0));
     }
     // Each eviction leaves two tombstones, and 4 MiB have room for 30,000.
-    assert!(most < 40_000, "{most}");
+    assert!(peak < 40_000, "{peak}");
     // The region learns of this before it hears that it was given up.
     nodes.configure(limit(LIMIT, Eviction::Volatile));
     assert!(nodes.settle() > LIMIT * 9 / 10);

@@ -38,10 +38,10 @@ fn expired_keys_go_in_short_statements_and_as_fast_as_keys_are_written() {
     // The writer lags, so that only the first round has a statement of its own.
     region.lag();
     for round in 0..3 {
-        let tasks = vec![expiring(&format!("new{round}-"), 1_000)];
+        let batches = vec![expiring(&format!("new{round}-"), 1_000)];
         assert!(
             region
-                .evaluate(LATER, tasks, true)
+                .evaluate(LATER, batches, true)
                 .jobs
                 .contains(Job::Sweep)
         );

@@ -487,8 +487,8 @@ fn loads_keep_to_the_size_of_the_cache() {
         let mut queue: Vec<&[Vec<Bytes>]> = commands.chunks(pipelined).collect();
         let (mut deferred, mut replies) = (Vec::new(), Vec::new());
         while replies.len() < commands.len() {
-            let tasks = queue.iter().map(|it| pipeline(it.to_vec())).collect();
-            let evaluation = region.evaluate(NOW, tasks, false);
+            let batches = queue.iter().map(|it| pipeline(it.to_vec())).collect();
+            let evaluation = region.evaluate(NOW, batches, false);
             for result in evaluation.results {
                 let commands = queue.remove(0);
                 if let Evaluated::Done(TaskOutcome::Replies(done)) = result {
@@ -509,8 +509,8 @@ fn loads_keep_to_the_size_of_the_cache() {
 #[test]
 fn nothing_is_loaded_for_commands_that_were_given_up() {
     let (mut region, commands) = many_large_keys();
-    let tasks = commands.into_iter().map(|it| pipeline([it])).collect();
-    region.cancelled = Vec::from_iter(region.evaluate(NOW, tasks, false).jobs.0);
+    let batches = commands.into_iter().map(|it| pipeline([it])).collect();
+    region.cancelled = Vec::from_iter(region.evaluate(NOW, batches, false).jobs.0);
     assert!(region.cancelled.len() > 3);
     region.reads.set(0);
     assert!(!region.evaluate(NOW, Vec::new(), false).jobs.has_load());

@@ -326,8 +326,8 @@ impl Nodes {
     }
 
     /// Sends command batches to their regions at the same time. Returns all replies, after one step of time or more.
-    pub(crate) fn call_all(&mut self, tasks: Vec<(u32, CommandBatch)>) -> Vec<Vec<Reply>> {
-        for (region, batch) in tasks {
+    pub(crate) fn call_all(&mut self, batches: Vec<(u32, CommandBatch)>) -> Vec<Vec<Reply>> {
+        for (region, batch) in batches {
             self.last_call += 1;
             let id = RequestId(self.last_call);
             let call = Call {

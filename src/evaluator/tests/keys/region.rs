@@ -253,14 +253,14 @@ impl Region {
     pub(crate) fn evaluate(
         &mut self,
         now: u64,
-        tasks: Vec<CommandBatch>,
+        batches: Vec<CommandBatch>,
         sweep: bool,
     ) -> Evaluation {
         let lagging = self.lagging.as_ref();
         let (store, applied) = lagging.map_or((&self.store, self.rounds), |(it, to)| (it, *to));
         let round = EvalRound {
             region: self.origin.region,
-            tasks: tasks.iter().cloned().map(self.form).collect(),
+            tasks: batches.iter().cloned().map(self.form).collect(),
             cluster_version: CLUSTER_VERSION,
             time: KeyTime {
                 now: Wall(now),
@@ -296,7 +296,7 @@ impl Region {
         self.reads.update(|reads| reads + store.reads.get());
         let RoundOutcome::Evaluated(mut evaluation) = outcome.unwrap() else {
             assert!(self.lagging.take().is_some(), "postponed without a reason");
-            return self.evaluate(now, tasks, sweep);
+            return self.evaluate(now, batches, sweep);
         };
         if !evaluation.writes.is_empty() {
             let clock = Timestamp {

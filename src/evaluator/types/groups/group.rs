@@ -8,7 +8,7 @@ use sterna_core::RegionId;
 
 use super::record::{Name, Pending, Progress, Record, Stamp};
 use crate::types::entry_id::EntryId;
-use crate::types::stream::{Place, places};
+use crate::types::stream::{EntryKey, places};
 
 /// A consumer group. It exists if it has a start: other records may arrive before that, or outlive it.
 #[derive(Clone, Debug, Default)]
@@ -22,9 +22,9 @@ pub(crate) struct Group {
     seen: BTreeMap<Bytes, u64>,
     /// The length of the names in `seen`.
     pub(super) name_bytes: usize,
-    pending: BTreeMap<Place, Pending>,
+    pending: BTreeMap<EntryKey, Pending>,
     /// The pending entries of each consumer that has some.
-    owned: BTreeMap<Bytes, BTreeSet<Place>>,
+    owned: BTreeMap<Bytes, BTreeSet<EntryKey>>,
 }
 
 impl Group {
@@ -45,7 +45,8 @@ impl Group {
 
     /// The consumers, with the time at which each was last seen. One that another region has deleted stays while it has entries.
     pub(crate) fn consumers(&self) -> BTreeMap<&Bytes, u64> {
-        let last_delivery = |places: &BTreeSet<Place>| Some(self.pending.get(places.last()?)?.time);
+        let last_delivery =
+            |places: &BTreeSet<EntryKey>| Some(self.pending.get(places.last()?)?.time);
         let owners = self.owned.iter();
         let owners = owners.map(|(name, places)| (name, last_delivery(places).unwrap_or(0)));
         let seen = self.seen.iter().map(|(name, seen)| (name, *seen));
@@ -58,7 +59,7 @@ impl Group {
         self.seen.contains_key(name) || self.owned.contains_key(name)
     }
 
-    pub(crate) fn pending(&self) -> &BTreeMap<Place, Pending> {
+    pub(crate) fn pending(&self) -> &BTreeMap<EntryKey, Pending> {
         &self.pending
     }
 
@@ -72,14 +73,14 @@ impl Group {
         &self,
         ids: RangeInclusive<EntryId>,
         consumer: Option<&Bytes>,
-    ) -> Box<dyn Iterator<Item = (Place, &Pending)> + '_> {
+    ) -> Box<dyn Iterator<Item = (EntryKey, &Pending)> + '_> {
         let range = *places(*ids.start()).start()..=*places(*ids.end()).end();
         match consumer.map(|name| self.owned.get(name)) {
             _ if ids.is_empty() => Box::new(std::iter::empty()),
             None => Box::new(self.pending.range(range).map(|(place, it)| (*place, it))),
             Some(None) => Box::new(std::iter::empty()),
             Some(Some(owned)) => {
-                let with_state = |place: &Place| Some((*place, self.pending.get(place)?));
+                let with_state = |place: &EntryKey| Some((*place, self.pending.get(place)?));
                 Box::new(owned.range(range).filter_map(with_state))
             }
         }

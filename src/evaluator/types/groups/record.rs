@@ -9,7 +9,7 @@ use sterna_core::state::{STREAM_POSITION_BYTES, group_record};
 
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;
-use crate::types::stream::Place;
+use crate::types::stream::EntryKey;
 
 /// The longest name of a group or consumer. Both must fit into the name of a record.
 const NAME_BYTES_MAX: usize = 4_000;
@@ -45,7 +45,7 @@ pub(crate) enum Name {
     Start(Stamp),
     Cursor(RegionId),
     Consumer(Bytes),
-    Pending(Place),
+    Pending(EntryKey),
 }
 
 /// A record of a group.
@@ -57,7 +57,7 @@ pub(crate) enum Record {
     Cursor(RegionId, Stamp, Progress),
     /// A consumer, and when it was last seen.
     Consumer(Bytes, u64),
-    Pending(Place, Pending),
+    Pending(EntryKey, Pending),
 }
 
 /// Checks the length of the name of a group or consumer.
