@@ -103,7 +103,7 @@ fn content_of(element: Deletion, view: ElementView) -> Option<Content> {
             Content::Entry(id, fields, Some(number))
         }
         (Deletion::Entry(id), ElementView::Record(fields)) => Content::Entry(id, fields, None),
-        (Deletion::Group(element), ElementView::Record(fields)) => Content::Group(element, fields),
+        (Deletion::Group(part), ElementView::Record(fields)) => Content::Group(part, fields),
         _ => return None,
     })
 }
@@ -154,7 +154,7 @@ fn put(key: &Bytes, content: &Content) -> Result<Vec<Bytes>, ChangeRecordError> 
         Content::Score(member, score) => command("ZADD", key, &[&text(score), member]),
         Content::Item(at, value) => command("PLACE", key, &[&"ITEM".into(), &text(at), value]),
         Content::Entry(id, fields, number) => place_entry(key, id, *number, fields),
-        Content::Group(element, fields) => place_in_group(key, element, fields),
+        Content::Group(part, fields) => place_in_group(key, part, fields),
     })
 }
 
@@ -173,7 +173,7 @@ fn delete(key: &Bytes, deletion: &Deletion) -> Vec<Vec<Bytes>> {
         Deletion::Value | Deletion::Counter => command("GETDEL", key, &[]),
         Deletion::Item(at) => command("PLACE", key, &[&"ITEM".into(), &text(at)]),
         Deletion::Entry(id) => place_entry(key, id, None, &[]),
-        Deletion::Group(element) => place_in_group(key, element, &[]),
+        Deletion::Group(part) => place_in_group(key, part, &[]),
         Deletion::Expiry => command("PERSIST", key, &[]),
         Deletion::Key | Deletion::Set | Deletion::Map => command("DEL", key, &[]),
     }]

@@ -1,7 +1,7 @@
 //! What the evaluator remembers, reads in element or does aside never changes a result.
 //!
 //! Two regions take nearly all keys for large. Their writers lag, they merge each other's changes while they load, and clients leave. Each
-//! command batch is also given to a new evaluator that reads whole keys. `STERNA_SEED` repeats a run, and `STERNA_SEEDS` says how many to do.
+//! command batch is also given to a new evaluator that reads whole keys. `STERNA_SEED` repeats a run; `STERNA_SEEDS` sets their number.
 
 use bytes::Bytes;
 use fastrand::Rng;
