@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::state::{ElementValue, KeyType};
 use sterna_core::{Element, KeyChange};
 
-use super::counted::CounterText;
+use super::counter_text::CounterText;
 use super::hash_ordered::HashOrdered;
 use super::list::InsertId;
 use super::long_names::is_long;

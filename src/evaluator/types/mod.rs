@@ -1,6 +1,6 @@
 //! The data types of Redis in memory, and how each is stored as records that merge between regions.
 
-mod counted;
+mod counter_text;
 pub(crate) mod entry_id;
 mod fraction;
 pub(crate) mod groups;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::state::{ElementRange, ElementValue, KeyType};
 use sterna_core::{Addition, Element, KeyChange, Order};
 
-use super::counted::CounterText;
+use super::counter_text::CounterText;
 use super::hash::Hash;
 use super::hyperloglog::Sketch;
 use super::list::{InsertId, List};
