@@ -32,7 +32,7 @@ impl Follower {
         }
     }
 
-    /// See [`Raft::forget_log`].
+    /// Resets what the follower knows of the leader's log, after [`Raft::forget_log`].
     pub(crate) fn forget_log(&mut self) {
         (self.accepted, self.commit, self.acknowledged) = (0, 0, 0);
     }

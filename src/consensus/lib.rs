@@ -1,4 +1,4 @@
-//! Raft for one partition, as a deterministic library without I/O.
+//! Internal to the Sterna server, without a stable interface: Raft for one partition, as a deterministic library without I/O.
 //!
 //! This is the algorithm of *In Search of an Understandable Consensus Algorithm* (Ongaro and Ousterhout, extended
 //! version), and section numbers such as §5.4 refer to that paper. Pre-votes, leadership transfer and reads without log

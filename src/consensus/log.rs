@@ -58,7 +58,7 @@ struct SizedEntry {
 #[derive(Debug)]
 struct PendingWrite {
     id: WriteId,
-    /// The tick at which the disk began with it.
+    /// The tick at which the disk started this write.
     since: u64,
     /// Once the write is synced, the log is durable up to this index.
     end: LogIndex,
@@ -330,12 +330,12 @@ impl Log {
         (start, is_changed.then_some(write))
     }
 
-    /// The tick at which the disk began with the oldest unsynced write.
+    /// The tick at which the disk started the oldest unsynced write.
     pub(crate) fn writing_since(&self) -> Option<u64> {
         self.writes.front().map(|write| write.since)
     }
 
-    /// All writes up to this one are synced. The disk begins with the next one.
+    /// Marks all writes up to `id` as synced, and starts the timer of the next one.
     pub(crate) fn on_synced(&mut self, id: WriteId, now: u64) {
         while let Some(write) = self.writes.front()
             && write.id <= id

@@ -50,7 +50,7 @@ pub enum Payload {
 /// The state that must survive a crash, besides the log (§5.1, §5.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
-    /// The latest term that it has seen.
+    /// The latest term that the replica has seen.
     pub term: Term,
     /// The candidate that it voted for in this term.
     pub voted_for: Option<ReplicaId>,
@@ -120,7 +120,7 @@ pub enum Body {
     /// The leader no longer has the entries that the follower needs. The follower has to fetch a snapshot.
     /// This is also a heartbeat.
     SnapshotNeeded {
-        /// As in [`Body::AppendEntries`].
+        /// The leader's heartbeat round, as in [`Body::AppendEntries`].
         round: u64,
         /// The last entry that the leader has compacted. A follower that has this one needs no snapshot.
         log_start: LogIndex,

@@ -33,8 +33,8 @@ pub struct Config {
     pub max_in_flight_bytes: u64,
     /// The most bytes of uncommitted entries. Beyond that, the leader refuses commands.
     pub max_uncommitted_bytes: u64,
-    /// The same on all replicas of a partition, and different for each partition, so that after a node fails, its partitions
-    /// elect leaders on different nodes.
+    /// Seeds the election timeouts. It is equal on all replicas of a partition, and different for each partition, so that after a node
+    /// fails, its partitions elect leaders on different nodes.
     pub seed: u64,
     /// The tick at which the replica starts. With a common count of ticks, all groups on a node send their heartbeats together.
     pub now: u64,
@@ -449,7 +449,6 @@ impl Raft {
         self.is_leader() && !self.is_changing() && !self.membership().replicas().contains(&id)
     }
 
-    /// Whether a membership change is in progress.
     fn is_changing(&self) -> bool {
         let (since, membership) = self.log.membership();
         since > self.commit || membership.is_joint()
@@ -669,7 +668,7 @@ impl Raft {
         }
     }
 
-    /// See [`HardState::forgotten`].
+    /// The end of the log that this replica deleted to make way for a snapshot.
     pub(crate) fn forgotten(&self) -> Position {
         self.hard_state.forgotten
     }

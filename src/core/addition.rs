@@ -9,16 +9,16 @@ use serde::{Deserialize, Serialize};
 const FRACTION: u8 = 1;
 const SKETCH: u8 = 2;
 
-/// A change of the writer's sum. It is the value with which [`KeyChange::put`](crate::KeyChange::put) names a counter.
+/// An increment of the writing region's sum. [`KeyChange::put`](crate::KeyChange::put) carries it as the value of a counter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Addition {
-    /// So many units are added.
+    /// Adds this many fixed-point units.
     Fraction(i128),
     /// This sketch replaces the writer's earlier one.
     Sketch(Bytes),
 }
 
-/// What a sum has beside its integer.
+/// The state of a [`Sum`](crate::Sum) other than its integer.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Extra {
     /// The sum of all fractions. It wraps around, because only differences count.
@@ -41,7 +41,7 @@ pub struct Added {
 }
 
 impl Addition {
-    /// Its form in a log entry.
+    /// Encodes the addition for a log entry.
     pub fn encode(&self) -> Bytes {
         match self {
             Self::Fraction(units) => [&[FRACTION][..], &units.to_be_bytes()].concat().into(),
@@ -72,7 +72,7 @@ impl Extra {
 }
 
 impl Added {
-    /// Only integers, with this sum.
+    /// A total that consists only of integers.
     pub fn whole(whole: i128) -> Self {
         Self {
             whole,

@@ -1,4 +1,4 @@
-//! How much a Redis keyspace may hold, and what happens then. Since cluster version 7.
+//! The size limit and eviction policy of a Redis keyspace. Since cluster version 7.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Duration;
 
-/// The options that make a cache of a Redis keyspace with `partitions`.
+/// The options that turn a Redis keyspace with `partitions` into a cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CacheOptions {
     /// The limit of the whole keyspace. Each partition has an equal share.
@@ -21,19 +21,19 @@ pub struct CacheOptions {
 pub struct Capacity {
     /// The most bytes of live records.
     pub bytes_max: u64,
-    /// Which keys make room.
+    /// The eviction policy.
     pub eviction: Eviction,
 }
 
 /// Which keys are deleted when a keyspace is full. If there are none, writes are refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Eviction {
-    /// Only those that have expired.
+    /// Only expired keys.
     #[default]
     Never,
-    /// Those that no region has used lately.
+    /// The keys that were least recently used in any region.
     AllKeys,
-    /// The same, if they have a time to live.
+    /// The least recently used keys among those with a time to live.
     Volatile,
 }
 

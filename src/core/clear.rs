@@ -15,7 +15,7 @@ pub struct Clear {
     pub dot: Dot,
     /// The versions that are removed from all members.
     pub all: Observed,
-    /// In order, and none is within another. Since cluster version 8.
+    /// The trimmed ranges, sorted. None contains another. Since cluster version 8.
     #[serde(skip)]
     pub trims: Vec<Trim>,
 }
@@ -23,18 +23,18 @@ pub struct Clear {
 /// The changes that a removal has seen. It spares the versions of all others.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Observed {
-    /// Those that its region had applied.
+    /// The changes that the removing region had applied.
     pub upto: VersionVector,
-    /// Those that had arrived before earlier changes of their origin.
+    /// Changes that had arrived out of order, before earlier ones of their origin.
     pub ahead: BTreeSet<Dot>,
 }
 
 /// The removal of an end of a list or stream.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Trim {
-    /// The positions that it concerns.
+    /// The trimmed positions.
     pub range: TrimRange,
-    /// The versions that it removes there.
+    /// The versions that are removed at these positions.
     pub observed: Observed,
 }
 
@@ -45,7 +45,7 @@ pub enum TrimRange {
     ItemsUpTo(Bytes),
     /// The last items of a list.
     ItemsFrom(Bytes),
-    /// The first entries of a stream. Its history and its consumer groups are no entries.
+    /// The first entries of a stream. Its history and its consumer groups do not count as entries.
     EntriesUpTo(Bytes),
 }
 
@@ -56,7 +56,7 @@ impl Clear {
         self.all.covers(dot) || self.trims.iter().any(trims)
     }
 
-    /// What each of its removals has seen.
+    /// The changes that the full clear and each trim have observed.
     pub(crate) fn observed(&self) -> impl Iterator<Item = &Observed> {
         let trims = self.trims.iter().map(|trim| &trim.observed);
         trims.chain([&self.all])
@@ -68,7 +68,7 @@ impl Clear {
         dots.sum::<usize>() * 16 + self.trims.len() * 32
     }
 
-    /// Also removes what another clear does.
+    /// Adds the removals of `other` to this clear.
     pub(crate) fn extend(&mut self, other: Self) {
         self.all.upto.join(&other.all.upto);
         self.all.ahead.extend(other.all.ahead);
@@ -101,7 +101,7 @@ impl Observed {
 }
 
 impl Trim {
-    /// Whether the other one removes all that this one does.
+    /// Whether `other` removes everything that this trim does.
     fn is_within(&self, other: &Self) -> bool {
         let Observed { upto, ahead } = &self.observed;
         self.range.is_within(&other.range)

@@ -1,23 +1,24 @@
-//! The cluster version of a cluster: one number that says which formats and messages all its nodes know.
+//! The cluster version: one number that says which formats and messages all nodes of a cluster know.
 
 /// The highest cluster version that this release knows. It also knows all lower ones.
 ///
-/// A cluster keeps its cluster version until `sterna upgrade finish` raises it. Below that, nodes of the previous release take part, and each
+/// A cluster keeps its version until `sterna upgrade finish` raises it. Until then, nodes of the previous release take part, and each
 /// node may go back to it. So a new stored or sent form, a new lane, and a new option of the topology file need a new cluster version:
 /// - Add a [`Feature`] and a row to the table in `docs/format.md`, and raise this number once for each release.
-/// - Read the form always, but write it only if the cluster has the cluster version (`Revision::cluster_version` in the stored topology).
+/// - Read the form always, but write it only if the cluster has reached that version (`Revision::cluster_version` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
 pub const CLUSTER_VERSION: u16 = 8;
 
 /// The cluster version of the first release. It has no [`Feature`].
 pub const FIRST_CLUSTER_VERSION: u16 = 1;
 
-/// In place of a cluster version, while a new node does not know that of its cluster. It applies no writes of clients meanwhile.
+/// A placeholder until a new node learns the cluster version. The node applies no client writes meanwhile.
 pub const NO_CLUSTER_VERSION: u16 = 0;
 
 /// What nodes may use only from a certain cluster version on.
 ///
-/// Rules by which commands are applied depend on the cluster version of the partition (`State::cluster_version`). All else depends on that of the cluster.
+/// Rules by which commands are applied depend on the cluster version of the partition (`State::cluster_version`). Everything else depends
+/// on the version of the whole cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feature {
     /// While a region is away, expired versions lose their values, and expired responses to writes are deleted.
@@ -42,7 +43,8 @@ pub enum Feature {
     SelectInTransaction,
     /// The rules by which a Redis key is created, deleted, expires and changes its type in several regions.
     KeyLife,
-    /// Nodes tell each other their cluster version, so that a new cluster begins with the newest. This depends on the cluster version of a connection.
+    /// Nodes tell each other their cluster version, so that a new cluster begins with the newest. This depends on the version of the
+    /// connection.
     Founding,
     /// Times to live run by the leader's clock, even if timestamps are ahead of it after a clock error.
     ExpiryByClock,
@@ -50,24 +52,24 @@ pub enum Feature {
     LongNames,
     /// A sweep deletes the members of several cleared collections, and reads a limited amount.
     BoundedSweep,
-    /// Values of more than 4 MiB, and a higher default of their limit. Also frames for records with one such value of each region,
-    /// which depend on the cluster version of a connection.
+    /// Values of more than 4 MiB, and a higher default of their limit. Also frames for records with one such value of each region, which
+    /// depend on the version of the connection.
     LargeValues,
     /// Replicas list keys of all types, and show all that a key has.
     Inspection,
     /// Leaders take typed requests and send typed replies, and may answer a pipeline in parts.
     Tasks,
-    /// Nodes ask each other for what the console shows. This depends on the cluster version of a connection.
+    /// Nodes ask each other for what the console shows. This depends on the version of the connection.
     Inquiries,
     /// `location` of a region in the topology file.
     Locations,
     /// Strong keyspaces, and writes whose time to live is a duration.
     Strong,
-    /// Groups of consumers of streams.
+    /// Consumer groups of streams.
     ConsumerGroups,
     /// HyperLogLogs that merge by the maximum.
     HyperLogLog,
-    /// Increments by fractions that all count.
+    /// Floating-point increments that merge like counters.
     Fractions,
     /// Keyspace notifications.
     Notifications,
@@ -77,10 +79,10 @@ pub enum Feature {
     Partitions,
     /// The answer to a forwarded write says how long its stages took.
     StageTimes,
-    /// Forwarded requests have fences, and name the process that they are for. Leaders say which ones only wait, and hear of clients
-    /// that have left.
+    /// Forwarded requests carry fences, and name their target process. Leaders report blocked requests, and learn of clients that have
+    /// left.
     Fences,
-    /// With each greeting, a node reports its process, and what its replicas lack.
+    /// With each `Hello`, a node reports its process id, and what its replicas lack.
     NodeReports,
     /// Redis keys have births and floors.
     Floors,

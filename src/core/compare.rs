@@ -19,7 +19,7 @@ use crate::{Coverage, Duration, Origin, Record, RecordKey, RegionId, Time, Token
 const REQUEST_BYTES: usize = 256 << 10;
 /// A request without an answer is repeated after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// The comparison is given up after so many repetitions.
+/// The comparison is given up after this many repetitions.
 const RETRIES_MAX: u32 = 5;
 
 /// A request about a partition's records.
@@ -69,7 +69,7 @@ pub(crate) struct Comparison {
     peer_coverage: Option<Coverage>,
     /// Requests to send later.
     todo: Vec<DigestRequest>,
-    /// The present request. `None` while a repair is on its way through the Raft log.
+    /// The outstanding request. `None` while a repair is on its way through the Raft log.
     request: Option<DigestRequest>,
     /// The last repair has been applied. Requests wait for that, so that clients' writes do not queue behind many repairs.
     is_repaired: bool,
@@ -85,7 +85,7 @@ enum Stage {
     Comparing,
     /// This region has everything that the other one had at the beginning, and can adopt its version vector.
     Adopting,
-    /// It has ended or was given up.
+    /// The comparison has finished or was abandoned.
     Done,
 }
 
@@ -118,7 +118,6 @@ impl Comparison {
         self.peer
     }
 
-    /// Whether it has ended or was given up.
     pub(crate) fn is_done(&self) -> bool {
         self.stage == Stage::Done
     }
@@ -159,8 +158,8 @@ impl Comparison {
         peer.is_some_and(|peer| peer.applied.get(origin) > applied)
     }
 
-    /// At the end, adopts the other region's version vector. Before, the change logs that this replaces are trimmed step by
-    /// step: in one command, that could take long.
+    /// Finishes by adopting the other region's version vector. The change logs that this makes obsolete are first truncated in steps,
+    /// because a single command could take long.
     pub(crate) fn adopt(&mut self, state: &State, effects: &mut Vec<Effect>) {
         let is_trimmed = |(origin, log): (&Origin, &ChangeLog)| {
             let applied = state.coverage.applied.get(*origin);
@@ -173,7 +172,7 @@ impl Comparison {
         }
     }
 
-    /// The other region's answer.
+    /// Handles the other region's answer.
     pub(crate) fn on_answer(
         &mut self,
         now: Time,
@@ -218,7 +217,7 @@ impl Comparison {
         }
     }
 
-    /// This region's own answer.
+    /// Handles the answer of the local store.
     pub(crate) fn on_own_answer(
         &mut self,
         now: Time,

@@ -1,4 +1,4 @@
-//! The 16 databases of a Redis keyspace share a partition. Keys of all but the first are stored behind a mark.
+//! The 16 databases of a Redis keyspace share a partition. Keys of all but the first are stored with a prefix.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ pub const DATABASES: u8 = 16;
 /// The stored key of `notify-keyspace-events`. It is in database 255, which no client can select.
 pub const NOTIFY_SETTING: Bytes = Bytes::from_static(b"\0db\xffnotify");
 
-/// A key of a database as it is stored.
+/// The stored form of a key in a database.
 pub fn stored_key(database: u8, key: &Bytes) -> Bytes {
     if database == 0 && !key.starts_with(MARK) {
         return key.clone();

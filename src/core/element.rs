@@ -20,7 +20,7 @@ pub enum Collection {
     Map,
 }
 
-/// Which element of a client's key a record has. The last ones are in `redis` keyspaces only.
+/// Which element of a client's key a record holds. The variants from [`Element::Expiry`] on occur only in evaluated keyspaces.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Element {
     /// The value.
@@ -51,7 +51,7 @@ pub enum Element {
     Birth(KeyType),
 }
 
-/// The order in which they are stored.
+/// Elements sort in storage order.
 impl Ord for Element {
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
@@ -87,7 +87,7 @@ impl Element {
         }
     }
 
-    /// What follows [`stored_key`]. The value has nothing.
+    /// The byte that follows [`stored_key`]. [`Element::Value`] has none.
     fn tag(&self) -> Option<u8> {
         Some(match self {
             Self::Value => return None,
@@ -181,7 +181,7 @@ impl RecordKey {
         Self { key, element }
     }
 
-    /// In change logs and in the feed of a `redis` keyspace, this stands for all elements of a key.
+    /// The record key that stands for all elements of a key, in the change log and the feed of an evaluated keyspace.
     pub(crate) fn whole(key: Bytes) -> Self {
         Self::new(key, Element::Clear(Collection::Map))
     }
@@ -299,7 +299,7 @@ pub(crate) fn collection_tags(collection: Collection) -> &'static [u8] {
     }
 }
 
-/// The tags of all records that a clear of the collection covers, or resets. In `redis` keyspaces a map also has the elements of sorted
+/// The tags of all records that a clear of the collection covers, or resets. In evaluated keyspaces a map also has the elements of sorted
 /// sets and lists.
 pub(crate) fn cleared_tags(collection: Collection) -> &'static [u8] {
     match collection {

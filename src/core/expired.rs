@@ -11,7 +11,7 @@ use crate::{Coverage, Duration, Record, RecordKey, Rules, Time, Wall};
 /// Without a majority of the regions, this region's clock may be the only one that is wrong. Then a value must have expired this
 /// long ago.
 const ALONE_MARGIN: Duration = Duration::from_mins(10);
-/// How often to look for values that have expired since.
+/// How often to look for newly expired values.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often to search from the beginning, for values that had expired before they arrived.
 const SEARCH_ALL_EVERY: Duration = Duration::from_mins(10);
@@ -32,11 +32,11 @@ pub struct ExpiredPage {
     pub records: Vec<(RecordKey, Option<Record>)>,
     /// Entries of the garbage index up to this name are done.
     pub upto: Vec<u8>,
-    /// Whether that was all.
+    /// Whether the search is complete.
     pub is_last: bool,
 }
 
-/// The progress of a leader.
+/// A leader's progress in freeing expired values.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiredValues {
     after: Vec<u8>,
@@ -47,7 +47,7 @@ pub(crate) struct ExpiredValues {
 }
 
 impl ExpiredValues {
-    /// Searches for more. `clocks` are those of the other regions that can be reached. There are `regions` in all.
+    /// Starts the next search if it is due. `clocks` are those of the other reachable regions; `regions` counts all regions.
     pub(crate) fn look(
         &mut self,
         moment: Moment,

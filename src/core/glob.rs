@@ -35,14 +35,14 @@ pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     text.is_empty()
 }
 
-/// The bytes that may stand at one place, as bits: those below 128, and the others.
+/// The bytes that match at one position, as two bitmaps: for bytes below 128, and for the rest.
 #[derive(Clone, Copy)]
 struct Class(u128, u128);
 
 impl Class {
     const NONE: Self = Self(0, 0);
 
-    /// With the bytes between these two, in either order.
+    /// Adds an inclusive range of bytes, whose ends may be in either order.
     fn with(self, from: u8, to: u8) -> Self {
         let (from, end) = (u32::from(from.min(to)), u32::from(from.max(to)) + 1);
         let from_bit = |bit: u32| u128::MAX.checked_shl(bit).unwrap_or(0);

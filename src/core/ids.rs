@@ -93,12 +93,12 @@ impl Token {
     }
 }
 
-/// The data model of a keyspace. See [`PartitionId::kind`].
+/// How the requests of a keyspace become log entries. See [`PartitionId::kind`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyspaceKind {
-    /// Values, counters, sets and maps. The writes of clients go into the log as they are.
+    /// The writes of clients go into the log as they are. The values, counters, sets and maps of HTTP clients work this way.
     Http,
-    /// Redis keys. The leader evaluates command batches, and logs their effects.
+    /// The leader evaluates requests, and logs their effects. Redis keyspaces work this way.
     Redis,
 }
 
@@ -108,20 +108,20 @@ pub enum KeyspaceKind {
 ///
 /// | index | partition |
 /// |---|---|
-/// | `i` | number `i` of an HTTP keyspace with as many partitions as the cluster says |
-/// | `0x4000 + n + i` | number `i` of an HTTP keyspace with `partitions = n` |
-/// | `0x8000 + n + i` | the same for Redis clients |
-/// | [`PartitionId::ONLY`] | all keys of a Redis keyspace without `partitions` |
+/// | `i` | number `i` of a direct keyspace with as many partitions as the cluster says |
+/// | `0x4000 + n + i` | number `i` of a direct keyspace with `partitions = n` |
+/// | `0x8000 + n + i` | number `i` of an evaluated keyspace with `partitions = n` |
+/// | [`PartitionId::ONLY`] | all keys of an evaluated keyspace without `partitions` |
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct PartitionId {
     /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// See the table.
+    /// Encodes the kind of the keyspace, its number of partitions, and the number of this one.
     pub index: u16,
 }
 
 impl PartitionId {
-    /// The index of the partition that has all keys of a Redis keyspace, however many partitions others have.
+    /// The index of the single partition of an evaluated keyspace without `partitions`.
     pub const ONLY: u16 = u16::MAX;
     /// The most partitions of a keyspace.
     pub const COUNT_MAX: u16 = 4096;
@@ -147,7 +147,7 @@ impl PartitionId {
         }
     }
 
-    /// If its keyspace has its own `partitions`: its number, from 0, and how many there are.
+    /// The partition's number, from 0, and the partition count, if its keyspace sets `partitions` itself.
     pub fn own_place(self) -> Option<(u16, u16)> {
         let sum = self.index % Self::HTTP;
         let count = 1 << sum.checked_ilog2()?;
@@ -161,7 +161,7 @@ impl PartitionId {
         self.place(0).0
     }
 
-    /// Its number, and how many partitions its keyspace has, if most keyspaces have `partitions`.
+    /// The partition's number, and the partition count of its keyspace. `partitions` is the cluster's default count.
     pub fn place(self, partitions: u16) -> (u16, u16) {
         match self.own_place() {
             Some(place) => place,
@@ -170,8 +170,8 @@ impl PartitionId {
         }
     }
 
-    /// Which of how many equal ranges of tokens it has, if most keyspaces have `partitions`. Redis keys go by slots, so their
-    /// partitions have keys with any token.
+    /// The partition's token range, as its number and the count of equal ranges. `partitions` is the cluster's default count. Evaluated
+    /// keyspaces are divided by slots, so each of their partitions spans all tokens.
     pub fn range(self, partitions: u16) -> (u16, u16) {
         match self.kind() {
             KeyspaceKind::Http => self.place(partitions),
@@ -179,7 +179,7 @@ impl PartitionId {
         }
     }
 
-    /// Its slots, if its keyspace has others.
+    /// The partition's hash slots, if its keyspace is evaluated and has several partitions.
     pub fn slots(self) -> Option<Range<u16>> {
         let (number, count) = self.own_place().filter(|(_, count)| *count > 1)?;
         let each = SLOTS / count;

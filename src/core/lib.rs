@@ -1,4 +1,4 @@
-//! Everything that a node decides, without I/O. `ARCHITECTURE.md` has an overview.
+//! Internal to the Sterna server, without a stable interface: everything that a node decides, without I/O.
 //!
 //! [`StateMachine`] is the replicated state of one partition in one region. `sterna_consensus` keeps its replicas equal.
 //! [`merge`] merges the copies of different regions.

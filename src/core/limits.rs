@@ -46,7 +46,7 @@ impl Limits {
     pub const CHANGES_KEPT: Duration = Duration::from_mins(10);
     /// The maximum of [`Limits::value_bytes_max`].
     pub const VALUE_BYTES_MAX: usize = 8 << 20;
-    /// The same below cluster version 7.
+    /// The maximum of [`Limits::value_bytes_max`] below cluster version 7.
     pub const EARLIER_VALUE_BYTES_MAX: usize = 4 << 20;
     /// The most bytes that one write or command batch changes in a strong keyspace. On a link of 100 Mbit/s, a larger log entry would hold up
     /// the heartbeats until another leader is elected.

@@ -23,7 +23,7 @@ pub struct Version {
     /// The timestamp of the last version from another region that the writer's region has replaced. If
     /// this version wins over one whose timestamp is greater than `replaced`, the two were concurrent.
     ///
-    /// [`Siblings`] have no use for that. In `redis` keyspaces they keep their [mark](crate::state::KeyView) here.
+    /// [`Siblings`] have no use for that. In evaluated keyspaces they keep their [mark](crate::state::KeyView) here.
     pub replaced: Timestamp,
     /// From this time on, the version counts as a tombstone.
     pub expires: Option<Wall>,
@@ -32,7 +32,8 @@ pub struct Version {
     /// In the expiry of a Redis key: when that key was born. Zero if it is not known. Since cluster version 8.
     #[serde(skip)]
     pub birth: Timestamp,
-    /// Among [`Siblings`]: it has replaced all earlier versions of its origin. That needs no tombstone while it exists. Since cluster version 8.
+    /// Among [`Siblings`]: this version has replaced all earlier versions of its origin. That needs no tombstone while it exists. Since
+    /// cluster version 8.
     #[serde(skip)]
     pub supersedes: bool,
 }
@@ -43,7 +44,7 @@ impl Version {
         self.value.is_some() && self.expires.is_none_or(|expires| expires > now)
     }
 
-    /// The [mark](crate::state::KeyView) of a member, field, score or item in a `redis` keyspace.
+    /// The [mark](crate::state::KeyView) of a member, field, score or item in an evaluated keyspace.
     pub(crate) fn mark(&self) -> Timestamp {
         self.replaced
     }
@@ -76,7 +77,7 @@ pub enum Record {
 /// key again, however late this tombstone is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Expired {
-    /// The timestamp and change of that version.
+    /// The timestamp and change of the expired version.
     pub of: (Timestamp, Dot),
     /// The change that wrote the tombstone. It is collected when all regions have this one.
     pub dot: Dot,
@@ -178,10 +179,10 @@ pub struct Sum {
     pub total: i64,
     /// The last reset.
     pub reset: Option<Reset>,
-    /// In `redis` keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset. Since cluster version 7.
+    /// In evaluated keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset. Since cluster version 7.
     #[serde(skip)]
     pub mark: Timestamp,
-    /// In `redis` keyspaces: fractions and a sketch. Since cluster version 7.
+    /// In evaluated keyspaces: fractions and a sketch. Since cluster version 7.
     #[serde(skip)]
     pub extra: Extra,
 }
@@ -198,7 +199,7 @@ pub struct Reset {
 }
 
 impl Sum {
-    /// Its element of the counter's value.
+    /// This sum's contribution to the counter's value.
     pub fn value(&self) -> i128 {
         i128::from(self.total) - self.reset.map_or(0, |reset| i128::from(reset.total))
     }
@@ -333,7 +334,7 @@ impl Record {
         matches!(self, Self::Latest(version) if version.value.is_none())
     }
 
-    /// The version that it has or removes, whether it removes it, and the change that wrote it. The greatest rank wins.
+    /// The version that the record holds or removes, whether it removes it, and the change that wrote it. The greatest rank wins.
     fn rank(&self) -> ((Timestamp, Dot), bool, Dot) {
         let (timestamp, dot) = match self {
             Self::Expired(expired) => return (expired.of, true, expired.dot),
@@ -426,7 +427,7 @@ impl Record {
         }
     }
 
-    /// The earliest time at which element of the record can be garbage, given the time of its last write.
+    /// The earliest time at which part of the record can be garbage, given the time of its last write.
     pub(crate) fn garbage_at(&self, written: Wall) -> Option<Wall> {
         let of_version = |version: &Version| {
             if version.value.is_some() {
@@ -453,7 +454,7 @@ impl Record {
         let is_covered = |version: &mut Version| clear.covers(element, version.dot);
         for version in siblings.versions.extract_if(.., is_covered) {
             if version.supersedes {
-                // If it came early, the clear does not cover what it has superseded.
+                // If the version arrived out of order, the clear does not cover the versions that it superseded.
                 siblings.removed.add(version.dot);
             }
         }
@@ -465,7 +466,7 @@ impl Record {
         (!is_empty).then_some(Self::Siblings(siblings))
     }
 
-    /// The [marks](crate::state::KeyView) of what it has in a `redis` keyspace. That of a value is its timestamp.
+    /// The [marks](crate::state::KeyView) of the record's live versions and sums. The mark of a value is its timestamp.
     pub(crate) fn marks(&self) -> impl Iterator<Item = Timestamp> {
         let (value, versions, sums): (_, &[Version], &[Sum]) = match self {
             Self::Latest(only) => (only.value.as_ref().map(|_| only.timestamp), &[], &[]),
@@ -481,7 +482,7 @@ impl Record {
             .chain(sums.map(|sum| sum.mark))
     }
 
-    /// Whether all changes that have made it are among these.
+    /// Whether `changes` includes every change that contributed to the record.
     pub fn is_within(&self, changes: &VersionVector) -> bool {
         let mut is_within = match self {
             Self::Siblings(siblings) => changes.includes(&siblings.removed),
@@ -534,7 +535,7 @@ mod form {
         }
     }
 
-    /// Whether the encoded record of a string has a value, without a copy of that. `None` if it is of another kind.
+    /// Whether the encoded record of a string has a value, without copying the value. `None` if it is of another kind.
     pub(crate) fn has_value(encoded: &[u8]) -> Option<bool> {
         const LATEST: u8 = 0;
         const EXPIRED: u8 = 5;

@@ -34,7 +34,7 @@ pub struct Request {
     pub fresh_as_of: Option<Wall>,
     /// The longest wait for `session` and `fresh_as_of`.
     pub wait: Duration,
-    /// What to do after that.
+    /// What to do when `wait` has elapsed.
     pub when_behind: WhenBehind,
 }
 
@@ -47,7 +47,7 @@ pub enum Operation {
     Read {
         /// The key.
         key: Bytes,
-        /// The element of it to read.
+        /// The element of the key to read.
         what: ReadWhat,
     },
     /// Lists keys with their values, one partition at a time.
@@ -73,7 +73,7 @@ pub enum Operation {
         /// The other regions.
         regions: Vec<RegionId>,
     },
-    /// Lists keys by what they have, and how they begin. Since cluster version 3.
+    /// Lists keys by type and prefix. Since cluster version 3.
     ListKeys {
         /// The partition.
         index: u16,
@@ -86,21 +86,21 @@ pub enum Operation {
     Feed {
         /// The partition.
         index: u16,
-        /// From where on.
+        /// The reader's position, and the limits of the page.
         query: Box<FeedQuery>,
     },
-    /// Reads the change feed of a `redis` keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since cluster version 6.
+    /// Reads the change feed of an evaluated keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since cluster version 6.
     FeedWithKeyExpiry(Box<FeedQuery>),
-    /// Has something evaluated in a partition of a `redis` keyspace. Since cluster version 7.
+    /// Runs a task on the evaluator of a partition. Since cluster version 7.
     Task(u16, Box<Task>),
     /// Reads all that a key has in a partition, in any kind of keyspace. Since cluster version 7.
     Inspect(u16, Bytes),
-    /// Changes a key. What it writes expires so long after the leader has proposed it, whatever the clocks of other regions show. Since
+    /// Changes a key. What it writes expires this long after the leader has proposed it, whatever the clocks of other regions show. Since
     /// cluster version 7.
     WriteWithTtl(Box<Write>, Duration),
     /// [`Operation::FeedWithKeyExpiry`] for any partition. Since cluster version 7.
     SlotFeed(u16, Box<FeedQuery>),
-    /// The client that has waited in this partition since then will take nothing, so another one must get its wake-up. Since cluster version 8.
+    /// The client that blocked in this partition at this time has left, so its wake-up passes to another. Since cluster version 8.
     StopWaiting(u16, Wall),
 }
 
@@ -113,7 +113,7 @@ impl Operation {
         }
     }
 
-    /// Its write, if that goes into the log as it is.
+    /// The operation's write, if it goes into the log without evaluation.
     pub fn write(&self) -> Option<&Write> {
         let (Self::Write(write) | Self::WriteWithTtl(write, _)) = self else {
             return None;
@@ -121,12 +121,12 @@ impl Operation {
         Some(write)
     }
 
-    /// Whether it is for the evaluator.
+    /// Whether the operation is for the evaluator.
     pub(crate) fn is_task(&self) -> bool {
         matches!(self, Self::Evaluate(_) | Self::Task(..))
     }
 
-    /// What the evaluator must do for it.
+    /// The operation as a task for the evaluator.
     pub(crate) fn task(&self) -> Option<Task> {
         if let Self::Task(_, task) = self {
             return Some(Task::clone(task));
@@ -158,12 +158,12 @@ impl Operation {
         Some(request)
     }
 
-    /// Whether it is a command batch that may wait for something to take.
+    /// Whether the operation is a command batch that may block.
     pub fn may_wait(&self) -> bool {
         self.batch().is_some_and(|batch| batch.may_wait)
     }
 
-    /// How long after its deadline a leader may still work on it.
+    /// How long a leader may work on the operation after its deadline.
     pub fn grace(&self) -> Duration {
         // The clients of other requests choose their timeouts.
         let is_for_redis = matches!(self.key_request(), None | Some(KeyRequest::Count(_)));
@@ -228,7 +228,7 @@ impl Consistency {
         Self::AllRegions,
         Self::Strong,
     ];
-    /// Names of an earlier release, which command batches and topology files may still use.
+    /// Names of an earlier release, which applications and topology files may still use.
     const OLD_NAMES: [(&str, Self); 5] = [
         ("one", Self::Eventual),
         ("unsafe-one", Self::Eventual),
@@ -290,7 +290,7 @@ impl Session {
             let seen = self.0.entry(region).or_insert(Seen { timestamp, at });
             seen.timestamp = timestamp.max(seen.timestamp);
             if seen.at != at {
-                // Two regions have shown elements of it. Only the origin certainly has all.
+                // The client has read these changes at two regions. Only their origin certainly has all of them.
                 seen.at = region;
             }
         }
@@ -366,7 +366,7 @@ pub enum Refusal {
     KeySize,
     /// A value is too long.
     ValueSize,
-    /// It changes too many members or fields.
+    /// The write changes too many members or fields.
     TooManyParts,
     /// The consistency level does not allow a condition: only one region would check it.
     Consistency,
@@ -468,7 +468,7 @@ pub enum WriteOp {
     Update(Box<KeyUpdate>),
     /// The effect of command batches. Since cluster version 8.
     LifeUpdate(Box<KeyUpdate>, Life, Vec<TrimRange>),
-    /// A database of a cache was flushed, or all of them: keys that were born before end when they arrive. Since cluster version 8.
+    /// Flushes one database of a cache, or all: older keys are deleted when they arrive from other regions. Since cluster version 8.
     Flush(Option<u8>),
 }
 
@@ -567,7 +567,7 @@ pub enum Denied {
     Condition(Option<Etag>),
     /// The key would have too many siblings, or too large ones. Read it, then write with the causal context.
     Siblings,
-    /// The region's element of the counter would overflow 64 bits.
+    /// The region's share of the counter would overflow 64 bits.
     CounterRange,
     /// Another write had the same idempotency key. Since cluster version 3.
     OtherWrite,

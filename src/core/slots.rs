@@ -23,7 +23,7 @@ impl Slot {
     }
 }
 
-/// What stands between the first `{` and the next `}`, unless that is empty.
+/// The hash tag: the bytes between the first `{` and the next `}`, unless there are none.
 fn tag(key: &[u8]) -> Option<&[u8]> {
     let rest = key.get(key.iter().position(|byte| *byte == b'{')? + 1..)?;
     let tag = rest.get(..rest.iter().position(|byte| *byte == b'}')?)?;

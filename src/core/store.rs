@@ -13,7 +13,7 @@ use crate::{PartitionId, codec};
 
 /// The format version of stored values, unless they have one of their own.
 const VERSION: u8 = 2;
-/// A stored value of up to so many bytes is encoded on the stack.
+/// A stored value of up to this many bytes is encoded on the stack.
 const SHORT_VALUE_BYTES: usize = 640;
 
 /// Kinds of data. The storage engine keeps each in its own column family (fjall calls it a keyspace; it is not a
@@ -29,10 +29,10 @@ pub enum ColumnFamily {
 }
 
 impl ColumnFamily {
-    /// All of them.
+    /// All column families.
     pub const ALL: [Self; 3] = [Self::Records, Self::Logs, Self::Meta];
 
-    /// The space with this number.
+    /// The column family with this number.
     pub fn of(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|space| *space as u8 == number)
     }
@@ -57,7 +57,7 @@ pub enum StoreError {
         /// What is unknown about it.
         cause: codec::CodingError,
     },
-    /// The system could not read it now. The data may be intact.
+    /// The system could not read the store now. The data may be intact.
     #[error("cannot read the store: {0}")]
     Unreadable(String),
 }
@@ -149,7 +149,7 @@ pub enum Order {
 }
 
 impl Order {
-    /// Ascending items in this order.
+    /// Iterates over ascending `items` in this order.
     pub fn arrange<T>(
         self,
         mut items: impl DoubleEndedIterator<Item = T>,
@@ -168,7 +168,7 @@ impl Order {
     }
 }
 
-/// Gets keys and values until it breaks.
+/// A visitor, which gets keys and values until it breaks.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>;
 
 /// Reads stored values.
@@ -196,7 +196,7 @@ pub trait Read {
     }
 }
 
-/// Visits what `base` scans, with changes on top. Both must have this order.
+/// Visits what `base` scans, with changes on top. Both must be sorted by `order`.
 pub fn overlay(
     order: Order,
     changes: impl Iterator<Item = (impl AsRef<[u8]>, Option<Bytes>)>,

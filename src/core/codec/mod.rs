@@ -36,7 +36,7 @@ pub enum CodingError {
         crate::CLUSTER_VERSION
     )]
     ClusterVersion {
-        /// Its cluster version.
+        /// The cluster version that the value needs.
         found: u16,
     },
     /// The bytes are not a valid value.
@@ -53,8 +53,8 @@ pub enum CodingError {
     Memory,
 }
 
-/// The most memory that decoding so many bytes may allocate, without the spare capacity of growing lists. Messages between nodes
-/// need about three times their length. Lists of tiny elements need more, but are short.
+/// The most memory that decoding this many bytes may allocate, without the spare capacity of growing lists. Messages between nodes need
+/// about three times their length. Lists of tiny elements need more, but are short.
 pub const fn memory_max(bytes: usize) -> usize {
     bytes.saturating_mul(4).saturating_add(16 << 20)
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{Duration, Eviction, Timestamp, Token};
 
-/// The part of a [`EvalRound`](super::EvalRound) for a cache. The default asks for nothing.
+/// The cache-related input of an [`EvalRound`](super::EvalRound). The default asks for nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EvictionWork {
     /// The time to live of a key that is created or overwritten without one.
@@ -17,12 +17,12 @@ pub struct EvictionWork {
     pub victims: Vec<Victim>,
 }
 
-/// A key that is to be evicted, unless it was made anew since it was chosen.
+/// A key to evict, unless it has been recreated since it was chosen.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Victim {
     /// The key.
     pub key: Bytes,
-    /// Its last birth at that time.
+    /// The key's latest birth when it was chosen.
     pub birth: Timestamp,
 }
 
@@ -32,19 +32,19 @@ pub enum WriteBudget {
     /// There is no limit.
     #[default]
     Unlimited,
-    /// When it has written so many bytes, further statements that need room are deferred.
+    /// After this many bytes, further statements that add data are deferred.
     Bytes(usize),
-    /// They are refused.
+    /// Statements that add data are refused.
     Full,
 }
 
-/// The part of an [`Evaluation`](super::Evaluation) for a cache.
+/// The cache-related output of an [`Evaluation`](super::Evaluation).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EvictionReport {
     /// The tokens of the keys that clients have used, if keys may be evicted.
     pub used: Vec<Token>,
     /// How many of the victims existed.
     pub evicted: u64,
-    /// About so many bytes have clients written.
+    /// Approximately how many bytes clients have written.
     pub written_bytes: usize,
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 pub enum Job {
     /// Reads a large key. Later loads have greater numbers.
     Load(u64),
-    /// Removes the parts that the round with this number has cut from a key. Meanwhile the key is locked, and nothing is merged.
+    /// Removes the elements that the round with this number has cut from a key. Meanwhile the key is locked, and nothing is merged.
     Removal(u64),
     /// Deletes the expired keys.
     Sweep,
@@ -18,17 +18,17 @@ pub enum Job {
 pub struct Jobs(pub BTreeSet<Job>);
 
 impl Jobs {
-    /// Whether this one is among them.
+    /// Whether `job` is unfinished.
     pub fn contains(&self, job: Job) -> bool {
         self.0.contains(&job)
     }
 
-    /// Whether any is a [`Job::Load`].
+    /// Whether a [`Job::Load`] is unfinished.
     pub fn has_load(&self) -> bool {
         self.0.iter().any(|job| matches!(job, Job::Load(_)))
     }
 
-    /// Whether any is a [`Job::Removal`].
+    /// Whether a [`Job::Removal`] is unfinished.
     pub fn has_removal(&self) -> bool {
         self.0.iter().any(|job| matches!(job, Job::Removal(_)))
     }

@@ -1,4 +1,4 @@
-//! Requests about the keys in a `redis` keyspace that are no commands, such as those of HTTP clients. Since cluster version 7.
+//! Typed requests for the evaluator, such as those of HTTP clients, as opposed to Redis commands. Since cluster version 7.
 
 use std::collections::BTreeMap;
 
@@ -28,9 +28,9 @@ pub struct KeyWrite {
     pub key: Bytes,
     /// What to do.
     pub op: WriteOp,
-    /// For a value: how long the key lives.
+    /// For a value: the key's time to live.
     pub ttl: Option<Duration>,
-    /// For a value: what the key must have.
+    /// For a value: the precondition of the write.
     pub condition: Option<Condition>,
 }
 
@@ -39,25 +39,25 @@ pub struct KeyWrite {
 pub enum KeyAnswer {
     /// What was read or listed.
     Data(Data),
-    /// It was written.
+    /// The write succeeded.
     Written {
         /// The ETag of a new value.
         etag: Option<Etag>,
         /// The new value of a counter.
         counter: Option<i128>,
     },
-    /// The counts for the numbers of databases, and the token to go on with, if there may be more.
+    /// The key counts by database, and the token to continue from if there may be more.
     Counted(BTreeMap<u8, KeyCount>, Option<Token>),
-    /// It had no effect.
+    /// The request had no effect.
     Failed(KeyError),
 }
 
 /// A number of keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyCount {
-    /// All of them.
+    /// All keys.
     pub keys: u64,
-    /// Those with a time to live.
+    /// The keys with a time to live.
     pub expiring: u64,
 }
 
@@ -68,13 +68,13 @@ pub enum KeyError {
     Denied(Denied),
     /// The key has this type, and the request needs another.
     WrongType(KeyType),
-    /// A string or a field is used as a counter, and is no 64-bit integer.
+    /// A string or a field is used as a counter, and is not a 64-bit integer.
     NoInteger,
     /// The leader's disk is nearly full.
     DiskFull,
-    /// It exceeds a limit. The text says which.
+    /// The request exceeds a limit. The text says which.
     TooLarge(String),
-    /// It has no meaning in such a keyspace.
+    /// The request has no meaning in this kind of keyspace.
     Invalid,
     /// The keyspace has reached its limit, and this policy finds nothing to evict.
     Full(Eviction),

@@ -1,7 +1,7 @@
 //! Command batches: commands whose effect depends on what is stored. Since cluster version 4.
 //!
-//! The leader of a partition has them evaluated one after another, and proposes what they change as one log entry. So the log does not
-//! depend on the commands, and this crate does not know them.
+//! The leader of a partition passes them to its evaluator one after another, and proposes what they change as one log entry. So the log
+//! does not depend on the commands, and this crate does not know them.
 
 mod eviction;
 mod jobs;
@@ -32,14 +32,13 @@ pub use reply::Reply;
 pub const COMMAND_MICROS_MAX: u64 = 40_000_000;
 /// The most bytes that a command, a transaction or a script may change. Its log entry must fit into a message.
 pub const EFFECTS_BYTES_MAX: usize = 12 << 20;
-/// All scripts of a command batch may run for so long.
+/// The time limit for all scripts of a command batch together.
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(20);
-/// Until a round has taken so long, the evaluator may begin it again without a statement that it has stopped.
+/// Within this time from its start, the evaluator may restart a round without a statement that it has aborted.
 pub const RESTART_TIME_MAX: Duration = Duration::from_secs(10);
 /// A node stops if its writer needs longer for one batch.
 pub const WRITER_TIME_MAX: Duration = Duration::from_secs(30);
-/// While a leader works on [`Task::Commands`], it has so much more time than their request allows. A large key takes
-/// seconds to load or write.
+/// The time that a leader may work on [`Task::Commands`] beyond the request's deadline. A large key takes seconds to load or write.
 pub const LEADER_GRACE: Duration = Duration::from_secs(28);
 
 // Neither a client's scripts nor a slow writer alone may make a region silent.
@@ -49,26 +48,26 @@ const _: () = {
     assert!(WRITER_TIME_MAX.as_micros() < command);
 };
 
-/// What the leader of a partition has evaluated.
+/// A request for the evaluator of a partition's leader.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Task {
     /// The first statements of a command batch, as many as fit into a round. They get [`TaskOutcome::Replies`].
     Commands {
         /// The command batch.
         batch: CommandBatch,
-        /// If it may wait: since when its client does. Those that have waited longest are served first.
+        /// For a blocking command: when its client began to wait. The longest waiter is served first.
         since: Option<Wall>,
-        /// What they mean for clients that cache keys.
+        /// How the effects are reported to clients that cache keys.
         hints: TrackingHints,
     },
-    /// All statements of a command batch together, as nodes ask up to cluster version 6. They get [`TaskOutcome::Resp`].
+    /// All statements of a command batch together, as nodes send them up to cluster version 6. They get [`TaskOutcome::Resp`].
     Legacy(CommandBatch),
-    /// It gets [`TaskOutcome::Key`].
+    /// A typed request. It gets [`TaskOutcome::Key`].
     Key(KeyRequest),
 }
 
 impl Task {
-    /// The commands of a client that does not wait.
+    /// A task for non-blocking commands.
     pub fn commands(batch: CommandBatch) -> Self {
         Self::Commands {
             batch,
@@ -81,7 +80,7 @@ impl Task {
 /// How the leader reports the effects of a command batch to clients that cache keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TrackingHints {
-    /// This client does not want to hear of them. The command batch is evaluated by itself, so that they are not mixed with others.
+    /// The client that wants no invalidations for these effects (`NOLOOP`). The batch gets a round of its own, to keep its effects apart.
     pub unless: Option<ClientId>,
     /// The command batch deletes all keys, so everything is invalidated.
     pub is_flush: bool,
@@ -90,9 +89,9 @@ pub struct TrackingHints {
 /// A connection of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClientId {
-    /// Its node.
+    /// The node that the client is connected to.
     pub node: NodeId,
-    /// Its number there.
+    /// The connection's number on that node.
     pub number: u64,
 }
 
@@ -103,9 +102,9 @@ pub struct CommandBatch {
     pub protocol: u8,
     /// What the client may do.
     pub access: Access,
-    /// Whether to wait if there is nothing to take.
+    /// Whether a blocking command may wait for data.
     pub may_wait: bool,
-    /// The statements, in order. Who may have to send them again keeps them, too.
+    /// The statements, in order. They are shared with the sender, which may have to retry.
     #[serde(with = "shared")]
     pub statements: Arc<[Statement]>,
 }
@@ -124,15 +123,15 @@ pub struct Statement {
 /// What a command batch may do.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Access {
-    /// Only keys that begin with this.
+    /// The batch may use only keys with this prefix.
     pub prefix: Option<Bytes>,
-    /// It may not read.
+    /// The batch may not read.
     pub is_write_only: bool,
-    /// It may not write.
+    /// The batch may not write.
     pub is_read_only: bool,
 }
 
-/// Statements are sent like a `Vec`.
+/// Encodes the shared statements like a `Vec`.
 mod shared {
     use std::sync::Arc;
 
@@ -169,13 +168,13 @@ impl CommandBatch {
 /// Command batches that are evaluated together.
 #[derive(Clone, PartialEq, Debug)]
 pub struct EvalRound {
-    /// The region.
+    /// The leader's region, or [`RegionId::ALL`] in a strong keyspace.
     pub region: RegionId,
     /// The command batches, in order.
     pub tasks: Vec<Task>,
     /// The cluster version of the partition.
     pub cluster_version: u16,
-    /// The time for all of them.
+    /// The time that all tasks of the round see.
     pub time: KeyTime,
     /// What other regions have changed since the last round of this partition. `None`: anything may have changed.
     pub changed: Option<Vec<RecordKey>>,
@@ -197,18 +196,18 @@ pub struct EvalRound {
     pub value_bytes_max: usize,
     /// A statement with larger effects is refused, in bytes. At most [`EFFECTS_BYTES_MAX`].
     pub effects_bytes_max: usize,
-    /// The limit of the keyspace, and what follows from it.
+    /// The write budget, the victims and the default time to live of a cache.
     pub cache: EvictionWork,
 }
 
-/// What the evaluator has done with a [`EvalRound`].
+/// What the evaluator has done with an [`EvalRound`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum RoundOutcome {
-    /// It has evaluated it.
+    /// The round was evaluated.
     Evaluated(Evaluation),
-    /// It has evaluated nothing. It needs the command batches again when the store has the effects of all earlier rounds.
+    /// Nothing was evaluated. The leader must resubmit the tasks once the store has the effects of all earlier rounds.
     Postponed,
-    /// The same, and it must forget what it remembers, because the clock was set back.
+    /// The clock was set back. The leader must resubmit the tasks, and make the evaluator drop its cache.
     Outdated,
 }
 
@@ -222,63 +221,63 @@ impl RoundOutcome {
     }
 }
 
-/// The result of a [`EvalRound`].
+/// The result of an [`EvalRound`].
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Evaluation {
-    /// For the first command batches, in order. The others were not evaluated.
+    /// The results of the first tasks, in order. The remaining tasks were not evaluated.
     pub results: Vec<Evaluated>,
     /// What the command batches change.
     pub writes: Vec<Write>,
-    /// The changed keys that have something to take, each with the number of its new elements, for command batches that wait.
+    /// The changed keys that can serve blocked clients, each with the number of its new elements.
     pub ready: Vec<(Bytes, usize)>,
     /// Messages for the subscribers of channels.
     pub published: Vec<(Bytes, Bytes)>,
-    /// The same for the channels of `SPUBLISH`.
+    /// Messages for the subscribers of shard channels (`SPUBLISH`).
     pub shard_published: Vec<(Bytes, Bytes)>,
     /// The jobs that are left for the next rounds.
     pub jobs: Jobs,
-    /// What the leader needs to keep the limit of the keyspace.
+    /// What the leader needs to enforce the size limit of a cache.
     pub cache: EvictionReport,
 }
 
 /// The result of a command batch.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Evaluated {
-    /// What its client gets.
+    /// The task is complete, with this outcome.
     Done(TaskOutcome),
-    /// The same, but it holds only when the [`Job::Removal`] of its round is finished.
+    /// The task will have this outcome once the [`Job::Removal`] of its round is finished.
     Removing(TaskOutcome),
-    /// It has had no effect, and must be evaluated again.
+    /// The task had no effect, and must be evaluated again.
     Deferred(Awaited),
-    /// There is nothing to take: ask again when one of these keys has something.
+    /// The task blocks until one of these keys has data.
     Waits(Vec<Bytes>, Wanted),
 }
 
-/// What a command batch waits for in a key. Those that want the same compete for it.
+/// What a blocked client waits for in a key. Clients that want the same thing compete for it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Wanted {
     /// An element of a list or sorted set.
     Element,
     /// An entry that is new to this consumer group.
     Group(Bytes),
-    /// New entries of a stream. Reading takes nothing, so all get them.
+    /// New entries of a stream. Reading does not consume them, so all waiters get them.
     Entries,
 }
 
-/// What the client of a command batch gets. The first two have the bytes of an `Option<Bytes>`.
+/// The outcome of a task. The first two variants are encoded like an `Option<Bytes>`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum TaskOutcome {
-    /// Send it again: it has waited for something to take or for a large key, or has done a part of its work.
+    /// Resend the batch: it has waited for data or for a large key, or has done only part of its work.
     SendAgain,
-    /// The replies to all its statements, in the client's protocol.
+    /// The replies to all statements, in the client's protocol.
     Resp(Bytes),
-    /// The replies to its first statements. The others were not done. Since cluster version 7.
+    /// The replies to the first statements. The others were not executed. Since cluster version 7.
     Replies(#[serde(with = "reply")] Vec<Reply>),
     /// The answer, and for each region the timestamp of the latest change that it may depend on or have made. Since cluster version 7.
     Key(Box<KeyAnswer>, BTreeMap<RegionId, Timestamp>),
 }
 
-/// Evaluates rounds. It may remember what it has read.
+/// Evaluates rounds. An implementation may cache what it has read.
 pub trait Evaluate {
     /// Evaluates a round on the applied state of a partition.
     fn evaluate(

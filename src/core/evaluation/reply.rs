@@ -9,36 +9,36 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub enum Reply {
     /// A status such as `OK`.
     Status(Bytes),
-    /// An error: a word that command batches know, and a text.
+    /// An error: a code such as `WRONGTYPE`, followed by a message.
     Error(Bytes),
     /// An integer.
     Integer(i64),
     /// A string.
     Bulk(Bytes),
-    /// Nothing, instead of a string.
+    /// A null in place of a string.
     Null,
-    /// Nothing, instead of an array.
+    /// A null in place of an array.
     NullArray,
     /// A list of replies.
     Array(Vec<Self>),
-    /// Pairs. Before version 3, an array with twice as many elements.
+    /// Key-value pairs. In RESP2, an array with twice as many elements.
     Map(Vec<(Self, Self)>),
-    /// A set. Before version 3, an array.
+    /// A set. In RESP2, an array.
     Set(Vec<Self>),
-    /// A number. Before version 3, a string.
+    /// A floating-point number. In RESP2, a string.
     Double(f64),
-    /// Before version 3, 1 or 0.
+    /// A boolean. In RESP2, 1 or 0.
     Boolean(bool),
-    /// The digits of an integer of any size. Before version 3, a string.
+    /// The digits of an integer of any size. In RESP2, a string.
     BigNumber(Bytes),
-    /// A text after the three letters of its format and a colon. Before version 3, a string without these.
+    /// A text, prefixed by a three-letter format and a colon. In RESP2, a string without the prefix.
     Verbatim(Bytes),
 }
 
 impl Reply {
     /// The length of the shortest reply.
     pub const SIZE_MIN: usize = 3;
-    /// No reply has more arrays within each other.
+    /// The maximum nesting depth of a reply.
     pub const DEPTH_MAX: usize = 1_024;
     /// `OK`.
     pub const OK: Self = Self::Status(Bytes::from_static(b"OK"));
@@ -52,7 +52,7 @@ impl Reply {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// A string, or nothing.
+    /// A bulk string, or [`Reply::Null`].
     pub fn bulk_or_null(value: Option<Bytes>) -> Self {
         value.map_or(Self::Null, Self::Bulk)
     }
@@ -62,12 +62,12 @@ impl Reply {
         Self::Array(values.into_iter().map(Self::Bulk).collect())
     }
 
-    /// Whether it is an error that begins with this word.
+    /// Whether this is an error with the given code.
     pub fn is_error(&self, code: &str) -> bool {
         matches!(self, Self::Error(text) if text.split(|byte| *byte == b' ').next() == Some(code.as_bytes()))
     }
 
-    /// About what it takes in a message. That may be far more than its memory, because its strings are shared.
+    /// The approximate encoded size, in bytes. It may far exceed the memory used, because strings are shared.
     pub fn size(&self) -> usize {
         let content = match self {
             Self::Status(text)

@@ -37,7 +37,7 @@ pub enum StoreOp {
     Apply(PartitionId, LogIndex, Vec<Entry>),
     /// Delete a partition's data.
     Clear(PartitionId),
-    /// Write a part of a snapshot.
+    /// Write a chunk of a snapshot.
     Install(PartitionId, Vec<SnapshotItem>),
     /// Sync everything up to here, then report it with [`Input::StoreSynced`](crate::node::Input::StoreSynced).
     Sync(SyncId),
@@ -110,7 +110,7 @@ impl Applied {
         }
     }
 
-    /// What the replication between regions needs of it.
+    /// The view that the replication between regions needs.
     pub(super) fn local(&self) -> Local<'_> {
         Local {
             state: &self.state,
@@ -286,7 +286,7 @@ impl Applier {
         !self.converting.is_empty()
     }
 
-    /// Gives about so many records head rows that an earlier release or a snapshot has written. The caller commits that.
+    /// Converts about this many plain rows, written by an earlier release or a snapshot, to head rows. The caller commits them.
     pub fn convert(&mut self, records: usize, store: &mut impl Store) -> Result<(), StoreError> {
         if let Some(partition) = self.converting.pop_first()
             && let Some(machine) = self.machines.get_mut(&partition)
@@ -348,8 +348,7 @@ pub struct SnapshotCursor {
     after: Option<Vec<u8>>,
 }
 
-/// Reads the next part of a snapshot: everything that a replica stores, except its Raft log. Returns no cursor with the
-/// last part.
+/// Reads the next chunk of a snapshot: everything that a replica stores, except its Raft log. Returns no cursor with the last chunk.
 pub fn snapshot_part(
     partition: PartitionId,
     partitions: u16,
@@ -369,8 +368,8 @@ pub fn snapshot_part(
             Some(after) => span.after(&after),
             None => span,
         };
-        // End a part only when another item follows. So the last part is never empty: it contains the state, which
-        // comes last, and arrives together with the start of the log.
+        // End a chunk only when another item follows. So the last chunk is never empty: it contains the state, which comes last, and
+        // arrives together with the start of the log.
         let (mut last, mut is_full) = (None, false);
         store.range(space, &span, &mut |name, value| {
             is_full = bytes >= bytes_max;

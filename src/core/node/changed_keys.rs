@@ -21,11 +21,11 @@ pub enum TrackingMessage {
     Changed(PartitionId, MessageNumber, Changed),
 }
 
-/// The place of a message among those of one leader for one subscriber.
+/// The sequence number of a message from one leader to one subscriber.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MessageNumber {
     pub(super) term: Term,
-    /// When the subscription began, in microseconds of the leader. One that had ended has missed changes.
+    /// When the subscription began, in microseconds of the leader's clock. A new value shows that changes were missed.
     pub(super) subscription: u64,
     pub(super) count: u64,
 }
@@ -33,7 +33,7 @@ pub struct MessageNumber {
 /// What has changed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Changed {
-    /// These stored keys. The client is named if it alone has changed them, and does not want to hear of that.
+    /// These stored keys. The client is named if it alone has changed them, and wants no invalidation (`NOLOOP`).
     Keys(Vec<Bytes>, Option<ClientId>),
     /// Perhaps all keys.
     All,

@@ -1,8 +1,8 @@
 //! The time of a region.
 //!
-//! A region goes by the median of its nodes' clocks. If that suddenly agrees with no other region, all clocks of the region are
-//! wrong, for example because their common time server is. Then the region goes on with the time that it had before. Regions tell
-//! each other their medians, never the time that they go by, so they cannot follow each other's errors.
+//! A region uses the median of its nodes' clocks. If that suddenly agrees with no other region, all clocks of the region are wrong, for
+//! example because their common time server is. Then the region goes on with the time that it had before. Regions tell each other their
+//! medians, never the time that they use, so they cannot follow each other's errors.
 //!
 //! Times are kept as offsets: a wall clock minus this node's monotonic clock, in microseconds.
 
@@ -21,9 +21,9 @@ const DELAY_MAX: Duration = Duration::from_secs(10);
 pub struct ClockDifferences {
     /// How far the clocks of nodes in this region are ahead of the median of all.
     pub nodes: BTreeMap<NodeId, i64>,
-    /// How far the clocks of this region are ahead of the time that it goes by.
+    /// How far the clocks of this region are ahead of its agreed time.
     pub own: Option<i64>,
-    /// How far the clocks of other regions are ahead of the time that this region goes by.
+    /// How far the clocks of other regions are ahead of this region's agreed time.
     pub others: BTreeMap<RegionId, i64>,
     /// How long changes of other regions must wait at most, because their timestamps are ahead of this region's time.
     pub waiting: BTreeMap<RegionId, i64>,
@@ -184,12 +184,12 @@ impl RegionClock {
         self.confirmed.is_some()
     }
 
-    /// The time that the region goes by, as an offset.
+    /// The region's agreed time, as an offset.
     pub(super) fn offset(&self) -> i128 {
         self.confirmed.unwrap_or(self.median)
     }
 
-    /// The time that the region goes by.
+    /// The region's agreed time.
     pub(super) fn region_time(&self, now: Time) -> Wall {
         wall_at(now, self.offset())
     }
@@ -204,8 +204,8 @@ impl RegionClock {
         wall_at(now, self.nodes.get(&node).copied().unwrap_or(0))
     }
 
-    /// Checks the clocks of all regions, every few seconds. Returns the differences if the operator does not know them yet. The
-    /// first time they may be a coincidence.
+    /// Checks the clocks of all regions, every few seconds. Returns the differences if the operator does not know them yet. They must show
+    /// in two checks in a row, because one may be a coincidence.
     pub(super) fn check(
         &mut self,
         waiting: BTreeMap<RegionId, i64>,

@@ -21,16 +21,16 @@ pub const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
 /// A node that has sent nothing for this long gets no requests, even if its connection is open: its process may be
 /// frozen. This is noticed at the next tick, early enough for a client that waits 0.6 s.
 const NODE_TIMEOUT: Duration = Duration::from_millis(450);
-/// The same for a node in another region.
+/// Replaces [`NODE_TIMEOUT`] for a node in another region.
 const FAR_NODE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node that has run for so many ticks uses the clocks of its region, even if it has heard from no other region.
+/// A node that has run for this many ticks uses the clocks of its region, even if it has heard from no other region.
 const CLOCK_UNKNOWN_TICKS: u64 = 30;
 
-/// The Raft logs of a keyspace with `partitions` have as many bytes together as so many others.
+/// All Raft logs of a keyspace with `partitions` together may be as large as this many full logs.
 const FULL_LOGS_MAX: u16 = 16;
-/// The least share of a partition, of Raft logs and of change logs, in bytes.
+/// The minimum share of a partition in the limits of Raft logs and change logs, in bytes.
 const LOG_SHARE_BYTES_MIN: u64 = 1 << 20;
-/// A partition of a cache keeps as many bytes of tombstones for a region that is away as it may have of keys, and at least so many.
+/// The minimum limit of the tombstones that a cache partition keeps for an absent region. Above it, the limit is its capacity.
 const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 
 /// The configuration of a node.
@@ -40,7 +40,7 @@ pub struct NodeConfig {
     pub layout: Layout,
     /// This node's disk.
     pub disk: DiskId,
-    /// This start of the node.
+    /// Identifies this run of the node's process.
     pub process: ProcessId,
     /// Timeouts and limits of Raft.
     pub consensus: Config,
@@ -51,8 +51,8 @@ pub struct NodeConfig {
     pub log_entries_max: u64,
     /// A Raft log with more bytes than this is compacted.
     pub log_bytes_max: u64,
-    /// New log entries wait while so many bytes of committed ones are not applied yet. Otherwise a follower that applies them
-    /// slowly would keep ever more of them.
+    /// New log entries wait while this many bytes of committed ones are not applied yet. Otherwise a follower that applies them slowly
+    /// would keep ever more of them.
     pub unapplied_bytes_max: u64,
     /// Partitions that had data which is not here: this node has lost it, or has seen a strong partition work elsewhere. They may only be
     /// copied from other replicas, never begin empty.
@@ -83,7 +83,7 @@ impl NodeConfig {
     }
 }
 
-/// A partition's part of a limit that up to `undivided` partitions of a keyspace have in full.
+/// A partition's share of a limit. Up to `undivided` partitions of a keyspace each get the full limit.
 fn share(bytes: u64, partition: PartitionId, undivided: u16) -> u64 {
     let count = partition.own_place().map_or(1, |(_, count)| count);
     let part = bytes / u64::from(count.div_ceil(undivided));
@@ -108,7 +108,7 @@ pub(super) struct Neighbour {
     pub(super) report: Option<Box<NodeReport>>,
 }
 
-/// See the module.
+/// The state of a node that its replicas may read.
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) config: NodeConfig,

@@ -1,4 +1,4 @@
-//! What happens to a node, and what it wants done.
+//! The inputs and outputs of a node.
 
 use std::collections::BTreeSet;
 
@@ -66,13 +66,13 @@ pub enum Input {
         partition: PartitionId,
         /// The node that fetches the snapshot.
         to: NodeId,
-        /// The number of the part.
+        /// The number of the chunk.
         part: u32,
         /// Stored values.
         items: Vec<SnapshotItem>,
         /// The last log entry that the snapshot contains.
         applied: u64,
-        /// Whether this is the last part.
+        /// Whether this is the last chunk.
         is_last: bool,
     },
     /// Free disk space has crossed a threshold.
@@ -106,28 +106,28 @@ pub enum Output {
     Send(NodeId, Message),
     /// Write to a partition's Raft log and sync it, in order, then report it with [`Input::LogSynced`].
     WriteLog(PartitionId, Persist),
-    /// Pass it to the writer, in order. It need not be ordered with writes to Raft logs.
+    /// Pass the operation to the writer, in order. It need not be ordered with writes to Raft logs.
     Store(StoreOp),
     /// Query the store. The number comes back with the answer.
     Query(u64, PartitionId, Query),
-    /// Evaluate a batch of command batches on what is applied. The number comes back with the result.
+    /// Evaluate a round on the applied state. The number comes back with the result.
     Evaluate(u64, PartitionId, Box<EvalRound>),
-    /// Read a part of a snapshot for this node: its number, and about how many bytes. Part 0 begins a new snapshot.
+    /// Read a chunk of a snapshot for this node: its number, and about how many bytes. Chunk 0 begins a new snapshot.
     ReadSnapshot(PartitionId, NodeId, (u32, usize)),
-    /// Pass on a message of a command batch to the subscribers of its channel.
+    /// Deliver a message that a command has published to the subscribers of its channel.
     Publish(Publication),
     /// Tell the clients that cache keys of this keyspace, before any later reply.
     Invalidate(KeyspaceId, Invalidation),
     /// Answer a client.
     Reply(RequestId, Outcome),
-    /// Log it for the operator.
+    /// Log a report for the operator.
     Report(Report),
 }
 
 /// Something that an operator should know.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Report {
-    /// A replica's data contradicts its Raft group. It no longer takes part.
+    /// A replica's data contradicts its Raft group. It no longer takes chunk.
     Diverged(PartitionId, String),
     /// A node has sent an impossible Raft message, which was ignored.
     InvalidMessage(PartitionId, NodeId, String),
@@ -141,8 +141,8 @@ pub enum Report {
     Recovered(PartitionId),
     /// A cache has given up a region that was away: another one, or this one, whose copy is emptied now.
     GivenUp(PartitionId, RegionId),
-    /// So many partitions had data in this region, and now no node of the region has it.
+    /// This many partitions had data in this region, and now no node of the region has it.
     Missing(usize),
-    /// So many partitions of this node have lost their quorum for good. Reported once a minute, and once when there are none left.
+    /// This many partitions of this node have lost their quorum for good. Reported once a minute, and once when there are none left.
     WithoutQuorum(usize),
 }

@@ -1,5 +1,5 @@
-//! Fencing: an attempt that its node has given up is never begun after anything that this node has sent to the partition since. Since
-//! cluster version 8.
+//! Fencing: once a node has abandoned an attempt, it never executes after a later request of that node to the same partition. Since cluster
+//! version 8.
 //!
 //! A request may reach the leader late and by several ways, so its node stamps it with a [`Fence`]:
 //!
@@ -32,7 +32,7 @@ pub struct Fence {
     generation: u64,
 }
 
-/// Why a leader has refused a fence: what it knows.
+/// A leader's refusal of a fence, with the term and the process that it knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Fenced {
     term: Term,
@@ -71,14 +71,14 @@ impl OwnFences {
         *fence
     }
 
-    /// An attempt may still be on its way, and nobody waits for it.
+    /// Fences off an attempt that may still be in flight, but that nobody waits for.
     pub(super) fn give_up(&mut self, partition: PartitionId) {
         self.of(partition).generation += 1;
     }
 
     pub(super) fn on_refused(&mut self, partition: PartitionId, fenced: Fenced) {
         let fence = self.of(partition);
-        // It is lower if the group was founded anew.
+        // The leader's term is lower if the group was bootstrapped again.
         fence.term = fenced.term;
         fence.replaces = fenced.process.filter(|known| *known != fence.process);
     }

@@ -13,7 +13,7 @@ use crate::{CacheOptions, Duration, Feature, KeyspaceId, NodeId, PartitionId, Re
 pub struct Layout {
     /// Rises with each change of the layout.
     pub epoch: u64,
-    /// The cluster's cluster version; see [`CLUSTER_VERSION`](crate::CLUSTER_VERSION) and [`NO_CLUSTER_VERSION`](crate::NO_CLUSTER_VERSION).
+    /// The cluster version; see [`CLUSTER_VERSION`](crate::CLUSTER_VERSION) and [`NO_CLUSTER_VERSION`](crate::NO_CLUSTER_VERSION).
     pub cluster_version: u16,
     /// This node.
     pub me: NodeId,
@@ -21,7 +21,7 @@ pub struct Layout {
     pub region: RegionId,
     /// All nodes and their regions.
     pub nodes: BTreeMap<NodeId, RegionId>,
-    /// The number of partitions in each HTTP keyspace that does not have its own.
+    /// The number of partitions in each direct keyspace that does not have its own.
     pub partitions: u16,
     /// The keyspaces.
     pub keyspaces: BTreeMap<KeyspaceId, Keyspace>,

@@ -8,9 +8,9 @@ use sterna_consensus::Term;
 
 use crate::{Duration, NodeId, PartitionId, Time};
 
-/// A claim ends so long after it was last made.
+/// A hint expires this long after its last renewal.
 const VALID_FOR: Duration = Duration::from_millis(700);
-/// Clients are sent to a leader that has led for so long. By then its own endpoint knows that, and does not send them back.
+/// Clients are sent to a leader that has led for this long. By then its own endpoint knows that, and does not send them back.
 const STEADY_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -27,12 +27,12 @@ impl LeaderHint {
     }
 }
 
-/// What the neighbours have said.
+/// The leaderships that the neighbours have announced.
 #[derive(Debug, Default)]
 pub(super) struct LeaderHints(BTreeMap<PartitionId, LeaderHint>);
 
 impl LeaderHints {
-    /// Notes a claim. Returns false if a later leader is known.
+    /// Records a hint. Returns false if a later leader is known.
     pub(super) fn add(
         &mut self,
         now: Time,
@@ -54,7 +54,7 @@ impl LeaderHints {
         true
     }
 
-    /// This node leads these partitions. What their former leaders have claimed must not count again when it steps down.
+    /// Drops expired hints, and those for the partitions that this node leads: they must not count again when it steps down.
     pub(super) fn forget_ended(&mut self, now: Time, led: &[(PartitionId, Term)]) {
         self.0.retain(|_, claim| claim.is_valid(now));
         for (partition, _) in led {

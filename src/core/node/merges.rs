@@ -25,7 +25,7 @@ pub(super) struct Merges {
 /// What became of a merge that was to be proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Proposal {
-    /// It is in the log.
+    /// The merge is in the log, at this index.
     At(LogIndex),
     Rejected,
     /// The partition's data must not change now.
@@ -51,7 +51,7 @@ impl Merges {
         is_accepted
     }
 
-    /// How many are proposed, and how many wait.
+    /// The numbers of proposed and of waiting merges.
     #[cfg(test)]
     pub(super) fn counts(&self) -> (usize, usize) {
         (self.proposed.len(), self.waiting.len())

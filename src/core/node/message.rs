@@ -82,24 +82,24 @@ pub enum Message {
     },
     /// The receiver's replica is no longer a member.
     Removed(PartitionId),
-    /// Requests a part of a snapshot.
+    /// Requests a chunk of a snapshot.
     FetchSnapshot {
         /// The partition.
         partition: PartitionId,
-        /// The number of the part, from 0.
+        /// The number of the chunk, from 0.
         part: u32,
     },
-    /// A part of a snapshot.
+    /// A chunk of a snapshot.
     Snapshot {
         /// The partition.
         partition: PartitionId,
-        /// The number of this part, from 0.
+        /// The number of this chunk, from 0.
         part: u32,
-        /// The last log entry that the snapshot contains. It identifies the snapshot: parts of two must not be mixed.
+        /// The last log entry that the snapshot contains. It identifies the snapshot: chunks of two must not be mixed.
         applied: u64,
         /// Stored values.
         items: Vec<SnapshotItem>,
-        /// With the last part: where the log continues.
+        /// With the last chunk: where the log continues.
         end: Option<LogStart>,
     },
     /// A client has published a message. Since cluster version 4.
@@ -144,7 +144,7 @@ pub struct Forward {
     pub request: Request,
 }
 
-/// What a node tells those that it greets.
+/// What a node reports after each [`Message::Hello`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The sender's process.
@@ -188,7 +188,7 @@ pub enum InquiryBody {
 pub struct VersionReport {
     /// The epoch of the node's topology.
     pub epoch: u64,
-    /// The cluster version of the cluster.
+    /// The cluster version.
     pub cluster_version: u16,
     /// The cluster version that the options in the node's topology need.
     pub topology_version: u16,
@@ -216,6 +216,6 @@ pub enum Answer {
     Timed(Outcome, WriteTimes),
     /// The leader has refused the request's fence. The request had no effect, so it can be retried. Since cluster version 8.
     Fenced(Fenced),
-    /// The request has found nothing to take, and will have no effect. Another answer follows when it is woken. Since cluster version 8.
+    /// The request is blocked, and will have no effect. Another answer follows when it is woken. Since cluster version 8.
     Waiting,
 }

@@ -77,7 +77,7 @@ pub const TICK: Duration = Duration::from_millis(100);
 /// How often a node sends [`Message::Hello`] to the others of its region, in ticks. As often as heartbeats, so that both share
 /// packets.
 const HELLO_TICKS: u64 = 2;
-/// The same to other regions, from a node that [only follows](Node::only_follows).
+/// The interval of [`Message::Hello`] to other regions, in ticks, on a node that [only follows](Node::only_follows).
 const FAR_HELLO_TICKS: u64 = 4;
 /// How often missing partitions are reported, in ticks.
 const MISSING_TICKS: u64 = 600;
@@ -103,7 +103,7 @@ pub struct Node {
     ticked_at: Time,
     /// When deadlines were last checked.
     retried_at: Time,
-    /// For so many ticks it has heard no majority of its region.
+    /// For how many ticks this node has not heard from a majority of its region.
     isolated_ticks: u64,
 }
 
@@ -530,7 +530,7 @@ impl Node {
                     .with_tracking(|tracking, node| tracking.on_message(from, *message, node));
             }
             Message::Leading(led) => self.on_claims(present.time, from, led),
-            // These are for [`Subscriptions`].
+            // The caller handles these, for example with `Subscriptions`.
             Message::Published(_)
             | Message::Subscribers(_)
             | Message::ClusterVersion(_)

@@ -40,7 +40,7 @@ impl Node {
         strong.all(|(_, replica)| replica.leader().is_some_and(|leader| leader != layout.me))
     }
 
-    /// Until a node has the report, it cannot repeat the writes that this process misses when it stops.
+    /// Sends `Hello` and the report. Without the report, the receiver cannot retry the writes that this process misses when it stops.
     fn greet(&mut self, now: Time, node: NodeId) {
         if self.context.config.layout.greets(node) {
             let hello = Output::Send(node, self.hello(now, node));
@@ -51,7 +51,7 @@ impl Node {
         }
     }
 
-    /// What follows a greeting, if the cluster has the cluster version.
+    /// The report that follows a `Hello`, if the cluster version allows it.
     fn report(&self, now: Time, to: NodeId) -> Option<Output> {
         let config = &self.context.config;
         if !Feature::NodeReports.is_in(config.layout.cluster_version) {
@@ -174,7 +174,7 @@ impl Node {
         }
     }
 
-    /// Notes a report. A strong partition may have no replicas but those of its sender's region, so all nodes remember that it has begun.
+    /// Records a report. All replicas of a strong partition may be in the sender's region, so every node remembers that it exists.
     pub(super) fn on_report(&mut self, from: NodeId, report: Box<NodeReport>) {
         let NodeConfig { layout, lost, .. } = &mut self.context.config;
         let Some(neighbour) = self.context.neighbours.get_mut(&from) else {

@@ -12,11 +12,11 @@ use crate::replicate::Moment;
 use crate::state::LiveSize;
 use crate::{Feature, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
-/// See [`View::is_isolated`]. Ticks count, and not time, so that a pause of this process is no isolation.
+/// The threshold of [`View::is_isolated`]. It counts ticks and not time, so that a pause of this process does not look like isolation.
 const ISOLATED_TICKS: u64 = 10;
 
 impl Node {
-    /// Whether it leads a partition. If not, the evaluator may forget the partition: the first batch of a term relies on nothing.
+    /// Whether this node leads a partition. If not, the evaluator may forget the partition: the first round of a term relies on nothing.
     pub fn leads(&self, partition: PartitionId) -> bool {
         self.replicas
             .get(&partition)
@@ -90,7 +90,7 @@ impl Node {
             }
             view.with_leader += usize::from(is_complete && is_counted(&replica));
             let mut members = layout.members(replica.partition()).iter();
-            // Until it is founded, a strong partition needs all regions.
+            // Until it is bootstrapped, a strong partition needs all regions.
             let is_strong = layout.is_strong(replica.partition().keyspace)
                 && (replica.raft().is_none() || members.any(|node| !layout.is_near(*node)));
             view.strong_unavailable +=
@@ -114,7 +114,7 @@ impl Node {
                     seen.complete_until.insert(replica.partition(), until);
                 }
                 if let Some(origin) = state.origin {
-                    // Without a status: all regions had the changes that were trimmed from the log.
+                    // Without a status: all regions had the changes that were truncated from the log.
                     let trimmed = state.logs.get(&origin).map_or(0, |log| log.start);
                     let has = replicator
                         .status(region)

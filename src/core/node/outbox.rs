@@ -8,7 +8,6 @@ use crate::{NodeId, PartitionId};
 
 type Messages = Vec<(PartitionId, Message)>;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     full: Vec<(NodeId, Messages)>,
@@ -17,7 +16,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// A batch of `bytes_full` gets no further messages.
+    /// Adds a message. A batch that has reached `bytes_full` gets no further ones.
     pub(super) fn push(
         &mut self,
         to: NodeId,
@@ -43,7 +42,7 @@ impl Outbox {
     }
 }
 
-/// The size of the commands in a message, which make up the most of it.
+/// The size of the commands in a message, which make up most of it.
 fn size(message: &Message) -> usize {
     let command = |entry: &Entry| match &entry.payload {
         Payload::Command(command) => command.len(),

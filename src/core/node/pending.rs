@@ -21,7 +21,7 @@ pub(super) enum ReplyTo {
     Client(RequestId),
     /// The node that has forwarded the request, and the request's number there.
     Node(NodeId, u64),
-    /// A request that waits for other regions; see `region_waits.rs`.
+    /// A request that waits for other regions; see `replica/regions/waits.rs`.
     IncomingWait(PartitionId, u64),
 }
 
@@ -30,19 +30,19 @@ pub(super) enum ReplyTo {
 pub(super) struct Pending {
     pub(super) reply_to: ReplyTo,
     pub(super) request: Request,
-    /// When it reached this node.
+    /// When the request reached this node.
     pub(super) arrived: Time,
     pub(super) deadline: Time,
-    /// The region that has to carry it out. For a strong keyspace it is always this node's, wherever the leader is.
+    /// The region that has to execute the request. For a strong keyspace it is always this node's, wherever the leader is.
     pub(super) region: RegionId,
-    /// Whether this node may forward it. If not, it answers who leads.
+    /// Whether this node may forward the request. If not, it replies with the leader.
     pub(super) may_forward: bool,
-    /// From the node of its client.
+    /// The fence that the client's node has stamped on the request.
     pub(super) fence: Option<Fence>,
 }
 
 impl Pending {
-    /// `life` lasts from its arrival to its deadline.
+    /// Creates a request. `lifetime` runs from its arrival to its deadline.
     pub(super) fn new(
         reply_to: ReplyTo,
         request: Request,
@@ -85,7 +85,7 @@ impl Pending {
         }
     }
 
-    /// What its command batch means for clients that cache keys.
+    /// How the request's effects are reported to clients that cache keys.
     pub(super) fn cache_hints(&self) -> TrackingHints {
         if let Operation::Task(_, task) = &self.request.operation
             && let Task::Commands { hints, .. } = **task
@@ -95,29 +95,29 @@ impl Pending {
         TrackingHints::default()
     }
 
-    /// Whether it may have an effect.
+    /// Whether the request may have an effect.
     pub(super) fn is_write(&self) -> bool {
         self.request.operation.may_write()
     }
 
-    /// Its deadline as long as a leader has it.
+    /// The deadline, extended by the grace period that a leader has.
     pub(super) fn deadline_at_leader(&self) -> Time {
         self.deadline.after(self.request.operation.grace())
     }
 
-    /// Whether its client may have given it up by itself, while this process was paused. Then no fence was raised, so it must not begin.
+    /// Whether the client may have timed out while this process was paused. No fence was raised then, so the request must not start.
     pub(super) fn is_abandoned(&self, now: Time) -> bool {
         now > self.deadline
             && matches!(self.reply_to, ReplyTo::Client(_))
             && now.since(self.deadline_at_leader()) > PAUSED_AFTER
     }
 
-    /// Nobody knows whether it had an effect.
+    /// Replies that the outcome is unknown.
     pub(super) fn reply_unknown(self, outputs: &mut Vec<Output>) {
         self.reply(Outcome::Unknown, outputs);
     }
 
-    /// Tells the node that has forwarded it that it only waits. So its client need not hear of it if this node fails.
+    /// Tells the forwarding node that the request is blocked. If this node fails, the request can then be retried without an error.
     pub(super) fn announce_waiting(&self, outputs: &mut Vec<Output>) {
         if let (ReplyTo::Node(node, id), Some(_)) = (self.reply_to, self.fence) {
             let answer = Box::new(Answer::Waiting);
@@ -125,7 +125,7 @@ impl Pending {
         }
     }
 
-    /// Has its idempotency key remembered at least until then.
+    /// Extends the life of the request's idempotency key to at least `until`.
     pub(super) fn remember_until(&mut self, until: Wall) {
         if let Operation::Write(write) | Operation::WriteWithTtl(write, _) =
             &mut self.request.operation
@@ -135,8 +135,8 @@ impl Pending {
         }
     }
 
-    /// Its write, for a log entry with this clock. It is later than what its session has seen, unless that is more than `max_offset`
-    /// ahead: a clock error must not spread, and the partition's own timestamps rise anyway.
+    /// The request's write, for a log entry with this clock. It is later than what its session has seen, unless that is more than
+    /// `max_offset` ahead: a clock error must not spread, and the partition's own timestamps rise anyway.
     pub(super) fn write(&self, clock: Timestamp, max_offset: Duration) -> Option<Write> {
         let mut write = self.request.operation.write()?.clone();
         let seen = self.request.session.0.values().map(|seen| seen.timestamp);
@@ -175,7 +175,7 @@ impl Pending {
         self.send(Answer::Done(outcome), outputs);
     }
 
-    /// Its stages, if it is a client's write, and is answered now, after a log entry with these times.
+    /// The stage times of a client's write that is answered now, given the times of its log entry.
     pub(super) fn times(&self, entry: Option<EntryTimes>, now: Time) -> Option<WriteTimes> {
         let entry = entry.filter(|_| self.is_write() && self.request.keyspace != METADATA)?;
         Some(entry.of_write(self.arrived, now))
@@ -185,12 +185,12 @@ impl Pending {
         self.reply(Outcome::Unavailable(reason), outputs);
     }
 
-    /// Whether another region was asked because changes of it have not arrived here.
+    /// Whether the request was redirected to another region, because changes from there have not arrived here.
     pub(super) fn asks_another_region(&self, own: RegionId) -> bool {
         self.region != own && self.request.region.is_none()
     }
 
-    /// Nobody has answered in time.
+    /// Fails a request that nobody has answered in time.
     pub(super) fn time_out(self, own: RegionId, outputs: &mut Vec<Output>) {
         if self.asks_another_region(own) {
             self.reply(Outcome::NotYet, outputs);

@@ -13,10 +13,10 @@ use crate::glob;
 use crate::node::layout::Layout;
 use crate::{Feature, KeyspaceId, NodeId};
 
-/// Nodes tell each other about so many bytes of names in one message.
+/// The approximate size limit of the topic names in one update, in bytes.
 const UPDATE_BYTES_FULL: usize = 32 << 10;
 
-/// The channels of notifications begin with these: those that name a key, and those that name an event.
+/// The channel prefixes of keyspace notifications and of keyevent notifications.
 const NOTIFICATIONS: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 
 /// What a client subscribes to.
@@ -24,7 +24,7 @@ const NOTIFICATIONS: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 pub struct Topic {
     /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// Whether it is a channel.
+    /// Whether the name is a channel, a pattern or a shard channel.
     pub kind: TopicKind,
     /// The channel, or the pattern.
     pub name: Bytes,
@@ -59,7 +59,7 @@ pub struct Publication {
 pub struct Subscriptions {
     me: NodeId,
     counts: BTreeMap<Topic, BTreeMap<NodeId, u32>>,
-    /// The nodes to which a connection is open, and the topics whose numbers here have changed since they were told.
+    /// For each connected node, the topics whose local subscriber counts it has not been sent yet.
     untold: BTreeMap<NodeId, BTreeSet<Topic>>,
 }
 
@@ -75,7 +75,7 @@ pub struct Audience {
 }
 
 impl Publication {
-    /// If it has the form of a notification: the key that it is about.
+    /// The key that the message is about, if it has the form of a keyspace notification.
     pub fn notified_key(&self) -> Option<&[u8]> {
         let [by_key, by_event] = NOTIFICATIONS.map(|start| self.channel.strip_prefix(start));
         if self.is_sharded {
@@ -121,7 +121,7 @@ impl Subscriptions {
         }
     }
 
-    /// Sets the number of this node's subscribers.
+    /// Sets the number of this node's subscribers to a topic.
     pub fn set_own(&mut self, topic: Topic, count: u32) {
         for topics in self.untold.values_mut() {
             topics.insert(topic.clone());
@@ -129,7 +129,7 @@ impl Subscriptions {
         self.set(topic, self.me, count);
     }
 
-    /// The connection to a node is open. It knows nothing yet.
+    /// Queues all local subscriber counts for a newly connected node.
     pub fn on_connected(&mut self, peer: NodeId) {
         let own = self.counts.iter();
         let own = own.filter(|(_, nodes)| nodes.contains_key(&self.me));
@@ -137,7 +137,7 @@ impl Subscriptions {
         self.untold.insert(peer, topics);
     }
 
-    /// The connection to a node is closed. It will tell everything again.
+    /// Forgets the subscribers of a disconnected node. It sends them again when it reconnects.
     pub fn on_disconnected(&mut self, peer: NodeId) {
         self.untold.remove(&peer);
         self.counts.retain(|_, nodes| {
@@ -146,7 +146,7 @@ impl Subscriptions {
         });
     }
 
-    /// Another node has told the numbers of its subscribers.
+    /// Records the subscriber counts of another node.
     pub fn on_counts(&mut self, from: NodeId, counts: Vec<(Topic, u32)>) {
         for (topic, count) in counts {
             self.set(topic, from, count);
@@ -164,7 +164,7 @@ impl Subscriptions {
         }
     }
 
-    /// The nodes that have to be told something.
+    /// The nodes for which updates are queued.
     pub fn uninformed(&self, layout: &Layout) -> Vec<NodeId> {
         let peers = self.untold.iter();
         let peers = peers.filter(|(_, topics)| {
@@ -173,7 +173,7 @@ impl Subscriptions {
         peers.map(|(peer, _)| *peer).collect()
     }
 
-    /// What a node has to be told next. `None` if it knows everything.
+    /// Takes the next update for a node. `None` if it is up to date.
     pub fn next_counts(&mut self, peer: NodeId) -> Option<Vec<(Topic, u32)>> {
         let topics = self.untold.get_mut(&peer)?;
         let mut counts = Vec::new();
@@ -191,7 +191,7 @@ impl Subscriptions {
         (!counts.is_empty()).then_some(counts)
     }
 
-    /// A node could not be told this now.
+    /// Queues an update again that could not be sent.
     pub fn on_unsent(&mut self, peer: NodeId, counts: Vec<(Topic, u32)>) {
         if let Some(topics) = self.untold.get_mut(&peer) {
             topics.extend(counts.into_iter().map(|(topic, _)| topic));

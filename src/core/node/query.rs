@@ -33,11 +33,11 @@ pub enum Query {
     Compare(DigestRequest),
     /// Expired values that take space.
     Expired(ExpiredQuery),
-    /// Redis keys that could be evicted.
+    /// Keys that could be evicted.
     Candidates(CandidatesQuery),
-    /// Redis keys that expire, in order.
+    /// Keys that expire, in order.
     Deadlines {
-        /// When they do.
+        /// The range of deadlines.
         between: RangeInclusive<Wall>,
         /// Begin after this one.
         after: Option<Deadline>,
@@ -74,9 +74,9 @@ pub enum QueryAnswer {
     Compare(DigestResponse),
     /// Expired values.
     Expired(ExpiredPage),
-    /// Redis keys that could be evicted.
+    /// Keys that could be evicted.
     Candidates(CandidatesPage),
-    /// Redis keys that expire.
+    /// Keys that expire.
     Deadlines(Vec<Deadline>),
     /// The store cannot be read.
     Failed(StoreError),

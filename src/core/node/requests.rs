@@ -13,24 +13,23 @@ use crate::{Duration, Feature, NodeId, RegionId, Time};
 /// How long after its deadline a forwarded request may still be answered.
 const ANSWER_GRACE: Duration = Duration::from_millis(500);
 
-/// A request that another node has got.
+/// A request that was forwarded to another node.
 #[derive(Debug)]
 pub(super) struct Forwarded {
     to: NodeId,
-    /// The only process of that node that takes it, if it names one.
+    /// The only process of that node that may accept the request, if one is named.
     process: Option<ProcessId>,
     pub(super) at: Time,
-    /// It only waits to be woken, and has no effect.
+    /// Whether the request is blocked, and so has no effect.
     pub(super) is_waiting: bool,
     pub(super) pending: Pending,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Requests {
     last_id: u64,
     forwarded: BTreeMap<u64, Forwarded>,
-    /// They wait until a leader is known.
+    /// The requests that wait until a leader is known.
     parked: Vec<Pending>,
     /// The highest number of a request that each node has forwarded to this one.
     last_received: BTreeMap<NodeId, u64>,
@@ -87,7 +86,7 @@ impl Requests {
                 request: Box::new(request),
             }
         };
-        // Below cluster version 8 nobody says so. Without this guess, each client that waits would get an error when its leader restarts.
+        // Below cluster version 8, leaders do not report blocked requests. Without this guess, a leader's restart would fail them all.
         let is_waiting =
             !has_fences && pending.request.operation.may_wait() && !pending.cache_hints().is_flush;
         self.forwarded.insert(
@@ -103,13 +102,13 @@ impl Requests {
         Output::Send(to, message)
     }
 
-    /// Another one of `choices` for each request.
+    /// Picks one of `choices`, round-robin.
     pub(super) fn alternate(&self, choices: &[NodeId]) -> Option<NodeId> {
         let next = usize::try_from(self.last_id).unwrap_or(0) % choices.len().max(1);
         choices.get(next).copied()
     }
 
-    /// A forwarded request has found nothing to take.
+    /// Marks a forwarded request as blocked.
     pub(super) fn on_waiting(&mut self, id: u64) -> Option<&Pending> {
         let forwarded = self.forwarded.get_mut(&id)?;
         forwarded.is_waiting = true;

@@ -40,7 +40,7 @@ impl Node {
         );
         let mut pending = Pending::new(reply_to, forward.request, present.time..deadline, region);
         (pending.may_forward, pending.fence) = (forward.may_forward, forward.fence);
-        // When the sender hears that an earlier process has ended without it, it sends the request elsewhere.
+        // The request is for an earlier process. Its sender retries it elsewhere when it learns that this process has ended.
         if forward
             .process
             .is_some_and(|meant| meant != self.context.config.process)
@@ -265,7 +265,7 @@ impl Node {
         partition: PartitionId,
         mut pending: Pending,
     ) {
-        // It is for the Raft group of this region.
+        // A fence holds only for the Raft group of this region.
         pending.fence = None;
         let replicas = self
             .context
@@ -351,7 +351,7 @@ impl Node {
         let partition = self.context.config.layout.partition_of(&pending.request);
         let group = (pending.region, partition);
         match answer {
-            // A relay has given it up.
+            // A relay has abandoned the request.
             Answer::Done(Outcome::Unknown) => self.give_up(pending),
             Answer::Fenced(fenced) => self.on_fenced(present, pending, fenced),
             Answer::Waiting => {}
@@ -427,7 +427,7 @@ impl Node {
         None
     }
 
-    /// A write may still be on its way to a leader.
+    /// Answers a write as unknown, and fences it off: it may still be on its way to a leader.
     fn give_up(&mut self, pending: Pending) {
         if let ReplyTo::Client(_) = pending.reply_to {
             let partition = self.context.config.layout.partition_of(&pending.request);

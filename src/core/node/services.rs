@@ -1,4 +1,4 @@
-//! What a node does for its replicas: it numbers, stamps, counts and limits what they do together, and collects what they want done.
+//! What the replicas of a node share: its outputs, its hybrid logical clock, counters and rate limits.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +19,12 @@ use crate::node::view::View;
 use crate::request::Outcome;
 use crate::{Duration, Feature, NodeId, PartitionId, Time, Timestamp};
 
-/// The most partitions whose members a node changes at the same time, in its region. Strong ones have as many places of their own,
-/// because they may take much longer.
+/// The most regional partitions whose members a node changes at once. Strong ones count separately, because they may take much longer.
 const MOVES_MAX: usize = 4;
-/// A part of a snapshot is requested this long before the limit for copies allows it, because ticks are not precise.
+/// A chunk of a snapshot is requested this long before the limit for copies allows it, because ticks are not precise.
 const AHEAD_MAX: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The state of a node that its replicas may change.
 #[derive(Debug)]
 pub(super) struct Services {
     pub(super) outputs: Vec<Output>,
@@ -40,7 +39,7 @@ pub(super) struct Services {
     pub(super) unacknowledged: usize,
     /// Bytes of log entries that are being applied. What was applied is subtracted at each tick.
     pub(super) unapplied: u64,
-    /// Parts of snapshots that were requested from other regions, and have not arrived. Counted anew at each tick.
+    /// Chunks of snapshots that were requested from other regions, and have not arrived. Counted anew at each tick.
     pub(super) far_parts: usize,
     hlc: Hlc,
     /// The number of the last query or sync.
@@ -50,7 +49,7 @@ pub(super) struct Services {
     /// How many leaderships may still be transferred to preferred leaders in this tick. Only a few, because writes to a
     /// partition wait during its transfer.
     transfers_left: usize,
-    /// What this node has copied from others takes until then, at the limit for copies.
+    /// The time until which the bytes copied so far use up the rate limit.
     copied_until: Time,
 }
 
@@ -169,7 +168,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Answers a write. The node of its client counts its stages, if that can be told.
+    /// Answers a write. The client's node records the stage times, if the cluster version allows sending them.
     pub(super) fn reply_timed(&mut self, pending: Pending, outcome: Outcome, times: WriteTimes) {
         let may_tell = Feature::StageTimes.is_in(self.context.config.layout.cluster_version);
         if may_tell && matches!(pending.reply_to, ReplyTo::Node(..)) {

@@ -16,7 +16,7 @@ use crate::{NodeId, PartitionId, RegionId};
 pub struct SettledReport {
     /// The epoch of the layout that the node uses.
     pub epoch: u64,
-    /// Those that it has led since it uses the layout.
+    /// The settled partitions among those that the node has led under this layout.
     pub partitions: BTreeSet<PartitionId>,
 }
 

@@ -11,23 +11,23 @@ use crate::{Duration, Time};
 /// A step in the life of a write. Each begins where the one before ends, except that a forwarded write waits at both nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
-    /// For the event loop, a leader, the next round of writes, or the evaluator.
+    /// Waiting for the event loop, a leader, the next group commit, or the evaluator.
     Waiting,
-    /// To the leader and back.
+    /// The trip to the leader and back.
     Forwarding,
-    /// The evaluator runs its group of command batches.
+    /// The evaluator runs the write's round.
     Evaluating,
-    /// Until the leader has it on its own disk.
+    /// Until the leader has the write on its own disk.
     Syncing,
-    /// Until a majority has it on disk.
+    /// Until a majority has the write on disk.
     Committing,
     /// Until the leader answers.
     Applying,
     /// Until the leader sends the change to another region.
     Sending,
-    /// Until it arrives there.
+    /// Until the change arrives in the other region.
     Crossing,
-    /// Until that region has committed and applied it.
+    /// Until the other region has committed and applied the change.
     Merging,
 }
 
@@ -60,7 +60,7 @@ impl Stage {
         }
     }
 
-    /// Whether the client waits for it.
+    /// Whether the client waits for this stage.
     pub fn is_before_reply(self) -> bool {
         !matches!(self, Self::Sending | Self::Crossing | Self::Merging)
     }
@@ -71,9 +71,9 @@ impl Stage {
 pub struct StageHistogram {
     /// The number of writes.
     pub count: u64,
-    /// Their times together.
+    /// The total time of all writes.
     pub micros: u64,
-    /// For each of [`Self::BOUNDS_MICROS`], the writes that took at most so long, and longer than the bound before.
+    /// For each of [`Self::BOUNDS_MICROS`], the writes that took at most this long, and longer than the bound before.
     pub buckets: [u64; Self::BOUNDS_MICROS.len()],
 }
 
@@ -95,13 +95,13 @@ impl Stages {
         Stage::ALL.into_iter().zip(&self.0)
     }
 
-    /// So many writes have each spent this time in a stage.
+    /// Records that `count` writes have each spent this time in a stage.
     pub fn record(&mut self, stage: Stage, took: Duration, count: u64) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.record_micros(stage, micros, count);
     }
 
-    /// A write was answered.
+    /// Records the stages of an answered write.
     pub(super) fn record_write(&mut self, times: WriteTimes) {
         for (stage, micros) in Stage::ALL.into_iter().zip(times.0) {
             self.record_micros(stage, micros, 1);

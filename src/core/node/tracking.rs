@@ -1,6 +1,6 @@
 //! Tells the nodes whose clients cache keys which keys have changed. Since cluster version 7.
 //!
-//! Such a node subscribes to a keyspace at all nodes that could lead it, again and again. The leader of each partition sends it numbered
+//! Such a node subscribes to a keyspace at all nodes that could lead it, periodically. The leader of each partition sends it numbered
 //! messages: the keys that commands or other regions have changed, those that have expired, and empty ones as heartbeats. Nothing is sent
 //! again. After a gap, a new leader or a silence, the subscriber invalidates everything.
 
@@ -14,13 +14,13 @@ use crate::node::layout::Layout;
 use crate::node::message::Message;
 use crate::{Duration, Feature, KeyspaceId, NodeId, PartitionId, Time};
 
-/// How often a node subscribes.
+/// How often a node renews its subscriptions.
 const RENEW_EVERY: Duration = Duration::from_millis(500);
-/// A subscription ends so long after it was renewed.
+/// A subscription ends this long after it was renewed.
 const SUBSCRIBED_FOR: Duration = Duration::from_secs(5);
-/// A leader sends a message at least so often.
+/// A leader sends a message at least this often.
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(200);
-/// After so long without a message, a subscriber no longer trusts what its clients have cached.
+/// After this long without a message, a subscriber no longer trusts what its clients have cached.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// A node that has subscribed here.
@@ -47,7 +47,6 @@ pub(super) struct Surroundings<'a> {
     pub(super) outputs: &'a mut Vec<Output>,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Tracking {
     /// The keyspaces whose keys this node's clients cache.

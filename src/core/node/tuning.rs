@@ -4,7 +4,6 @@ use crate::evaluation::EFFECTS_BYTES_MAX;
 use crate::node::layout::Layout;
 use crate::{Duration, Limits, PartitionId};
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct GroupTuning {
     /// The election timeout, as a multiple of the configured one.
@@ -14,17 +13,17 @@ pub(super) struct GroupTuning {
     /// The Raft messages for one node travel together until they have this size. A heartbeat counts only when all of them have
     /// arrived, and the network refuses what is longer than 20 MiB.
     pub(super) frame_bytes_full: usize,
-    /// The limit of the bytes in flight to a follower is divided among the partitions of a keyspace, but among no more than these.
+    /// The limit of the bytes in flight to a follower is divided among the partitions of a keyspace, but among at most this many.
     pub(super) sharing_max: u16,
     /// The most bytes that a command batch may change.
     pub(super) effects_bytes_max: usize,
-    /// A round of command batches with so many statements gets no further ones.
+    /// An evaluation round with this many statements gets no further command batches.
     pub(super) round_statements_full: usize,
-    /// The most rounds of command batches that are not answered yet.
+    /// The most unanswered evaluation rounds.
     pub(super) running_max: usize,
-    /// The size of a part of a snapshot. Each takes a round trip.
+    /// The size of a chunk of a snapshot. Each takes a round trip.
     pub(super) part_bytes: usize,
-    /// If a part of a snapshot does not arrive for this long, the replica starts again.
+    /// If a chunk of a snapshot does not arrive for this long, the replica starts again.
     pub(super) part_timeout: Duration,
 }
 

@@ -13,7 +13,7 @@ pub struct View {
     pub partitions: usize,
     /// Partitions that have a leader and a complete replica here.
     pub with_leader: usize,
-    /// Strong partitions among the others, if they depend on other regions.
+    /// Strong partitions that lack a leader or a complete replica here, and depend on other regions.
     pub strong_unavailable: usize,
     /// Nodes that should greet this one, and do not: of its region, and of all regions if the cluster has a strong keyspace.
     pub silent: BTreeSet<NodeId>,

@@ -1,5 +1,5 @@
-//! Writes are proposed in rounds: while one round is being committed, new writes wait for the next. The busier a node is, the more
-//! writes share log entries, messages and syncs.
+//! Group commit across partitions: while one group of writes is being committed, new writes wait for the next. The busier a node is, the
+//! more writes share log entries, messages and syncs.
 //!
 //! A strong partition takes part until its leader's own disk has the writes, so that the others do not wait for other regions.
 
@@ -7,16 +7,15 @@ use std::collections::BTreeSet;
 
 use crate::{Duration, PartitionId, Time};
 
-/// After this time the next round begins anyway, because a partition may have lost its quorum.
+/// After this time the next group begins anyway, because a partition may have lost its quorum.
 const ROUND_MAX: Duration = Duration::from_millis(10);
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct WriteRounds {
     started_at: Time,
-    /// Partitions whose writes of this round are not committed yet.
+    /// Partitions whose writes in the current group are not committed yet.
     uncommitted: BTreeSet<PartitionId>,
-    /// Partitions with writes for the next round.
+    /// Partitions with writes for the next group.
     waiting: BTreeSet<PartitionId>,
 }
 
@@ -29,7 +28,7 @@ impl WriteRounds {
         }
     }
 
-    /// Begins the next round if this one is over. Returns the partitions that have waited for it, or `None` if it is not.
+    /// Starts the next group commit, and returns the partitions that have waited for it. `None` if the current one is not over.
     pub(super) fn begin(
         &mut self,
         now: Time,
@@ -44,12 +43,12 @@ impl WriteRounds {
         })
     }
 
-    /// A partition has proposed writes in this round.
+    /// A partition has proposed writes in the current group.
     pub(super) fn on_proposed(&mut self, partition: PartitionId) {
         self.uncommitted.insert(partition);
     }
 
-    /// A partition has writes for the next round.
+    /// A partition has writes for the next group.
     pub(super) fn wait(&mut self, partition: PartitionId) {
         self.waiting.insert(partition);
     }

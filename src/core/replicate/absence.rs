@@ -1,7 +1,7 @@
 //! Bounds what a cache keeps for regions that are away. Since cluster version 8.
 //!
-//! When tombstones take too much room, the others *give up* such a region: they end its incarnation, and collect once without it. When
-//! it learns of that, it empties its copy, and is filled like a new region.
+//! When tombstones take too much space, the other regions *give up* such a region: they end its incarnation, and collect once without it.
+//! When it learns of that, it empties its copy, and is filled like a new region.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use crate::{Duration, Feature, RegionId};
 
 use super::{Effect, Moment, RegionMessage, Replicator};
 
-/// No region is given up that was heard within this time.
+/// A region must be silent for this long before it is given up.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
 
 impl Replicator {
-    /// The limit of tombstones, if the partition may forget.
+    /// The size limit of tombstones, if the partition is a cache that may evict any key.
     fn garbage_bytes_max(&self, state: &State) -> Option<u64> {
         let limit = self.settings.garbage_bytes_max;
         limit.filter(|_| Feature::Floors.is_in(state.cluster_version))
@@ -24,7 +24,7 @@ impl Replicator {
         state.cache.was_cache || self.garbage_bytes_max(state).is_some()
     }
 
-    /// Gives up the regions that are away, if that is due. Of the others, only the first does.
+    /// Gives up the silent regions once tombstones exceed their limit. Only the reachable region with the lowest id does this.
     pub(super) fn give_up_regions(
         &mut self,
         moment: Moment,
@@ -32,7 +32,7 @@ impl Replicator {
         effects: &mut Vec<Effect>,
     ) {
         let known = &state.coverage.incarnations;
-        // It has begun anew.
+        // Forget the regions that have started a new incarnation since.
         self.given_up
             .retain(|region, ended| known.get(region) <= Some(ended));
         let is_full = self
@@ -69,7 +69,7 @@ impl Replicator {
         ended.is_some() && ended == state.coverage.incarnations.get(&region)
     }
 
-    /// Whether a message must be dropped because this region was given up. Then it proposes to empty the partition.
+    /// Whether a message must be dropped because this region was given up. If so, proposes to empty the partition.
     pub(super) fn is_given_up(
         &self,
         moment: Moment,
@@ -95,7 +95,7 @@ impl Replicator {
         is_given_up
     }
 
-    /// Forgets all that it has sent, received and proposed, when the partition has begun anew.
+    /// Resets the replicator when the partition of a cache gets a new origin.
     pub(super) fn follow_origin(
         &mut self,
         moment: Moment,

@@ -1,14 +1,14 @@
-//! After an outage, the partitions of a keyspace take turns to send what a region has missed. All at once, they would take the
-//! processors of both regions from the clients.
+//! After an outage, the partitions of a keyspace take turns to send what a region has missed. All at once, they would starve the clients of
+//! both regions of CPU time.
 
 use crate::state::State;
 use crate::{Coverage, Duration, RegionId, Time};
 
 use super::{Replicator, Status};
 
-/// All turns together take this part of the outage.
+/// All turns together take the length of the outage divided by this.
 const OUTAGE_SHARE: u32 = 10;
-/// And no longer than this. Large backlogs overlap, and go as fast as the other region merges them.
+/// The time limit for all turns together. Large backlogs overlap, and go as fast as the other region merges them.
 const TURNS_MAX: Duration = Duration::from_secs(6);
 
 impl Replicator {
@@ -35,14 +35,14 @@ impl Replicator {
         peer.catch_up_at = now.after(turns * number.into() / count.max(1).into());
     }
 
-    /// Whether a region is heard, but its changes of the last seconds are missing. They may be waiting for their turn.
+    /// Whether a region is reachable, but its changes of the last seconds are missing. They may be waiting for their turn.
     pub fn is_catching_up(&self, now: Time, region: RegionId) -> bool {
         let sent_at = self.status(region).map_or(0, |status| status.sent_at.0);
         let missing = Duration::from_micros(sent_at.saturating_sub(self.as_of(region).0));
         self.is_reachable(now, region) && missing >= self.settings.silence_max
     }
 
-    /// A client waits for the replication, so no changes wait for their turn any longer.
+    /// Sends the backlog without further delay, because a client waits for replication.
     pub fn end_catch_up_delay(&mut self) {
         for peer in self.peers.values_mut() {
             peer.catch_up_at = Time(0);

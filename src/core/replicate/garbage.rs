@@ -9,9 +9,9 @@ use crate::{Duration, Feature, Origin, RegionId, Time, Timestamp, VersionVector,
 
 use super::{Effect, Local, Moment, Replicator, STEPS_MAX, micros};
 
-/// Between two sweeps, unless the first has left garbage that is due.
+/// The interval between sweeps, unless the last one left garbage that is due.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
-/// Between two collections of garbage, in microseconds.
+/// The interval between garbage collections, in microseconds.
 const COLLECT_EVERY: u64 = 1_000_000;
 /// If garbage is not collected after this time, at least the space of expired values is freed.
 const GARBAGE_OVERDUE: Duration = Duration::from_secs(5);
@@ -32,12 +32,12 @@ pub(super) struct GarbageCollectionCandidate {
 /// is written meanwhile, so that garbage goes as fast as it comes, and takes about half of the writer's time at most.
 #[derive(Debug, Default)]
 pub(super) struct Sweeps {
-    /// Proposed, but not applied.
+    /// The number of sweeps that are proposed, but not applied.
     pub(super) unapplied: usize,
     proposed_at: Time,
-    /// The progress at the last look.
+    /// The progress at the last call of [`Sweeps::next`].
     seen: Option<SweepProgress>,
-    /// What was written while garbage was left, and has led to no sweep yet.
+    /// The sweep cost of what was written during a backlog, and has not yet earned a sweep.
     owed: usize,
 }
 
@@ -76,7 +76,7 @@ impl Replicator {
         self.expired.on_page(now, page, own, effects);
     }
 
-    /// The Redis keys that can be deleted, if there may be any: all regions have everything that any of them wrote before their
+    /// The expired keys that can be deleted, if there may be any: all regions have everything that any of them wrote before their
     /// deadlines, so none has given such a key more time. A region may apply a command long after it has evaluated it.
     pub fn sweepable(&self, now: Wall, local: &Local<'_>) -> Option<Sweepable> {
         let coverage = &local.state.coverage;
@@ -197,7 +197,7 @@ impl Replicator {
                     self.candidate = Some(candidate);
                 }
             }
-            // Not for every delete, because each step is a command.
+            // Limit the rate of collections, because each one costs a log entry.
             Some(_) | None
                 if is_garbage(at) && at.micros > own.collected_at.micros + COLLECT_EVERY =>
             {

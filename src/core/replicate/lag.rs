@@ -8,7 +8,7 @@ use super::{Moment, Peer, Replicator, Status};
 /// Whether a region has all data that it should have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Completeness {
-    /// It has.
+    /// The region has all data.
     Complete,
     /// This leader must first hear from other regions. Clients wait for that.
     Unknown,

@@ -33,7 +33,7 @@ use trim::KeptChanges;
 pub use lag::Completeness;
 pub(crate) use trim::TRIM_STEP;
 
-/// The most sweeps, and the most trims of one log, that are proposed and not applied.
+/// The most sweeps, and the most truncations of one log, that are proposed and not applied.
 const STEPS_MAX: usize = 64;
 
 /// Timeouts and limits of the replication between regions.
@@ -93,12 +93,12 @@ impl Default for Settings {
     }
 }
 
-/// What the leader's node knows at present.
+/// The clocks and the send window of the leader's node, at the time of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Moment {
     /// For timeouts.
     pub time: Time,
-    /// The time that this region goes by.
+    /// The region's agreed time.
     pub wall: Wall,
     /// The median of this region's clocks. It differs from `wall` if they are wrong.
     pub median: Wall,
@@ -117,7 +117,7 @@ pub struct Local<'a> {
     pub root: u128,
     /// When the first record can be garbage-collected. `None` if none can.
     pub garbage_at: Option<Wall>,
-    /// See [`StateMachine::first_deadline`](crate::StateMachine::first_deadline).
+    /// The earliest expiry of any key.
     pub first_deadline: Option<Wall>,
     /// How the sweeps keep up with the writes.
     pub sweeps: SweepProgress,
@@ -145,25 +145,25 @@ pub enum RegionMessage {
     Status(Status),
     /// Changes.
     Page(ReplicationBatch),
-    /// The sender has trimmed this change from its log, or cannot fit it into a message. If the receiver lacks it, it has
-    /// to run anti-entropy.
+    /// The sender has truncated this change from its log, or cannot fit it into a message. If the receiver lacks it, it has to run
+    /// anti-entropy.
     Trimmed(Dot),
     /// A request of anti-entropy.
     DigestRequest(DigestRequest),
-    /// Its answer.
+    /// The answer to a [`RegionMessage::DigestRequest`].
     DigestResponse(DigestResponse),
-    /// The sender is about to evict some of the keys with these tokens. When did clients last use them there? Since cluster version 7.
+    /// Asks when the receiver's clients last used some keys that the sender may evict. Since cluster version 7.
     IdleRequest {
         /// The sender's number for the request.
         id: u64,
         /// The tokens, in the order in which the sender has read them.
         tokens: Vec<Token>,
     },
-    /// Its answer. Since cluster version 7.
+    /// The answer to a [`RegionMessage::IdleRequest`]. Since cluster version 7.
     IdleResponse {
         /// The receiver's number for the request.
         id: u64,
-        /// For each token, the milliseconds since its last use. The greatest number if none is known.
+        /// For each token, the milliseconds since its last use. `u32::MAX` if none is known.
         idle_ms: Vec<u32>,
     },
 }
@@ -181,7 +181,7 @@ pub enum Effect {
     ReadOwn(DigestRequest),
     /// Search the store for expired values, and pass them to [`Replicator::on_expired`].
     ReadExpired(ExpiredQuery),
-    /// Tell the operator that this region was given up. It may be the own one.
+    /// Tell the operator that a region was given up. It may be the local one.
     GivenUp(RegionId),
     /// Propose a command. If it gets lost, it is proposed again.
     Propose(Command),
@@ -205,7 +205,7 @@ struct Peer {
     early: VecDeque<(u64, RegionMessage)>,
     /// When a message was last refused because its timestamps were even further ahead, and the latest one, in microseconds.
     refused: Option<(Time, u64)>,
-    /// When it last sent a request for anti-entropy.
+    /// When the region last sent a request for anti-entropy.
     requested_at: Option<Time>,
     /// When the digests were last equal, the region was last unreachable, or anti-entropy with it last ran.
     agreed_at: Time,
@@ -230,9 +230,9 @@ pub struct Replicator {
     peers: BTreeMap<RegionId, Peer>,
     /// For each origin, the last change that this leader has proposed to merge, and when it did.
     proposed: BTreeMap<Origin, (u64, Time)>,
-    /// Up to where this leader has proposed to trim the change logs.
+    /// Up to where this leader has proposed to truncate the change logs.
     trimmed: VersionVector,
-    /// The last change in each log when no trim of it was under way.
+    /// The last change in each log when no truncation of it was under way.
     untrimmed: BTreeMap<Origin, u64>,
     kept: KeptChanges,
     last_status: Option<Status>,
@@ -245,14 +245,14 @@ pub struct Replicator {
     sweeps: Sweeps,
     /// Removed regions for which this leader has proposed a new incarnation.
     retired: BTreeSet<RegionId>,
-    /// Regions that are away, with the incarnations by which this leader has ended theirs.
+    /// The regions that this leader has given up, each with the incarnation that ended its old one.
     given_up: BTreeMap<RegionId, u32>,
-    /// That of the partition at the last look.
+    /// The partition's origin at the last call of [`Replicator::on_state`].
     origin: Option<Origin>,
 }
 
 impl Replicator {
-    /// Creates it for a leader that was elected in `term`. `others` are the other regions that hold the keyspace.
+    /// Creates the replicator of a leader that was elected in `term`. `others` are the other regions that hold the keyspace.
     pub fn new(
         now: Time,
         region: RegionId,
@@ -300,7 +300,7 @@ impl Replicator {
         self.term
     }
 
-    /// Call it when time has passed, or the state has changed.
+    /// Does all work that is due. Call it when time has passed, or the state has changed.
     pub fn on_state(&mut self, moment: Moment, local: &Local<'_>, effects: &mut Vec<Effect>) {
         let state = local.state;
         self.follow_origin(moment, state, effects);

@@ -92,7 +92,7 @@ impl Replicator {
                     self.first_seen.join(&status.coverage.applied);
                 }
                 peer.delay = Duration::from_micros(present.wall.0.saturating_sub(status.sent_at.0));
-                // It was sent before now, whatever the clocks there show.
+                // The status was sent in the past, whatever the sender's clock shows.
                 status.sent_at = status.sent_at.min(present.wall);
                 peer.status = Some(status);
                 self.update_as_of(state);

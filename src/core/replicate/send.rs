@@ -14,7 +14,7 @@ pub(super) struct SendWindow {
     upto: u64,
     /// The last change and the size of each unacknowledged page.
     pub(super) pages: Vec<(u64, usize)>,
-    /// The change after this one is in no page. To find out that it is too large takes long, so it is not read again.
+    /// The change after this one cannot be sent in a page. Finding that out is slow, so it is not read again.
     unsendable_after: Option<u64>,
     /// A page is being read.
     is_reading: bool,
@@ -30,8 +30,7 @@ impl SendWindow {
 }
 
 impl Replicator {
-    /// Handles the result of [`Effect::ReadPage`]; `None` if the next change was trimmed, or does not fit into a
-    /// message.
+    /// Handles the result of [`Effect::ReadPage`]; `None` if the next change was truncated, or does not fit into a message.
     pub fn on_page(
         &mut self,
         moment: Moment,
@@ -221,7 +220,7 @@ impl Replicator {
     }
 }
 
-/// Tells a region that it gets the next change only by anti-entropy.
+/// A message that tells a region to get the change that follows `after` by anti-entropy.
 fn trimmed(origin: Origin, after: u64) -> RegionMessage {
     let number = after + 1;
     RegionMessage::Trimmed(Dot { origin, number })

@@ -1,4 +1,4 @@
-//! Decides how far the change logs are trimmed.
+//! Decides how far the change logs are truncated.
 
 use std::collections::VecDeque;
 
@@ -7,25 +7,24 @@ use crate::{Dot, Duration, Time, VersionVector};
 
 use super::{Effect, Peer, Replicator, STEPS_MAX};
 
-/// The changes that every region has are trimmed from a change log when there are more than this, or when the log is
-/// larger than [`TRIM_BYTES`].
+/// A change log is truncated once more than this many changes can be dropped.
 const TRIM_CHANGES: u64 = 4_096;
-/// See [`TRIM_CHANGES`].
+/// A change log of more than this many bytes is truncated even if fewer changes can be dropped.
 const TRIM_BYTES: u64 = 1 << 20;
-/// The most changes that one command trims, so that clients' writes need not wait long.
+/// The most changes that one command truncates, so that clients' writes need not wait long.
 pub(crate) const TRIM_STEP: u64 = 1_024;
-/// Nor does it trim more than about so many bytes.
+/// The most bytes that one command truncates, approximately.
 const TRIM_STEP_BYTES: u64 = 4 << 20;
 
-/// Remembers which changes there were at earlier times, to trim only what is older than [`super::Settings::changes_kept`].
+/// Remembers which changes there were at earlier times, to truncate only what is older than [`super::Settings::changes_kept`].
 #[derive(Debug, Default)]
 pub(super) struct KeptChanges(VecDeque<(Time, VersionVector)>);
 
 impl KeptChanges {
-    /// A change is kept this much longer at most, as a part of the time that it should be.
+    /// Samples per retention period. A change is kept too long by at most one sampling interval.
     const SAMPLES: u32 = 16;
 
-    /// Notes what there is now. Returns what there was at the end of the time for which changes are kept.
+    /// Samples the applied changes. Returns those that are older than the retention period `kept`.
     fn update(&mut self, now: Time, kept: Duration, applied: &VersionVector) -> VersionVector {
         if kept.is_zero() {
             return applied.clone();
@@ -43,7 +42,7 @@ impl KeptChanges {
 }
 
 impl Replicator {
-    /// Trims the changes that all regions have received. If a change log is too large, trims more.
+    /// Truncates the changes that all regions have received. If a change log is too large, truncates more.
     pub(super) fn trim(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
         // A region that runs anti-entropy will need the changes that follow.
         let is_comparing = |peer: &Peer| {
@@ -75,7 +74,7 @@ impl Replicator {
                 all_have.min(outdated.get(origin))
             };
             let count = upto.saturating_sub(log.start);
-            // Not for every change, because trimming is a command, too.
+            // Truncate in bulk, because each truncation costs a log entry.
             let is_worth_it =
                 count > TRIM_CHANGES || log.bytes > TRIM_BYTES || is_replaced && count > TRIM_STEP;
             if count == 0 || !is_worth_it {
@@ -83,7 +82,7 @@ impl Replicator {
             }
             let change_bytes = log.bytes / applied.saturating_sub(log.start).max(1);
             let step = (TRIM_STEP_BYTES / change_bytes.max(1)).clamp(1, TRIM_STEP);
-            // One step more than it takes to trim what has come since the last steps.
+            // Take one step more than the changes since the last truncation need, so that the log shrinks.
             let steps = (applied.saturating_sub(before) / step + 1).min(count.div_ceil(step));
             for number in (1..=steps).take(STEPS_MAX) {
                 let upto = upto.min(log.start + number * step);

@@ -20,24 +20,24 @@ use super::{LiveSize, Reply, State, StateMachine, entries, names};
 /// What a tombstone and its entry in the index take beside their names, in bytes.
 const TOMBSTONE_BYTES: usize = 100;
 
-/// See the module. Only this region has it.
+/// The state of a cache partition other than its records. It is not replicated to other regions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CacheState {
     /// When each database was last flushed here.
     pub(super) flushed: BTreeMap<u8, Timestamp>,
-    /// About so many bytes of tombstones were written since the last collection.
+    /// The approximate size of the tombstones written since the last collection, in bytes.
     pub(crate) garbage_bytes: u64,
     /// Whether a client has written here while the keyspace evicted. Its options may change before a region hears that it was given up.
     pub(crate) was_cache: bool,
     emptying: Option<Emptying>,
 }
 
-/// Sweeps delete the change logs, and then the records.
+/// The progress of emptying a partition: sweeps delete the change logs, and then the records.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Emptying {
-    /// The changes that the other regions have. Others are lost, so their keys must end everywhere.
+    /// The changes that the other regions have. All other changes are lost, so their keys must be deleted everywhere.
     known: VersionVector,
-    /// The floor of those keys.
+    /// The floor for the keys with lost changes.
     floor: Timestamp,
     has_logs: bool,
     /// The last name that was deleted.
@@ -77,7 +77,7 @@ impl StateMachine {
         }
     }
 
-    /// A record with this name has garbage.
+    /// Adds the tombstone of a record to [`CacheState::garbage_bytes`].
     pub(super) fn count_garbage(&mut self, name: &[u8]) {
         if self.has_cache_state() {
             self.state.cache.garbage_bytes += (2 * name.len() + TOMBSTONE_BYTES) as u64;
@@ -150,7 +150,7 @@ impl StateMachine {
         Ok(true)
     }
 
-    /// Returns whether there were any.
+    /// Deletes the next records. Returns false if none were left.
     fn delete_next_records(
         &mut self,
         emptying: &mut Emptying,
@@ -169,7 +169,7 @@ impl StateMachine {
                     .as_ref()
                     .map_or(1, |it| sweep_cost(&it.element, record.size()));
                 let is_new = matches!(&record, Record::Latest(it) if Some(it.dot.origin) == self.state.origin);
-                // The setting of notifications is no cached data.
+                // The notification setting is not cached data, so it stays.
                 let key = key.filter(|it| !is_new && client_key(&it.key).0 < DATABASES);
                 found.extend(key.zip(Some(record.is_within(&emptying.known))));
                 if spent < SWEEP_BUDGET {
@@ -182,7 +182,7 @@ impl StateMachine {
         for (key, _) in &found {
             self.replace(key, None, Wall(0), store)?;
         }
-        // Only now, because the old floors were among them.
+        // Raise the floors last, because the old floors were among the deleted records.
         for (key, _) in found.iter().filter(|(_, is_known)| !is_known) {
             self.change_by_itself(&key.key, store, |this, change, store| {
                 this.raise_floor(emptying.floor, change, store)

@@ -12,9 +12,9 @@ use super::key_view::{Clears, KeyTime, KeyView};
 use super::live::live_bytes;
 use super::walk::{Next, walk};
 
-/// A page takes no further key after so many records, also tombstones. A record counts once more for each KiB.
+/// A page starts no further key after this many records, including tombstones. A record counts once more for each KiB.
 const RECORDS_MAX: usize = 16_384;
-/// Of a key, only so many records are read. That takes about a second.
+/// The most records to read of one key. That takes about a second.
 const KEY_RECORDS_MAX: usize = 1 << 20;
 
 /// Asks for the next keys of a partition. A *position* is what follows the keyspace in the name of a record; it begins with the token.
@@ -24,11 +24,11 @@ pub struct CandidatesQuery {
     pub from: Vec<u8>,
     /// The position to end before, if not at the end of the partition.
     pub to: Option<Vec<u8>>,
-    /// The page ends when it has so many keys, and so many bytes.
+    /// The page ends when it has this many keys, and this many bytes.
     pub enough: (usize, u64),
-    /// The share of the partition, and which keys may be evicted.
+    /// The partition's share of the limit, and which keys may be evicted.
     pub capacity: Capacity,
-    /// The present time.
+    /// The current time.
     pub time: KeyTime,
 }
 
@@ -37,7 +37,7 @@ pub struct CandidatesQuery {
 pub struct Candidate {
     /// The key.
     pub key: Bytes,
-    /// What it counts in the size of the partition. One that is larger than the share may have more.
+    /// The key's live bytes. Only a lower bound if they exceed the partition's share of the limit.
     pub bytes: u64,
     /// When any region last wrote it.
     pub written: Wall,
@@ -52,7 +52,7 @@ pub struct Candidate {
 pub struct CandidatesPage {
     /// The keys, in order.
     pub candidates: Vec<Candidate>,
-    /// The position to go on with, unless the end is reached.
+    /// The position to continue from, unless the end is reached.
     pub next: Option<Vec<u8>>,
 }
 
@@ -142,7 +142,7 @@ impl Current {
         }
     }
 
-    /// The key, if it takes room and may be evicted.
+    /// The key, if it takes space and may be evicted.
     fn admit(
         self,
         partition: PartitionId,

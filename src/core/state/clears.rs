@@ -120,7 +120,7 @@ impl StateMachine {
         )
     }
 
-    /// Writes a clear that also covers what the last one does.
+    /// Writes a clear that includes the collection's previous one.
     pub(super) fn put_clear(
         &mut self,
         collection: Collection,

@@ -38,7 +38,7 @@ pub fn expired_values(
     let mut bytes = 0;
     for entry in entries {
         let name = names::record_of_garbage(&entry).unwrap_or_default();
-        // An expired expiry still hides its key.
+        // The expiry record must keep its value, because it still hides its key.
         if let Some(key) = RecordKey::of_stored(name).filter(|key| key.element != Element::Expiry)
             && let Some(record) = load::<Record>(store, ColumnFamily::Records, name)?
         {
@@ -70,7 +70,7 @@ impl StateMachine {
         self.state.closed_timestamp = self.state.closed_timestamp.max(at);
     }
 
-    /// Trims a change log up to a change.
+    /// Truncates a change log up to a change.
     pub(super) fn trim(
         &mut self,
         origin: Origin,

@@ -52,7 +52,7 @@ pub enum Command {
     },
     /// Deletes some garbage.
     Sweep,
-    /// Trims a change log.
+    /// Truncates a change log.
     Trim {
         /// The origin of the changes.
         origin: Origin,
@@ -63,10 +63,10 @@ pub enum Command {
     Incarnations(BTreeMap<RegionId, u32>),
     /// From now on, the rules of this cluster version apply. Since cluster version 2.
     Raise {
-        /// See [`CLUSTER_VERSION`](crate::CLUSTER_VERSION).
+        /// The new cluster version.
         cluster_version: u16,
     },
-    /// Another region has given up this copy of a cache. It begins anew, and sweeps delete all that it has. Since cluster version 8.
+    /// Another region has given up this copy of a cache. It starts a new incarnation, and sweeps empty it. Since cluster version 8.
     Empty {
         /// The region and its new incarnation.
         origin: Origin,
@@ -76,12 +76,12 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether it only frees space, and changes nothing that clients see.
+    /// Whether the command only frees space, and changes nothing that clients see.
     pub fn is_cleanup(&self) -> bool {
         matches!(self, Self::Collect { .. } | Self::Sweep | Self::Trim { .. })
     }
 
-    /// About as many bytes as it takes when encoded.
+    /// The approximate encoded size, in bytes.
     pub(crate) fn size_hint(&self) -> usize {
         64 + match self {
             Self::Write { writes, .. } => {
@@ -125,8 +125,8 @@ pub struct Rules {
     pub conflicts_kept_s: u32,
 }
 
-/// A range of changes from a change log, with the current state of each record that they changed. A record is included
-/// once, however often it changed.
+/// One page of a change log: a range of changes, with the current state of each record that they changed. A record is included once,
+/// however often it changed.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReplicationBatch {
     /// The origin of the changes.
@@ -139,7 +139,7 @@ pub struct ReplicationBatch {
     pub records: Vec<(RecordKey, Option<Record>)>,
     /// The changes that the sender has. The sender need not be the origin.
     pub sender: Coverage,
-    /// Set if the origin sends it, and it ends with the last change: every later one gets a greater timestamp.
+    /// Set if the origin itself sends its last change in this batch: all its later changes get greater timestamps.
     pub complete_until: Option<Timestamp>,
 }
 
@@ -159,7 +159,7 @@ pub enum Reply {
     Merged {
         /// Versions of this region that lost to concurrent ones, by the winning region.
         lost: BTreeMap<RegionId, u64>,
-        /// The records of the page, if command batches are evaluated in the partition.
+        /// The merged records, if the keyspace is evaluated.
         changed: Vec<RecordKey>,
     },
     /// A page would leave a gap, or its sender does not know the current incarnations. It was ignored.
@@ -168,7 +168,7 @@ pub enum Reply {
     Repaired {
         /// How many records differed although both regions had their changes.
         records: usize,
-        /// The records that were compared, if command batches are evaluated in the partition.
+        /// The compared records, if the keyspace is evaluated.
         changed: Vec<RecordKey>,
     },
     /// Any key may have changed: after a [`Command::Empty`], or a [`Command::Adopt`] that has closed [`Gaps`](super::Gaps).

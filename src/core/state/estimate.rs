@@ -7,7 +7,7 @@ use crate::{Listed, PartitionId, Read, Token, Wall};
 use super::list::Viewer;
 use super::walk::{Next, token_of, walk};
 
-/// A sample reads at most so many records for each key that it may have. A record counts once more for each KiB.
+/// A sample reads at most this many records for each key that it may have. A record counts once more for each KiB.
 const RECORDS_PER_KEY: usize = 16;
 
 /// How much a partition holds.

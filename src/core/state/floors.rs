@@ -23,7 +23,7 @@ impl StateMachine {
         if timestamp <= floor(self.partition.records(), change.key, store)? {
             return Ok(());
         }
-        // No later write may be below it.
+        // No later write may be below the floor.
         self.state.closed_timestamp = self.state.closed_timestamp.max(timestamp);
         let tombstone = change.version(Timestamp::ZERO, None);
         let record = Record::Latest(Version {
@@ -33,8 +33,8 @@ impl StateMachine {
         self.put(change.element(Element::Floor), Some(&record), change, store)
     }
 
-    /// Raises the floor before a record of another region is merged: if that is of a key from before a flush, or of one that was born
-    /// after the deadline which it replaces. Returns whether it did.
+    /// Raises the floor before a remote record is merged, if the record predates a flush, or its key was born after the deadline that it
+    /// replaces. Returns whether the floor rose.
     pub(super) fn raise_floor_before(
         &mut self,
         RecordKey { key, element }: &RecordKey,

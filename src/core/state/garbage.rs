@@ -6,10 +6,9 @@ use crate::{PartitionId, Read, Wall};
 use super::index::Index;
 use super::names;
 
-/// Cleared collections are ordered by hash, so new entries lie between deleted ones. So many are found without a search.
+/// How many cleared collections are indexed in memory. They are ordered by hash, so a search must pass over deleted entries.
 const CLEARED_IN_MEMORY: usize = 4_096;
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct GarbageIndexes {
     /// Records with garbage.
@@ -18,7 +17,7 @@ pub(super) struct GarbageIndexes {
     pub(super) cleared: Index,
     /// Responses to writes with idempotency keys.
     pub(super) responses: Index,
-    /// Redis keys that expire.
+    /// Keys that expire, in an evaluated keyspace.
     pub(super) deadlines: Index,
 }
 

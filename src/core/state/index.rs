@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::Read;
 use crate::store::{ColumnFamily, Span, Store, StoreError};
 
-/// See the module. What it has in memory saves time, but changes no result.
+/// An index in the store, with its first entries cached in memory. The cache changes no result.
 #[derive(Clone, Debug)]
 pub(super) struct Index {
     /// All entries before `rest`.

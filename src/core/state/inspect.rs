@@ -23,27 +23,26 @@ use super::{entries, load_digest, read_record};
 
 /// The most records that are read. A record counts once more for each [`RECORD_BYTES`].
 const RECORDS_MAX: usize = 5_000;
-/// See [`RECORDS_MAX`].
 const RECORD_BYTES: usize = 4 << 10;
 /// The most elements in an answer.
 const ELEMENTS_MAX: usize = 100;
-/// The most records of a stream's groups among them. They come before its entries.
+/// The most records of consumer groups in an answer. They come before a stream's entries.
 const GROUP_ELEMENTS_MAX: usize = 30;
 /// The most conflicts in an answer.
 const CONFLICTS_MAX: usize = 10;
-/// Values are cut to this length. It has room for the beginning of a long name, which is stored in the value.
+/// Values are cut to this length. It suffices for the beginning of a long name, which is stored in the value.
 const VALUE_BYTES_MAX: usize = 16 << 10;
 
-/// What a replica has of a key.
+/// One replica's state of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Inspection {
     /// The first elements that clients see. Each sibling is one, the latest first.
     pub elements: Vec<InspectedElement>,
-    /// The number of all elements, except those of groups of consumers. Without a `hash`, there may be more.
+    /// The number of all elements, except those of consumer groups. Without a `hash`, there may be more.
     pub size: u64,
     /// The first kept versions that lost to concurrent ones.
     pub conflicts: Vec<InspectedVersion>,
-    /// When a key of a `redis` keyspace expires.
+    /// When a key of an evaluated keyspace expires.
     pub expires: Option<Wall>,
     /// The hash of all elements and their writes. `None` if the key is too large to read at once.
     pub hash: Option<u128>,
@@ -51,10 +50,10 @@ pub struct Inspection {
     pub leaf: u128,
 }
 
-/// A value, counter, member, field or item. In a `redis` keyspace, clients see the sum of a version and what was added to it.
+/// A value, counter, member, field or item. In an evaluated keyspace, clients see the sum of a version and what was added to it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InspectedElement {
-    /// Which one.
+    /// The element.
     pub element: Element,
     /// What was written.
     pub version: Option<InspectedVersion>,
@@ -176,14 +175,14 @@ impl Visible {
     }
 }
 
-/// Decides what clients see of the records of a key. It must get them in their order, because a Redis key shows its first type.
+/// Decides what clients see of the records of a key. Pass them in order: an evaluated key shows only its first type.
 pub(super) struct Filter {
     partition: PartitionId,
     pub(super) key: Bytes,
     now: Wall,
     set: Option<Clear>,
     map: Option<Clear>,
-    /// Only in a `redis` keyspace.
+    /// Set in an evaluated keyspace.
     view: Option<KeyView>,
     key_type: Option<KeyType>,
 }
@@ -210,7 +209,7 @@ impl Filter {
         })
     }
 
-    /// `None` if clients see nothing of the record.
+    /// The visible versions and sums of a record. `None` if there are none.
     pub(super) fn visible(&mut self, element: &Element, record: Record) -> Option<Visible> {
         let key_type = KeyType::of(element)?;
         let clear = key_type.collection().and_then(|of| match of {
@@ -248,7 +247,7 @@ impl Filter {
         (!is_hidden).then_some(left)
     }
 
-    /// Reads an element. In a `redis` keyspace, that includes what was added to it.
+    /// Reads an element. In an evaluated keyspace, that includes what was added to it.
     fn read(
         &mut self,
         element: &Element,

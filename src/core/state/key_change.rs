@@ -13,10 +13,10 @@ use super::index::names_in;
 use super::key_view::expiry;
 use super::write::Change;
 
-/// A key with at most so many records is deleted record by record.
+/// A key with at most this many records is deleted record by record.
 pub(super) const FEW: usize = 8;
-/// The expiry of a deleted key is kept for so long, in microseconds. Until then, other regions may not have deleted the key, and who
-/// writes it again must know.
+/// The expiry of a deleted key is kept for this long, in microseconds. Until then, other regions may not have deleted the key, and a writer
+/// that recreates it must know.
 const EXPIRY_KEPT: u64 = 20 * 60 * 1_000_000;
 
 /// What command batches change about a key: first its deletion, then the removals, then the rest. Since cluster version 4.
@@ -35,9 +35,9 @@ pub struct KeyChange {
 /// Why a key is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Deletion {
-    /// A client wants it.
+    /// A client has deleted the key.
     Wanted,
-    /// It has expired. A value that another region has written meanwhile stays, however late this is.
+    /// The key has expired. A value that another region has written meanwhile survives, however late the deletion is applied.
     Expired,
 }
 
@@ -160,8 +160,8 @@ impl StateMachine {
                 let is_expiry = element == Element::Expiry;
                 let key = change.element(element);
                 if let Some(Record::Latest(version)) = self.load(&key, store)? {
-                    // It keeps its rank, so that any later write of another region wins. The expiry goes on hiding the key until all
-                    // regions have deleted what they had.
+                    // The version keeps its rank, so that any later write of another region wins. The expiry goes on hiding the key until
+                    // all regions have deleted what they had.
                     let deadline = version.value.as_deref().and_then(expiry);
                     let deadline = deadline.map(|at| Wall(at.0.saturating_add(EXPIRY_KEPT)));
                     let expired = Record::Latest(Version {
@@ -184,7 +184,7 @@ impl StateMachine {
         }
     }
 
-    /// Sets or deletes a value of which the last one wins.
+    /// Sets or deletes a last-writer-wins element.
     pub(super) fn write_latest(
         &mut self,
         element: Element,

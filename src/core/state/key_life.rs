@@ -1,4 +1,5 @@
-//! How a Redis key is born and ends, and which mark a write gets. Since cluster version 8; `docs/replication.md` has the rules.
+//! The lifecycle of a Redis key: how it is created and deleted, and which mark a write gets. Since cluster version 8; `docs/replication.md`
+//! has the rules.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,10 +13,10 @@ use super::key_update::{Keep, KeyUpdate, Ttl, encoded};
 use super::key_view::{Gaps, KeyType, KeyView};
 use super::write::Change;
 
-/// The births and floors of up to so many regions never have equal timestamps.
+/// The births and floors of up to this many regions never have equal timestamps.
 const REGIONS_APART: u32 = 256;
 
-/// What a [`KeyUpdate`] means in the life of its key.
+/// The role of a [`KeyUpdate`] in the lifecycle of its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Life {
@@ -25,7 +26,7 @@ pub struct Life {
     pub is_alone: bool,
     /// Whether the store may have a deadline for the key.
     pub has_expiry: bool,
-    /// What happens first.
+    /// Whether the old key is deleted or evicted before the update.
     pub end: End,
     /// The birth of the key as far as its writer knows: the mark of its first element. `None` if this update creates it.
     pub birth: Option<Timestamp>,
@@ -34,12 +35,12 @@ pub struct Life {
 /// How a key ends, other than by losing its last element.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum End {
-    /// It does not.
+    /// The key stays.
     #[default]
     None,
-    /// A client deletes or replaces it, whether it exists or not.
+    /// A client deletes or replaces the key, whether it exists or not.
     Deleted,
-    /// It is evicted, with this birth.
+    /// The key with this birth is evicted.
     Evicted(Timestamp),
 }
 
@@ -138,7 +139,7 @@ impl StateMachine {
         }
         match update.keep {
             Keep::All => return Ok(life.end != End::None),
-            // In a cache, it might leave an element of another type's creation.
+            // A cache keeps the other types, because removing them might leave part of their creation behind.
             Keep::Only(kept) => {
                 self.keep_only(view, &|of| of == kept || life.is_cache, change, store)?;
             }
@@ -154,7 +155,7 @@ impl StateMachine {
         Ok(true)
     }
 
-    /// Ends all earlier values, also those that have not arrived.
+    /// Deletes all earlier values, including those that have not arrived yet.
     fn write_tombstone(
         &mut self,
         change: &mut Change<'_>,
@@ -201,7 +202,7 @@ impl StateMachine {
         )
     }
 
-    /// The first timestamp from that of a change on which no other region gives to a birth or a floor. Of two refills, one must be later.
+    /// Rounds the timestamp of a change up to one that no other region uses for a birth or a floor. Of two refills, one must be later.
     fn own_timestamp(&self, change: &Change<'_>) -> Timestamp {
         let regions = self.state.coverage.incarnations.keys().zip(1..);
         let before = regions.take_while(|(it, _)| **it < change.dot.origin.region);

@@ -1,4 +1,4 @@
-//! Finds the keys of a `redis` keyspace: all that exist, and those whose deadlines have passed.
+//! Finds the keys of an evaluated keyspace: all that exist, and those whose deadlines have passed.
 
 use std::ops::RangeInclusive;
 
@@ -14,17 +14,17 @@ use super::key_view::{Clears, Gaps, KeyTime, KeyType, KeyView, expiry, latest};
 use super::names;
 use super::walk::{Next, walk};
 
-/// Keys whose tokens differ only in so many of the lowest bits are in one page. A cursor of `SCAN` does not have these.
+/// Keys whose tokens differ only in this many low bits share a page, because a `SCAN` cursor lacks these bits.
 const UNORDERED_BITS: u32 = 12;
 
 /// A key in a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyName {
-    /// Its hash. Keys are listed in the order of these.
+    /// The hash of the key, by which listings are ordered.
     pub token: Token,
     /// The key.
     pub key: Bytes,
-    /// Its type. `None` if all that it has is expired.
+    /// The type of the key. `None` if all its elements have expired.
     pub key_type: Option<KeyType>,
     /// Whether it has a time to live.
     pub expires: bool,
@@ -35,9 +35,9 @@ pub struct KeyName {
 pub struct NamesQuery {
     /// The first token.
     pub from: Token,
-    /// The page ends after so many keys.
+    /// The page ends after this many keys.
     pub keys_max: usize,
-    /// It also ends after so many records, perhaps without any key.
+    /// The page also ends after this many records, perhaps without any key.
     pub records_max: usize,
     /// The most records to read of one key.
     pub key_records_max: usize,
@@ -46,11 +46,11 @@ pub struct NamesQuery {
 /// The answer to a [`NamesQuery`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NamesPage {
-    /// The keys that have anything, in order.
+    /// The keys that have live records, in order.
     pub names: Vec<KeyName>,
     /// Keys that may exist. They begin with too many records that are deleted or have expired.
     pub unknown: Vec<Bytes>,
-    /// Where to go on, if there may be more.
+    /// Where to continue, if there may be more.
     pub next: Option<Token>,
 }
 
@@ -119,7 +119,7 @@ pub fn key_names(
     Ok(page)
 }
 
-/// What the names of all records with this token begin with.
+/// The common prefix of the names of all records with this token.
 fn token_name(keyspace: KeyspaceId, token: Token) -> Vec<u8> {
     [&keyspace.0.to_be_bytes()[..], &token.0.to_be_bytes()].concat()
 }
@@ -127,7 +127,7 @@ fn token_name(keyspace: KeyspaceId, token: Token) -> Vec<u8> {
 /// Which expired keys can be deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sweepable {
-    /// Their deadlines.
+    /// The range of deadlines that may be swept.
     pub deadlines: RangeInclusive<Wall>,
     /// The changes that all regions have. The expiry must be among them.
     pub stable: VersionVector,
@@ -136,7 +136,7 @@ pub struct Sweepable {
 /// A key that expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deadline {
-    /// When it does.
+    /// The deadline.
     pub at: Wall,
     /// The key.
     pub key: Bytes,

@@ -23,9 +23,9 @@ use super::{StateMachine, entries};
 /// What command batches change about a key: first what they do not keep, then its time to live, then its elements. Since cluster version 7.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyUpdate {
-    /// When they saw the key. What was visible then is not hidden, however late this is applied.
+    /// When the commands read the key. What was visible then is not hidden, however late this is applied.
     pub time: KeyTime,
-    /// What stays of what the store has.
+    /// Which of the stored elements stay.
     pub keep: Keep,
     /// The time to live afterwards.
     pub ttl: Ttl,
@@ -53,18 +53,19 @@ pub enum Keep {
 pub enum Ttl {
     /// The expiry stays as it is: the store has none, or the key is deleted. What other regions add meanwhile must still expire.
     Untouched,
-    /// The key has none: a deadline that is still ahead is removed. One that has passed stays, to hide what other regions have added.
+    /// The key does not expire: a deadline that is still ahead is removed. One that has passed stays, to hide what other regions have
+    /// added.
     None,
-    /// The one that it has.
+    /// The key keeps its deadline.
     Same,
-    /// Until this time, in milliseconds since 1970.
+    /// The key expires at this time, in milliseconds since 1970.
     Until(u64),
     /// The deadline has passed, and no region can still write what it must hide: it is removed.
     Swept,
 }
 
 impl KeyUpdate {
-    /// The write for a partition of this cluster version. Up to cluster version 6, it cannot remove only what is hidden, and has no marks.
+    /// Converts the update into a write for this cluster version. Up to version 6, it cannot remove only what is hidden, and has no marks.
     pub fn into_write(mut self, key: Bytes, life: Life, cluster_version: u16) -> Write {
         if Feature::KeyLife.is_in(cluster_version) {
             let trimmed = std::mem::take(&mut self.trimmed);
@@ -96,7 +97,7 @@ pub(super) fn encoded(deadline: u64) -> Bytes {
 }
 
 impl StateMachine {
-    /// The rules of cluster version 7; see [`StateMachine::update_life`] for later ones.
+    /// Applies an update by the rules of cluster version 7; see [`StateMachine::update_life`] for later ones.
     pub(super) fn update_key(
         &mut self,
         update: &KeyUpdate,
@@ -131,7 +132,7 @@ impl StateMachine {
         self.change_key(&update.elements, change, store)
     }
 
-    /// Removes all elements except those of some types that have not expired.
+    /// Removes all elements except the unexpired ones of the types that `is_kept` accepts.
     pub(super) fn keep_only(
         &mut self,
         view: &KeyView,

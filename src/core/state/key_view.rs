@@ -1,4 +1,4 @@
-//! What a key of a `redis` keyspace shows. Commands, `SCAN`, the change feed and the removal of what is hidden all ask [`KeyView`].
+//! What is visible of a key in an evaluated keyspace. Commands, `SCAN`, the change feed and the sweep all ask [`KeyView`].
 
 use std::ops::{Bound, ControlFlow};
 
@@ -27,7 +27,7 @@ pub enum ElementValue {
     Added(Added),
 }
 
-/// The type of a key. If regions have written several types, it is the first of these.
+/// The type of a key. If regions have written several types, the first in this order wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum KeyType {
     /// A value, a counter, or both.
@@ -48,13 +48,13 @@ pub enum KeyType {
 /// bytes.
 pub const STREAM_POSITION_BYTES: usize = 20;
 
-/// The name of a record of a stream's groups of consumers, if this is its position. It follows a position of zeros. Since cluster version 7.
+/// The name of a consumer group's record, if `position` belongs to one: it follows a position of zeros. Since cluster version 7.
 pub fn group_record(position: &[u8]) -> Option<&[u8]> {
     let name = position.strip_prefix(&[0; STREAM_POSITION_BYTES]);
     name.filter(|name| !name.is_empty())
 }
 
-/// Whether this is the position of an entry of a stream. Its history has a position of zeros.
+/// Whether this is the position of an entry of a stream. The stream's history has a position of zeros.
 pub fn is_stream_entry(position: &[u8]) -> bool {
     position.len() == STREAM_POSITION_BYTES && position.iter().any(|byte| *byte != 0)
 }
@@ -79,7 +79,7 @@ impl KeyType {
         }
     }
 
-    /// The element that a creation writes, and that says when it was.
+    /// The element that records when a key of this type was created.
     pub(super) fn creation(self) -> Element {
         self.collection()
             .map_or(Element::Value, |_| Element::Birth(self))
@@ -109,7 +109,7 @@ impl KeyType {
 /// The time by which deadlines are judged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyTime {
-    /// The present time.
+    /// The current time.
     pub now: Wall,
     /// The closed timestamp of the partition. It is later than `now` only after clocks were far ahead.
     pub closed: Wall,
@@ -143,7 +143,7 @@ impl KeyTime {
 pub struct Gaps(Vec<Dot>);
 
 impl Gaps {
-    /// Those of a partition that may be a cache. In others they do not matter.
+    /// The gaps of a partition that may be a cache. In other partitions, gaps do not matter.
     pub fn of(partition: PartitionId, state: &State) -> Self {
         let applied = &state.coverage.applied;
         let early = state.ahead.iter().filter(|dot| !applied.covers(*dot));
@@ -154,7 +154,7 @@ impl Gaps {
         Self(gaps.filter(|_| partition.own_place().is_some()).collect())
     }
 
-    /// The same from the store.
+    /// Like [`Gaps::of`], with the state from the store.
     pub fn load(partition: PartitionId, store: &(impl Read + ?Sized)) -> Result<Self, StoreError> {
         if partition.own_place().is_none() {
             return Ok(Self::default());
@@ -162,7 +162,7 @@ impl Gaps {
         Ok(Self::of(partition, &State::load(partition, store)?))
     }
 
-    /// Whether there are none.
+    /// Whether there are no gaps.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -184,7 +184,7 @@ struct Expiry {
 }
 
 impl Expiry {
-    /// Once it has passed, it hides all lower marks. The writers of higher ones did not expect it.
+    /// The mark below which a passed deadline hides everything. Writers of higher marks did not expect the deadline.
     fn limit(self) -> Timestamp {
         Timestamp::at(wall(self.millis)).max(self.set_at.next())
     }
@@ -205,19 +205,19 @@ pub struct KeyView {
     early: Vec<KeyType>,
 }
 
-/// What a record shows.
+/// What is visible of a record.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ElementShown {
-    /// What has not expired.
+    /// The unexpired value.
     pub value: Option<ElementValue>,
-    /// The greatest mark in that.
+    /// The greatest mark of that value.
     pub mark: Timestamp,
-    /// Whether it has anything that has expired, or is below the floor.
+    /// Whether the record has anything that has expired, or is below the floor.
     pub has_expired: bool,
 }
 
 impl ElementShown {
-    /// What it counts in a budget of records: one, and one more for each KiB.
+    /// The cost of reading the record: one, and one more for each KiB.
     pub fn cost(&self) -> usize {
         match &self.value {
             Some(ElementValue::Bytes(value)) => 1 + value.len() / 1024,
@@ -232,16 +232,16 @@ impl ElementShown {
 pub struct Contents {
     /// `None` if the key does not exist.
     pub key_type: Option<KeyType>,
-    /// How many elements it has passed over that have expired, or are of another type.
+    /// How many elements were skipped because they have expired, or are of another type.
     pub hidden: usize,
 }
 
 /// Some elements of a key, in the order in which they are stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ElementRange {
-    /// Where they begin.
+    /// The start of the range.
     pub start: Bound<Element>,
-    /// The first element after them.
+    /// The exclusive end of the range.
     pub end: Option<Element>,
 }
 
@@ -382,7 +382,7 @@ impl KeyView {
         Ok(!self.births(store)?.is_empty())
     }
 
-    /// In a cache: when the key was last made anew with this type. Zero if that is not recorded.
+    /// In a cache: when the key was last created with this type. Zero if that is not recorded.
     pub fn birth_of(
         &self,
         key_type: KeyType,
@@ -397,7 +397,7 @@ impl KeyView {
         Ok(birth)
     }
 
-    /// The same with any type.
+    /// In a cache: when the key was last created, with any type.
     pub fn last_birth(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
         let births = self.births(store)?.into_iter().map(|(_, it)| it.timestamp);
         Ok(births.fold(self.birth_of(KeyType::String, store)?, Ord::max))
@@ -427,7 +427,7 @@ impl KeyView {
         self.early.contains(&key_type)
     }
 
-    /// Whether any is.
+    /// Whether any collection is hidden until its creation has arrived.
     pub fn has_early(&self) -> bool {
         !self.early.is_empty()
     }
@@ -478,7 +478,7 @@ impl KeyView {
         mark < self.lowest_mark()
     }
 
-    /// What a record shows, from which everything was removed that a clear covers.
+    /// What is visible of a record. The caller must have removed the versions that a clear covers.
     pub(super) fn show(&self, key_type: KeyType, record: Record) -> ElementShown {
         if self.is_early(key_type) {
             return ElementShown::default();
@@ -515,7 +515,7 @@ impl KeyView {
         }
     }
 
-    /// What one element shows, whichever type is visible.
+    /// Reads one element, regardless of which type is visible.
     pub fn element(
         &self,
         element: Element,
@@ -557,7 +557,7 @@ impl KeyView {
         Ok(found)
     }
 
-    /// Visits some elements, also hidden ones, until the visitor breaks or the budget of records is used up. Then returns the
+    /// Visits a range of elements, including hidden ones, until the visitor breaks or the budget of records is used up. Then returns the
     /// last element that it has read.
     pub fn page(
         &self,
@@ -649,7 +649,7 @@ impl KeyView {
         self.elements(store, &mut |_, _, _| ControlFlow::Break(()))
     }
 
-    /// Whether anything has expired, or is of another type than this one. What only the floor hides of this one does not count.
+    /// Whether any element has expired, or is not of the `visible` type. Elements of that type that only the floor hides do not count.
     pub fn has_hidden(
         &self,
         visible: Option<KeyType>,
@@ -669,7 +669,7 @@ impl KeyView {
         self.has_beside(visible, is_other, store)
     }
 
-    /// Looks for an element. Until the deadline has passed, it does not read those of the visible type.
+    /// Whether any element matches `is_wanted`. Elements of the visible type are skipped unless the deadline has passed.
     fn has_beside(
         &self,
         visible: Option<KeyType>,

@@ -29,7 +29,7 @@ pub enum Listed {
     Counters,
     /// Keys with a set or map that is not empty.
     Collections(Collection),
-    /// Keys of any type, also in a `redis` keyspace. Since cluster version 7.
+    /// Keys of any type, also in an evaluated keyspace. Since cluster version 7.
     Keys,
 }
 
@@ -42,9 +42,9 @@ pub enum ListItem {
     Conflict(Conflict),
     /// The value of its counter.
     Counter(i128),
-    /// It has a set or map.
+    /// The key has a set or map.
     Collection,
-    /// The first element that it has, which tells its type. Since cluster version 7.
+    /// The key's first element, which tells its type. Since cluster version 7.
     Key(Element),
 }
 
@@ -102,9 +102,9 @@ type Items = Vec<(Bytes, ListItem)>;
 
 /// Where a listing has stopped.
 struct Stop {
-    /// The stored key of the last record that it has dealt with.
+    /// The stored key of the last processed record.
     last: Vec<u8>,
-    /// That of the next one.
+    /// The stored key of the next record.
     next: Vec<u8>,
 }
 
@@ -251,10 +251,10 @@ pub(super) struct Viewer {
     partition: PartitionId,
     listed: Listed,
     now: Wall,
-    /// See [`KeyTime::closed`].
+    /// The closed timestamp of the partition.
     closed: Wall,
     gaps: Gaps,
-    /// That of the last key.
+    /// The filter of the last key.
     filter: Option<Filter>,
     /// The last key with a collection, and the clear of that collection.
     clear: Option<(Bytes, Option<Clear>)>,

@@ -1,4 +1,4 @@
-//! The size of the live data in a partition of a Redis keyspace with `partitions`, for `max_bytes`. Since cluster version 7.
+//! The size of the live data in a partition of an evaluated keyspace with `partitions`, for `max_bytes`. Since cluster version 7.
 //!
 //! It is the sum of the [`live_bytes`] of all stored records, and changes wherever the digest does. So regions with equal digests have
 //! equal sizes. Nothing counts that has to wait for other regions before it is deleted: tombstones, reset counters, and the expiry of a
@@ -13,20 +13,20 @@ use crate::{KeyspaceKind, PartitionId, Read, RecordKey};
 use super::key_view::KeyType;
 use super::names;
 
-/// See the module.
+/// The size of a partition's live data, which `max_bytes` limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LiveSize {
     /// The bytes of the live records.
     pub bytes: u64,
-    /// Their number.
+    /// The number of live records.
     pub records: u64,
 }
 
 impl LiveSize {
-    /// What a record counts beside its key, name and value, in bytes. That is about what it takes in the store.
+    /// The overhead of a record beside its key, name and value, in bytes. That is about what it takes in the store.
     pub const RECORD_BYTES: usize = 64;
 
-    /// Whether a partition keeps its size. That of all others is zero.
+    /// Whether a partition tracks its size. Other partitions report zero.
     pub fn is_kept(partition: PartitionId) -> bool {
         partition.kind() == KeyspaceKind::Redis && partition.own_place().is_some()
     }
@@ -56,7 +56,7 @@ impl LiveSize {
     }
 }
 
-/// What a record counts. The sum is stored, so this is an element of the format.
+/// A record's contribution to the live size. The sum is stored, so this formula is part of the format.
 pub(super) fn live_bytes(key: &RecordKey, record: &Record) -> u64 {
     if KeyType::of(&key.element).is_none() {
         return 0;
@@ -80,7 +80,7 @@ pub(super) fn live_bytes(key: &RecordKey, record: &Record) -> u64 {
     values.map_or(0, |values| (fixed + values) as u64)
 }
 
-/// The same for a stored record. Whoever reads it for another purpose reports damage.
+/// The [`live_bytes`] of an encoded record. Damage counts as zero: other readers report it.
 pub(super) fn stored_live_bytes(key: &RecordKey, name: &[u8], stored: &[u8]) -> u64 {
     let record = decode_value(ColumnFamily::Records, name, stored);
     record.map_or(0, |record| live_bytes(key, &record))

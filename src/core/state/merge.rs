@@ -44,7 +44,7 @@ pub struct LeafRecords {
 /// What the merge of a record has done.
 #[derive(Clone, Copy)]
 struct Merged {
-    /// Whether the record has changed. To free an expired value is no change.
+    /// Whether the record has changed. Freeing an expired value does not count.
     has_changed: bool,
     /// Whether it had a value before, or has one now.
     is_live: bool,
@@ -56,7 +56,7 @@ struct Merging<'a> {
     rules: &'a Rules,
     /// How many writes of this region have lost to each other region.
     lost: BTreeMap<RegionId, u64>,
-    /// The records of Redis keys whose change clients may see.
+    /// In an evaluated keyspace: the records whose change clients may see.
     changed: Vec<RecordKey>,
 }
 
@@ -124,7 +124,7 @@ impl StateMachine {
             if !is_repeated {
                 keys.push(key.clone());
             } else if matches!(theirs, Some(Record::Latest(it)) if is_of_page(it.dot)) {
-                // It came early, and now the key is whole.
+                // The record arrived early, and now the key is complete.
                 keys.push(key.clone());
                 merging.changed.push(key.clone());
             }
@@ -214,7 +214,7 @@ impl StateMachine {
                 .push(RecordKey::new(key.key.clone(), Element::Floor));
         }
         let merged = self.merge_record(key, theirs.clone(), merging, store)?;
-        // Keys that do not exist are deleted, too, and lose their expiries and births. That is no event.
+        // Keys that do not exist are deleted, too, and lose their expiries and births. Clients are not notified of that.
         let is_visible = match (&key.element, theirs) {
             _ if !Feature::Floors.is_in(self.state.cluster_version) => true,
             (Element::Value, _) => merged.is_live,
@@ -263,7 +263,7 @@ impl StateMachine {
         Ok(passed)
     }
 
-    /// Names the keys as a whole that still have elements which these expiries have hidden. The change feed may have left them out.
+    /// The keys that still have elements which the `passed` expiries were hiding. The change feed may have left those out.
     fn revived(
         &self,
         passed: &[(Bytes, Version)],
@@ -312,7 +312,6 @@ impl StateMachine {
         !sender.knows_incarnations_of(&self.state.coverage)
     }
 
-    /// Merges one record.
     fn merge_record(
         &mut self,
         key: &RecordKey,
@@ -437,7 +436,7 @@ impl StateMachine {
 }
 
 impl State {
-    /// Reads a page of a change log. `None` if the next change was trimmed, or does not fit into a message.
+    /// Reads a page of a change log. `None` if the next change was truncated, or does not fit into a message.
     pub fn page(
         &self,
         partition: PartitionId,
@@ -512,8 +511,8 @@ impl State {
 
 /// Adds a record to those for another region, in a partition of this cluster version. Returns how many bytes that adds.
 ///
-/// Before an element of a Redis key comes what it makes no sense without, unless that was `sent`: the floor, the birth of a collection, and
-/// the value that a sum adds to. They may be from changes that have not arrived.
+/// In an evaluated keyspace, an element is preceded by the records that it depends on, unless they were `sent`: the floor, the birth of a
+/// collection, and the value that a sum adds to. They may be from changes that have not arrived.
 pub fn read_to_send(
     (partition, cluster_version): (PartitionId, u16),
     key: RecordKey,

@@ -103,7 +103,7 @@ pub struct State {
     /// The size of the live data. It is stored apart, and only where it [is kept](LiveSize::is_kept).
     #[serde(skip)]
     pub live: LiveSize,
-    /// The same holds for this.
+    /// The state of a cache. Like [`State::live`], it is stored apart.
     #[serde(skip)]
     pub cache: CacheState,
 }
@@ -160,7 +160,7 @@ fn check_version(cluster_version: u16) -> Result<(), StoreError> {
 /// The extent of the change log of one origin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ChangeLog {
-    /// The last trimmed change.
+    /// The last truncated change.
     pub start: u64,
     /// The size of the log, in bytes.
     pub bytes: u64,
@@ -178,7 +178,7 @@ pub struct StateMachine {
     garbage: GarbageIndexes,
     swept: Option<SweptMembers>,
     progress: SweepProgress,
-    /// These two may differ between replicas; see [`heads`].
+    /// The row layout, which may differ between replicas; see [`heads`].
     converted: Converted,
     head_bytes_max: usize,
 }
@@ -216,7 +216,7 @@ impl StateMachine {
             && self.converted != Converted::All
     }
 
-    /// Gives about so many more records head rows. Each replica does this when it likes, since it changes no result.
+    /// Converts about this many more records to head rows. Each replica does this at its own pace, since it changes no result.
     pub fn convert(&mut self, records: usize, rows: &mut impl Store) -> Result<(), StoreError> {
         if self.is_converting() {
             self.converted = self.writer(rows).convert(records)?;
@@ -242,7 +242,7 @@ impl StateMachine {
         self.garbage.due_at(self.state.responses_until())
     }
 
-    /// The first deadline of any Redis key.
+    /// The earliest expiry of any key in an evaluated keyspace.
     pub fn first_deadline(&self) -> Option<Wall> {
         self.garbage.deadlines.first().map(names::time_of)
     }
@@ -394,7 +394,7 @@ impl StateMachine {
         Ok(self.replace_stored(key, name, (before, after), (record, written), store))
     }
 
-    /// Like [`StateMachine::replace`], for a record that is encoded as `after`.
+    /// Like [`StateMachine::replace`], with the stored forms already at hand.
     fn replace_stored(
         &mut self,
         key: &RecordKey,

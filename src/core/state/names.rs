@@ -41,12 +41,12 @@ pub(super) fn cache(partition: PartitionId) -> Vec<u8> {
     tagged(CACHE, partition)
 }
 
-/// How far this replica has [head rows](super::heads). It is no element of a snapshot.
+/// How far this replica has converted its records to [head rows](super::heads). It is not part of a snapshot.
 pub(super) fn heads(partition: PartitionId) -> Vec<u8> {
     tagged(HEADS, partition)
 }
 
-/// The [`Census`](super::Census) of these heads. It begins like [`heads`], and is deleted with that.
+/// The [`Census`](super::Census) of the heads. [`heads`] is its prefix, so both are deleted together.
 pub(super) fn census(partition: PartitionId) -> Vec<u8> {
     let mut out = heads(partition);
     out.push(b'K');
@@ -82,7 +82,7 @@ pub(super) fn garbage(partition: PartitionId, at: Wall, record: &[u8]) -> Vec<u8
     out
 }
 
-/// All such index entries up to a time.
+/// All [`garbage`] entries up to a time.
 pub(super) fn garbage_until(partition: PartitionId, at: Wall) -> Span {
     Span {
         from: tagged(GARBAGE, partition),
@@ -114,7 +114,7 @@ pub(super) fn cleared(partition: PartitionId, record: &[u8]) -> Vec<u8> {
     out
 }
 
-/// All such index entries.
+/// All [`cleared`] entries.
 pub(super) fn all_cleared(partition: PartitionId) -> Span {
     Span::prefix(&tagged(CLEARED, partition))
 }
@@ -152,7 +152,7 @@ pub(super) fn idempotency(partition: PartitionId, id: u128) -> Vec<u8> {
     out
 }
 
-/// An index entry: that result expires at this time.
+/// An index entry: an [`idempotency`] result expires at this time.
 pub(super) fn idempotency_expires(partition: PartitionId, at: Wall, id: u128) -> Vec<u8> {
     let mut out = tagged(IDEMPOTENCY_EXPIRES, partition);
     out.extend(at.0.to_be_bytes());
@@ -160,7 +160,7 @@ pub(super) fn idempotency_expires(partition: PartitionId, at: Wall, id: u128) ->
     out
 }
 
-/// All such index entries up to a time.
+/// All [`idempotency_expires`] entries up to a time.
 pub(super) fn idempotency_expired(partition: PartitionId, at: Wall) -> Span {
     Span {
         from: tagged(IDEMPOTENCY_EXPIRES, partition),

@@ -168,7 +168,7 @@ fn live(record: &Record, clear: Option<&Clear>, now: Wall) -> Option<LiveValue> 
         .map(entry)
 }
 
-/// What a member or field shows; `None` if it does not exist.
+/// The visible value of a member or field; `None` if it does not exist.
 pub(super) fn visible_element(
     record: &Record,
     clear: Option<&Clear>,
@@ -223,7 +223,7 @@ fn visit(
     Ok(stopped)
 }
 
-/// Some members of a set: at most `limit`, which must be at least 1. Stops after `bytes_max`.
+/// A page of the members of a set.
 pub fn members(
     keyspace: KeyspaceId,
     key: &Bytes,
@@ -254,7 +254,7 @@ pub fn members(
     Ok(MembersPage { items, next })
 }
 
-/// Some fields of a map, counters first: at most `limit`, which must be at least 1. Stops after `bytes_max`.
+/// A page of the fields of a map, counters first.
 pub fn fields(
     keyspace: KeyspaceId,
     key: &Bytes,

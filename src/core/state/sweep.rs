@@ -32,7 +32,7 @@ pub(super) fn sweep_cost(element: &Element, bytes: usize) -> usize {
 pub struct SweepProgress {
     /// The sweeps that were applied.
     pub(crate) sweeps: usize,
-    /// Whether the last of them has left garbage that is due.
+    /// Whether the last sweep has left garbage that is due.
     pub(crate) is_behind: bool,
     /// What it would cost to sweep all that other commands have written.
     pub(crate) written: usize,
@@ -84,7 +84,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Otherwise a sweep takes one cleared collection, and counts only what it deletes, whatever its size.
+    /// Whether sweeps count all that they read. If not, a sweep takes one cleared collection, and counts only deletions, of any size.
     fn has_bounded_sweeps(&self) -> bool {
         Feature::BoundedSweep.is_in(self.state.cluster_version)
     }
@@ -233,7 +233,7 @@ impl StateMachine {
         };
         let entry = entry.to_vec();
         if is_bounded {
-            // A later clear adds the entry again, without this.
+            // A later clear adds the entry again, without this cursor.
             save(store, ColumnFamily::Meta, entry, &upto);
         } else {
             self.swept = Some(SweptMembers { entry, clear, upto });

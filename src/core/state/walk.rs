@@ -14,7 +14,7 @@ use crate::{PartitionId, Read, Token};
 use super::merge::{leaves_span, partition_span};
 use super::names;
 
-/// After so many records that a listing does not need, it seeks the next one that it may need. To read a few is faster.
+/// After this many unneeded records, a walk seeks to the next one that it may need. Skipping a few is faster than a seek.
 const STEPS_MAX: usize = 32;
 /// The most leaves whose records are read with one search.
 const LEAVES_MAX: u16 = 32;
@@ -28,7 +28,7 @@ pub(super) enum Next {
 }
 
 impl Next {
-    /// After all records of a stored key.
+    /// Skips the remaining records of a stored key.
     pub(super) fn after_key(key: &[u8]) -> Self {
         Span::prefix(key).to.map_or(Self::Stop, Self::From)
     }

@@ -73,7 +73,7 @@ impl<'a> Change<'a> {
 
     /// [`Version::replaced`] of a version that replaces `before`.
     pub(super) fn replaced(&self, before: &Version) -> Timestamp {
-        // It refers to another region's version. If the previous version is this region's own, keep its `replaced`.
+        // `replaced` refers to another region's version. If the previous version is this region's own, keep its `replaced`.
         if before.dot.origin == self.dot.origin {
             before.replaced
         } else {
@@ -176,7 +176,7 @@ impl StateMachine {
         Ok(results)
     }
 
-    /// Changes a Redis key in a change of this region that no client has asked for.
+    /// Makes an internal change to a key: it gets a change number of this region, but no client has asked for it.
     pub(super) fn change_by_itself<S: Store>(
         &mut self,
         key: &Bytes,
@@ -188,7 +188,7 @@ impl StateMachine {
         };
         let after = self.state.coverage.applied.get(origin);
         let (timestamp, number) = (self.state.closed_timestamp.next(), after + 1);
-        // They concern only the values of HTTP clients.
+        // The rules concern only the values of direct keyspaces.
         let rules = Rules::default();
         let mut change = Change::new(key, (timestamp, Dot { origin, number }), &rules);
         act(self, &mut change, store)?;
@@ -254,7 +254,7 @@ impl StateMachine {
             counter,
         };
         if let (Some(name), Some(key)) = (name, write.idempotency) {
-            // Responses are deleted by timestamps, so this one must be kept longer by what those are ahead.
+            // Responses expire by timestamps, so add the time by which those are ahead of the clock.
             let ahead = timestamp.micros.saturating_sub(now.micros);
             let kept_until = Wall(key.expires.0.saturating_add(ahead));
             let expires = names::idempotency_expires(self.partition, kept_until, key.id);
@@ -270,7 +270,7 @@ impl StateMachine {
         Ok((Ok(written), change.changed_keys))
     }
 
-    /// Returns the new value of the key's counter, if the write changes it.
+    /// Applies an operation. Returns the new value of the key's counter, if the write changes it.
     fn apply_op(
         &mut self,
         write: &Write,

@@ -1,4 +1,4 @@
-//! Raises a partition to the cluster version of its cluster. Writes of clients wait for that, so that they get the rules of that cluster version.
+//! Raises a partition to the current cluster version. Client writes wait for that, so that the rules of the new version apply to them.
 
 use crate::node::context::Context;
 use crate::node::layout::METADATA;
@@ -8,7 +8,7 @@ use crate::{CLUSTER_VERSION, Feature, NO_CLUSTER_VERSION};
 use super::Replica;
 
 impl Replica {
-    /// Proposes the cluster version of the cluster, if this replica leads and the partition may rise to it.
+    /// Proposes the current cluster version, if this replica leads and the partition may rise to it.
     pub(super) fn raise_version(&mut self, context: &Context) {
         let leading = self.raft.as_ref().filter(|raft| raft.is_leader());
         let (Some(raft), Some(cluster_version)) = (leading, self.due_version(context)) else {

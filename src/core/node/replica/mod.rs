@@ -53,7 +53,7 @@ pub(super) use snapshot::fetch::SnapshotPart;
 use tracking::expiries::Expiries;
 use writes::Writes;
 
-/// After a start, `eventual` reads wait so many ticks for a leader, who says which entries of the log are committed.
+/// After a start, `eventual` reads wait this many ticks for a leader, who says which entries of the log are committed.
 const FIRST_LEADER_TICKS: u64 = 10;
 
 /// Whether a disk has nothing of a group but a term, as before the first log entry arrives.
@@ -460,7 +460,7 @@ impl Replica {
             return Some(pending);
         };
         if pending.is_write() && turn.context.config.layout.is_closing(self.partition) {
-            // Here and not before, because the request may have waited. Once the partition is settled, nothing more may be written.
+            // Check only now, because the request may have waited. Once the partition is settled, nothing more may be written.
             let refusal = Outcome::Refused(Refusal::KeyspaceElsewhere);
             pending.reply(refusal, &mut turn.services.outputs);
             return None;
@@ -495,7 +495,7 @@ impl Replica {
     /// Reads this replica's applied state. If the read is linearizable, ReadIndex must have confirmed it.
     pub(super) fn read_local(&mut self, at: Wall, pending: Pending, turn: &mut Turn<'_>) {
         if let Operation::AwaitReplication { regions, .. } = &pending.request.operation {
-            // Until then, the version vector lacks the floors that take the place of lost writes.
+            // Until the cache is emptied, the version vector lacks the floors that take the place of lost writes.
             if self.applied.state.cache.is_emptying() {
                 return turn.services.to_route.push(pending);
             }
@@ -556,7 +556,7 @@ impl Replica {
         Some(!leader.leaderless.contains(&self.partition))
     }
 
-    /// Serves reads, writes new entries to the Raft log, has committed ones applied, and returns the Raft messages to send.
+    /// Serves reads, writes new entries to the Raft log, passes committed ones to the applier, and returns the Raft messages to send.
     pub(super) fn flush(
         &mut self,
         turn: &mut Turn<'_>,
@@ -616,7 +616,7 @@ impl Replica {
         self.raft.as_ref().map_or(0, bytes)
     }
 
-    /// Whether this leader has proposed writes that the next [round](crate::node::write_rounds) waits for.
+    /// Whether this leader has proposed writes that the next [group commit](crate::node::group_commit) waits for.
     pub(super) fn is_in_round(&self, context: &Context) -> bool {
         let Some(raft) = self.raft.as_ref().filter(|raft| raft.is_leader()) else {
             return false;
@@ -688,7 +688,7 @@ impl Replica {
         writes.chain(reads).chain(tasks).chain(waiting).collect()
     }
 
-    /// Answers command batches, and has the next ones evaluated.
+    /// Answers confirmed rounds, and starts the next one.
     fn evaluate(&mut self, turn: &mut Turn<'_>) {
         if self.partition.kind() != KeyspaceKind::Redis {
             return;
@@ -706,7 +706,7 @@ impl Replica {
         }
     }
 
-    /// The evaluator has finished a batch.
+    /// The evaluator has finished a round.
     pub(super) fn on_evaluated(&mut self, number: u64, found: RoundOutcome, turn: &mut Turn<'_>) {
         if let RoundOutcome::Evaluated(evaluation) = &found {
             self.evictions

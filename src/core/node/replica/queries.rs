@@ -21,7 +21,6 @@ pub(super) enum QueryPurpose {
     Candidates,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Queries {
     partition: PartitionId,

@@ -14,7 +14,6 @@ struct Read {
     pending: Pending,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Reads(Vec<Read>);
 
@@ -31,7 +30,7 @@ impl Reads {
         self.0.is_empty()
     }
 
-    /// The greatest closed timestamp that any of them waits for.
+    /// The greatest closed timestamp that any read waits for.
     pub(super) fn wanted_timestamp(&self) -> Timestamp {
         let wanted = self
             .0
@@ -40,7 +39,7 @@ impl Reads {
         wanted.max().unwrap_or_default()
     }
 
-    /// Takes those that can be answered from the applied state, with their start time.
+    /// Takes the reads that can be answered from the applied state, with their start time.
     pub(super) fn take_confirmed(&mut self, raft: &Raft, applied: &State) -> Vec<(Wall, Pending)> {
         let is_ready = |read: &mut Read| {
             let index = applied.last_applied.index;
@@ -52,14 +51,14 @@ impl Reads {
         ready.map(|read| (read.started_at, read.pending)).collect()
     }
 
-    /// Takes back all of them.
+    /// Takes back all reads.
     pub(super) fn take(&mut self) -> impl Iterator<Item = Pending> {
         std::mem::take(&mut self.0)
             .into_iter()
             .map(|read| read.pending)
     }
 
-    /// Takes back those whose deadline has passed.
+    /// Takes back the reads whose deadline has passed.
     pub(super) fn expire(&mut self, now: Time) -> Vec<Pending> {
         let late = self.0.extract_if(.., |read| read.pending.deadline <= now);
         late.map(|read| read.pending).collect()

@@ -17,10 +17,9 @@ use crate::state::{Command, Reply, Rules};
 /// The most writes in one log entry.
 const BATCH_MAX: usize = 512;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    /// They wait to be proposed.
+    /// The writes that wait to be proposed.
     queue: VecDeque<Pending>,
     /// Proposed writes, by the index and term of their log entry. One index may occur in several terms.
     proposed: BTreeMap<(LogIndex, Term), Proposed>,
@@ -40,7 +39,7 @@ pub(super) struct AppliedWrites {
     pub(super) done: Vec<(Pending, Result<Written, Denied>)>,
     /// The times of the entry of `done`.
     pub(super) times: Option<EntryTimes>,
-    /// Their entries were replaced in the log, so they had no effect.
+    /// Writes whose entries were replaced in the log, so that they had no effect.
     pub(super) replaced: Vec<Pending>,
 }
 
@@ -53,7 +52,7 @@ impl Writes {
         !self.queue.is_empty()
     }
 
-    /// Whether any may still be applied.
+    /// Whether any write may still be applied.
     pub(super) fn are_open(&self) -> bool {
         self.are_queued() || !self.proposed.is_empty()
     }
@@ -116,7 +115,7 @@ impl Writes {
         }
     }
 
-    /// A log entry was applied.
+    /// Takes the writes that an applied log entry has completed or replaced.
     pub(super) fn on_applied(&mut self, position: Position, reply: &Reply) -> AppliedWrites {
         let mut applied = AppliedWrites::default();
         let later = self.proposed.split_off(&(position.index + 1, 0));
@@ -142,12 +141,12 @@ impl Writes {
         applied
     }
 
-    /// Takes back those that were not proposed.
+    /// Takes back the writes that were not proposed.
     pub(super) fn take_queued(&mut self) -> VecDeque<Pending> {
         std::mem::take(&mut self.queue)
     }
 
-    /// Takes back some of those that were not proposed.
+    /// Takes back the queued writes that match a predicate.
     pub(super) fn take_queued_if(&mut self, is_meant: impl Fn(&Pending) -> bool) -> Vec<Pending> {
         if !self.queue.iter().any(&is_meant) {
             return Vec::new();
@@ -157,11 +156,11 @@ impl Writes {
         meant
     }
 
-    /// Takes back those that were not proposed and whose deadline has passed, and answers the proposed ones.
+    /// Handles writes whose deadline has passed: returns the queued ones, and answers the proposed ones as unknown.
     pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) -> Vec<Pending> {
         let is_late = |pending: &Pending| pending.deadline <= now;
         for pending in self.proposed.values_mut().flat_map(|it| &mut it.writes) {
-            // It may still be committed, here or under another leader.
+            // The write may still be committed, here or under another leader.
             if let Some(late) = pending.take_if(|pending| is_late(pending)) {
                 late.reply_unknown(outputs);
             }
@@ -169,7 +168,7 @@ impl Writes {
         self.take_queued_if(is_late)
     }
 
-    /// Nobody will know whether the proposed writes had an effect.
+    /// Answers all proposed writes as unknown, because this replica will not learn whether they commit.
     pub(super) fn forget_proposed(&mut self, outputs: &mut Vec<Output>) {
         let proposed = std::mem::take(&mut self.proposed);
         for pending in proposed.into_values().flat_map(|it| it.writes).flatten() {

@@ -1,4 +1,4 @@
-//! What the feed shows of values, counters, sets and maps.
+//! The feed of a direct keyspace: values, counters, sets and maps.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::{Collection, Element, Read, RecordKey};
 use super::{PAGE_BYTES_MAX, Page, VisibleValue};
 
 impl<S: Read> Page<'_, S> {
-    /// Adds what a changed record has now.
+    /// Adds the current state of a changed record.
     pub(super) fn add_value_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
         if let Element::Clear(collection) = changed.element {
             self.add(changed.clone(), VisibleValue::Nothing);
@@ -29,7 +29,7 @@ impl<S: Read> Page<'_, S> {
         Ok(())
     }
 
-    /// Adds a record of the scan, if it shows anything.
+    /// Adds a scanned record, if it is visible.
     pub(super) fn add_value_record(
         &mut self,
         key: RecordKey,
@@ -82,7 +82,7 @@ impl<S: Read> Page<'_, S> {
         Ok(())
     }
 
-    /// What a record shows.
+    /// The visible value of a record.
     fn show(
         &mut self,
         key: &RecordKey,

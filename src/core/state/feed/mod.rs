@@ -31,27 +31,27 @@ pub(super) use redis::register_and_counter;
 const KEYSPACE_BYTES: usize = 4;
 /// The most bytes of changes in a page.
 const PAGE_BYTES_MAX: usize = 12 << 20;
-/// With what the scan adds, a page must fit into a message. That may be a large sibling of each region.
+/// The limit of a page including its scan, which must fit into a message. The scan may add a large sibling from each region.
 const MESSAGE_BYTES_MAX: usize = 120 << 20;
-/// About what an item takes beside its names and values, in bytes.
+/// The approximate overhead of an item beside its names and values, in bytes.
 const ITEM_BYTES: usize = 48;
 
-/// What a reader has. The regions in it are those that have made the changes, so any replica can go on.
+/// A reader's position in the feed. It names changes by their origins, so any replica of any region can continue from it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FeedPosition {
-    /// It has these changes. `None`: it has asked for nothing yet, and gets what the replica has.
+    /// The changes that the reader has. `None` in its first query, which starts at the replica's current state.
     pub since: Option<VersionVector>,
-    /// It lacks the records from this stored key on, which is without the keyspace. `None`: it has all, or wants only changes.
+    /// The stored key, without the keyspace, at which the scan continues. `None` if the scan is complete or not wanted.
     pub scan: Option<Bytes>,
 }
 
 impl FeedPosition {
-    /// Before everything.
+    /// The position of a reader that wants all data, and then the changes.
     pub const START: Self = Self {
         since: None,
         scan: Some(Bytes::new()),
     };
-    /// Before the next change.
+    /// The position of a reader that wants only future changes.
     pub const NOW: Self = Self {
         since: None,
         scan: None,
@@ -61,24 +61,24 @@ impl FeedPosition {
 /// Asks for a page of the feed. Since cluster version 5.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FeedQuery {
-    /// What the reader has.
+    /// The reader's position.
     pub position: FeedPosition,
     /// Only keys that begin with this.
     pub prefix: Bytes,
-    /// The page ends after so many items; at least 1. Items of one change are never separated.
+    /// The page ends after this many items; at least 1. Items of one change are never separated.
     pub limit: usize,
-    /// The page ends after so many bytes of names and values.
+    /// The page ends after this many bytes of names and values.
     pub bytes_max: usize,
-    /// The page ends after a scan of so many records.
+    /// The page ends after a scan of this many records.
     pub visits_max: usize,
 }
 
-/// How a reader learns when the keys of a `redis` keyspace expire.
+/// How a reader learns when the keys of an evaluated keyspace expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FeedExpiry {
-    /// It drops each element at the time that came with it. So when that time changes, all elements of the key come again.
+    /// The reader drops each element at the deadline that came with it. So a new deadline resends all elements of the key.
     Element,
-    /// It keeps a key until the feed deletes it. When the time of a large key changes, only its [`Element::Expiry`] comes.
+    /// The reader keeps a key until the feed deletes it. A new deadline of a large key resends only its [`Element::Expiry`].
     Key,
 }
 
@@ -96,26 +96,26 @@ pub enum FeedAnswer {
 /// A page of the feed.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct FeedPage {
-    /// What there is now, each element of a key once. What was deleted comes first.
+    /// The current values, each element at most once. Deletions come first.
     pub items: Vec<(RecordKey, VisibleValue)>,
-    /// What the reader has after this page.
+    /// The reader's position after this page.
     pub next: FeedPosition,
     /// Whether the reader now has the state of the partition.
     pub is_current: bool,
 }
 
-/// What an element of a key has. The element names both a register and its counter in `redis` keyspaces: [`Element::Value`], [`Element::Field`]
-/// or [`Element::Score`].
+/// The value of an element, as clients see it. The element names both a register and its counter in evaluated keyspaces:
+/// [`Element::Value`], [`Element::Field`] or [`Element::Score`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VisibleValue {
-    /// Nothing, or no longer. After a [`Element::Clear`], everything that the collection still has follows, and in `redis` keyspaces
-    /// everything that the key still has.
+    /// The element does not exist. After an [`Element::Clear`], everything that the collection still has follows, and in evaluated
+    /// keyspaces everything that the key still has.
     Nothing,
     /// The value of a key, a member or a field. There may be several in a `siblings` keyspace; the latest comes first.
     Values(Vec<LiveValue>),
     /// A counter.
     Counter(i128),
-    /// In a `redis` keyspace: what was written, what was added to it, and when the key expires.
+    /// In an evaluated keyspace: what was written, what was added to it, and when the key expires.
     Object {
         /// The last written value.
         written: Option<Bytes>,
@@ -124,7 +124,7 @@ pub enum VisibleValue {
         /// When the key expires.
         expires: Option<Wall>,
     },
-    /// The same if not only integers were added. Since cluster version 7.
+    /// Like [`VisibleValue::Object`], with fractions or sketches among the additions. Since cluster version 7.
     Extended {
         /// The last written value.
         written: Option<Bytes>,
@@ -136,7 +136,7 @@ pub enum VisibleValue {
 }
 
 impl VisibleValue {
-    /// An element of a key in a `redis` keyspace, in the oldest form that can express it.
+    /// An element of a key in an evaluated keyspace, in the oldest form that can express it.
     pub fn object(
         written: Option<Bytes>,
         added: Option<crate::Added>,
@@ -156,7 +156,7 @@ impl VisibleValue {
         }
     }
 
-    /// About how long its values are, in bytes.
+    /// The approximate size of the values, in bytes.
     pub fn size(&self) -> usize {
         match self {
             Self::Nothing | Self::Counter(_) => 0,
@@ -185,7 +185,7 @@ pub fn feed(
     let applied = &state.coverage.applied;
     let mut since = since.unwrap_or_else(|| applied.clone());
     if !applied.includes(&since) {
-        // What an earlier incarnation has lost never comes.
+        // Changes that an earlier incarnation has lost will never arrive.
         let is_lost = since.iter().any(|dot| {
             let current = state.coverage.incarnations.get(&dot.origin.region);
             !applied.covers(dot) && current > Some(&dot.origin.incarnation)
@@ -251,21 +251,21 @@ struct Page<'a, S> {
     prefix: Bytes,
     expiry: FeedExpiry,
     now: Wall,
-    /// See [`super::KeyTime::closed`].
+    /// The closed timestamp of the partition.
     closed: Wall,
     gaps: Gaps,
     store: &'a S,
     items: Vec<(RecordKey, VisibleValue)>,
     seen: BTreeSet<RecordKey>,
     bytes: usize,
-    /// The items and bytes of large keys that come again with their expiry. They take no room from changes: if that is renewed often,
-    /// the reader would get one renewal with each page, and never be current.
+    /// The items and bytes of large keys that are resent for a new expiry. They do not count towards the limits: if an expiry is renewed
+    /// often, the reader would get one renewal with each page, and never catch up.
     repeated: (usize, usize),
     /// The last collection whose clear was read.
     clear: Option<((Bytes, Collection), Option<Clear>)>,
-    /// The keys in a `redis` keyspace that were read. After a trim that takes long, until it is swept.
+    /// Caches the keys of an evaluated keyspace. Reading a trimmed key is slow until it is swept.
     objects: BTreeMap<Bytes, Object>,
-    /// The keys in a `redis` keyspace of which it is known that they hide nothing.
+    /// The keys of an evaluated keyspace that are known to have no hidden elements.
     plain: BTreeSet<Bytes>,
 }
 
@@ -274,7 +274,7 @@ impl<S: Read> Page<'_, S> {
         self.partition.kind() == KeyspaceKind::Redis
     }
 
-    /// Adds what an element of a key has now, unless the page has it.
+    /// Adds an element's current value, unless the page already has the element.
     fn add(&mut self, key: RecordKey, shown: VisibleValue) {
         if self.seen.insert(key.clone()) {
             self.bytes += key.size() + shown.size() + ITEM_BYTES;
@@ -322,7 +322,7 @@ impl<S: Read> Page<'_, S> {
                 for key in keys.into_iter().filter(|key| known.insert(key.clone())) {
                     self.add_change(key)?;
                     if self.bytes > PAGE_BYTES_MAX {
-                        // It may fit into a page of its own.
+                        // The change may fit into a page of its own.
                         self.items.truncate(items);
                         return Ok((items > 0).then_some(false));
                     }
@@ -350,7 +350,7 @@ impl<S: Read> Page<'_, S> {
         self.add_value_change(changed)
     }
 
-    /// Adds what records have, from a stored key on. Returns where to go on.
+    /// Adds the visible records from a stored key on. Returns where to continue.
     fn scan(
         &mut self,
         partitions: u16,

@@ -1,4 +1,4 @@
-//! What the feed shows of Redis keys.
+//! The feed of an evaluated keyspace, in which each key has one type and one expiry.
 
 use std::ops::ControlFlow;
 
@@ -10,18 +10,16 @@ use crate::{Element, Read, RecordKey, Wall};
 
 use super::{FeedExpiry, PAGE_BYTES_MAX, Page, VisibleValue};
 
-/// See [`Object::is_large`].
 const LARGE_ELEMENTS: usize = 16;
-/// See [`Object::is_large`].
 const LARGE_BYTES: usize = 4 << 10;
 
-/// What all elements of a key in a `redis` keyspace have in common.
+/// What all elements of a key in an evaluated keyspace have in common.
 #[derive(Clone, Debug)]
 pub(super) struct Object {
     view: KeyView,
     /// `None` if the key does not exist.
     key_type: Option<KeyType>,
-    /// It has at least [`LARGE_ELEMENTS`] elements, or [`LARGE_BYTES`] of values.
+    /// Whether the key has at least [`LARGE_ELEMENTS`] elements, or [`LARGE_BYTES`] of values.
     is_large: bool,
 }
 
@@ -53,7 +51,7 @@ impl Object {
 }
 
 impl<S: Read> Page<'_, S> {
-    /// The type and the expiry of a key in a `redis` keyspace.
+    /// The type and the expiry of a key in an evaluated keyspace.
     fn object(&mut self, key: &Bytes) -> Result<Object, StoreError> {
         if let Some(object) = self.objects.get(key) {
             return Ok(object.clone());
@@ -100,7 +98,7 @@ impl<S: Read> Page<'_, S> {
             return self.add_expiry(key, object);
         }
         if object.view.has_passed() {
-            // It was written again after its deadline.
+            // The key was written again after its deadline.
             self.add(
                 RecordKey::new(key.key.clone(), Element::Expiry),
                 VisibleValue::Nothing,
@@ -120,7 +118,7 @@ impl<S: Read> Page<'_, S> {
         Ok(has_hidden)
     }
 
-    /// Adds that an existing key expires at another time, or no longer.
+    /// Reports that the expiry of an existing key has changed or was removed.
     fn add_expiry(&mut self, changed: RecordKey, object: &Object) -> Result<(), StoreError> {
         let key = changed.key.clone();
         let has_elements = self.expiry == FeedExpiry::Element || !object.is_large;
@@ -145,7 +143,7 @@ impl<S: Read> Page<'_, S> {
         Ok(())
     }
 
-    /// Adds everything that a key in a `redis` keyspace has.
+    /// Adds all visible elements of a key.
     fn add_object(&mut self, key: &Bytes, object: &Object) -> Result<(), StoreError> {
         let (mut elements, mut bytes) = (Vec::new(), self.bytes);
         object.view.elements(self.store, &mut |_, element, value| {
@@ -172,7 +170,7 @@ impl<S: Read> Page<'_, S> {
         Ok(())
     }
 
-    /// Adds what an element of an existing key in a `redis` keyspace has now.
+    /// Adds the current value of an element of an existing key.
     fn add_object_element(&mut self, key: RecordKey, object: &Object) -> Result<(), StoreError> {
         if object.key_type != KeyType::of(&key.element) || self.seen.contains(&key) {
             return Ok(());
@@ -197,7 +195,7 @@ impl<S: Read> Page<'_, S> {
         Ok(())
     }
 
-    /// Adds a record of the scan, if it shows anything.
+    /// Adds a scanned record, if it is visible.
     pub(super) fn add_object_record(&mut self, key: RecordKey) -> Result<(), StoreError> {
         let Some(key_type) = KeyType::of(&key.element) else {
             return Ok(());
@@ -217,7 +215,7 @@ impl<S: Read> Page<'_, S> {
         let key = RecordKey::new(key.key, shown_element(key.element));
         let before = self.items.len();
         self.add_object_element(key, object)?;
-        // A scan shows only what there is.
+        // A scan reports no deletions.
         if self
             .items
             .get(before)
@@ -229,7 +227,7 @@ impl<S: Read> Page<'_, S> {
     }
 }
 
-/// In a `redis` keyspace: a register and the counter of what was added to it. Clients see their sum. `None` for other elements.
+/// In an evaluated keyspace: a register and the counter of what was added to it. Clients see their sum. `None` for other elements.
 pub(in crate::state) fn register_and_counter(element: &Element) -> Option<(Element, Element)> {
     match element {
         Element::Value | Element::Counter => Some((Element::Value, Element::Counter)),

@@ -16,20 +16,20 @@ use crate::{Element, PartitionId};
 use super::head::Head;
 use super::reader::Records;
 
-/// A write reads at most so many records to learn whether its key exists.
+/// A write reads at most this many records to learn whether its key exists.
 pub(super) const HIDDEN_RECORDS_MAX: usize = 64;
 
 /// How a key is counted. This does not depend on the time: an expired key counts until it is swept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Presence {
-    /// It does not exist.
+    /// The key does not exist.
     #[default]
     Absent,
-    /// It has no deadline.
+    /// The key has no deadline.
     Persistent,
-    /// It has one, which is in the index of deadlines.
+    /// The key has a deadline, which is in the index of deadlines.
     Expiring,
-    /// To tell would take too long, until its hidden records are swept.
+    /// Finding out would take too long until the key's hidden records are swept.
     Unknown,
 }
 
@@ -56,7 +56,7 @@ impl Presence {
         let (keyspace, key) = (partition.records(), &head.client_key());
         let expiry = latest(keyspace, key, Element::Expiry, records)?;
         if expiry.as_ref().is_some_and(|it| it.expires.is_some()) {
-            // A sweep of cluster version 6 has left it, and has taken it out of the index.
+            // A sweep of cluster version 6 has left the expiry, and has taken it out of the index.
             return Ok(Self::Unknown);
         }
         let view =
@@ -77,7 +77,7 @@ impl Presence {
 /// How many keys there are, by database and presence.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Census {
-    /// The databases that have any.
+    /// The counts of the databases that have keys.
     pub databases: BTreeMap<u8, KeyCount>,
     pub(super) unknown: u64,
 }
@@ -87,7 +87,7 @@ impl Census {
         Ok(load(rows, ColumnFamily::Meta, &names::census(partition))?.unwrap_or_default())
     }
 
-    /// Counts a stored key in another way.
+    /// Updates the counts when the presence of a stored key changes.
     pub fn replace(&mut self, key: &Bytes, before: Presence, after: Presence) {
         let (database, _) = client_key(key);
         if database >= DATABASES {

@@ -1,4 +1,4 @@
-//! The head row of one key. A *key* is the common prefix of the names of its records here, and a *element* is the rest of a name.
+//! The head row of one key. A *key* is the common prefix of the names of its records here, and an *element* is the rest of a name.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use super::section::Section;
 
 /// The format version of heads.
 const VERSION: u8 = 4;
-/// The bounds of live records have at most so many bytes of their elements.
+/// The bounds of live records are element prefixes of at most this many bytes.
 const BOUND_BYTES_MAX: usize = 64;
 
-/// The records of a key that share a row, and what is known of its others.
+/// The records of a key that share a row, and a summary of its spilled ones.
 #[derive(Clone, Debug)]
 pub(super) struct Head {
     pub(super) key: Vec<u8>,
@@ -32,16 +32,16 @@ pub(super) struct Head {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Spilled {
     pub(super) rows: u64,
-    /// How many of them [are live](Section::is_live).
+    /// How many of the rows [are live](Section::is_live).
     pub(super) live: u64,
-    /// The [`bound`] of each live record is between these two, or one of them.
+    /// `first..=last` contains the [`bound`] of each live record.
     pub(super) first: Bytes,
     pub(super) last: Bytes,
-    /// How many live records have gone since those were last moved closer together.
+    /// How many live records were removed since the bounds were last narrowed.
     pub(super) removals: u64,
 }
 
-/// The beginning of an element, which sorts like it.
+/// A prefix of an element that preserves its order.
 pub(super) fn bound(element: &[u8]) -> &[u8] {
     element.get(..BOUND_BYTES_MAX).unwrap_or(element)
 }
@@ -99,7 +99,7 @@ impl Head {
         })
     }
 
-    /// The name of its row, and the value unless it is empty.
+    /// The name and the value of the head's row. An empty head has no value.
     pub(super) fn encode(&self) -> (Vec<u8>, Option<Bytes>) {
         let (name, body) = (
             head_name(&self.key),
@@ -141,7 +141,7 @@ impl Head {
             || inline.any(|(section, record)| section.is_data() && section.is_live(record))
     }
 
-    /// The key as commands name it, with the mark of its database.
+    /// The key as commands name it, with the prefix of its database.
     pub(super) fn client_key(&self) -> Bytes {
         RecordKey::of_stored(&self.key)
             .map(|it| it.key)
@@ -176,7 +176,7 @@ impl Head {
         }
     }
 
-    /// Takes out the largest sections until at most so many bytes are left. The caller must give their records rows.
+    /// Takes out the largest sections until at most this many bytes are left. The caller must give their records rows.
     pub(super) fn spill(&mut self, bytes_max: usize) -> Vec<(Bytes, Bytes)> {
         let size = |(element, record): &(Bytes, Bytes)| element.len() + record.len();
         let mut spilled = Vec::new();
@@ -246,7 +246,7 @@ impl Spilled {
         self.live += 1;
     }
 
-    /// Names among which all its live records are, if it has any.
+    /// A span that contains all live records of the section, if there are any.
     pub(super) fn live_span(&self, key: &[u8]) -> Option<Span> {
         (self.live > 0).then(|| Span {
             from: [key, &self.first].concat(),

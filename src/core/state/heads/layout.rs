@@ -19,7 +19,7 @@ use super::head::{Head, end_of, head_name, key_of_head};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::state) enum Converted {
     Nothing,
-    /// Those before this name, which may be in the middle of a key.
+    /// The records before this name, which may be in the middle of a key.
     Before(Bytes),
     All,
 }
@@ -44,7 +44,7 @@ impl Converted {
     }
 }
 
-/// A scan of records. One of several keys must be ascending.
+/// A scan of records. A scan across several keys must be ascending.
 #[derive(Clone, Copy)]
 pub(super) struct Scan<'a> {
     pub(super) span: &'a Span,
@@ -225,7 +225,7 @@ struct InlineRecords {
 }
 
 impl InlineRecords {
-    /// Visits those before a name, or all.
+    /// Visits the records before `end`, or all of them.
     fn visit_before(
         &mut self,
         end: Option<&[u8]>,
@@ -290,7 +290,7 @@ fn scan_key(
     )
 }
 
-/// The names of some bounded spans, as ascending spans that do not touch.
+/// Merges bounded spans into ascending ones that do not touch.
 fn disjoint(mut spans: Vec<Span>) -> Vec<Span> {
     spans.retain(|span| !span.is_empty());
     spans.sort_unstable_by(|one, other| one.from.cmp(&other.from));

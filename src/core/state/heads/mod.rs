@@ -1,7 +1,8 @@
-//! Head rows: a replica stores the records of a small Redis key in one row, so that one lookup finds them all. Since cluster version 8.
+//! Head rows: a replica stores the records of a small key in one row, so that one lookup finds them all. Since cluster version 8.
 //!
 //! What does not fit into its key's head is *spilled*: each such record has a row under its own name, and the head counts them. Earlier
-//! releases, snapshots and HTTP keyspaces have only *plain* rows, one for each record. Redis partitions convert these in the background.
+//! releases, snapshots and direct keyspaces have only *plain* rows, one for each record. Evaluated partitions convert these in the
+//! background.
 //!
 //! The layout is local to a replica. [`Records`] and [`RecordWriter`] show the same names and bytes whatever it is, so digests, snapshots
 //! and messages do not depend on it. Nothing else may read the rows of records.

@@ -32,7 +32,7 @@ impl<'a> Records<'a> {
         })
     }
 
-    /// Only the records of a head that is not written yet.
+    /// A view for reading the records of a head that is not written yet.
     pub(super) fn of_head(partition: PartitionId, head: &Rc<Head>, rows: &'a dyn Read) -> Self {
         let mut layout = RowLayout::new(Converted::All);
         layout.edited = Some(Rc::clone(head));
@@ -132,7 +132,7 @@ pub(in crate::state) struct Recount {
 }
 
 impl Recount {
-    /// Takes the next record of a partition.
+    /// Counts the next record of the partition.
     pub(in crate::state) fn add(
         &mut self,
         name: &[u8],
@@ -163,7 +163,7 @@ impl Recount {
         Ok(())
     }
 
-    /// Ends the partition.
+    /// Checks the last key and the census.
     pub(in crate::state) fn finish(mut self, records: &Records<'_>) -> Result<(), StoreError> {
         self.finish_key()?;
         if self.census == Census::load(records.partition, records.rows)? {

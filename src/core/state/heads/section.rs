@@ -1,4 +1,4 @@
-//! The kinds of records that a head tells apart. All records of a key that are of one kind are in its head, or none is.
+//! The kinds of records that a head distinguishes. A key's records of one kind are either all inline or all spilled.
 
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +46,7 @@ impl Section {
         }
     }
 
-    /// The first byte of its elements. That of the value is empty.
+    /// The first byte of the section's elements. The value has none.
     pub(super) fn tag(self) -> Option<u8> {
         match self {
             Self::Value => None,
@@ -55,7 +55,7 @@ impl Section {
         }
     }
 
-    /// Whether a live record of it lets its key exist.
+    /// Whether a live record in this section makes its key exist.
     pub(super) fn is_data(self) -> bool {
         matches!(
             self.tag(),

@@ -18,7 +18,7 @@ use super::layout::{Converted, RowLayout, Scan};
 use super::reader;
 use super::section::Section;
 
-/// The bounds of live records are narrowed after one removal for so many bytes that a head may have.
+/// The bounds of live records are narrowed after `head_bytes_max / HEAD_BYTES_PER_REMOVAL` removals.
 const HEAD_BYTES_PER_REMOVAL: usize = 8;
 
 /// The store of a state machine. It never [skips tombstones](Read::scan_live), so that all replicas read the same.
@@ -31,9 +31,9 @@ pub(in crate::state) struct RecordWriter<'a> {
     head_bytes_max: usize,
     /// Whether [`RowLayout::edited`] differs from its row.
     is_dirty: bool,
-    /// Only if it has changed.
+    /// The census, if it has changed.
     census: Option<Census>,
-    /// The first failure of a write, which must read before.
+    /// The first error of a write. Writes can fail because they read the head first.
     outcome: Result<(), StoreError>,
 }
 
@@ -64,7 +64,7 @@ impl<'a> RecordWriter<'a> {
         self.outcome
     }
 
-    /// Converts about so many plain rows of a Redis partition; one counts once more for each KiB. Returns what is converted then.
+    /// Converts about `budget` plain rows; a row counts once more for each KiB. Returns the new progress.
     pub(in crate::state) fn convert(mut self, mut budget: usize) -> Result<Converted, StoreError> {
         let partition = self.partition;
         let span = match &self.layout.converted {
@@ -138,7 +138,7 @@ impl<'a> RecordWriter<'a> {
         if self.layout.edited.as_ref().is_some_and(|it| it.key != key) {
             self.flush()?;
         }
-        // It may be this head, or the one that was just written.
+        // The cached head may be this one, or the one that was just written.
         self.layout.cached.take();
         Ok(Rc::make_mut(self.layout.edited.insert(head)))
     }

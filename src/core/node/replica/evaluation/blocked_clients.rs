@@ -1,9 +1,9 @@
-//! Command batches that wait for something to take, such as `BLPOP`. Those that have waited longest are served first.
+//! Clients that are blocked in a command such as `BLPOP`. The longest waiter is served first.
 //!
-//! A command batch that waits here is finished: it never takes anything. When it is woken, or has waited for a while, it goes back to its
-//! client's node, which sends it again if the client is still there. Until it is back, it keeps its place in the line.
+//! A blocked command batch never consumes anything here. When it is woken, or has waited for a while, it goes back to its client's node,
+//! which resends it if the client is still connected. Until it is back, it keeps its place in the queue.
 //!
-//! Each new element wakes one command batch. If that does not take it, the wake-up passes to the next.
+//! Each new element wakes one client. If that client does not consume the element, the wake-up passes to the next.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,18 +17,18 @@ use crate::{Duration, Time, Wall};
 
 /// A command batch waits at most this long. Then its client must ask again, because it may have left.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long a command batch keeps its place while it is away.
+/// How long a command batch keeps its place while its node resends it.
 const AWAY_MAX: Duration = Duration::from_millis(100);
-/// If a command batch that was woken is not back after so long, its node may have failed. More than a round trip between regions.
+/// If a command batch that was woken is not back after this long, its node may have failed. More than a round trip between regions.
 const WOKEN_MAX: Duration = Duration::from_millis(500);
 
-/// The answer to a command batch that was woken, has waited for long enough, or has done an element of its work.
+/// The answer to a command batch that was woken, has waited for long enough, or has done part of its work.
 pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
 
-/// The place of a command batch: since when its client waits, and a number that makes it unique.
+/// A place in a queue: when the client began to wait, and a number that breaks ties.
 type Place = (Option<Wall>, u64);
 
-/// A command batch that has found nothing to take.
+/// A blocked command batch.
 #[derive(Debug)]
 struct Waiting {
     batch: Pending,
@@ -41,7 +41,7 @@ struct Waiting {
 #[derive(Debug, Default)]
 struct Line {
     waiting: BTreeSet<Place>,
-    /// How many were woken, and are not back.
+    /// How many batches were woken, and have not been resent yet.
     woken: usize,
 }
 
@@ -53,20 +53,20 @@ struct Woken {
     until: Time,
 }
 
-/// The command batches of a partition that wait.
+/// The blocked clients of a partition.
 #[derive(Debug, Default)]
 pub(crate) struct BlockedClients {
     waiting: BTreeMap<Place, Waiting>,
     last_place: u64,
     lines: BTreeMap<Bytes, BTreeMap<Wanted, Line>>,
     woken: BTreeMap<Place, Woken>,
-    /// The places of those that are away, and until when they are kept.
+    /// The batches that are being resent, by the start of their wait, and until when each keeps its place.
     away: BTreeMap<Wall, Time>,
-    /// Those that are back before earlier ones, in order.
+    /// Resent batches that have overtaken earlier ones, in order.
     back: Vec<Pending>,
 }
 
-/// Since when the client of a command batch waits. Nodes of earlier releases do not say.
+/// When the client of a command batch began to wait. Nodes of earlier releases do not send this.
 pub(crate) fn since(batch: &Pending) -> Option<Wall> {
     let Operation::Task(_, task) = &batch.request.operation else {
         return None;
@@ -78,7 +78,7 @@ pub(crate) fn since(batch: &Pending) -> Option<Wall> {
 }
 
 impl BlockedClients {
-    /// A command batch has found nothing in these keys.
+    /// Blocks a command batch on these keys.
     pub(crate) fn wait(&mut self, batch: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
         self.last_place += 1;
         let place = (since(&batch), self.last_place);
@@ -120,7 +120,7 @@ impl BlockedClients {
         }
     }
 
-    /// The command batch of a client that waits since then was evaluated again. Its wake-up is used if `is_used` says so of the key.
+    /// Ends the wake-up of the client that blocked at `since`, after its batch was evaluated again. An unused wake-up passes on.
     pub(crate) fn on_evaluated(
         &mut self,
         since: Wall,
@@ -136,13 +136,13 @@ impl BlockedClients {
         }
     }
 
-    /// The client that has waited since then has left.
+    /// Forgets the client that blocked at `since`, and passes its wake-up on.
     pub(crate) fn on_left(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
         self.away.remove(&since);
         self.on_evaluated(since, |_| false, now, outputs);
     }
 
-    /// Lets those ask again that have waited for long enough, and passes on the wake-ups of those that are not back.
+    /// Returns the batches that have waited long enough to their nodes, and passes on the wake-ups of those that were not resent.
     pub(crate) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
         let lost = Vec::from_iter(self.woken.extract_if(.., |_, woken| woken.until <= now));
         for (_, woken) in lost {
@@ -157,7 +157,7 @@ impl BlockedClients {
         }
     }
 
-    /// Lets all ask again at the next tick, because what they have found may never be committed.
+    /// Makes all clients retry at the next tick, because the state that blocked them may never be committed.
     pub(crate) fn wake_all(&mut self) {
         self.waiting
             .values_mut()
@@ -206,7 +206,7 @@ impl BlockedClients {
         waiting.batch.reply(SEND_AGAIN, outputs);
     }
 
-    /// Forgets the line if it is empty afterwards.
+    /// Updates a queue, and drops it if it becomes empty.
     fn change_line(&mut self, key: &Bytes, wanted: &Wanted, change: impl FnOnce(&mut Line)) {
         let Some(lines) = self.lines.get_mut(key) else {
             return;
@@ -222,7 +222,7 @@ impl BlockedClients {
         }
     }
 
-    /// Keeps a command batch that was away until it is its turn. Returns any other.
+    /// Holds a resent command batch until its turn. Returns any other batch.
     pub(crate) fn admit(&mut self, batch: Pending) -> Option<Pending> {
         let own = since(&batch);
         if own.and_then(|own| self.away.remove(&own)).is_none() {

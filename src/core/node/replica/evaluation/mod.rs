@@ -41,13 +41,13 @@ const ROUND_TASKS_MAX: usize = 256;
 const ROUND_BYTES_FULL: usize = 4 << 20;
 /// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
-/// The same while no key has expired or was merged. Each round costs a round of messages.
+/// The interval of rounds without tasks while no key has expired or was merged. Each one costs an exchange of heartbeats.
 const IDLE_ROUND_EVERY: Duration = Duration::from_secs(2);
-/// After so many merges, a round of command batches comes first.
+/// After this many merges, a waiting round takes priority over further ones.
 const MERGES_MAX: usize = 8;
 /// A log entry must fit into a message. The evaluator refuses command batches with larger effects, so this is never reached.
 const ENTRY_BYTES_MAX: usize = 18 << 20;
-/// With so many records that were merged since the last round, a round comes first, too.
+/// Merges pause for a round once they have changed this many records since the last one.
 const CHANGED_FULL: usize = 10_000;
 
 /// A round that is being evaluated or written.
@@ -56,24 +56,23 @@ struct Running {
     number: u64,
     /// The time that its commands see.
     now: Wall,
-    /// One that has timed out leaves `None`.
+    /// The requests of the round. One that has timed out leaves `None`.
     tasks: Vec<Option<Pending>>,
     /// Confirms that this replica still led when the evaluation began.
     read: PendingRead,
-    /// `None` while it is being evaluated.
+    /// The result. `None` during the evaluation.
     evaluation: Option<Evaluation>,
-    /// Where its effects are in the log, if it has any.
+    /// The log entry with the round's effects, if it has any.
     position: Option<Position>,
-    /// Whether it may remove a slice of what an earlier round has left.
+    /// Whether the round may continue the removal that an earlier one began.
     has_slice: bool,
-    /// Whether it evicts keys.
     has_victims: bool,
     times: EntryTimes,
 }
 
 impl Running {
-    /// Answers the command batches that have taken something after their deadline, and returns whether there were any. Only below cluster version
-    /// 8: a node of an earlier release has sent them again, so nobody would get what they have taken.
+    /// Answers the blocking commands that consumed an element after their deadline, and returns whether there were any. This happens only
+    /// below cluster version 8: a node of an earlier release has resent them, so nobody would get the element.
     fn dismiss_late_takers(&mut self, evaluation: &Evaluation, turn: &mut Turn<'_>) -> bool {
         let now = turn.present.time;
         let is_late = |pending: &mut Pending| {
@@ -95,7 +94,7 @@ impl Running {
         has_dismissed
     }
 
-    /// What clients that cache keys must hear of it. Keys that it has swept were reported when they expired.
+    /// The keys that the round invalidates for caching clients. Swept keys were already reported when they expired.
     fn changed(&self) -> Changed {
         let mut hints = self.tasks.iter().flatten().map(Pending::cache_hints);
         if hints.clone().any(|hints| hints.is_flush) {
@@ -122,23 +121,23 @@ impl Running {
 pub(super) struct Evaluations {
     partition: PartitionId,
     queue: VecDeque<Pending>,
-    /// In order. Only the last one may still be evaluated.
+    /// The unanswered rounds, in order. Only the last one can still be in evaluation.
     running: VecDeque<Running>,
     blocked: BlockedClients,
     parked: Parked,
-    /// What the last evaluated round has left.
+    /// The jobs that the last evaluated round left unfinished.
     jobs: Jobs,
-    /// The number of the last round with which the evaluator has forgotten everything, and so what was left to be removed.
+    /// The last round at which the evaluator dropped its cache, and with it all unfinished removals.
     first_remembered: u64,
     /// What other regions have changed since the last round. `None` if the evaluator has to read everything again.
     changed: Option<Vec<RecordKey>>,
     /// The term of the last round.
     term: Term,
-    /// The last effects in the log.
+    /// The last log entry with effects of a round.
     last: Option<Position>,
     /// The number of the last round whose effects are applied.
     applied: u64,
-    /// The entry before the last cleanups in a row, and the last of these. No round waits for them.
+    /// The entry before the latest run of cleanup commands, and the last entry of that run. Rounds do not wait for cleanups.
     cleanups: Option<(Position, Position)>,
     swept_at: Time,
     /// Keys with later deadlines are not swept yet.
@@ -172,12 +171,12 @@ impl Evaluations {
         self.queue.extend(self.blocked.admit(batch));
     }
 
-    /// Whether any may still take effect.
+    /// Whether any command batch may still take effect.
     pub(super) fn are_open(&self) -> bool {
         !self.running.is_empty() || !self.queue.is_empty() || !self.parked.is_empty()
     }
 
-    /// Whether a trim is under way. Only this leader can finish it.
+    /// Whether a [`Job::Removal`] is under way. Only this leader can finish it.
     pub(super) fn is_trimming(&self) -> bool {
         let has_slice = self.running.iter().any(|running| running.has_slice);
         self.jobs.has_removal() || has_slice || self.parked.has_removals()
@@ -193,13 +192,13 @@ impl Evaluations {
         self.running.iter().any(|running| running.has_victims)
     }
 
-    /// The size of the command batches that wait for room.
+    /// The size of the command batches that wait for a write budget.
     pub(super) fn bytes_awaiting_room(&self) -> u64 {
         let waiting = self.parked.awaiting(Awaited::WriteBudget);
         waiting.map(|it| it.size() as u64).sum()
     }
 
-    /// About so many bytes have clients written that are not applied yet.
+    /// The approximate size of the writes that are evaluated but not applied, in bytes.
     fn unapplied_bytes(&self) -> usize {
         let evaluations = self.running.iter().flat_map(|it| &it.evaluation);
         evaluations.map(|it| it.cache.written_bytes).sum()
@@ -224,7 +223,7 @@ impl Evaluations {
         self.running.front().is_some_and(is_old)
     }
 
-    /// The time that the oldest round sees whose effects are not applied.
+    /// The time of the oldest round whose effects are not applied.
     pub(super) fn oldest_time(&self) -> Option<Wall> {
         self.running.front().map(|running| running.now)
     }
@@ -234,13 +233,12 @@ impl Evaluations {
         self.sweep_limit = limit;
     }
 
-    /// The client that has waited since then has left.
+    /// Forgets the client that blocked at `since`.
     pub(super) fn on_left(&mut self, since: Wall, turn: &mut Turn<'_>) {
         self.blocked
             .on_left(since, turn.present.time, &mut turn.services.outputs);
     }
 
-    /// A merge is in the log.
     pub(super) fn on_merge_proposed(&mut self) {
         self.merges += 1;
     }
@@ -250,7 +248,7 @@ impl Evaluations {
         self.cleanups = Some((self.without_cleanups(before), position));
     }
 
-    /// The last entry that is no cleanup, in a log with this end.
+    /// The last entry that is not a cleanup, in a log that ends at `end`.
     fn without_cleanups(&self, end: Position) -> Position {
         let at_end = self.cleanups.filter(|(_, last)| *last == end);
         at_end.map_or(end, |(before, _)| before)
@@ -269,7 +267,7 @@ impl Evaluations {
         let (mut count, mut statements, mut bytes) = (0, 0, 0);
         for pending in self.queue.iter().take(ROUND_TASKS_MAX) {
             if pending.cache_hints().unless.is_some() {
-                // It needs a round of its own.
+                // A `NOLOOP` client needs a round of its own.
                 return (count.max(1), false);
             }
             let batch = pending.request.operation.batch();
@@ -424,7 +422,7 @@ impl Evaluations {
         );
         assert!(running.evaluation.is_none(), "a batch is evaluated once");
         if evaluation.jobs.has_removal() && raft.is_transferring() {
-            // Raft would refuse its slices.
+            // During a leadership transfer, Raft would refuse the slices of the removal.
             return self.take_back_running();
         }
         if !evaluation.writes.is_empty() {
@@ -462,14 +460,14 @@ impl Evaluations {
                 self.parked.push(Reason::Deferred(awaited), batch);
             }
             if let Some(since) = batch.as_ref().and_then(since) {
-                // If it has changed the key, the evaluator says whether more is left.
+                // If the batch has changed the key, the evaluator says whether more is left.
                 let is_changed =
                     |key: &Bytes| evaluation.writes.iter().any(|write| write.key == key);
                 let is_used =
                     |key: &Bytes| matches!(result, Evaluated::Waits(..)) || is_changed(key);
                 self.blocked.on_evaluated(since, is_used, now, outputs);
             }
-            // It waits from now on, so that it misses no merge while its round is being confirmed.
+            // The batch waits from now on, so that it misses no merge while its round is being confirmed.
             if let Evaluated::Waits(keys, wanted) = result
                 && let Some(batch) = batch.take()
             {
@@ -481,7 +479,7 @@ impl Evaluations {
         let retried = self
             .parked
             .release(|awaited| matches!(awaited, Awaited::Job(job) if !self.jobs.contains(job)));
-        // Those that were not evaluated need not wait for the effects of the others.
+        // Tasks that were not evaluated need not wait for the effects of the others.
         let done = evaluation.results.len().min(running.tasks.len());
         let left = running.tasks.split_off(done).into_iter().flatten();
         running.evaluation = Some(evaluation);
@@ -497,20 +495,20 @@ impl Evaluations {
         }
     }
 
-    /// Has the deferred command batches whose wait is over evaluated next.
+    /// Moves the deferred command batches whose wait is over to the front of the queue.
     fn release(&mut self, is_over: impl Fn(Awaited) -> bool) {
         let released = self.parked.release(is_over);
         self.requeue(released.into_iter());
     }
 
-    /// Puts command batches before those in the queue.
+    /// Puts command batches at the front of the queue.
     fn requeue(&mut self, tasks: impl DoubleEndedIterator<Item = Pending>) {
         for batch in tasks.rev() {
             self.queue.push_front(batch);
         }
     }
 
-    /// Answers rounds without effects once ReadIndex has confirmed them, after those before them.
+    /// Answers rounds without effects once ReadIndex has confirmed them, in order.
     pub(super) fn answer_confirmed(&mut self, raft: &Raft, state: &State, turn: &mut Turn<'_>) {
         while let Some(first) = self.running.front()
             && first.position.is_none()
@@ -529,7 +527,7 @@ impl Evaluations {
         }
     }
 
-    /// A log entry was applied.
+    /// Answers the rounds up to an applied log entry, or notes what a merge has changed.
     pub(super) fn on_applied(
         &mut self,
         position: Position,
@@ -555,7 +553,7 @@ impl Evaluations {
             let lost = self.running.split_off(found);
             return self.take_back(lost);
         }
-        // Those before have read the same state, or an earlier one.
+        // Earlier rounds have read the same state, or an earlier one.
         let rest = self.running.split_off(found + 1);
         for running in std::mem::replace(&mut self.running, rest) {
             assert!(
@@ -608,7 +606,7 @@ impl Evaluations {
                     let round = running.number;
                     self.parked.push(Reason::Removing { round, reply }, batch);
                 }
-                // These have left their round.
+                // These tasks were parked or blocked when the round was evaluated.
                 Evaluated::Deferred(_) | Evaluated::Waits(..) => {}
             }
         }
@@ -650,14 +648,14 @@ impl Evaluations {
         self.release(|_| true);
     }
 
-    /// Takes back those that had no effect, and never will.
+    /// Takes back the command batches that had no effect, and never will.
     pub(super) fn take_unserved(&mut self) -> Vec<Pending> {
         self.take_back_running();
         let queue = std::mem::take(&mut self.queue).into_iter();
         queue.chain(self.blocked.take_all()).collect()
     }
 
-    /// Takes back those that were not evaluated and whose deadline has passed, and answers the others.
+    /// Handles command batches whose deadline has passed: returns the queued ones, and answers the others.
     pub(super) fn expire(
         &mut self,
         now: Time,
@@ -693,7 +691,7 @@ impl Evaluations {
         expired
     }
 
-    /// Nobody will know whether the proposed effects are committed.
+    /// Answers all proposed rounds as unknown, because this replica will not learn whether they commit.
     pub(super) fn forget_proposed(&mut self, outputs: &mut Vec<Output>) {
         self.changed = None;
         self.take_back_running();

@@ -1,6 +1,6 @@
-//! The command batches that a leader has put aside, each with its reason.
+//! The command batches that a leader has parked, each with its reason.
 //!
-//! Each evaluation lists the jobs that are left, and a command batch goes on when its job is not among them. So it also does if the
+//! Each evaluation lists the jobs that are left, and a command batch resumes when its job is not among them. So it also resumes if the
 //! evaluator has forgotten that job.
 
 use crate::evaluation::{Awaited, Job, Jobs, TaskOutcome};
@@ -11,9 +11,9 @@ use crate::request::{Outcome, Unavailable};
 /// Why a command batch is parked.
 #[derive(PartialEq, Debug)]
 pub(super) enum Reason {
-    /// It has had no effect yet.
+    /// The batch has had no effect yet.
     Deferred(Awaited),
-    /// Its reply holds when the [`Job::Removal`] of its round is finished.
+    /// The reply is held until the [`Job::Removal`] of its round is finished.
     Removing { round: u64, reply: TaskOutcome },
 }
 
@@ -40,7 +40,6 @@ impl Parked {
             .any(|(reason, _)| matches!(reason, Reason::Removing { .. }))
     }
 
-    /// The command batches that wait for this.
     pub(super) fn awaiting(&self, awaited: Awaited) -> impl Iterator<Item = &Pending> {
         let found = self
             .tasks
@@ -67,7 +66,7 @@ impl Parked {
         }
     }
 
-    /// The evaluator has forgotten the removals of all rounds before this one. An element of each may be done.
+    /// Answers the removals of rounds before `before` as unknown: the evaluator has forgotten them, and each may be partly done.
     pub(super) fn forget_removals(&mut self, before: u64, outputs: &mut Vec<Output>) {
         for (_, batch) in self.take_removals(|round| round < before) {
             batch.reply_unknown(outputs);

@@ -11,7 +11,7 @@ use crate::{Feature, RegionId, Wall};
 use super::{Action, Evictions, Situation};
 
 impl Replica {
-    /// Goes on with the eviction. It must precede each evaluation.
+    /// Advances the eviction. Call it before each evaluation.
     pub(crate) fn keep_capacity(&mut self, turn: &mut Turn<'_>) {
         let (layout, state) = (&turn.context.config.layout, &self.applied.state);
         // A region that is about to lose the keyspace must write nothing more, and a new one has no clients yet.
@@ -43,7 +43,7 @@ impl Replica {
             capacity,
             live: state.live,
             waiting_bytes: self.evaluations.bytes_awaiting_room(),
-            // Only cleared collections are due without a collection.
+            // Only the members of cleared collections can be swept without waiting for other regions.
             is_clearing: self.applied.garbage_at == Some(Wall(0)),
             first_deadline: self.applied.first_deadline,
             is_evicting: self.evaluations.is_evicting(),

@@ -5,18 +5,18 @@
 
 use crate::{Time, Token};
 
-/// The table has at least so many slots for each record. Then at most one key in six has both of its slots overwritten.
+/// The table has at least this many slots for each record. Then at most one key in six has both of its slots overwritten.
 const SLOTS_PER_RECORD: u64 = 4;
 const SLOTS_MIN: usize = 1 << 10;
-/// So the table takes at most 4 MiB. With more keys, it tells only the last few hundred thousand from the rest.
+/// Limits the table to 4 MiB. With more keys, it only distinguishes the few hundred thousand most recent ones from the rest.
 const SLOTS_MAX: usize = 1 << 20;
 
-/// See the module. A slot has milliseconds, which begin anew after 49 days, or 0.
+/// Each slot holds the time of a use in milliseconds, which wrap after 49 days, or 0.
 #[derive(Debug, Default)]
 pub(super) struct LastUses(Vec<u32>);
 
 impl LastUses {
-    /// Grows to the size for so many records, and forgets nothing.
+    /// Grows the table for this many records, and keeps all recorded uses.
     pub(super) fn fit(&mut self, records: u64) {
         if self.0.is_empty() {
             self.0.resize(SLOTS_MIN, 0);
@@ -34,7 +34,7 @@ impl LastUses {
         }
     }
 
-    /// The milliseconds since the last use. The greatest number if none is known.
+    /// The milliseconds since the last use. `u32::MAX` if none is known.
     pub(super) fn idle_ms(&self, now: Time, token: Token) -> u32 {
         let [first, second] = self.slots(token).map(|slot| match self.0.get(slot) {
             Some(0) | None => u32::MAX,

@@ -1,14 +1,14 @@
 //! Decides which keys the leader of a full partition evicts, and how much may be written meanwhile. See `docs/replication.md`.
 //!
-//! A *round* reads the next keys in stored order, asks the other regions when their clients last used them, and has those deleted that
-//! were idle for longest. A question also tells a region where to go on. So regions that evict at the same time choose much the same
-//! keys, and together evict little more than one would.
+//! A *pass* reads the next keys in stored order, asks the other regions when their clients last used them, and evicts those that were idle
+//! for longest. The request also tells a region where to continue. So regions that evict at the same time choose much the same keys, and
+//! together evict little more than one would.
 //!
 //! | size, in % of the limit | what happens |
 //! |---|---|
 //! | 100 | the responsible region evicts, down to 99 |
 //! | 102 | every region does |
-//! | 104 | clients wait for room |
+//! | 104 | clients wait for free space |
 //! | 107 | merges wait, too |
 
 mod driver;
@@ -27,44 +27,44 @@ const TARGET_PERCENT: u64 = 99;
 const HELP_PERCENT: u64 = 102;
 const CLIENTS_WAIT_PERCENT: u64 = 104;
 const URGENT_PERCENT: u64 = 107;
-/// A round frees at most so much more for writes that wait.
+/// The most that a pass frees in addition for waiting writes, in percent of the limit.
 const LACKING_PERCENT_MAX: u64 = 25;
 
-/// A round looks for so many times the bytes that it must free.
+/// A pass samples this multiple of the bytes that it must free.
 const SAMPLE_FACTOR: u64 = 4;
-/// It evicts at most one of so many keys that it has found, unless they have expired.
+/// A pass evicts at most one in this many sampled keys, unless they have expired.
 const KEYS_PER_VICTIM: usize = 3;
 const CANDIDATES_MIN: usize = 32;
-/// With so many, it reads no further page. A question has 8 bytes for each.
+/// A sample with this many keys gets no further page. The request to other regions takes 8 bytes for each.
 const CANDIDATES_FULL: usize = 16_384;
-/// The same for the length of their keys, in bytes.
+/// A sample whose keys have this many bytes gets no further page.
 const CANDIDATE_BYTES_FULL: usize = 4 << 20;
-/// A round evicts at most so many keys, so that clients need not wait long.
+/// The most victims in one evaluation round, so that clients need not wait long.
 const ROUND_VICTIMS_MAX: usize = 512;
-/// It gets no further ones if their keys have so many bytes.
+/// An evaluation round gets no further victims once their keys have this many bytes.
 const ROUND_VICTIM_BYTES_FULL: usize = 64 << 10;
 
 /// A region that takes longer to answer is not waited for, until it has answered again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Evicted collections count until they are swept. The next round waits for that, unless the size has not fallen for so long.
+/// Evicted collections count until they are swept. The next pass waits for that, unless the size has not fallen for this long.
 const SWEEP_TIMEOUT: Duration = Duration::from_millis(200);
-/// The pause after a round, unless the size has fallen.
+/// The pause after a pass, unless the size has fallen.
 const PAUSE: Duration = Duration::from_millis(10);
-/// After a search of all keys in vain, the next one waits so many times as long as that has taken.
+/// After a scan of all keys finds no candidate, the next one waits this multiple of the scan's duration.
 const IN_VAIN_FACTOR: u32 = 10;
-/// And at least for so long.
+/// The minimum pause after a scan without candidates.
 const IN_VAIN_PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// What the leader knows at present.
+/// The state of the leader on which eviction depends.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Situation<'a> {
     pub(super) now: Time,
     pub(super) time: KeyTime,
-    /// The share of the partition.
+    /// The partition's share of the limit.
     pub(super) capacity: Capacity,
     pub(super) live: LiveSize,
-    /// About so many bytes do clients want to write that wait for room.
+    /// The approximate size of the writes that wait for free space, in bytes.
     pub(super) waiting_bytes: u64,
     /// Whether members of deleted collections still count.
     pub(super) is_clearing: bool,
@@ -87,21 +87,21 @@ pub(super) enum Action {
     Ask(u64, Vec<Token>),
 }
 
-/// See the module. The default has no limit.
+/// The eviction state of a leader. The default has no limit.
 #[derive(Debug, Default)]
 pub(super) struct Evictions {
     capacity: Option<Capacity>,
-    /// The size at the last look.
+    /// The live size at the last call of [`Evictions::advance`].
     bytes: u64,
-    /// Whether nothing can be evicted, or is about to go.
+    /// Whether no key can be evicted, and no sweep is about to free space.
     is_exhausted: bool,
     uses: LastUses,
     /// The position at which the next keys are read.
     hand: Vec<u8>,
     phase: Phase,
-    /// Until when nobody looks again, if the last search was in vain.
+    /// The end of the pause after a scan without candidates.
     in_vain_until: Option<Time>,
-    /// Far above the limit, as after it was lowered, writes go on up to this size: they may use half of what a round frees.
+    /// Far above the limit, as after it was lowered, writes go on up to this size: they may use half of what a pass frees.
     eased: u64,
     /// Regions that have not answered in time.
     late: BTreeSet<RegionId>,
@@ -109,7 +109,7 @@ pub(super) struct Evictions {
 
 #[derive(Debug)]
 enum Phase {
-    /// Between two rounds, with the lowest size since the last one, and when it was reached.
+    /// Between two passes, with the lowest size since the last one, and when it was reached.
     Resting {
         lowest: u64,
         since: Time,
@@ -127,7 +127,7 @@ impl Default for Phase {
 }
 
 impl Phase {
-    /// The next round need not wait.
+    /// An idle phase after which the next pass may start at once.
     fn resting(since: Time) -> Self {
         Self::Resting {
             lowest: u64::MAX,
@@ -136,24 +136,24 @@ impl Phase {
     }
 }
 
-/// The keys that a round has read so far.
+/// The keys that a pass has read so far.
 #[derive(Debug)]
 struct Sample {
     candidates: Vec<Candidate>,
     began_at: Time,
-    /// Where it began.
+    /// The position at which the sample began.
     start: Vec<u8>,
-    /// How often it has reached an end: first that of the partition, then `start`.
+    /// How often the scan has reached an end: first that of the partition, then `start`.
     ends: u8,
     awaits_page: bool,
 }
 
-/// A round that waits for other regions.
+/// A pass that waits for the idle times of other regions.
 #[derive(Debug)]
 struct Question {
-    /// Each with the least idle time in the answers so far.
+    /// The candidates, each with its least idle time in the answers so far.
     candidates: Vec<(Candidate, u32)>,
-    /// It is also the number of the request.
+    /// When the request was sent. This is also its id.
     asked_at: Time,
     awaited: BTreeSet<RegionId>,
 }
@@ -170,7 +170,7 @@ impl Situation<'_> {
         } else {
             TARGET_PERCENT
         };
-        // A round takes a round trip. Writes that would not fit after it must not each wait for another.
+        // A pass takes a round trip. Writes that would not fit after it must not each wait for another.
         let write_budget = share(self.capacity, CLIENTS_WAIT_PERCENT - target);
         let lacking = self
             .waiting_bytes
@@ -181,7 +181,7 @@ impl Situation<'_> {
 }
 
 impl Evictions {
-    /// Call it when time has passed, the size has changed, or an answer has arrived.
+    /// Takes the next step. Call it when time has passed, the size has changed, or an answer has arrived.
     pub(super) fn advance(&mut self, at: &Situation<'_>) -> Option<Action> {
         if self.capacity.replace(at.capacity) != Some(at.capacity) {
             (self.phase, self.in_vain_until) = (Phase::resting(at.now), None);
@@ -216,7 +216,7 @@ impl Evictions {
         action
     }
 
-    /// Begins the next round if it is due.
+    /// Begins the next pass if it is due.
     fn rest(
         &mut self,
         (lowest, since): (u64, Time),
@@ -317,7 +317,7 @@ impl Evictions {
         };
     }
 
-    /// The keys that were idle for longest. Another region may have made room meanwhile.
+    /// Chooses the keys that were idle longest. Another region may have freed space meanwhile.
     fn choose(&mut self, mut candidates: Vec<(Candidate, u32)>, at: &Situation<'_>) -> Vec<Victim> {
         for (candidate, idle_ms) in &mut candidates {
             // A write is a use that all regions know, also after their leaders have changed.
@@ -357,7 +357,7 @@ impl Evictions {
         self.hand = page.next.unwrap_or_default();
     }
 
-    /// It has failed to.
+    /// Ends the pass, because the store could not read the candidates.
     pub(super) fn on_page_failed(&mut self, now: Time) {
         self.phase = Phase::Resting {
             lowest: 0,
@@ -372,7 +372,7 @@ impl Evictions {
         }
     }
 
-    /// Answers the request of another region. The next round here begins after its keys.
+    /// Answers the request of another region. The next pass here begins after its keys.
     pub(super) fn on_request(&mut self, now: Time, tokens: &[Token]) -> Vec<u32> {
         if let Some(last) = tokens.last()
             && !matches!(self.phase, Phase::Reading(_))
@@ -400,7 +400,7 @@ impl Evictions {
         matches!(&self.phase, Phase::Deleting(victims, _) if !victims.is_empty())
     }
 
-    /// The keys that the next round evicts. If it is lost, a later round finds others.
+    /// The keys that the next evaluation round evicts. If that round is lost, a later pass finds others.
     pub(super) fn take_victims(&mut self) -> Vec<Victim> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Phase::Deleting(victims, _) = &mut self.phase
@@ -414,7 +414,7 @@ impl Evictions {
         taken
     }
 
-    /// What the next round may write, beside so many bytes of earlier ones that are not applied yet.
+    /// What the next evaluation round may write, given the `unapplied` bytes of earlier ones.
     pub(super) fn write_budget(&self, unapplied: usize) -> WriteBudget {
         let Some(capacity) = self.capacity else {
             return WriteBudget::Unlimited;
@@ -436,7 +436,7 @@ impl Evictions {
     }
 }
 
-/// So many percent of the limit, in bytes.
+/// A percentage of the limit, in bytes.
 fn share(capacity: Capacity, percent: u64) -> u64 {
     let bytes = u128::from(capacity.bytes_max) * u128::from(percent) / 100;
     u64::try_from(bytes).unwrap_or(u64::MAX)

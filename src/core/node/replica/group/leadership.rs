@@ -14,17 +14,17 @@ use crate::node::replica::Replica;
 /// A node must be up for this long before it is given leaderships. And the leader of a strong partition leads for this long before it
 /// hands over, so that clients do not wait for an election and a transfer in a row.
 const STABLE_AFTER: Duration = Duration::from_secs(3);
-/// A strong partition is handed to a region only so often without success. That region may reach the leader, but no majority.
+/// The pause after a failed transfer of a strong partition to a region. That region may reach the leader, but no majority.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
-/// After it has begun to hand over, a replica keeps its commands for so long, unless it learns who leads.
+/// After it has begun to hand over, a replica keeps its commands for this long, unless it learns who leads.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a replica remembers about its leaderships.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
-    /// When it last did not lead.
+    /// The last time at which this replica did not lead.
     followed_at: Time,
-    /// When it has begun a planned transfer, for [`SUCCESSOR_WITHIN`].
+    /// When a planned transfer began. Cleared after [`SUCCESSOR_WITHIN`].
     began_at: Option<Time>,
     /// For a strong partition: the regions to which it has handed over, and when, unless it has seen them lead.
     failed: Vec<(RegionId, Time)>,
@@ -78,7 +78,7 @@ impl Replica {
         }
         let is_strong = layout.is_strong(self.partition.keyspace);
         let is_fresh = is_strong && now.since(self.handover.followed_at) < STABLE_AFTER;
-        // Only this leader knows that data is missing, or what is left of a trim.
+        // Only this leader knows that data is missing, or what is left of a large removal.
         let must_stay = self.readiness.is_new() || self.evaluations.is_trimming();
         if is_fresh || must_stay || !turn.services.may_transfer() {
             return;
@@ -117,7 +117,7 @@ impl Replica {
         let neighbour = context.neighbours.get(&node)?;
         let id = replica_id(node, neighbour.disk);
         let is_voter = self.raft.as_ref()?.membership().voters.contains(&id);
-        // It may have lost its leadership because it hangs. Then it has not answered this leader.
+        // The node may have lost its leadership because it hangs. Then it has not answered this leader.
         let is_fit =
             neighbour.may_lead && context.is_alive(node, now) && self.has_caught_up(id, context);
         (is_voter && is_fit).then_some(id)

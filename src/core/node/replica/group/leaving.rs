@@ -1,4 +1,4 @@
-//! The end of a replica that its node should no longer have.
+//! The removal of a replica that its node should no longer have.
 
 use crate::node::layout::Layout;
 use crate::{Duration, PartitionId, Time};
@@ -9,17 +9,16 @@ pub(in crate::node) const DELETE_AFTER: Duration = Duration::from_hours(1);
 /// How often a replica that should leave asks whether it has been removed.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// See the module.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Leaving {
-    /// It stays.
+    /// The replica stays.
     #[default]
     No,
-    /// It is still a member of its group. It last asked then.
+    /// The replica is still a member of its group. It last asked at this time.
     Member(Time),
-    /// It was removed from its group then.
+    /// The replica was removed from its group at this time.
     Removed(Time),
-    /// Its keyspace was dropped then, or is no longer in this region. Nobody can remove it from its group.
+    /// The keyspace was dropped or left this region at this time. Nobody can remove the replica from its group.
     Dropped(Time),
     /// Its data is being deleted.
     Deleting,

@@ -66,7 +66,7 @@ impl Replica {
                 // The node is down, so keep its last known disk.
                 target.insert(*known);
             } else {
-                // Without it, the group would have fewer members than it should.
+                // Without this node, the group would have fewer members than it should.
                 return;
             }
         }
@@ -113,7 +113,7 @@ impl Replica {
         };
         let layout = &context.config.layout;
         let wanted = layout.members(self.partition);
-        // See `update_membership`.
+        // The keyspace is no longer in this region.
         if wanted.is_empty() {
             return false;
         }
@@ -127,8 +127,7 @@ impl Replica {
             || wanted.collect::<BTreeSet<_>>() != voters.collect::<BTreeSet<_>>()
     }
 
-    /// If the group has lost its quorum for good, because too many nodes have another disk than before: the replicas that are left.
-    /// Otherwise nothing.
+    /// The surviving voters, if the group has lost its quorum for good because too many disks were replaced. Otherwise empty.
     fn remaining_voters(&self, now: Time, context: &Context) -> Vec<ReplicaId> {
         let me = context.config.layout.me;
         let disk_of = |node: NodeId| {
@@ -156,7 +155,7 @@ impl Replica {
         !self.remaining_voters(now, context).is_empty()
     }
 
-    /// Where the log ends, if this replica has long known no leader. Until it does, the log stays as it is.
+    /// The end of the log, if this replica has long been without a leader. The log cannot change until it has one.
     pub(in crate::node) fn log_end_without_leader(&self, now: Time) -> Option<Position> {
         let is_stuck =
             self.leader().is_none() && now.since(self.leaderless_since) >= QUORUM_LOST_AFTER;
@@ -164,7 +163,7 @@ impl Replica {
     }
 
     /// The only one of the remaining replicas that may recover the group: the first of those with the newest log. `None` until all have
-    /// said where theirs ends. Below cluster version 8 they do not, and it is the first.
+    /// reported the end of their log. Below cluster version 8 they do not, and it is the first.
     fn best_survivor(&self, now: Time, context: &Context) -> Option<ReplicaId> {
         let layout = &context.config.layout;
         let survivors = self.remaining_voters(now, context);
@@ -280,7 +279,7 @@ impl Replica {
             && if layout.is_closing(self.partition) {
                 !self.has_writes() && replicator.has_handed_over(state)
             } else {
-                // What is leaving may have the only copy of what others wrote.
+                // A leaving region may have the only copy of what others wrote.
                 replicator.has_caught_up(state)
             }
     }

@@ -10,10 +10,9 @@ use crate::{Duration, NodeId, PartitionId, Time};
 const LOG_BYTES_MAX_LOW: u64 = 1 << 20;
 /// After this time without an entry, a Raft log is compacted to its end, unless a node of the region is away.
 const LOG_IDLE: Duration = Duration::from_secs(30);
-/// A log of this size is kept then.
+/// An idle log of up to this many bytes is not compacted.
 const LOG_BYTES_KEPT: u64 = 16 << 10;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct LogCompaction {
     /// The last log entry that was applied, and when that was noticed.

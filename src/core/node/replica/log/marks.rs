@@ -1,4 +1,4 @@
-//! Where a Raft log has ended a moment ago.
+//! Remembers where a Raft log ended a moment ago.
 //!
 //! A follower in another region always lacks the entries of the last round trip, and these may be many.
 
@@ -9,7 +9,6 @@ use crate::{Duration, Time};
 /// Longer than the round trip of any link.
 const AGE_MIN: Duration = Duration::from_millis(500);
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct LogMarks {
     older: Option<LogIndex>,
@@ -17,7 +16,7 @@ pub(crate) struct LogMarks {
 }
 
 impl LogMarks {
-    /// The log ends at `last` now.
+    /// Samples the end of the log.
     pub(crate) fn follow(&mut self, now: Time, last: LogIndex) {
         if self.newer.is_none_or(|(at, _)| now.since(at) >= AGE_MIN) {
             self.older = self.newer.replace((now, last)).map(|(_, index)| index);

@@ -1,4 +1,4 @@
-//! The Raft log of a replica on disk: the order of writes, and when old entries are deleted.
+//! The Raft log of a replica: the order of its disk writes, its compaction, and where it ended a moment ago.
 
 pub(crate) mod compaction;
 pub(crate) mod disk_order;

@@ -6,9 +6,9 @@ use crate::node::stages::{Stage, Stages};
 use crate::state::{ReplicationBatch, State};
 use crate::{Duration, Origin, RegionId, Time};
 
-/// The time for sending is too long by at most this fraction. So a region that is away for days costs about 1,500 spans.
+/// The sending time is overestimated by at most one part in this many. So a region that is away for days costs about 1,500 spans.
 const PRECISION: u32 = 64;
-/// Further pages that wait to be merged are not measured.
+/// The most unmerged pages that are measured.
 const UNMERGED_MAX: usize = 1024;
 
 /// Consecutive changes of one origin, and since when they are in their stage.
@@ -20,7 +20,6 @@ struct Span {
     since: Time,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeTimes {
     /// This region's last change.
@@ -32,7 +31,7 @@ pub(crate) struct ChangeTimes {
 }
 
 impl ChangeTimes {
-    /// The state may have new changes: for these other regions, or from them.
+    /// Records the remote changes that are now merged, and starts timing new local changes for each of `regions`.
     pub(crate) fn on_state<'a>(
         &mut self,
         now: Time,
@@ -88,7 +87,7 @@ impl ChangeTimes {
                 stages.record(Stage::Sending, now.since(span.since), count);
                 span.after = span.after.max(upto);
             }
-            // Those of an earlier incarnation may never be sent.
+            // Changes of an earlier incarnation may never be sent.
             if span.after < span.upto && span.origin.incarnation >= page.origin.incarnation {
                 break;
             }

@@ -1,5 +1,5 @@
-//! The leader's exchange with the leaders of the same partition in other regions. [`Replicator`] decides, this carries
-//! it out.
+//! The leader's exchange with the leaders of the same partition in other regions. [`Replicator`] decides, and this module executes its
+//! effects. The submodules measure the delays, and hold the requests that must wait for other regions.
 
 pub(crate) mod change_times;
 pub(crate) mod readiness;
@@ -51,7 +51,7 @@ impl Replica {
         else {
             return;
         };
-        // With clocks that are far ahead, it would end all locks, and collect them.
+        // With clocks far ahead, this leader would expire and collect all locks.
         if layout.is_strong(self.partition.keyspace) && context.awaits_time() {
             return;
         }
@@ -75,7 +75,7 @@ impl Replica {
         );
         self.replicator = Some(replicator);
         self.change_times = ChangeTimes::default();
-        // They may have changed while this replica did not lead.
+        // The other leaders may have changed while this replica did not lead.
         self.region_leaders.clear();
         self.update_readiness(present.time, context);
         self.raised_to = Timestamp::ZERO;
@@ -203,7 +203,7 @@ impl Replica {
                         replicator.on_merge_dropped();
                     }
                 }
-                // It may have to wait for a batch of command batches.
+                // These commands may have to wait for an evaluation round.
                 Effect::Propose(repair @ (Command::Repair { .. } | Command::Empty { .. }))
                     if self.partition.kind() == KeyspaceKind::Redis =>
                 {

@@ -7,10 +7,9 @@ use crate::{Duration, PartitionId, Time};
 
 /// Clients wait for missing data for this long before they are refused. Pages that the last leader got are sent again sooner.
 const MISSING_MAX: Duration = Duration::from_secs(2);
-/// A node that has run for so many ticks has heard from the other regions, if they can be reached.
+/// A node that has run for this many ticks has heard from the other regions, if they can be reached.
 const STARTING_TICKS: u64 = 100;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Readiness {
     /// The region is new, or has lost all its disks, and no leader has said yet that it has the data of the other regions.
@@ -60,13 +59,13 @@ impl Readiness {
         }
     }
 
-    /// This replica does not lead. `leader_serves` says whether the leader has the data, if there is one.
+    /// Updates the state on a follower. `leader_serves` says whether the leader has the data, if there is one.
     pub(crate) fn follow(&mut self, leader_serves: Option<bool>) {
         self.completeness = Completeness::Complete;
         self.is_new &= leader_serves != Some(true);
     }
 
-    /// This replica leads.
+    /// Updates the state on the leader.
     pub(crate) fn update(
         &mut self,
         now: Time,

@@ -28,7 +28,6 @@ struct OutgoingWait {
     pending: Pending,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct RegionWaits {
     partition: PartitionId,

@@ -1,18 +1,17 @@
-//! Fetches a snapshot: the whole state of another replica, in parts. A replica needs one if it lacks entries that the leader's log
-//! no longer has. The disk and `copy_bytes_per_second` set the pace, so that parts do not pile up in memory.
+//! Fetches a snapshot: the whole state of another replica, in chunks. A replica needs one if it lacks entries that the leader's log no
+//! longer has. The disk and `copy_bytes_per_second` set the pace, so that chunks do not pile up in memory.
 
 use sterna_consensus::{LogIndex, LogStart};
 
 use crate::node::applier::SnapshotItem;
 use crate::{Duration, NodeId, Time};
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct SnapshotFetch {
     from: NodeId,
-    /// The next part.
+    /// The next chunk.
     part: u32,
-    /// The last log entry in the snapshot; known with the first part.
+    /// The last log entry in the snapshot; known with the first chunk.
     applied: LogIndex,
     step: Step,
 }
@@ -21,26 +20,26 @@ pub(crate) struct SnapshotFetch {
 enum Step {
     /// The old state is being deleted.
     Clearing,
-    /// The part can be requested.
+    /// The chunk can be requested.
     Ready,
-    /// The part was requested then.
+    /// The chunk was requested at this time.
     Requested(Time),
-    /// The connection has closed before the part arrived.
+    /// The connection has closed before the chunk arrived.
     Lost,
-    /// The previous part is being written.
+    /// The previous chunk is being written.
     Writing,
-    /// The last part has arrived, and the whole snapshot is being synced.
+    /// The last chunk has arrived, and the whole snapshot is being synced.
     Complete,
 }
 
-/// A part of a snapshot that has arrived.
+/// A chunk of a snapshot that has arrived.
 pub(in crate::node) struct SnapshotPart {
     pub(in crate::node) from: NodeId,
     pub(in crate::node) part: u32,
     /// The last log entry in the snapshot.
     pub(in crate::node) applied: LogIndex,
     pub(in crate::node) items: Vec<SnapshotItem>,
-    /// Where the log begins after the last part.
+    /// Where the log begins after the last chunk.
     pub(in crate::node) end: Option<LogStart>,
 }
 
@@ -64,19 +63,19 @@ impl SnapshotFetch {
         self.step = Step::Ready;
     }
 
-    /// The state has changed: the previous part is written.
+    /// The state has changed: the previous chunk is written.
     pub(crate) fn on_applied(&mut self) {
         if self.step == Step::Writing {
             self.step = Step::Ready;
         }
     }
 
-    /// The node that sends the parts.
+    /// The node that sends the chunks.
     pub(crate) fn sender(&self) -> NodeId {
         self.from
     }
 
-    /// Whether a part was requested, and has not arrived.
+    /// Whether a chunk was requested, and has not arrived.
     pub(crate) fn is_waiting(&self) -> bool {
         matches!(self.step, Step::Requested(_))
     }
@@ -87,13 +86,13 @@ impl SnapshotFetch {
         }
     }
 
-    /// Whether a part is late: its sender may have restarted, or be gone.
+    /// Whether a chunk is late: its sender may have restarted, or be gone.
     pub(crate) fn has_stopped(&self, now: Time, timeout: Duration) -> bool {
         self.step == Step::Lost
             || matches!(self.step, Step::Requested(at) if now.since(at) > timeout)
     }
 
-    /// Returns the part to request next, and the node that sends it, unless something else comes first.
+    /// Returns the chunk to request next, and the node that sends it, unless something else comes first.
     pub(crate) fn request(&mut self, now: Time) -> Option<(NodeId, u32)> {
         let is_ready = self.step == Step::Ready;
         is_ready.then(|| {
@@ -102,7 +101,7 @@ impl SnapshotFetch {
         })
     }
 
-    /// Whether a part is the one that was requested. Then it has to be written.
+    /// Whether a chunk is the one that was requested. Then it has to be written.
     pub(crate) fn accept(&mut self, arrived: &SnapshotPart) -> bool {
         let is_same_snapshot = arrived.part == 0 || self.applied == arrived.applied;
         let is_next = self.is_waiting()

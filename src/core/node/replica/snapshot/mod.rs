@@ -1,4 +1,4 @@
-//! Snapshots: a replica that needs entries which the leader's log no longer has gets the leader's whole state, in parts.
+//! Snapshots: a replica that needs entries which the leader's log no longer has gets the leader's whole state, in chunks.
 
 pub(crate) mod fetch;
 
@@ -15,11 +15,11 @@ use super::Replica;
 use super::log::disk_order::AfterSync;
 use fetch::{SnapshotFetch, SnapshotPart};
 
-/// The most parts that a node requests from other regions at the same time. More would be late on a slow link.
+/// The most chunks that a node requests from other regions at the same time. More would be late on a slow link.
 const FAR_PARTS_MAX: usize = 2;
 
 impl Replica {
-    /// The node from which this replica awaits a part.
+    /// The node from which this replica awaits a chunk.
     pub(in crate::node) fn awaited_sender(&self) -> Option<NodeId> {
         let fetch = self.snapshot_fetch.as_ref()?;
         fetch.is_waiting().then(|| fetch.sender())
@@ -43,7 +43,7 @@ impl Replica {
         }
     }
 
-    /// Requests the next part when the limit for copies allows it. Starts again if a part is late.
+    /// Requests the next chunk when the limit for copies allows it. Starts again if a chunk is late.
     pub(super) fn continue_snapshot(&mut self, turn: &mut Turn<'_>) {
         let leader = self.leader();
         let Some(fetch) = &mut self.snapshot_fetch else {
@@ -65,7 +65,7 @@ impl Replica {
         }
     }
 
-    /// Sends a part that the store has read to the replica that fetches it.
+    /// Sends a chunk that the store has read to the replica that fetches it.
     pub(in crate::node) fn on_snapshot_read(
         &mut self,
         to: NodeId,
@@ -90,7 +90,7 @@ impl Replica {
         turn.send(to, message);
     }
 
-    /// Installs a part.
+    /// Installs a chunk.
     pub(in crate::node) fn on_snapshot(&mut self, part: SnapshotPart, turn: &mut Turn<'_>) {
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;

@@ -1,12 +1,12 @@
-//! Finds the Redis keys that have just expired, while clients cache keys. The sweep is too late for that: it waits for all regions.
+//! Finds the keys that have just expired, while clients cache keys. The sweep is too late for that: it waits for all regions.
 
 use crate::node::query::Query;
 use crate::state::Deadline;
 use crate::{Duration, Wall};
 
-/// How often the leader looks.
+/// How often the leader checks for expired keys.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The most keys that it reads at once.
+/// The most keys in one query.
 const PAGE_KEYS_MAX: usize = 1_000;
 
 /// How far a leader has reported expired keys.
@@ -16,7 +16,7 @@ pub(crate) struct Expiries {
     until: Wall,
     /// The last reported key, if more may be due.
     after: Option<Deadline>,
-    /// The end of the time that the store is being asked about.
+    /// The upper end of the deadlines in the outstanding query.
     asked: Option<Wall>,
 }
 

@@ -1,5 +1,4 @@
-//! What the leader of a partition tells the nodes whose clients cache keys, besides the effects of commands. See
-//! [`crate::node::tracking`].
+//! Client tracking on the leader: heartbeats, and invalidations for merged and expired keys. See [`crate::node::tracking`].
 
 pub(crate) mod expiries;
 
