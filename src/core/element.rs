@@ -20,7 +20,7 @@ pub enum Collection {
     Map,
 }
 
-/// Which element of a client's key a record holds. The variants from [`Element::Expiry`] on occur only in evaluated keyspaces.
+/// Which element of a client's key a record holds. The variants from [`Element::Expiry`] on occur only in Redis keyspaces.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Element {
     /// The value.
@@ -181,7 +181,7 @@ impl RecordKey {
         Self { key, element }
     }
 
-    /// The record key that stands for all elements of a key, in the change log and the feed of an evaluated keyspace.
+    /// The record key that stands for all elements of a key, in the change log and the feed of a Redis keyspace.
     pub(crate) fn whole(key: Bytes) -> Self {
         Self::new(key, Element::Clear(Collection::Map))
     }
@@ -299,7 +299,7 @@ pub(crate) fn collection_tags(collection: Collection) -> &'static [u8] {
     }
 }
 
-/// The tags of all records that a clear of the collection covers, or resets. In evaluated keyspaces a map also has the elements of sorted
+/// The tags of all records that a clear of the collection covers, or resets. In Redis keyspaces a map also has the elements of sorted
 /// sets and lists.
 pub(crate) fn cleared_tags(collection: Collection) -> &'static [u8] {
     match collection {

@@ -93,12 +93,12 @@ impl Token {
     }
 }
 
-/// How the requests of a keyspace become log entries. See [`PartitionId::kind`].
+/// The data model of a keyspace. See [`PartitionId::kind`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyspaceKind {
-    /// The writes of clients go into the log as they are. The values, counters, sets and maps of HTTP clients work this way.
+    /// Values, counters, sets and maps. The writes of clients go into the log as they are.
     Http,
-    /// The leader evaluates requests, and logs their effects. Redis keyspaces work this way.
+    /// Redis keys, each with one type and one expiry. Requests [are evaluated](PartitionId::is_evaluated).
     Redis,
 }
 
@@ -108,10 +108,10 @@ pub enum KeyspaceKind {
 ///
 /// | index | partition |
 /// |---|---|
-/// | `i` | number `i` of a direct keyspace with as many partitions as the cluster says |
-/// | `0x4000 + n + i` | number `i` of a direct keyspace with `partitions = n` |
-/// | `0x8000 + n + i` | number `i` of an evaluated keyspace with `partitions = n` |
-/// | [`PartitionId::ONLY`] | all keys of an evaluated keyspace without `partitions` |
+/// | `i` | number `i` of an HTTP keyspace with as many partitions as the cluster says |
+/// | `0x4000 + n + i` | number `i` of an HTTP keyspace with `partitions = n` |
+/// | `0x8000 + n + i` | number `i` of a Redis keyspace with `partitions = n` |
+/// | [`PartitionId::ONLY`] | all keys of a Redis keyspace without `partitions` |
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct PartitionId {
     /// The keyspace.
@@ -121,7 +121,7 @@ pub struct PartitionId {
 }
 
 impl PartitionId {
-    /// The index of the single partition of an evaluated keyspace without `partitions`.
+    /// The index of the single partition of a Redis keyspace without `partitions`.
     pub const ONLY: u16 = u16::MAX;
     /// The most partitions of a keyspace.
     pub const COUNT_MAX: u16 = 4096;
@@ -138,22 +138,34 @@ impl PartitionId {
         first..=first + (count - 1)
     }
 
+    /// Decodes the index into the kind, and the place if the keyspace sets `partitions` itself.
+    fn decode(self) -> (KeyspaceKind, Option<(u16, u16)>) {
+        let sum = self.index % Self::HTTP;
+        let place = sum.checked_ilog2().map(|bit| (sum - (1 << bit), 1 << bit));
+        match self.index {
+            Self::ONLY => (KeyspaceKind::Redis, None),
+            Self::REDIS..Self::ONLY => (KeyspaceKind::Redis, place),
+            Self::HTTP..Self::REDIS => (KeyspaceKind::Http, place),
+            _ => (KeyspaceKind::Http, None),
+        }
+    }
+
     /// The kind of its keyspace.
     pub fn kind(self) -> KeyspaceKind {
-        if self.index >= Self::REDIS {
-            KeyspaceKind::Redis
-        } else {
-            KeyspaceKind::Http
+        self.decode().0
+    }
+
+    /// Whether the leader passes requests to an evaluator and logs their effects, whatever the protocol.
+    pub fn is_evaluated(self) -> bool {
+        match self.kind() {
+            KeyspaceKind::Http => false,
+            KeyspaceKind::Redis => true,
         }
     }
 
     /// The partition's number, from 0, and the partition count, if its keyspace sets `partitions` itself.
     pub fn own_place(self) -> Option<(u16, u16)> {
-        let sum = self.index % Self::HTTP;
-        let count = 1 << sum.checked_ilog2()?;
-        (Self::HTTP..Self::ONLY)
-            .contains(&self.index)
-            .then(|| (sum - count, count))
+        self.decode().1
     }
 
     /// Its number among the partitions of its keyspace, from 0. Requests and people name it by that.
@@ -163,10 +175,10 @@ impl PartitionId {
 
     /// The partition's number, and the partition count of its keyspace. `partitions` is the cluster's default count.
     pub fn place(self, partitions: u16) -> (u16, u16) {
-        match self.own_place() {
-            Some(place) => place,
-            None if self.index == Self::ONLY => (0, 1),
-            None => (self.index, partitions),
+        match self.decode() {
+            (_, Some(place)) => place,
+            _ if self.index == Self::ONLY => (0, 1),
+            _ => (self.index, partitions),
         }
     }
 
@@ -179,7 +191,7 @@ impl PartitionId {
         }
     }
 
-    /// The partition's hash slots, if its keyspace is evaluated and has several partitions.
+    /// The partition's hash slots, if its keyspace is a Redis keyspace and has several partitions.
     pub fn slots(self) -> Option<Range<u16>> {
         let (number, count) = self.own_place().filter(|(_, count)| *count > 1)?;
         let each = SLOTS / count;

@@ -23,7 +23,7 @@ pub struct Version {
     /// The timestamp of the last version from another region that the writer's region has replaced. If
     /// this version wins over one whose timestamp is greater than `replaced`, the two were concurrent.
     ///
-    /// [`Siblings`] have no use for that. In evaluated keyspaces they keep their [mark](crate::state::KeyView) here.
+    /// [`Siblings`] have no use for that. In Redis keyspaces they keep their [mark](crate::state::KeyView) here.
     pub replaced: Timestamp,
     /// From this time on, the version counts as a tombstone.
     pub expires: Option<Wall>,
@@ -44,7 +44,7 @@ impl Version {
         self.value.is_some() && self.expires.is_none_or(|expires| expires > now)
     }
 
-    /// The [mark](crate::state::KeyView) of a member, field, score or item in an evaluated keyspace.
+    /// The [mark](crate::state::KeyView) of a member, field, score or item in a Redis keyspace.
     pub(crate) fn mark(&self) -> Timestamp {
         self.replaced
     }
@@ -179,10 +179,10 @@ pub struct Sum {
     pub total: i64,
     /// The last reset.
     pub reset: Option<Reset>,
-    /// In evaluated keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset. Since cluster version 7.
+    /// In Redis keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset. Since cluster version 7.
     #[serde(skip)]
     pub mark: Timestamp,
-    /// In evaluated keyspaces: fractions and a sketch. Since cluster version 7.
+    /// In Redis keyspaces: fractions and a sketch. Since cluster version 7.
     #[serde(skip)]
     pub extra: Extra,
 }

@@ -89,7 +89,7 @@ pub enum Operation {
         /// The reader's position, and the limits of the page.
         query: Box<FeedQuery>,
     },
-    /// Reads the change feed of an evaluated keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since cluster version 6.
+    /// Reads the change feed of a Redis keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since cluster version 6.
     FeedWithKeyExpiry(Box<FeedQuery>),
     /// Runs a task on the evaluator of a partition. Since cluster version 7.
     Task(u16, Box<Task>),
@@ -166,8 +166,8 @@ impl Operation {
     /// How long a leader may work on the operation after its deadline.
     pub fn grace(&self) -> Duration {
         // The clients of other requests choose their timeouts.
-        let is_for_redis = matches!(self.key_request(), None | Some(KeyRequest::Count(_)));
-        let has_grace = matches!(self, Self::Task(..)) && is_for_redis;
+        let has_fixed_timeout = matches!(self.key_request(), None | Some(KeyRequest::Count(_)));
+        let has_grace = matches!(self, Self::Task(..)) && has_fixed_timeout;
         if has_grace {
             LEADER_GRACE
         } else {

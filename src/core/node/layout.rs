@@ -21,7 +21,7 @@ pub struct Layout {
     pub region: RegionId,
     /// All nodes and their regions.
     pub nodes: BTreeMap<NodeId, RegionId>,
-    /// The number of partitions in each direct keyspace that does not have its own.
+    /// The number of partitions in each HTTP keyspace that does not have its own.
     pub partitions: u16,
     /// The keyspaces.
     pub keyspaces: BTreeMap<KeyspaceId, Keyspace>,

@@ -13,7 +13,7 @@ use crate::node::services::Turn;
 use crate::request::{
     Consistency, Operation, Outcome, Refusal, Request, Seen, Unavailable, WriteOp,
 };
-use crate::{Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Time, Wall};
+use crate::{Duration, Feature, Limits, NodeId, PartitionId, RegionId, Time, Wall};
 
 /// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
 const RELAY_AFTER: Duration = Duration::from_millis(500);
@@ -101,9 +101,7 @@ impl Node {
             return Err(Refusal::KeyspaceElsewhere);
         }
         let is_task = request.operation.is_task();
-        if (is_task || request.operation.may_write())
-            && is_task != (partition.kind() == KeyspaceKind::Redis)
-        {
+        if (is_task || request.operation.may_write()) && is_task != partition.is_evaluated() {
             return Err(Refusal::MergePolicy);
         }
         // The evaluator checks what command batches change.

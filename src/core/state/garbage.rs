@@ -17,7 +17,7 @@ pub(super) struct GarbageIndexes {
     pub(super) cleared: Index,
     /// Responses to writes with idempotency keys.
     pub(super) responses: Index,
-    /// Keys that expire, in an evaluated keyspace.
+    /// Keys that expire, in a Redis keyspace.
     pub(super) deadlines: Index,
 }
 

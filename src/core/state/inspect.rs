@@ -42,7 +42,7 @@ pub struct Inspection {
     pub size: u64,
     /// The first kept versions that lost to concurrent ones.
     pub conflicts: Vec<InspectedVersion>,
-    /// When a key of an evaluated keyspace expires.
+    /// When a key of a Redis keyspace expires.
     pub expires: Option<Wall>,
     /// The hash of all elements and their writes. `None` if the key is too large to read at once.
     pub hash: Option<u128>,
@@ -50,7 +50,7 @@ pub struct Inspection {
     pub leaf: u128,
 }
 
-/// A value, counter, member, field or item. In an evaluated keyspace, clients see the sum of a version and what was added to it.
+/// A value, counter, member, field or item. In a Redis keyspace, clients see the sum of a version and what was added to it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InspectedElement {
     /// The element.
@@ -91,7 +91,7 @@ pub fn inspect(
         (time, &Gaps::load(partition, store)?),
         store,
     )?;
-    let is_redis = filter.view.is_some();
+
     let mut found = Inspection::default();
     let (mut hash, mut cost, mut is_whole) = (Xxh3Default::new(), 0, true);
     let (mut first, mut counted) = (Vec::new(), BTreeSet::new());
@@ -117,7 +117,7 @@ pub fn inspect(
             // Encoding cannot fail.
             hash.update(&codec::encode(0, &(&element, &visible)).unwrap_or_default());
             let siblings = visible.shown_versions(&element).count().max(1);
-            let pair = register_and_counter(&element).filter(|_| is_redis);
+            let pair = register_and_counter(&element).filter(|_| filter.view.is_some());
             let element = pair.map_or(element, |(register, _)| register);
             if matches!(&element, Element::Item(position) if group_record(position).is_some()) {
                 first.extend((first.len() < GROUP_ELEMENTS_MAX).then_some(element));
@@ -175,14 +175,14 @@ impl Visible {
     }
 }
 
-/// Decides what clients see of the records of a key. Pass them in order: an evaluated key shows only its first type.
+/// Decides what clients see of the records of a key. Pass them in order: a Redis key shows only its first type.
 pub(super) struct Filter {
     partition: PartitionId,
     pub(super) key: Bytes,
     now: Wall,
     set: Option<Clear>,
     map: Option<Clear>,
-    /// Set in an evaluated keyspace.
+    /// Set in a Redis keyspace.
     view: Option<KeyView>,
     key_type: Option<KeyType>,
 }
@@ -247,7 +247,7 @@ impl Filter {
         (!is_hidden).then_some(left)
     }
 
-    /// Reads an element. In an evaluated keyspace, that includes what was added to it.
+    /// Reads an element. In a Redis keyspace, that includes what was added to it.
     fn read(
         &mut self,
         element: &Element,

@@ -1,4 +1,4 @@
-//! Finds the keys of an evaluated keyspace: all that exist, and those whose deadlines have passed.
+//! Finds the keys of a Redis keyspace: all that exist, and those whose deadlines have passed.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,4 @@
-//! What is visible of a key in an evaluated keyspace. Commands, `SCAN`, the change feed and the sweep all ask [`KeyView`].
+//! What is visible of a key in a Redis keyspace. Commands, `SCAN`, the change feed and the sweep all ask [`KeyView`].
 
 use std::ops::{Bound, ControlFlow};
 

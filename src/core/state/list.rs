@@ -29,7 +29,7 @@ pub enum Listed {
     Counters,
     /// Keys with a set or map that is not empty.
     Collections(Collection),
-    /// Keys of any type, also in an evaluated keyspace. Since cluster version 7.
+    /// Keys of any type, also in a Redis keyspace. Since cluster version 7.
     Keys,
 }
 

@@ -1,4 +1,4 @@
-//! The size of the live data in a partition of an evaluated keyspace with `partitions`, for `max_bytes`. Since cluster version 7.
+//! The size of the live data in a partition of a Redis keyspace with `partitions`, for `max_bytes`. Since cluster version 7.
 //!
 //! It is the sum of the [`live_bytes`] of all stored records, and changes wherever the digest does. So regions with equal digests have
 //! equal sizes. Nothing counts that has to wait for other regions before it is deleted: tombstones, reset counters, and the expiry of a

@@ -203,7 +203,7 @@ impl StateMachine {
         merging: &mut Merging<'_>,
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
-        if self.partition.kind() != KeyspaceKind::Redis {
+        if !self.partition.is_evaluated() {
             return self.merge_record(key, theirs.clone(), merging, store);
         }
         if let Some(theirs) = theirs
@@ -511,7 +511,7 @@ impl State {
 
 /// Adds a record to those for another region, in a partition of this cluster version. Returns how many bytes that adds.
 ///
-/// In an evaluated keyspace, an element is preceded by the records that it depends on, unless they were `sent`: the floor, the birth of a
+/// In a Redis keyspace, an element is preceded by the records that it depends on, unless they were `sent`: the floor, the birth of a
 /// collection, and the value that a sum adds to. They may be from changes that have not arrived.
 pub fn read_to_send(
     (partition, cluster_version): (PartitionId, u16),

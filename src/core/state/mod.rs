@@ -242,7 +242,7 @@ impl StateMachine {
         self.garbage.due_at(self.state.responses_until())
     }
 
-    /// The earliest expiry of any key in an evaluated keyspace.
+    /// The earliest expiry of any key in a Redis keyspace.
     pub fn first_deadline(&self) -> Option<Wall> {
         self.garbage.deadlines.first().map(names::time_of)
     }

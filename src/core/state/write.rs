@@ -188,7 +188,7 @@ impl StateMachine {
         };
         let after = self.state.coverage.applied.get(origin);
         let (timestamp, number) = (self.state.closed_timestamp.next(), after + 1);
-        // The rules concern only the values of direct keyspaces.
+        // The rules concern only the values of HTTP keyspaces.
         let rules = Rules::default();
         let mut change = Change::new(key, (timestamp, Dot { origin, number }), &rules);
         act(self, &mut change, store)?;

@@ -31,7 +31,7 @@ use crate::node::services::Turn;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, Written};
 use crate::state::{Command, Rules, State};
-use crate::{KeyspaceKind, NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use evaluation::Evaluations;
 use evaluation::blocked_clients;
@@ -690,7 +690,7 @@ impl Replica {
 
     /// Answers confirmed rounds, and starts the next one.
     fn evaluate(&mut self, turn: &mut Turn<'_>) {
-        if self.partition.kind() != KeyspaceKind::Redis {
+        if !self.partition.is_evaluated() {
             return;
         }
         self.serve_trackers(turn);

@@ -1,4 +1,4 @@
-//! The feed of a direct keyspace: values, counters, sets and maps.
+//! The feed of an HTTP keyspace: values, counters, sets and maps.
 
 use bytes::Bytes;
 

@@ -73,7 +73,7 @@ pub struct FeedQuery {
     pub visits_max: usize,
 }
 
-/// How a reader learns when the keys of an evaluated keyspace expire.
+/// How a reader learns when the keys of a Redis keyspace expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FeedExpiry {
     /// The reader drops each element at the deadline that came with it. So a new deadline resends all elements of the key.
@@ -104,7 +104,7 @@ pub struct FeedPage {
     pub is_current: bool,
 }
 
-/// The value of an element, as clients see it. The element names both a register and its counter in evaluated keyspaces:
+/// The value of an element, as clients see it. The element names both a register and its counter in Redis keyspaces:
 /// [`Element::Value`], [`Element::Field`] or [`Element::Score`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VisibleValue {
@@ -115,7 +115,7 @@ pub enum VisibleValue {
     Values(Vec<LiveValue>),
     /// A counter.
     Counter(i128),
-    /// In an evaluated keyspace: what was written, what was added to it, and when the key expires.
+    /// In a Redis keyspace: what was written, what was added to it, and when the key expires.
     Object {
         /// The last written value.
         written: Option<Bytes>,
@@ -136,7 +136,7 @@ pub enum VisibleValue {
 }
 
 impl VisibleValue {
-    /// An element of a key in an evaluated keyspace, in the oldest form that can express it.
+    /// An element of a key in a Redis keyspace, in the oldest form that can express it.
     pub fn object(
         written: Option<Bytes>,
         added: Option<crate::Added>,
@@ -263,9 +263,9 @@ struct Page<'a, S> {
     repeated: (usize, usize),
     /// The last collection whose clear was read.
     clear: Option<((Bytes, Collection), Option<Clear>)>,
-    /// Caches the keys of an evaluated keyspace. Reading a trimmed key is slow until it is swept.
+    /// Caches the keys of a Redis keyspace. Reading a trimmed key is slow until it is swept.
     objects: BTreeMap<Bytes, Object>,
-    /// The keys of an evaluated keyspace that are known to have no hidden elements.
+    /// The keys of a Redis keyspace that are known to have no hidden elements.
     plain: BTreeSet<Bytes>,
 }
 

@@ -1,4 +1,4 @@
-//! The feed of an evaluated keyspace, in which each key has one type and one expiry.
+//! The feed of a Redis keyspace, in which each key has one type and one expiry.
 
 use std::ops::ControlFlow;
 
@@ -13,7 +13,7 @@ use super::{FeedExpiry, PAGE_BYTES_MAX, Page, VisibleValue};
 const LARGE_ELEMENTS: usize = 16;
 const LARGE_BYTES: usize = 4 << 10;
 
-/// What all elements of a key in an evaluated keyspace have in common.
+/// What all elements of a key in a Redis keyspace have in common.
 #[derive(Clone, Debug)]
 pub(super) struct Object {
     view: KeyView,
@@ -51,7 +51,7 @@ impl Object {
 }
 
 impl<S: Read> Page<'_, S> {
-    /// The type and the expiry of a key in an evaluated keyspace.
+    /// The type and the expiry of a key in a Redis keyspace.
     fn object(&mut self, key: &Bytes) -> Result<Object, StoreError> {
         if let Some(object) = self.objects.get(key) {
             return Ok(object.clone());
@@ -227,7 +227,7 @@ impl<S: Read> Page<'_, S> {
     }
 }
 
-/// In an evaluated keyspace: a register and the counter of what was added to it. Clients see their sum. `None` for other elements.
+/// In a Redis keyspace: a register and the counter of what was added to it. Clients see their sum. `None` for other elements.
 pub(in crate::state) fn register_and_counter(element: &Element) -> Option<(Element, Element)> {
     match element {
         Element::Value | Element::Counter => Some((Element::Value, Element::Counter)),

@@ -1,7 +1,7 @@
 //! Head rows: a replica stores the records of a small key in one row, so that one lookup finds them all. Since cluster version 8.
 //!
 //! What does not fit into its key's head is *spilled*: each such record has a row under its own name, and the head counts them. Earlier
-//! releases, snapshots and direct keyspaces have only *plain* rows, one for each record. Evaluated partitions convert these in the
+//! releases, snapshots and HTTP keyspaces have only *plain* rows, one for each record. Redis partitions convert these in the
 //! background.
 //!
 //! The layout is local to a replica. [`Records`] and [`RecordWriter`] show the same names and bytes whatever it is, so digests, snapshots

@@ -19,7 +19,7 @@ use crate::node::services::Turn;
 use crate::replicate::{Effect, Moment, RegionMessage, Replicator};
 use crate::request::{Outcome, Unavailable, WhenBehind};
 use crate::state::{Command, Reply};
-use crate::{KeyspaceKind, NodeId, RegionId, Time, Timestamp, VersionVector};
+use crate::{NodeId, RegionId, Time, Timestamp, VersionVector};
 
 use super::Replica;
 use super::queries::QueryPurpose;
@@ -205,7 +205,7 @@ impl Replica {
                 }
                 // These commands may have to wait for an evaluation round.
                 Effect::Propose(repair @ (Command::Repair { .. } | Command::Empty { .. }))
-                    if self.partition.kind() == KeyspaceKind::Redis =>
+                    if self.partition.is_evaluated() =>
                 {
                     if !turn.services.merges.push(self.partition, repair)
                         && let Some(replicator) = &mut self.replicator
