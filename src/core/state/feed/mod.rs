@@ -4,8 +4,8 @@
 //! records. So a reader that has read everything has exactly the state of the partition at one instant, whichever replicas
 //! and regions have answered. Change logs have no values, so a reader sees the present state, and not what was before.
 
-mod http;
-mod redis;
+mod objects;
+mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -23,9 +23,9 @@ use super::merge::partition_span;
 use super::read::LiveValue;
 use super::{ChangeLogEntry, Gaps, State, entries, names};
 
-use redis::Object;
+use objects::Object;
 
-pub(super) use redis::register_and_counter;
+pub(super) use objects::register_and_counter;
 
 /// The length of the keyspace, with which stored keys begin.
 const KEYSPACE_BYTES: usize = 4;
