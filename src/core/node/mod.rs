@@ -9,6 +9,7 @@ mod clock;
 mod context;
 mod event;
 mod fence;
+mod group_commit;
 mod layout;
 mod layout_change;
 mod leader_hints;
@@ -31,7 +32,6 @@ mod tests;
 mod tracking;
 mod tuning;
 mod view;
-mod write_rounds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,6 +61,7 @@ pub use view::{RegionView, View};
 
 use context::{Context, Neighbour};
 use fence::OwnFences;
+use group_commit::WriteRounds;
 use leader_hints::LeaderHints;
 use merges::Proposal;
 use outbox::Outbox;
@@ -70,7 +71,6 @@ use requests::Requests;
 use services::{Services, Turn};
 use tracking::Tracking;
 use tuning::GroupTuning;
-use write_rounds::WriteRounds;
 
 /// The interval of [`Input::Tick`], and the tick of Raft.
 pub const TICK: Duration = Duration::from_millis(100);
