@@ -13,7 +13,7 @@ mod garbage;
 mod lag;
 mod receive;
 mod send;
-mod trim;
+mod truncate;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,10 +28,10 @@ use crate::{
 
 use garbage::{GarbageCollectionCandidate, Sweeps};
 use send::SendWindow;
-use trim::KeptChanges;
+use truncate::KeptChanges;
 
 pub use lag::Completeness;
-pub(crate) use trim::TRIM_STEP;
+pub(crate) use truncate::TRIM_STEP;
 
 /// The most sweeps, and the most truncations of one log, that are proposed and not applied.
 const STEPS_MAX: usize = 64;
