@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::{DIGEST_FANOUT, DIGEST_LEVELS, DigestNode};
-use crate::replicate::{Effect, RegionMessage, TRIM_STEP};
+use crate::replicate::{Effect, RegionMessage, TRUNCATE_STEP};
 use crate::state::{ChangeLog, Command, LeafRecords, Rules, State};
 use crate::{Coverage, Duration, Origin, Record, RecordKey, RegionId, Time, Token};
 
@@ -161,11 +161,12 @@ impl Comparison {
     /// Finishes by adopting the other region's version vector. The change logs that this makes obsolete are first truncated in steps,
     /// because a single command could take long.
     pub(crate) fn adopt(&mut self, state: &State, effects: &mut Vec<Effect>) {
-        let is_trimmed = |(origin, log): (&Origin, &ChangeLog)| {
+        let is_truncated = |(origin, log): (&Origin, &ChangeLog)| {
             let applied = state.coverage.applied.get(*origin);
-            applied.saturating_sub(log.start) <= TRIM_STEP || !self.replaces_log(*origin, applied)
+            applied.saturating_sub(log.start) <= TRUNCATE_STEP
+                || !self.replaces_log(*origin, applied)
         };
-        if self.stage == Stage::Adopting && state.logs.iter().all(is_trimmed) {
+        if self.stage == Stage::Adopting && state.logs.iter().all(is_truncated) {
             self.stage = Stage::Done;
             let peer = self.peer_coverage.take();
             effects.extend(peer.map(|peer| Effect::Propose(Command::Adopt(peer))));

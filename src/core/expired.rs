@@ -12,7 +12,7 @@ use crate::{Coverage, Duration, Record, RecordKey, Rules, Time, Wall};
 /// long ago.
 const ALONE_MARGIN: Duration = Duration::from_mins(10);
 /// How often to look for newly expired values.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How often to search from the beginning, for values that had expired before they arrived.
 const SEARCH_ALL_EVERY: Duration = Duration::from_mins(10);
 
@@ -48,7 +48,7 @@ pub(crate) struct ExpiredValues {
 
 impl ExpiredValues {
     /// Starts the next search if it is due. `clocks` are those of the other reachable regions; `regions` counts all regions.
-    pub(crate) fn look(
+    pub(crate) fn search(
         &mut self,
         moment: Moment,
         clocks: impl Iterator<Item = Wall>,
@@ -89,7 +89,7 @@ impl ExpiredValues {
         self.is_reading = false;
         self.after = page.upto;
         if page.is_last {
-            self.next_at = now.after(LOOK_EVERY);
+            self.next_at = now.after(CHECK_EVERY);
         }
         if !page.records.is_empty() {
             effects.push(Effect::Propose(Command::Repair {

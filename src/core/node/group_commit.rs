@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use crate::{Duration, PartitionId, Time};
 
 /// After this time the next group begins anyway, because a partition may have lost its quorum.
-const ROUND_MAX: Duration = Duration::from_millis(10);
+const WAIT_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub(super) struct WriteRounds {
+pub(super) struct GroupCommit {
     started_at: Time,
     /// Partitions whose writes in the current group are not committed yet.
     uncommitted: BTreeSet<PartitionId>,
@@ -19,7 +19,7 @@ pub(super) struct WriteRounds {
     waiting: BTreeSet<PartitionId>,
 }
 
-impl WriteRounds {
+impl GroupCommit {
     pub(super) fn new(now: Time) -> Self {
         Self {
             started_at: now,
@@ -35,7 +35,7 @@ impl WriteRounds {
         is_committing: impl Fn(&PartitionId) -> bool,
     ) -> Option<BTreeSet<PartitionId>> {
         self.uncommitted.retain(is_committing);
-        let is_over = self.uncommitted.is_empty() || now.since(self.started_at) >= ROUND_MAX;
+        let is_over = self.uncommitted.is_empty() || now.since(self.started_at) >= WAIT_MAX;
         is_over.then(|| {
             self.uncommitted.clear();
             self.started_at = now;

@@ -44,19 +44,19 @@ impl LeaderHints {
             return false;
         }
         let same = known.filter(|known| (known.node, known.term) == (node, term));
-        let claim = LeaderHint {
+        let hint = LeaderHint {
             node,
             term,
             first_at: same.map_or(now, |same| same.first_at),
             last_at: now,
         };
-        self.0.insert(partition, claim);
+        self.0.insert(partition, hint);
         true
     }
 
     /// Drops expired hints, and those for the partitions that this node leads: they must not count again when it steps down.
     pub(super) fn forget_ended(&mut self, now: Time, led: &[(PartitionId, Term)]) {
-        self.0.retain(|_, claim| claim.is_valid(now));
+        self.0.retain(|_, hint| hint.is_valid(now));
         for (partition, _) in led {
             self.0.remove(partition);
         }
@@ -64,10 +64,10 @@ impl LeaderHints {
 
     /// The leaders to which clients may be sent.
     pub(super) fn steady(&self, now: Time) -> impl Iterator<Item = (PartitionId, NodeId)> {
-        let steady = self.0.iter().filter(move |(_, claim)| {
-            claim.is_valid(now) && claim.last_at.since(claim.first_at) >= STEADY_AFTER
+        let steady = self.0.iter().filter(move |(_, hint)| {
+            hint.is_valid(now) && hint.last_at.since(hint.first_at) >= STEADY_AFTER
         });
-        steady.map(|(partition, claim)| (*partition, claim.node))
+        steady.map(|(partition, hint)| (*partition, hint.node))
     }
 }
 
@@ -85,19 +85,19 @@ mod tests {
     fn clients_are_sent_only_to_a_leader_that_has_led_for_a_while() {
         let at = |millis| Time(0).after(Duration::from_millis(millis));
         let mut leader_hints = LeaderHints::default();
-        let mut claim = |millis, node, term| {
+        let mut hint = |millis, node, term| {
             leader_hints.add(at(millis), NodeId(node), (PARTITION, term));
             let steady =
                 [millis, millis + 700].map(|millis| leader_hints.steady(at(millis)).next());
             assert_eq!(steady[1], None);
             steady[0].map(|(_, node)| node.0)
         };
-        assert_eq!(claim(0, 1, 5), None);
-        assert_eq!(claim(600, 1, 5), Some(1));
-        assert_eq!(claim(700, 2, 6), None);
+        assert_eq!(hint(0, 1, 5), None);
+        assert_eq!(hint(600, 1, 5), Some(1));
+        assert_eq!(hint(700, 2, 6), None);
         // The former leader has not noticed.
-        assert_eq!(claim(800, 1, 5), None);
-        assert_eq!(claim(1300, 2, 6), Some(2));
+        assert_eq!(hint(800, 1, 5), None);
+        assert_eq!(hint(1300, 2, 6), Some(2));
         leader_hints.forget_ended(at(1400), &[(PARTITION, 7)]);
         assert_eq!(leader_hints.steady(at(1400)).next(), None);
     }

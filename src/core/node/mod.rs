@@ -61,12 +61,12 @@ pub use view::{RegionView, View};
 
 use context::{Context, Neighbour};
 use fence::OwnFences;
-use group_commit::WriteRounds;
+use group_commit::GroupCommit;
 use leader_hints::LeaderHints;
 use merges::Proposal;
 use outbox::Outbox;
 use pending::{Pending, ReplyTo};
-use replica::{Replica, SnapshotPart};
+use replica::{Replica, SnapshotChunk};
 use requests::Requests;
 use services::{Services, Turn};
 use tracking::Tracking;
@@ -92,7 +92,7 @@ pub struct Node {
     replicas: BTreeMap<PartitionId, Replica>,
     /// Partitions with changes since the last [`Node::flush`].
     dirty: BTreeSet<PartitionId>,
-    write_rounds: WriteRounds,
+    group_commit: GroupCommit,
     requests: Requests,
     fences: OwnFences,
     /// The last known leader of each partition, in each region.
@@ -132,7 +132,7 @@ impl Node {
             services,
             replicas: BTreeMap::new(),
             dirty: BTreeSet::new(),
-            write_rounds: WriteRounds::new(present.time),
+            group_commit: GroupCommit::new(present.time),
             requests: Requests::new(present),
             leaders: BTreeMap::new(),
             leader_hints: LeaderHints::default(),
@@ -310,9 +310,9 @@ impl Node {
         let present = self.context.with_region_time(present);
         let is_committing = |partition: &PartitionId| {
             let replica = self.replicas.get(partition);
-            replica.is_some_and(|replica| replica.is_in_round(&self.context))
+            replica.is_some_and(|replica| replica.is_in_group_commit(&self.context))
         };
-        let waiting = self.write_rounds.begin(present.time, is_committing);
+        let waiting = self.group_commit.begin(present.time, is_committing);
         let may_propose = waiting.is_some();
         self.dirty.extend(waiting.into_iter().flatten());
         self.propose_merges(present.time);
@@ -324,9 +324,9 @@ impl Node {
             let turn = &mut Turn::new(present, &self.context, &mut self.services);
             replica.follow_leadership(present, turn.context);
             if !may_propose && replica.has_queued_writes() {
-                self.write_rounds.wait(partition);
+                self.group_commit.wait(partition);
             } else if may_propose && replica.propose_writes(turn) {
-                self.write_rounds.on_proposed(partition);
+                self.group_commit.on_proposed(partition);
             }
             let tuning = GroupTuning::of(&turn.context.config.layout, partition);
             for (to, message) in replica.flush(turn) {
@@ -400,7 +400,7 @@ impl Node {
         if is_hello_due {
             let is_far_due = self.context.ticks % FAR_HELLO_TICKS < HELLO_TICKS;
             self.send_hello(present.time, is_far_due || !self.only_follows());
-            self.send_claims(present.time);
+            self.send_leader_hints(present.time);
         }
         let replicators = self.replicas.values().filter_map(Replica::replicator);
         let unapplied = self.replicas.values().map(Replica::unapplied_bytes);
@@ -408,7 +408,7 @@ impl Node {
         self.services.unacknowledged = replicators.map(Replicator::unacknowledged).sum();
         let fetching = self.replicas.values().filter_map(Replica::awaited_sender);
         let is_far = |node: &NodeId| !self.context.config.layout.is_near(*node);
-        self.services.far_parts = fetching.filter(is_far).count();
+        self.services.far_chunks = fetching.filter(is_far).count();
         self.delete_removed(present);
         self.services.allow_transfers(1 + self.replicas.len() / 64);
         let turn = &mut Turn::new(present, &self.context, &mut self.services);
@@ -498,7 +498,7 @@ impl Node {
                 }
             }
             Message::FetchSnapshot { partition, part } => {
-                let bytes = GroupTuning::of(&self.context.config.layout, partition).part_bytes;
+                let bytes = GroupTuning::of(&self.context.config.layout, partition).chunk_bytes;
                 let read = Output::ReadSnapshot(partition, from, (part, bytes));
                 self.services.outputs.push(read);
             }
@@ -509,7 +509,7 @@ impl Node {
                 items,
                 end,
             } => {
-                let part = SnapshotPart {
+                let part = SnapshotChunk {
                     from,
                     part,
                     applied,
@@ -529,7 +529,7 @@ impl Node {
                 Turn::new(present, &self.context, &mut self.services)
                     .with_tracking(|tracking, node| tracking.on_message(from, *message, node));
             }
-            Message::Leading(led) => self.on_claims(present.time, from, led),
+            Message::Leading(led) => self.on_leader_hints(present.time, from, led),
             // The caller handles these, for example with `Subscriptions`.
             Message::Published(_)
             | Message::Subscribers(_)

@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// Tells the neighbours what this node leads.
-    pub(super) fn send_claims(&mut self, now: Time) {
+    pub(super) fn send_leader_hints(&mut self, now: Time) {
         let layout = &self.context.config.layout;
         let led = self.replicas.iter().filter_map(|(partition, replica)| {
             let raft = replica.raft().filter(|raft| raft.is_leader())?;
@@ -124,7 +124,12 @@ impl Node {
         }
     }
 
-    pub(super) fn on_claims(&mut self, now: Time, from: NodeId, led: Vec<(PartitionId, Term)>) {
+    pub(super) fn on_leader_hints(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        led: Vec<(PartitionId, Term)>,
+    ) {
         let layout = &self.context.config.layout;
         for (partition, term) in led {
             if layout.regions(partition).is_some()

@@ -115,10 +115,10 @@ impl Node {
                 }
                 if let Some(origin) = state.origin {
                     // Without a status: all regions had the changes that were truncated from the log.
-                    let trimmed = state.logs.get(&origin).map_or(0, |log| log.start);
+                    let truncated = state.logs.get(&origin).map_or(0, |log| log.start);
                     let has = replicator
                         .status(region)
-                        .map_or(trimmed, |status| status.coverage.applied.get(origin));
+                        .map_or(truncated, |status| status.coverage.applied.get(origin));
                     seen.backlog += state.coverage.applied.get(origin).saturating_sub(has);
                 }
             }

@@ -46,14 +46,14 @@ impl Pending {
     pub(super) fn new(
         reply_to: ReplyTo,
         request: Request,
-        life: Range<Time>,
+        lifetime: Range<Time>,
         region: RegionId,
     ) -> Self {
         Self {
             reply_to,
             request,
-            arrived: life.start,
-            deadline: life.end,
+            arrived: lifetime.start,
+            deadline: lifetime.end,
             region,
             may_forward: true,
             fence: None,
@@ -86,7 +86,7 @@ impl Pending {
     }
 
     /// How the request's effects are reported to clients that cache keys.
-    pub(super) fn cache_hints(&self) -> TrackingHints {
+    pub(super) fn tracking_hints(&self) -> TrackingHints {
         if let Operation::Task(_, task) = &self.request.operation
             && let Task::Commands { hints, .. } = **task
         {

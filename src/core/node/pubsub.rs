@@ -60,7 +60,7 @@ pub struct Subscriptions {
     me: NodeId,
     counts: BTreeMap<Topic, BTreeMap<NodeId, u32>>,
     /// For each connected node, the topics whose local subscriber counts it has not been sent yet.
-    untold: BTreeMap<NodeId, BTreeSet<Topic>>,
+    unsent: BTreeMap<NodeId, BTreeSet<Topic>>,
 }
 
 /// Who gets a message.
@@ -117,13 +117,13 @@ impl Subscriptions {
         Self {
             me,
             counts: BTreeMap::new(),
-            untold: BTreeMap::new(),
+            unsent: BTreeMap::new(),
         }
     }
 
     /// Sets the number of this node's subscribers to a topic.
     pub fn set_own(&mut self, topic: Topic, count: u32) {
-        for topics in self.untold.values_mut() {
+        for topics in self.unsent.values_mut() {
             topics.insert(topic.clone());
         }
         self.set(topic, self.me, count);
@@ -134,12 +134,12 @@ impl Subscriptions {
         let own = self.counts.iter();
         let own = own.filter(|(_, nodes)| nodes.contains_key(&self.me));
         let topics = own.map(|(topic, _)| topic.clone()).collect();
-        self.untold.insert(peer, topics);
+        self.unsent.insert(peer, topics);
     }
 
     /// Forgets the subscribers of a disconnected node. It sends them again when it reconnects.
     pub fn on_disconnected(&mut self, peer: NodeId) {
-        self.untold.remove(&peer);
+        self.unsent.remove(&peer);
         self.counts.retain(|_, nodes| {
             nodes.remove(&peer);
             !nodes.is_empty()
@@ -166,7 +166,7 @@ impl Subscriptions {
 
     /// The nodes for which updates are queued.
     pub fn uninformed(&self, layout: &Layout) -> Vec<NodeId> {
-        let peers = self.untold.iter();
+        let peers = self.unsent.iter();
         let peers = peers.filter(|(_, topics)| {
             !topics.is_empty() && Feature::PubSub.is_in(layout.cluster_version)
         });
@@ -175,7 +175,7 @@ impl Subscriptions {
 
     /// Takes the next update for a node. `None` if it is up to date.
     pub fn next_counts(&mut self, peer: NodeId) -> Option<Vec<(Topic, u32)>> {
-        let topics = self.untold.get_mut(&peer)?;
+        let topics = self.unsent.get_mut(&peer)?;
         let mut counts = Vec::new();
         let mut bytes = 0;
         while bytes < UPDATE_BYTES_FULL
@@ -193,7 +193,7 @@ impl Subscriptions {
 
     /// Queues an update again that could not be sent.
     pub fn on_unsent(&mut self, peer: NodeId, counts: Vec<(Topic, u32)>) {
-        if let Some(topics) = self.untold.get_mut(&peer) {
+        if let Some(topics) = self.unsent.get_mut(&peer) {
             topics.extend(counts.into_iter().map(|(topic, _)| topic));
         }
     }

@@ -87,8 +87,9 @@ impl Requests {
             }
         };
         // Below cluster version 8, leaders do not report blocked requests. Without this guess, a leader's restart would fail them all.
-        let is_waiting =
-            !has_fences && pending.request.operation.may_wait() && !pending.cache_hints().is_flush;
+        let is_waiting = !has_fences
+            && pending.request.operation.may_wait()
+            && !pending.tracking_hints().is_flush;
         self.forwarded.insert(
             id,
             Forwarded {

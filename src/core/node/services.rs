@@ -14,7 +14,7 @@ use crate::node::message::{Answer, Message};
 use crate::node::pending::{Pending, ReplyTo};
 use crate::node::settled::SettledReport;
 use crate::node::stages::{EntryTimes, WriteTimes};
-use crate::node::tracking::{Surroundings, Tracking};
+use crate::node::tracking::{Tracking, TrackingContext};
 use crate::node::view::View;
 use crate::request::Outcome;
 use crate::{Duration, Feature, NodeId, PartitionId, Time, Timestamp};
@@ -40,7 +40,7 @@ pub(super) struct Services {
     /// Bytes of log entries that are being applied. What was applied is subtracted at each tick.
     pub(super) unapplied: u64,
     /// Chunks of snapshots that were requested from other regions, and have not arrived. Counted anew at each tick.
-    pub(super) far_parts: usize,
+    pub(super) far_chunks: usize,
     hlc: Hlc,
     /// The number of the last query or sync.
     last_number: u64,
@@ -64,7 +64,7 @@ impl Services {
             view: View::default(),
             unacknowledged: 0,
             unapplied: 0,
-            far_parts: 0,
+            far_chunks: 0,
             hlc: Hlc::new(Timestamp::ZERO, max_offset),
             last_number: 0,
             moving: BTreeSet::new(),
@@ -183,8 +183,11 @@ impl<'a> Turn<'a> {
         self.with_tracking(|tracking, node| tracking.report(leadership, changed, node));
     }
 
-    pub(super) fn with_tracking(&mut self, act: impl FnOnce(&mut Tracking, &mut Surroundings<'_>)) {
-        let mut node = Surroundings {
+    pub(super) fn with_tracking(
+        &mut self,
+        act: impl FnOnce(&mut Tracking, &mut TrackingContext<'_>),
+    ) {
+        let mut node = TrackingContext {
             now: self.present.time,
             layout: &self.context.config.layout,
             outputs: &mut self.services.outputs,

@@ -41,7 +41,7 @@ struct Received {
 }
 
 /// What [`Tracking`] needs of its node.
-pub(super) struct Surroundings<'a> {
+pub(super) struct TrackingContext<'a> {
     pub(super) now: Time,
     pub(super) layout: &'a Layout,
     pub(super) outputs: &'a mut Vec<Output>,
@@ -63,14 +63,14 @@ impl Tracking {
     }
 
     /// From now on, this node's clients cache keys of these keyspaces.
-    pub(super) fn set_own(&mut self, own: BTreeSet<KeyspaceId>, node: &mut Surroundings<'_>) {
+    pub(super) fn set_own(&mut self, own: BTreeSet<KeyspaceId>, node: &mut TrackingContext<'_>) {
         self.received
             .retain(|partition, _| own.contains(&partition.keyspace));
         self.own = own;
         self.renew(node);
     }
 
-    pub(super) fn on_tick(&mut self, node: &mut Surroundings<'_>) {
+    pub(super) fn on_tick(&mut self, node: &mut TrackingContext<'_>) {
         let now = node.now;
         if now.since(self.renewed_at) >= RENEW_EVERY {
             self.renew(node);
@@ -90,7 +90,7 @@ impl Tracking {
         &mut self,
         from: NodeId,
         message: TrackingMessage,
-        node: &mut Surroundings<'_>,
+        node: &mut TrackingContext<'_>,
     ) {
         match message {
             TrackingMessage::Subscribe(keyspace) => {
@@ -118,7 +118,7 @@ impl Tracking {
         &mut self,
         (partition, term): (PartitionId, Term),
         changed: &Changed,
-        node: &mut Surroundings<'_>,
+        node: &mut TrackingContext<'_>,
     ) {
         let mut messages = Vec::new();
         let subscribers = self.subscribers.get_mut(&partition.keyspace);
@@ -141,7 +141,7 @@ impl Tracking {
         }
     }
 
-    fn renew(&mut self, node: &mut Surroundings<'_>) {
+    fn renew(&mut self, node: &mut TrackingContext<'_>) {
         self.renewed_at = node.now;
         let layout = node.layout;
         if !Feature::Tracking.is_in(layout.cluster_version) {
@@ -154,7 +154,7 @@ impl Tracking {
         }
     }
 
-    fn send(&mut self, to: NodeId, message: TrackingMessage, node: &mut Surroundings<'_>) {
+    fn send(&mut self, to: NodeId, message: TrackingMessage, node: &mut TrackingContext<'_>) {
         if to == node.layout.me {
             self.on_message(to, message, node);
         } else {
@@ -168,7 +168,7 @@ impl Tracking {
         partition: PartitionId,
         received: Received,
         changed: Changed,
-        node: &mut Surroundings<'_>,
+        node: &mut TrackingContext<'_>,
     ) {
         let keyspace = partition.keyspace;
         if !self.own.contains(&keyspace) {

@@ -22,9 +22,9 @@ pub(super) struct GroupTuning {
     /// The most unanswered evaluation rounds.
     pub(super) running_max: usize,
     /// The size of a chunk of a snapshot. Each takes a round trip.
-    pub(super) part_bytes: usize,
+    pub(super) chunk_bytes: usize,
     /// If a chunk of a snapshot does not arrive for this long, the replica starts again.
-    pub(super) part_timeout: Duration,
+    pub(super) chunk_timeout: Duration,
 }
 
 impl GroupTuning {
@@ -37,8 +37,8 @@ impl GroupTuning {
         effects_bytes_max: EFFECTS_BYTES_MAX,
         round_statements_full: 256,
         running_max: 64,
-        part_bytes: 1 << 20,
-        part_timeout: Duration::from_secs(2),
+        chunk_bytes: 1 << 20,
+        chunk_timeout: Duration::from_secs(2),
     };
 
     /// For a strong keyspace: links of 100 Mbit/s or more, with round trips below 400 ms. The times are not measured, because the
@@ -51,8 +51,8 @@ impl GroupTuning {
         effects_bytes_max: Limits::STRONG_WRITE_BYTES_MAX,
         round_statements_full: usize::MAX,
         running_max: 512,
-        part_bytes: 4 << 20,
-        part_timeout: Duration::from_secs(10),
+        chunk_bytes: 4 << 20,
+        chunk_timeout: Duration::from_secs(10),
     };
 
     pub(super) fn of(layout: &Layout, partition: PartitionId) -> &'static Self {

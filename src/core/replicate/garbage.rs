@@ -153,7 +153,7 @@ impl Replicator {
                 .filter(|peer| moment.time.since(peer.heard_at) < self.settings.silence_max);
             let clocks = reachable.filter_map(|peer| Some(peer.status.as_ref()?.sent_at));
             let regions = self.peers.len() + 1;
-            self.expired.look(moment, clocks, regions, effects);
+            self.expired.search(moment, clocks, regions, effects);
         }
         let (mut all_have, mut any_has) = (own.applied.clone(), own.applied.clone());
         // A time that every region has reached, so that a wrong clock expires no values. No change in `all_have` is later.

@@ -31,7 +31,7 @@ use send::SendWindow;
 use truncate::KeptChanges;
 
 pub use lag::Completeness;
-pub(crate) use truncate::TRIM_STEP;
+pub(crate) use truncate::TRUNCATE_STEP;
 
 /// The most sweeps, and the most truncations of one log, that are proposed and not applied.
 const STEPS_MAX: usize = 64;
@@ -231,9 +231,9 @@ pub struct Replicator {
     /// For each origin, the last change that this leader has proposed to merge, and when it did.
     proposed: BTreeMap<Origin, (u64, Time)>,
     /// Up to where this leader has proposed to truncate the change logs.
-    trimmed: VersionVector,
+    truncated: VersionVector,
     /// The last change in each log when no truncation of it was under way.
-    untrimmed: BTreeMap<Origin, u64>,
+    log_ends: BTreeMap<Origin, u64>,
     kept: KeptChanges,
     last_status: Option<Status>,
     status_at: Time,
@@ -279,8 +279,8 @@ impl Replicator {
                 })
                 .collect(),
             proposed: BTreeMap::new(),
-            trimmed: VersionVector::default(),
-            untrimmed: BTreeMap::new(),
+            truncated: VersionVector::default(),
+            log_ends: BTreeMap::new(),
             kept: KeptChanges::default(),
             last_status: None,
             status_at: Time(0),
@@ -321,7 +321,7 @@ impl Replicator {
             self.send_changes(moment, region, state, effects);
         }
         self.collect(moment, local, effects);
-        self.trim(moment.time, state, effects);
+        self.truncate_logs(moment.time, state, effects);
         self.compare(moment.time, local, effects);
     }
 
@@ -329,7 +329,7 @@ impl Replicator {
     pub fn on_proposal_rejected(&mut self) {
         self.proposed.clear();
         self.given_up.clear();
-        self.trimmed = VersionVector::default();
+        self.truncated = VersionVector::default();
         self.sweeps.unapplied = 0;
         self.expired = ExpiredValues::default();
         // It may have been a repair, without which the comparison is incomplete.

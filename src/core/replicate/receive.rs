@@ -10,34 +10,34 @@ impl Replicator {
     /// Handles a message from the leader of another region.
     pub fn on_message(
         &mut self,
-        present: Moment,
+        moment: Moment,
         from: RegionId,
         message: RegionMessage,
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
         if let RegionMessage::Status(status) = &message {
-            self.delay_catch_up(present.time, from, status, state);
+            self.delay_catch_up(moment.time, from, status, state);
         }
-        let limit = self.timestamp_limit(present);
+        let limit = self.timestamp_limit(moment);
         let too_far = limit.saturating_add(micros(self.settings.max_offset));
         // The sender may also relay the changes of all other regions.
         let early_max = self.settings.pages_in_flight_max * (self.peers.len() + 1);
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
-        peer.heard_at = present.time;
+        peer.heard_at = moment.time;
         let latest = latest_timestamp(&message);
         if latest > too_far {
             // The clocks there are or were wrong. The sender repeats pages, and a new comparison begins later.
-            peer.refused = Some((present.time, latest));
+            peer.refused = Some((moment.time, latest));
             let is_answer = matches!(message, RegionMessage::DigestResponse(_));
             self.comparison
                 .take_if(|comparison| is_answer && comparison.peer() == from);
         } else if matches!(message, RegionMessage::Status(_))
             || (latest <= limit && peer.early.is_empty())
         {
-            self.handle(present, from, message, state, effects);
+            self.handle(moment, from, message, state, effects);
         } else if peer.early.len() < early_max {
             peer.early.push_back((latest, message));
         }
@@ -50,14 +50,14 @@ impl Replicator {
 
     pub(super) fn handle(
         &mut self,
-        present: Moment,
+        moment: Moment,
         from: RegionId,
         message: RegionMessage,
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
-        let now = present.time;
-        if self.is_given_up(present, &message, state, effects) {
+        let now = moment.time;
+        if self.is_given_up(moment, &message, state, effects) {
             return;
         }
         let Some(peer) = self.peers.get_mut(&from) else {
@@ -73,7 +73,7 @@ impl Replicator {
                 if state.last_applied.term == self.term
                     && state.origin.as_ref().is_some_and(has_more)
                 {
-                    let origin = state.coverage.new_origin(self.region, present.wall);
+                    let origin = state.coverage.new_origin(self.region, moment.wall);
                     effects.push(Effect::Propose(Command::StartIncarnation { origin }));
                 }
                 if !state.coverage.knows_incarnations_of(&status.coverage) {
@@ -91,12 +91,12 @@ impl Replicator {
                 if peer.status.is_none() {
                     self.first_seen.join(&status.coverage.applied);
                 }
-                peer.delay = Duration::from_micros(present.wall.0.saturating_sub(status.sent_at.0));
+                peer.delay = Duration::from_micros(moment.wall.0.saturating_sub(status.sent_at.0));
                 // The status was sent in the past, whatever the sender's clock shows.
-                status.sent_at = status.sent_at.min(present.wall);
+                status.sent_at = status.sent_at.min(moment.wall);
                 peer.status = Some(status);
                 self.update_as_of(state);
-                self.send_changes(present, from, state, effects);
+                self.send_changes(moment, from, state, effects);
             }
             RegionMessage::Page(page) => self.propose_page(now, page, state, effects),
             RegionMessage::Trimmed(next) if state.coverage.applied.covers(next) => {}

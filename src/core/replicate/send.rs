@@ -58,7 +58,7 @@ impl Replicator {
             Some(_) => {}
             None => {
                 window.unsendable_after = Some(query.after);
-                effects.push(Effect::Send(to, trimmed(query.origin, query.after)));
+                effects.push(Effect::Send(to, truncated(query.origin, query.after)));
             }
         }
     }
@@ -202,7 +202,7 @@ impl Replicator {
             }
             if last > window.upto && !window.is_reading && window.pages.len() < pages_max {
                 if window.unsendable_after == Some(window.upto) {
-                    effects.push(Effect::Send(to, trimmed(origin, window.upto)));
+                    effects.push(Effect::Send(to, truncated(origin, window.upto)));
                     continue;
                 }
                 window.is_reading = true;
@@ -221,7 +221,7 @@ impl Replicator {
 }
 
 /// A message that tells a region to get the change that follows `after` by anti-entropy.
-fn trimmed(origin: Origin, after: u64) -> RegionMessage {
+fn truncated(origin: Origin, after: u64) -> RegionMessage {
     let number = after + 1;
     RegionMessage::Trimmed(Dot { origin, number })
 }

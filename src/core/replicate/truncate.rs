@@ -8,13 +8,13 @@ use crate::{Dot, Duration, Time, VersionVector};
 use super::{Effect, Peer, Replicator, STEPS_MAX};
 
 /// A change log is truncated once more than this many changes can be dropped.
-const TRIM_CHANGES: u64 = 4_096;
+const TRUNCATE_CHANGES: u64 = 4_096;
 /// A change log of more than this many bytes is truncated even if fewer changes can be dropped.
-const TRIM_BYTES: u64 = 1 << 20;
+const TRUNCATE_BYTES: u64 = 1 << 20;
 /// The most changes that one command truncates, so that clients' writes need not wait long.
-pub(crate) const TRIM_STEP: u64 = 1_024;
+pub(crate) const TRUNCATE_STEP: u64 = 1_024;
 /// The most bytes that one command truncates, approximately.
-const TRIM_STEP_BYTES: u64 = 4 << 20;
+const TRUNCATE_STEP_BYTES: u64 = 4 << 20;
 
 /// Remembers which changes there were at earlier times, to truncate only what is older than [`super::Settings::changes_kept`].
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl KeptChanges {
 
 impl Replicator {
     /// Truncates the changes that all regions have received. If a change log is too large, truncates more.
-    pub(super) fn trim(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
+    pub(super) fn truncate_logs(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
         // A region that runs anti-entropy will need the changes that follow.
         let is_comparing = |peer: &Peer| {
             let requested_at = peer.requested_at;
@@ -54,12 +54,12 @@ impl Replicator {
         let kept = self.settings.changes_kept;
         let outdated = self.kept.update(now, kept, &state.coverage.applied);
         for (&origin, log) in &state.logs {
-            if self.trimmed.get(origin) > log.start {
+            if self.truncated.get(origin) > log.start {
                 // The last step is not applied yet.
                 continue;
             }
             let applied = state.coverage.applied.get(origin);
-            let before = self.untrimmed.insert(origin, applied).unwrap_or(applied);
+            let before = self.log_ends.insert(origin, applied).unwrap_or(applied);
             let peers = self.peers.values().map(|peer| peer.applied(origin));
             let all_have = peers.fold(applied, u64::min);
             let is_replaced = self
@@ -75,22 +75,23 @@ impl Replicator {
             };
             let count = upto.saturating_sub(log.start);
             // Truncate in bulk, because each truncation costs a log entry.
-            let is_worth_it =
-                count > TRIM_CHANGES || log.bytes > TRIM_BYTES || is_replaced && count > TRIM_STEP;
+            let is_worth_it = count > TRUNCATE_CHANGES
+                || log.bytes > TRUNCATE_BYTES
+                || is_replaced && count > TRUNCATE_STEP;
             if count == 0 || !is_worth_it {
                 continue;
             }
             let change_bytes = log.bytes / applied.saturating_sub(log.start).max(1);
-            let step = (TRIM_STEP_BYTES / change_bytes.max(1)).clamp(1, TRIM_STEP);
+            let step = (TRUNCATE_STEP_BYTES / change_bytes.max(1)).clamp(1, TRUNCATE_STEP);
             // Take one step more than the changes since the last truncation need, so that the log shrinks.
             let steps = (applied.saturating_sub(before) / step + 1).min(count.div_ceil(step));
             for number in (1..=steps).take(STEPS_MAX) {
                 let upto = upto.min(log.start + number * step);
-                self.trimmed.add(Dot {
+                self.truncated.add(Dot {
                     origin,
                     number: upto,
                 });
-                effects.push(Effect::Propose(Command::Trim { origin, upto }));
+                effects.push(Effect::Propose(Command::TruncateLog { origin, upto }));
             }
         }
     }

@@ -184,7 +184,7 @@ impl StateMachine {
         }
         // Raise the floors last, because the old floors were among the deleted records.
         for (key, _) in found.iter().filter(|(_, is_known)| !is_known) {
-            self.change_by_itself(&key.key, store, |this, change, store| {
+            self.change_internally(&key.key, store, |this, change, store| {
                 this.raise_floor(emptying.floor, change, store)
             })?;
         }

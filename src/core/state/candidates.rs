@@ -57,7 +57,7 @@ pub struct CandidatesPage {
 }
 
 /// The key that is being read.
-struct Current {
+struct KeyScan {
     candidate: Candidate,
     clears: Clears,
     greatest_mark: Timestamp,
@@ -74,7 +74,7 @@ pub fn candidates(
     let keyspace = partition.records().0.to_be_bytes();
     let from = [&keyspace[..], &query.from].concat();
     let (mut page, mut bytes, mut cost) = (CandidatesPage::default(), 0, 0);
-    let mut current: Option<Current> = None;
+    let mut current: Option<KeyScan> = None;
     walk((partition, 1), &from, store, |name, stored, _| {
         let (Some(position), Some(key)) = (name.get(keyspace.len()..), RecordKey::of_stored(name))
         else {
@@ -97,7 +97,7 @@ pub fn candidates(
             }
         }
         cost += 1 + stored.len() / 1024;
-        let current = current.get_or_insert_with(|| Current::new(key.key.clone()));
+        let current = current.get_or_insert_with(|| KeyScan::new(key.key.clone()));
         current.add(&key, decode_value(ColumnFamily::Records, name, stored)?);
         if current.records < KEY_RECORDS_MAX && current.candidate.bytes <= query.capacity.bytes_max
         {
@@ -112,7 +112,7 @@ pub fn candidates(
     Ok(page)
 }
 
-impl Current {
+impl KeyScan {
     fn new(key: Bytes) -> Self {
         Self {
             candidate: Candidate {

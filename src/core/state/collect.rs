@@ -71,7 +71,7 @@ impl StateMachine {
     }
 
     /// Truncates a change log up to a change.
-    pub(super) fn trim(
+    pub(super) fn truncate_log(
         &mut self,
         origin: Origin,
         upto: u64,
@@ -80,15 +80,15 @@ impl StateMachine {
         let upto = upto.min(self.state.coverage.applied.get(origin));
         let start = self.state.logs.get(&origin).map_or(0, |log| log.start);
         let span = names::changes(self.partition, origin, start, upto);
-        let mut trimmed = Vec::new();
+        let mut truncated = Vec::new();
         store.range(ColumnFamily::Logs, &span, &mut |name, stored| {
-            trimmed.push((name.to_vec(), stored.len() as u64));
+            truncated.push((name.to_vec(), stored.len() as u64));
             ControlFlow::Continue(())
         })?;
         let log = self.state.logs.entry(origin).or_default();
         // An entry that also has later changes stays in the log.
         log.start = log.start.max(upto);
-        for (name, bytes) in trimmed {
+        for (name, bytes) in truncated {
             log.bytes = log.bytes.saturating_sub(bytes);
             store.set(ColumnFamily::Logs, name, None);
         }

@@ -53,7 +53,7 @@ pub enum Command {
     /// Deletes some garbage.
     Sweep,
     /// Truncates a change log.
-    Trim {
+    TruncateLog {
         /// The origin of the changes.
         origin: Origin,
         /// The last change to remove.
@@ -78,7 +78,10 @@ pub enum Command {
 impl Command {
     /// Whether the command only frees space, and changes nothing that clients see.
     pub fn is_cleanup(&self) -> bool {
-        matches!(self, Self::Collect { .. } | Self::Sweep | Self::Trim { .. })
+        matches!(
+            self,
+            Self::Collect { .. } | Self::Sweep | Self::TruncateLog { .. }
+        )
     }
 
     /// The approximate encoded size, in bytes.
@@ -96,7 +99,7 @@ impl Command {
             | Self::Adopt(_)
             | Self::Collect { .. }
             | Self::Sweep
-            | Self::Trim { .. }
+            | Self::TruncateLog { .. }
             | Self::Incarnations(_)
             | Self::Raise { .. }
             | Self::Empty { .. } => 0,

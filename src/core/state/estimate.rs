@@ -4,7 +4,7 @@ use crate::element::split_stored;
 use crate::store::StoreError;
 use crate::{Listed, PartitionId, Read, Token, Wall};
 
-use super::list::Viewer;
+use super::list::ItemReader;
 use super::walk::{Next, token_of, walk};
 
 /// A sample reads at most this many records for each key that it may have. A record counts once more for each KiB.
@@ -28,7 +28,7 @@ pub fn estimate_size(
 ) -> Result<Size, StoreError> {
     let records_max = keys_max * RECORDS_PER_KEY;
     let key_records_max = records_max / 8;
-    let mut viewer = Viewer::new(partition, Listed::Keys, now, store)?;
+    let mut reader = ItemReader::new(partition, Listed::Keys, now, store)?;
     let (mut sample, mut end) = (Size::default(), None);
     let (mut keys, mut records, mut key_records) = (0, 0, 0);
     let (mut current, mut is_counted) = (Vec::new(), false);
@@ -48,7 +48,7 @@ pub fn estimate_size(
         (records, key_records) = (records + cost, key_records + cost);
         sample.bytes += (name.len() + stored.len()) as u64;
         if !is_counted {
-            is_counted = viewer.show(name, stored, store)?.is_some();
+            is_counted = reader.item(name, stored, store)?.is_some();
             sample.keys += u64::from(is_counted);
         }
         Ok(if key_records < key_records_max {

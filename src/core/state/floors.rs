@@ -63,7 +63,7 @@ impl StateMachine {
             return Ok(false);
         };
         let is_raised = wanted > floor(self.partition.records(), key, store)?;
-        self.change_by_itself(key, store, |this, change, store| {
+        self.change_internally(key, store, |this, change, store| {
             this.raise_floor(wanted, change, store)
         })?;
         Ok(is_raised)
@@ -100,8 +100,8 @@ impl StateMachine {
         store: &impl Read,
     ) -> Result<bool, StoreError> {
         let (view, mut is_hiding) = (self.above_floor(key, store)?, false);
-        view.records(&view.span(), Clears::default(), store, |_, _, shown| {
-            (*records, is_hiding) = (*records + shown.cost(), shown.has_expired);
+        view.records(&view.span(), Clears::default(), store, |_, _, visible| {
+            (*records, is_hiding) = (*records + visible.cost(), visible.has_expired);
             if is_hiding {
                 ControlFlow::Break(())
             } else {
@@ -122,7 +122,7 @@ impl StateMachine {
             return Ok(false);
         }
         let view = self.above_floor(key, store)?;
-        self.change_by_itself(key, store, |this, change, store| {
+        self.change_internally(key, store, |this, change, store| {
             this.keep_only(&view, &|_| true, change, store)
         })?;
         Ok(true)
@@ -183,7 +183,7 @@ impl StateMachine {
                 rest.push(element);
             }
         }
-        self.change_by_itself(key, store, |this, change, store| {
+        self.change_internally(key, store, |this, change, store| {
             let mut rest = rest.into_iter();
             rest.try_for_each(|element| this.remove_expired(element, change, store))
         })?;

@@ -116,7 +116,7 @@ pub fn inspect(
         {
             // Encoding cannot fail.
             hash.update(&codec::encode(0, &(&element, &visible)).unwrap_or_default());
-            let siblings = visible.shown_versions(&element).count().max(1);
+            let siblings = visible.visible_versions(&element).count().max(1);
             let pair = register_and_counter(&element).filter(|_| filter.view.is_some());
             let element = pair.map_or(element, |(register, _)| register);
             if matches!(&element, Element::Item(position) if group_record(position).is_some()) {
@@ -165,7 +165,7 @@ pub(super) struct Visible {
 
 impl Visible {
     /// Clients see all siblings of a value, but only the latest version of a member or field.
-    fn shown_versions(&self, element: &Element) -> impl Iterator<Item = &Version> {
+    fn visible_versions(&self, element: &Element) -> impl Iterator<Item = &Version> {
         let limit = if *element == Element::Value {
             usize::MAX
         } else {
@@ -268,7 +268,7 @@ impl Filter {
         for sum in both.sums.iter().filter(|_| is_whole) {
             *shares.entry(sum.began.origin.region).or_default() += sum.value();
         }
-        let versions = both.shown_versions(element).map(InspectedVersion::of);
+        let versions = both.visible_versions(element).map(InspectedVersion::of);
         let only_added = both.versions.is_empty().then_some(None);
         let elements = versions.map(Some).chain(only_added);
         let elements = elements.map(|version| InspectedElement {

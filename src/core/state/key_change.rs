@@ -14,7 +14,7 @@ use super::key_view::expiry;
 use super::write::Change;
 
 /// A key with at most this many records is deleted record by record.
-pub(super) const FEW: usize = 8;
+pub(super) const SMALL_KEY_RECORDS: usize = 8;
 /// The expiry of a deleted key is kept for this long, in microseconds. Until then, other regions may not have deleted the key, and a writer
 /// that recreates it must know.
 const EXPIRY_KEPT: u64 = 20 * 60 * 1_000_000;
@@ -108,8 +108,8 @@ impl StateMachine {
         if deletion == Deletion::Expired && self.is_expiry_outdated(change, store)? {
             return self.remove_element(Element::Expiry, deletion, change, store);
         }
-        let mut elements = self.first_elements(change.key, FEW + 1, store)?;
-        if elements.len() > FEW {
+        let mut elements = self.first_elements(change.key, SMALL_KEY_RECORDS + 1, store)?;
+        if elements.len() > SMALL_KEY_RECORDS {
             self.clear(Collection::Set, change, store)?;
             self.clear(Collection::Map, change, store)?;
             elements = vec![Element::Value, Element::Counter, Element::Expiry];

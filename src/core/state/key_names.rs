@@ -95,7 +95,7 @@ pub fn key_names(
                 let view = KeyView::open(partition.records(), &key, time, store)?;
                 let view = view.without_early(&gaps, store)?;
                 expires = view.deadline().is_some();
-                if view.show(first, record).value.is_some() {
+                if view.visible(first, record).value.is_some() {
                     Some(Some(first))
                 } else {
                     let mut left = query.key_records_max;

@@ -13,7 +13,7 @@ use crate::{
     WriteOp,
 };
 
-use super::key_change::{Deletion, FEW, KeyChange};
+use super::key_change::{Deletion, KeyChange, SMALL_KEY_RECORDS};
 use super::key_life::Life;
 use super::key_view::{Clears, KeyTime, KeyType, KeyView, floor, latest};
 use super::merge::read_record;
@@ -140,8 +140,8 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let mut elements = self.first_elements(change.key, FEW + 1, store)?;
-        if elements.len() > FEW {
+        let mut elements = self.first_elements(change.key, SMALL_KEY_RECORDS + 1, store)?;
+        if elements.len() > SMALL_KEY_RECORDS {
             let kept = KeyType::ALL.into_iter().filter(|of| is_kept(*of));
             let spared: BTreeSet<Collection> = kept.filter_map(KeyType::collection).collect();
             for collection in [Collection::Set, Collection::Map] {
@@ -158,8 +158,8 @@ impl StateMachine {
                     &view.span(),
                     Clears::default(),
                     store,
-                    |of, element, shown| {
-                        if shown.has_expired || !is_kept(of) {
+                    |of, element, visible| {
+                        if visible.has_expired || !is_kept(of) {
                             elements.push(element);
                         }
                         ControlFlow::Continue(())
@@ -219,7 +219,7 @@ impl StateMachine {
                 ControlFlow::Continue(())
             },
         )?;
-        if hidden <= FEW {
+        if hidden <= SMALL_KEY_RECORDS {
             return Ok(());
         }
         let upto = upto

@@ -14,7 +14,7 @@ use crate::{
     Wall,
 };
 
-use super::key_change::FEW;
+use super::key_change::SMALL_KEY_RECORDS;
 use super::merge::read_record;
 use super::{Records, State, decoded, entries};
 
@@ -405,17 +405,17 @@ impl KeyView {
 
     /// The mark of the first visible element. Zero if many deleted ones come before it.
     pub(super) fn first_mark(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
-        let (mut mark, mut budget) = (Timestamp::ZERO, FEW);
+        let (mut mark, mut budget) = (Timestamp::ZERO, SMALL_KEY_RECORDS);
         self.page(
             &ElementRange::ALL,
             Order::Ascending,
             &mut budget,
             store,
-            &mut |_, _, shown| {
-                if shown.value.is_none() {
+            &mut |_, _, content| {
+                if content.value.is_none() {
                     return ControlFlow::Continue(());
                 }
-                mark = shown.mark;
+                mark = content.mark;
                 ControlFlow::Break(())
             },
         )?;
@@ -479,7 +479,7 @@ impl KeyView {
     }
 
     /// What is visible of a record. The caller must have removed the versions that a clear covers.
-    pub(super) fn show(&self, key_type: KeyType, record: Record) -> ElementShown {
+    pub(super) fn visible(&self, key_type: KeyType, record: Record) -> ElementShown {
         if self.is_early(key_type) {
             return ElementShown::default();
         }
@@ -527,8 +527,8 @@ impl KeyView {
             &RecordKey::new(self.key.clone(), element),
             store,
         )?;
-        let shown = key_type.zip(record).map(|(of, it)| self.show(of, it));
-        Ok(shown.unwrap_or_default())
+        let content = key_type.zip(record).map(|(of, it)| self.visible(of, it));
+        Ok(content.unwrap_or_default())
     }
 
     /// Visits the visible elements, until the visitor breaks.
@@ -542,9 +542,9 @@ impl KeyView {
             &self.span(),
             Clears::default(),
             store,
-            |key_type, element, shown| {
-                found.hidden += usize::from(shown.has_expired);
-                let Some(value) = shown.value else {
+            |key_type, element, content| {
+                found.hidden += usize::from(content.has_expired);
+                let Some(value) = content.value else {
                     return ControlFlow::Continue(());
                 };
                 if *found.key_type.get_or_insert(key_type) == key_type {
@@ -587,7 +587,7 @@ impl KeyView {
             };
             *budget = budget.saturating_sub(1 + (name.len() + record.size()) / 1024);
             let live = clears.live(&element, record);
-            let flow = live.map(|(of, record)| visit(of, element, self.show(of, record)));
+            let flow = live.map(|(of, record)| visit(of, element, self.visible(of, record)));
             if *budget > 0 && flow.is_none_or(|flow| flow.is_continue()) {
                 return ControlFlow::Continue(());
             }
@@ -614,8 +614,8 @@ impl KeyView {
             Order::Ascending,
             budget,
             store,
-            &mut |key_type, _, shown| {
-                found = shown.value.map(|_| key_type);
+            &mut |key_type, _, content| {
+                found = content.value.map(|_| key_type);
                 found.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
             },
         )?;
@@ -655,8 +655,8 @@ impl KeyView {
         visible: Option<KeyType>,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
-        let is_hidden = |of, shown: ElementShown| shown.has_expired || Some(of) != visible;
-        self.has_beside(visible, is_hidden, store)
+        let is_hidden = |of, content: ElementShown| content.has_expired || Some(of) != visible;
+        self.has_element_beside(visible, is_hidden, store)
     }
 
     /// Whether another type would be visible without this one.
@@ -665,12 +665,12 @@ impl KeyView {
         visible: Option<KeyType>,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
-        let is_other = |of, shown: ElementShown| shown.value.is_some() && Some(of) != visible;
-        self.has_beside(visible, is_other, store)
+        let is_other = |of, content: ElementShown| content.value.is_some() && Some(of) != visible;
+        self.has_element_beside(visible, is_other, store)
     }
 
     /// Whether any element matches `is_wanted`. Elements of the visible type are skipped unless the deadline has passed.
-    fn has_beside(
+    fn has_element_beside(
         &self,
         visible: Option<KeyType>,
         is_wanted: impl Fn(KeyType, ElementShown) -> bool,
@@ -690,8 +690,8 @@ impl KeyView {
             (span, clears) = (span.starting_at(&self.name(next)), self.clears(store)?);
         }
         let mut is_found = false;
-        self.records(&span, clears, store, |key_type, _, shown| {
-            is_found = is_wanted(key_type, shown);
+        self.records(&span, clears, store, |key_type, _, content| {
+            is_found = is_wanted(key_type, content);
             if is_found {
                 ControlFlow::Break(())
             } else {
@@ -714,7 +714,7 @@ impl KeyView {
             if let Some(RecordKey { element, .. }) = RecordKey::of_stored(name)
                 && let Some((key_type, record)) = clears.live(&element, record)
             {
-                return visit(key_type, element, self.show(key_type, record));
+                return visit(key_type, element, self.visible(key_type, record));
             }
             ControlFlow::Continue(())
         })

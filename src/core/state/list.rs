@@ -202,7 +202,7 @@ fn scan(
     let mut prefix = Vec::new();
     push_escaped(&mut prefix, &query.prefix);
     let (first_tag, last_tag) = listed_tags(query.listed);
-    let mut viewer = Viewer::new(partition, query.listed, now, store)?;
+    let mut reader = ItemReader::new(partition, query.listed, now, store)?;
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut last, mut next) = (Vec::new(), None);
     let from = [&partition.records().0.to_be_bytes()[..], &query.from].concat();
@@ -227,7 +227,7 @@ fn scan(
             let mut is_done = !has_prefix || tag > last_tag;
             if !is_done
                 && tag >= first_tag
-                && let Some(item) = viewer.show(name, stored, store)?
+                && let Some(item) = reader.item(name, stored, store)?
             {
                 bytes += name.len() + stored.len();
                 items.push(item);
@@ -247,7 +247,7 @@ fn scan(
 }
 
 /// Finds out what a listing shows of a record.
-pub(super) struct Viewer {
+pub(super) struct ItemReader {
     partition: PartitionId,
     listed: Listed,
     now: Wall,
@@ -260,7 +260,7 @@ pub(super) struct Viewer {
     clear: Option<(Bytes, Option<Clear>)>,
 }
 
-impl Viewer {
+impl ItemReader {
     pub(super) fn new(
         partition: PartitionId,
         listed: Listed,
@@ -279,7 +279,7 @@ impl Viewer {
         })
     }
 
-    pub(super) fn show(
+    pub(super) fn item(
         &mut self,
         name: &[u8],
         stored: &[u8],

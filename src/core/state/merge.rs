@@ -298,7 +298,7 @@ impl StateMachine {
             let applied = self.state.coverage.applied.get(dot.origin);
             if dot.number > applied {
                 // The change log lacks the changes in between.
-                self.trim(dot.origin, applied, store)?;
+                self.truncate_log(dot.origin, applied, store)?;
                 self.state.coverage.applied.add(dot);
                 self.state.logs.entry(dot.origin).or_default().start = dot.number;
             }

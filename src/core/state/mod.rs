@@ -324,8 +324,8 @@ impl StateMachine {
                 self.sweep(store)?;
                 Reply::Done
             }
-            Command::Trim { origin, upto } => {
-                self.trim(*origin, *upto, store)?;
+            Command::TruncateLog { origin, upto } => {
+                self.truncate_log(*origin, *upto, store)?;
                 Reply::Done
             }
             Command::Incarnations(incarnations) => {

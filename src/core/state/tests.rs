@@ -148,9 +148,9 @@ fn deleting_nothing_stores_nothing() {
     assert_eq!(region.machine.garbage_at(), None::<Wall>);
 }
 
-/// Otherwise the leader would propose the same trim again and again.
+/// Otherwise the leader would propose the same truncation again and again.
 #[test]
-fn a_log_can_be_trimmed_inside_an_entry() {
+fn a_log_can_be_truncated_inside_an_entry() {
     let mut region = Region::new();
     let origin = Origin {
         region: RegionId(2),
@@ -166,7 +166,7 @@ fn a_log_can_be_trimmed_inside_an_entry() {
     };
     let rules = rules(false);
     region.apply(&Command::Merge { page, rules });
-    region.apply(&Command::Trim { origin, upto: 5 });
+    region.apply(&Command::TruncateLog { origin, upto: 5 });
     let page_after = |after| {
         let query = PageQuery {
             origin,
@@ -402,14 +402,13 @@ fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
     region.machine.save(store);
     let audited =
         |store: &SlowStore| audit(PARTITION, 1, store, &mut |_| ControlFlow::Continue(()));
-    let (element, _) =
-        snapshot_part(PARTITION, 1, SnapshotCursor::default(), 1_000, store).unwrap();
+    let (chunk, _) = snapshot_part(PARTITION, 1, SnapshotCursor::default(), 1_000, store).unwrap();
     let (mut applier, _) = Applier::open(1, &[], &crate::Memory::default()).unwrap();
     assert_eq!(applier.clear(PARTITION, store), Ok(false));
     assert_eq!(audited(store), Ok(()));
     let ops = vec![
         StoreOp::Clear(PARTITION),
-        StoreOp::Install(PARTITION, element),
+        StoreOp::Install(PARTITION, chunk),
     ];
     applier.stage(ops, store).unwrap();
     assert_eq!(audited(store), Ok(()));

@@ -177,7 +177,7 @@ impl StateMachine {
     }
 
     /// Makes an internal change to a key: it gets a change number of this region, but no client has asked for it.
-    pub(super) fn change_by_itself<S: Store>(
+    pub(super) fn change_internally<S: Store>(
         &mut self,
         key: &Bytes,
         store: &mut S,

@@ -3,11 +3,11 @@
 use super::*;
 use crate::{Dot, Duration};
 
-/// Lets a region trim changes that others still need, so that they have to compare.
-fn trim(cluster: &mut Cluster, id: RegionId) {
+/// Lets a region truncate changes that others still need, so that they have to compare.
+fn truncate_log(cluster: &mut Cluster, id: RegionId) {
     let upto = cluster.state(id).coverage.applied.get(origin(id));
     let origin = origin(id);
-    cluster.apply(id, &Command::Trim { origin, upto });
+    cluster.apply(id, &Command::TruncateLog { origin, upto });
 }
 
 /// The other region has applied the record's change, but lacks the record. It was not deleted there: otherwise the region would
@@ -48,7 +48,7 @@ fn comparing_finds_a_delete_of_an_unknown_key() {
     cluster.cut(US, EU);
     cluster.write(US, "k", put("v"));
     cluster.write(US, "k", DELETE);
-    trim(&mut cluster, US);
+    truncate_log(&mut cluster, US);
     cluster.heal(US, EU);
     cluster.run(1);
     assert_eq!(cluster.state(EU).coverage.applied.get(origin(US)), 2);
@@ -70,7 +70,7 @@ fn comparing_finds_what_was_removed_beside_a_value() {
     cluster.run(1);
     let context = removed.dot.map(|dot| [dot].into_iter().collect());
     cluster.write(US, "k", WriteOp::Delete { context });
-    trim(&mut cluster, US);
+    truncate_log(&mut cluster, US);
     cluster.heal(US, EU);
     cluster.run(1);
     assert_eq!(cluster.state(EU).coverage.applied.get(origin(US)), 2);
@@ -90,7 +90,7 @@ fn a_region_that_has_compared_passes_on_no_gaps() {
         cluster.cut(US, other);
     }
     cluster.write(US, "a", put("1"));
-    trim(&mut cluster, US);
+    truncate_log(&mut cluster, US);
     cluster.release(US, EU);
     cluster.run(2);
     assert_eq!(cluster.values(EU, "a"), ["1"]);
@@ -107,7 +107,7 @@ fn a_region_without_data_needs_few_round_trips() {
     cluster.cut(US, EU);
     let write = |key: u32| Write::new(Bytes::from(key.to_string()), put("v"));
     cluster.write_all(US, (0..3_000).map(write).collect());
-    trim(&mut cluster, US);
+    truncate_log(&mut cluster, US);
     cluster.heal(US, EU);
     let mut round_trips = 0;
     while !cluster.has_converged() {
@@ -131,7 +131,7 @@ fn the_next_repair_waits_for_the_last() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     cluster.cut(US, EU);
     cluster.write(US, "k", put("v"));
-    trim(&mut cluster, US);
+    truncate_log(&mut cluster, US);
     cluster.heal(US, EU);
     for _ in 0..10 {
         cluster.now += 200_000;
@@ -195,7 +195,7 @@ fn a_lost_record_comes_back_while_clients_write() {
     assert_eq!(cluster.values(EU, "k"), ["v"]);
 }
 
-/// A late message says that the other region has trimmed changes which this region has received since.
+/// A late message says that the other region has truncated changes which this region has received since.
 #[test]
 fn a_region_that_has_caught_up_does_not_compare_again() {
     let mut cluster = Cluster::new(&[US, EU], LWW);

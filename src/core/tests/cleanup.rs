@@ -1,7 +1,7 @@
-//! How fast a leader proposes sweeps, collections and trims.
+//! How fast a leader proposes sweeps, collections and truncations.
 
 use super::*;
-use crate::replicate::TRIM_STEP;
+use crate::replicate::TRUNCATE_STEP;
 use crate::state::{SWEEP_BUDGET, SweepProgress};
 use crate::{ChangeLog, Dot, Duration, State};
 
@@ -66,7 +66,7 @@ impl Leader {
         commands.collect()
     }
 
-    /// How many sweeps it proposes after so many were applied, and so many records written.
+    /// How many sweeps it proposes after this many were applied, and this many records written.
     fn sweeps_after(&mut self, applied: usize, written: usize) -> usize {
         self.sweeps.sweeps += applied;
         self.sweeps.written += written;
@@ -74,8 +74,8 @@ impl Leader {
         proposals.filter(|it| *it == Command::Sweep).count()
     }
 
-    /// The ends of the trims that it proposes for a log with these changes, each of so many bytes.
-    fn trims(&mut self, changes: std::ops::Range<u64>, change_bytes: u64) -> Vec<u64> {
+    /// The ends of the truncations that it proposes for a log with these changes, each of this many bytes.
+    fn truncations(&mut self, changes: std::ops::Range<u64>, change_bytes: u64) -> Vec<u64> {
         let log = ChangeLog {
             start: changes.start,
             bytes: (changes.end - changes.start) * change_bytes,
@@ -86,7 +86,7 @@ impl Leader {
             number: changes.end,
         });
         let ends = self.proposals().into_iter().map(|command| {
-            let Command::Trim { upto, .. } = command else {
+            let Command::TruncateLog { upto, .. } = command else {
                 panic!("{command:?}");
             };
             upto
@@ -118,12 +118,19 @@ fn garbage_that_is_always_due_holds_up_no_collection() {
 }
 
 #[test]
-fn trims_keep_up_with_the_writes_in_short_steps() {
+fn truncations_keep_up_with_the_writes_in_short_steps() {
     let mut leader = Leader::new();
-    let step = TRIM_STEP;
-    assert_eq!(leader.trims(0..10 * step, 10), [step]);
-    assert_eq!(leader.trims(0..11 * step, 10), [0; 0], "it is not applied");
-    let ends = leader.trims(step..12 * step, 10);
+    let step = TRUNCATE_STEP;
+    assert_eq!(leader.truncations(0..10 * step, 10), [step]);
+    assert_eq!(
+        leader.truncations(0..11 * step, 10),
+        [0; 0],
+        "it is not applied"
+    );
+    let ends = leader.truncations(step..12 * step, 10);
     assert_eq!(ends, [2 * step, 3 * step, 4 * step]);
-    assert_eq!(leader.trims(4 * step..12 * step, 1 << 20), [4 * step + 4]);
+    assert_eq!(
+        leader.truncations(4 * step..12 * step, 1 << 20),
+        [4 * step + 4]
+    );
 }

@@ -38,9 +38,9 @@ fn keys(page: &FeedPage) -> Vec<&[u8]> {
     page.items.iter().map(|(key, _)| key.key.as_ref()).collect()
 }
 
-/// Otherwise it would never learn of the trimmed changes.
+/// Otherwise it would never learn of the truncated changes.
 #[test]
-fn a_reader_behind_a_trimmed_log_must_start_again() {
+fn a_reader_behind_a_truncated_log_must_start_again() {
     let mut cluster = Cluster::new(&[US], LWW);
     cluster.write(US, "a", put("1"));
     let start = cluster.feed_page(US, &FeedPosition::START);
@@ -49,7 +49,7 @@ fn a_reader_behind_a_trimmed_log_must_start_again() {
     cluster.write(US, "b", put("2"));
     cluster.write(US, "c", put("3"));
     let (origin, upto) = (origin(US), 2);
-    cluster.apply(US, &Command::Trim { origin, upto });
+    cluster.apply(US, &Command::TruncateLog { origin, upto });
     assert_eq!(cluster.feed(US, &start.next), FeedAnswer::Lost);
     let all = cluster.feed_page(US, &FeedPosition::START);
     assert_eq!(cluster.feed_page(US, &all.next).items, []);

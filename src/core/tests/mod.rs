@@ -77,7 +77,7 @@ struct Cluster {
     adoptions: usize,
     is_send_window_full: bool,
     /// The most entries of change logs that one command has deleted.
-    trimmed_max: usize,
+    truncated_max: usize,
     /// How often a change log was read without a page as the result.
     unsendable_reads: usize,
 }
@@ -115,7 +115,7 @@ impl Cluster {
             repaired_records: 0,
             adoptions: 0,
             is_send_window_full: false,
-            trimmed_max: 0,
+            truncated_max: 0,
             unsendable_reads: 0,
         };
         for &id in ids {
@@ -196,8 +196,8 @@ impl Cluster {
             let has_all = self.state(id).coverage.applied.includes(&peer.applied);
             self.adoptions += usize::from(!has_all);
         }
-        let trims = matches!(command, Command::Trim { .. } | Command::Adopt(_));
-        let before = if trims { self.log_entries(id) } else { 0 };
+        let truncates = matches!(command, Command::TruncateLog { .. } | Command::Adopt(_));
+        let before = if truncates { self.log_entries(id) } else { 0 };
         let region = self.region(id);
         region.position.index += 1;
         let reply = region
@@ -209,9 +209,9 @@ impl Cluster {
             self.repaired_records += records;
             self.region(id).replicator.on_repaired();
         }
-        if trims {
-            let trimmed = before - self.log_entries(id);
-            self.trimmed_max = self.trimmed_max.max(trimmed);
+        if truncates {
+            let truncated = before - self.log_entries(id);
+            self.truncated_max = self.truncated_max.max(truncated);
         }
         reply
     }

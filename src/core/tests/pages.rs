@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ReplicationBatch;
-use crate::replicate::TRIM_STEP;
+use crate::replicate::TRUNCATE_STEP;
 
 /// The pages in flight from one region to another.
 fn pages(cluster: &Cluster, from: RegionId, to: RegionId) -> Vec<&ReplicationBatch> {
@@ -15,7 +15,7 @@ fn pages(cluster: &Cluster, from: RegionId, to: RegionId) -> Vec<&ReplicationBat
     pages
 }
 
-/// A page contains each record once, in its present state, at its last change. If a relay split the page, the first element would
+/// A page contains each record once, in its present state, at its last change. If a relay split the page, the first part would
 /// lack the record, but claim to include its earlier changes.
 #[test]
 fn a_relay_passes_pages_on_whole() {
@@ -263,7 +263,7 @@ fn an_unreachable_region_takes_no_send_window() {
 /// A region was away until the change logs exceeded their limit, and comes back. Each command deletes only a few entries, so that
 /// clients do not wait for it.
 #[test]
-fn change_logs_are_trimmed_in_small_steps() {
+fn change_logs_are_truncated_in_small_steps() {
     let mut cluster = Cluster::new(&[US, EU, AP], LWW);
     cluster.run(1);
     for (a, b) in [(US, AP), (AP, US), (EU, AP), (AP, EU)] {
@@ -287,11 +287,11 @@ fn change_logs_are_trimmed_in_small_steps() {
     }
     cluster.run(60);
     assert!(cluster.has_converged());
-    let step = usize::try_from(TRIM_STEP).unwrap();
+    let step = usize::try_from(TRUNCATE_STEP).unwrap();
     assert!(
-        (1..=step).contains(&cluster.trimmed_max),
+        (1..=step).contains(&cluster.truncated_max),
         "{}",
-        cluster.trimmed_max
+        cluster.truncated_max
     );
 }
 

@@ -48,8 +48,8 @@ use reads::Reads;
 use regions::change_times::ChangeTimes;
 use regions::readiness::{Admission, Readiness};
 use regions::waits::RegionWaits;
+pub(super) use snapshot::fetch::SnapshotChunk;
 use snapshot::fetch::SnapshotFetch;
-pub(super) use snapshot::fetch::SnapshotPart;
 use tracking::expiries::Expiries;
 use writes::Writes;
 
@@ -617,7 +617,7 @@ impl Replica {
     }
 
     /// Whether this leader has proposed writes that the next [group commit](crate::node::group_commit) waits for.
-    pub(super) fn is_in_round(&self, context: &Context) -> bool {
+    pub(super) fn is_in_group_commit(&self, context: &Context) -> bool {
         let Some(raft) = self.raft.as_ref().filter(|raft| raft.is_leader()) else {
             return false;
         };
@@ -698,7 +698,7 @@ impl Replica {
             self.evaluations
                 .answer_confirmed(raft, &self.applied.state, turn);
         }
-        self.keep_capacity(turn);
+        self.enforce_capacity(turn);
         if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
             let others = (replicator, &mut self.evictions, &self.fences);
             self.evaluations

@@ -147,13 +147,13 @@ impl Writes {
     }
 
     /// Takes back the queued writes that match a predicate.
-    pub(super) fn take_queued_if(&mut self, is_meant: impl Fn(&Pending) -> bool) -> Vec<Pending> {
-        if !self.queue.iter().any(&is_meant) {
+    pub(super) fn take_queued_if(&mut self, is_taken: impl Fn(&Pending) -> bool) -> Vec<Pending> {
+        if !self.queue.iter().any(&is_taken) {
             return Vec::new();
         }
-        let (meant, left): (Vec<_>, Vec<_>) = self.take_queued().into_iter().partition(is_meant);
+        let (taken, left): (Vec<_>, Vec<_>) = self.take_queued().into_iter().partition(is_taken);
         self.queue = left.into();
-        meant
+        taken
     }
 
     /// Handles writes whose deadline has passed: returns the queued ones, and answers the proposed ones as unknown.

@@ -46,7 +46,7 @@ fn batch() -> CommandBatch {
     }
 }
 
-/// So many command batches have only read.
+/// This many command batches have only read.
 pub(super) fn reads(count: usize) -> Evaluation {
     Evaluation {
         results: vec![Evaluated::Done(REPLY); count],
@@ -54,7 +54,7 @@ pub(super) fn reads(count: usize) -> Evaluation {
     }
 }
 
-/// So many command batches have each added 1 to the counter.
+/// This many command batches have each added 1 to the counter.
 pub(super) fn adds(count: usize) -> Evaluation {
     Evaluation {
         writes: vec![Write::new(KEY, WriteOp::Add(1)); count],
@@ -68,7 +68,7 @@ impl Cluster {
     }
 
     /// Sends a command batch that may wait.
-    pub(super) fn send_taker(&mut self, id: NodeId) -> RequestId {
+    pub(super) fn send_blocking(&mut self, id: NodeId) -> RequestId {
         let batch = CommandBatch {
             may_wait: true,
             ..batch()
@@ -78,7 +78,7 @@ impl Cluster {
 
     /// Sends a command batch that finds nothing to take from a key.
     fn wait_for(&mut self, key: Bytes) -> RequestId {
-        let request = self.send_taker(A);
+        let request = self.send_blocking(A);
         let evaluation = Evaluation {
             results: vec![Evaluated::Waits(vec![key], Wanted::Element)],
             ..Evaluation::default()
@@ -434,7 +434,7 @@ fn a_batch_that_waits_takes_nothing_after_its_deadline() {
         .layout
         .cluster_version = 7;
     cluster.timeout = 100 * MILLISECOND;
-    let request = cluster.send_taker(B);
+    let request = cluster.send_blocking(B);
     cluster.advance(SECOND);
     assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
     cluster.evaluate(A, adds(1));
@@ -478,7 +478,7 @@ fn a_record_of_another_region_wakes_one_batch() {
 fn a_client_that_has_left_passes_its_wake_up_on() {
     let mut cluster = start(&[A], &[]);
     let requests = [1, 2, 3].map(|since| {
-        let request = send_taker_since(&mut cluster, A, since);
+        let request = send_blocking_since(&mut cluster, A, since);
         let results = vec![Evaluated::Waits(vec![KEY], Wanted::Element)];
         cluster.evaluate(
             A,
@@ -519,9 +519,9 @@ fn a_batch_that_waits_follows_the_leader() {
 }
 
 #[test]
-fn a_batch_that_has_done_an_element_is_sent_again() {
+fn a_batch_that_is_partly_done_is_sent_again() {
     let mut cluster = start(&[A], &[]);
-    let request = cluster.send_taker(A);
+    let request = cluster.send_blocking(A);
     let results = vec![Evaluated::Done(TaskOutcome::SendAgain)];
     cluster.evaluate(A, Evaluation { results, ..adds(1) });
     assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
@@ -612,7 +612,7 @@ pub(super) fn loading(results: Vec<Evaluated>) -> Evaluation {
 
 /// Sends a command batch that leaves elements to be removed, and also returns the number of its round.
 fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
-    cluster.machine(A).works_aside = true;
+    cluster.machine(A).runs_jobs = true;
     let request = cluster.send_batch(A);
     let (number, _) = cluster.machine(A).rounds[0];
     let results = vec![Evaluated::Removing(REPLY)];
@@ -629,7 +629,7 @@ fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
 #[test]
 fn a_deferred_batch_waits_for_its_key_and_others_do_not() {
     let mut cluster = start(&[A, B, C], &[]);
-    cluster.machine(A).works_aside = true;
+    cluster.machine(A).runs_jobs = true;
     let deferred = cluster.send_batch(A);
     cluster.evaluate(A, loading(vec![DEFERRED]));
     let other = cluster.send_batch(A);
@@ -648,7 +648,7 @@ fn a_deferred_batch_waits_for_its_key_and_others_do_not() {
 #[test]
 fn a_load_ends_when_the_last_of_its_tasks_has_timed_out() {
     let mut cluster = start(&[A], &[]);
-    cluster.machine(A).works_aside = true;
+    cluster.machine(A).runs_jobs = true;
     cluster.timeout = SECOND;
     let first = cluster.send_batch(A);
     cluster.timeout = 3 * SECOND;
@@ -728,8 +728,8 @@ fn a_round_follows_at_once_while_expired_keys_are_left() {
     assert_eq!(cluster.machine(A).rounds[0].0, first + 2);
 }
 
-/// Sends a command batch that may wait, and whose client has since this time.
-pub(super) fn send_taker_since(cluster: &mut Cluster, id: NodeId, since: u64) -> RequestId {
+/// Sends a command batch that may block, for a client that has waited since this time.
+pub(super) fn send_blocking_since(cluster: &mut Cluster, id: NodeId, since: u64) -> RequestId {
     let batch = CommandBatch {
         may_wait: true,
         ..batch()
@@ -752,7 +752,7 @@ pub(super) fn send_taker_since(cluster: &mut Cluster, id: NodeId, since: u64) ->
 fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
     let mut cluster = start(&[A], &[]);
     let requests = [3, 1, 2].map(|since| {
-        let request = send_taker_since(&mut cluster, A, since);
+        let request = send_blocking_since(&mut cluster, A, since);
         let results = vec![Evaluated::Waits(vec![KEY], Wanted::Element)];
         cluster.evaluate(
             A,
@@ -768,9 +768,9 @@ fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
     cluster.evaluate(A, Evaluation { ready, ..adds(1) });
     let outcomes = requests.map(|request| cluster.outcome(request));
     assert_eq!(outcomes, [None, Some(SEND_AGAIN), Some(SEND_AGAIN)]);
-    let second = send_taker_since(&mut cluster, A, 2);
+    let second = send_blocking_since(&mut cluster, A, 2);
     assert!(cluster.machine(A).rounds.is_empty());
-    let first = send_taker_since(&mut cluster, A, 1);
+    let first = send_blocking_since(&mut cluster, A, 1);
     cluster.evaluate(A, adds(1));
     assert_eq!(
         (cluster.outcome(first), cluster.outcome(second)),
@@ -906,7 +906,7 @@ fn a_command_that_has_waited_at_the_leader_follows_a_handover() {
         cluster.timeout = SECOND;
         let request = cluster.request(asked, Operation::Task(0, Box::new(Task::commands(batch()))));
         cluster.deliver_messages();
-        cluster.machine(A).works_aside = true;
+        cluster.machine(A).runs_jobs = true;
         cluster.evaluate(A, loading(vec![DEFERRED]));
         cluster.advance(2 * SECOND);
         cluster.begin_handover(|it| has_body(it, |body| matches!(body, Body::VoteGranted { .. })));

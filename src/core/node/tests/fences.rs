@@ -1,6 +1,6 @@
 //! Requests that come late, and answers that do.
 
-use super::evaluations::{DEFERRED, adds, loading, reads, send_taker_since, start};
+use super::evaluations::{DEFERRED, adds, loading, reads, send_blocking_since, start};
 use super::*;
 use crate::evaluation::{Evaluated, TaskOutcome, Wanted};
 
@@ -63,7 +63,7 @@ fn a_write_that_was_given_up_does_not_follow_a_later_one() {
 #[test]
 fn a_blocking_command_or_flush_on_its_way_is_unknown_and_a_read_settles_it() {
     let mut cluster = start(&[A, B, C], &[]);
-    let late = cluster.stall(|cluster| cluster.send_taker(B));
+    let late = cluster.stall(|cluster| cluster.send_blocking(B));
     cluster.send_batch(B);
     cluster.deliver_messages();
     cluster.evaluate(A, reads(1));
@@ -78,13 +78,13 @@ fn a_deferred_command_that_was_given_up_is_not_begun_after_a_later_one() {
     let mut cluster = start(&[A, B, C], &[]);
     let request = cluster.send_batch(B);
     cluster.deliver_messages();
-    cluster.machine(A).works_aside = true;
+    cluster.machine(A).runs_jobs = true;
     cluster.evaluate(A, loading(vec![DEFERRED]));
     cluster.stall(|_| request);
     cluster.send_batch(B);
     cluster.deliver_messages();
     cluster.evaluate(A, loading(Vec::new()));
-    cluster.machine(A).works_aside = false;
+    cluster.machine(A).runs_jobs = false;
     cluster.evaluate(A, reads(1));
     assert!(cluster.machine(A).rounds.is_empty());
 }
@@ -92,7 +92,7 @@ fn a_deferred_command_that_was_given_up_is_not_begun_after_a_later_one() {
 #[test]
 fn a_client_that_only_waits_does_not_hear_that_its_leader_has_failed() {
     let mut cluster = start(&[A, B, C], &[]);
-    let request = cluster.send_taker(B);
+    let request = cluster.send_blocking(B);
     cluster.deliver_messages();
     let results = vec![Evaluated::Waits(vec!["k".into()], Wanted::Element)];
     cluster.evaluate(
@@ -111,7 +111,7 @@ fn a_client_that_only_waits_does_not_hear_that_its_leader_has_failed() {
 fn a_blocking_command_on_a_busy_leader_gets_what_it_has_taken() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.timeout = 100 * MILLISECOND;
-    let request = send_taker_since(&mut cluster, B, 1);
+    let request = send_blocking_since(&mut cluster, B, 1);
     cluster.advance(5 * SECOND);
     cluster.evaluate(A, adds(1));
     let outcome = cluster.outcomes.get(&request);

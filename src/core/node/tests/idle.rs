@@ -4,17 +4,17 @@ use super::*;
 use crate::KeyspaceKind;
 
 #[test]
-fn an_idle_leader_seldom_begins_a_batch() {
+fn an_idle_leader_seldom_begins_a_round() {
     for index in [
         PartitionId::ONLY,
         *PartitionId::indexes(KeyspaceKind::Redis, 1).start(),
     ] {
-        let batches = batches_in_ten_seconds(index);
-        assert!((4..=5).contains(&batches), "{batches}");
+        let rounds = rounds_in_ten_seconds(index);
+        assert!((4..=5).contains(&rounds), "{rounds}");
     }
 }
 
-fn batches_in_ten_seconds(index: u16) -> usize {
+fn rounds_in_ten_seconds(index: u16) -> usize {
     let partition = PartitionId { index, ..PARTITION };
     let mut cluster = Cluster::down(&[A]);
     cluster.layout.cluster_version = crate::CLUSTER_VERSION;
@@ -23,15 +23,15 @@ fn batches_in_ten_seconds(index: u16) -> usize {
     cluster.start(A);
     cluster.advance(5 * SECOND);
     assert!(cluster.machine(A).node.leads(partition));
-    cluster.machine(A).works_aside = true;
-    let mut batches = 0;
+    cluster.machine(A).runs_jobs = true;
+    let mut rounds = 0;
     for _ in 0..100 {
         cluster.advance(100 * MILLISECOND);
         if let Some((number, _)) = cluster.machine(A).rounds.pop_front() {
             let outcome = RoundOutcome::Evaluated(Evaluation::default());
             cluster.input(A, Input::Evaluated(number, partition, outcome));
-            batches += 1;
+            rounds += 1;
         }
     }
-    batches
+    rounds
 }

@@ -61,10 +61,10 @@ struct Machine {
     /// Log entries that are not applied yet. `None` if the writer applies them at once.
     unapplied: Option<Vec<StoreOp>>,
     snapshots: BTreeMap<NodeId, (Memory, SnapshotCursor, u64)>,
-    /// Batches of command batches, with their numbers, that the test has yet to evaluate.
+    /// The rounds, with their numbers, that the test has yet to evaluate.
     rounds: VecDeque<(u64, EvalRound)>,
-    /// Whether the test also evaluates batches without command batches.
-    works_aside: bool,
+    /// Whether the test also evaluates rounds without tasks.
+    runs_jobs: bool,
 }
 
 /// Nodes with disks and a network. Everything takes no time, or never happens, unless a test delays it.
@@ -190,7 +190,7 @@ impl Cluster {
         self.start_with_skew(id, (disk, store), 0);
     }
 
-    /// Starts a node whose clock is wrong by so many microseconds.
+    /// Starts a node whose clock is wrong by this many microseconds.
     fn start_with_skew(&mut self, id: NodeId, (disk, store): (DiskId, Memory), skew: i64) {
         self.starts += 1;
         let config = NodeConfig {
@@ -226,7 +226,7 @@ impl Cluster {
             unapplied: None,
             snapshots: BTreeMap::new(),
             rounds: VecDeque::new(),
-            works_aside: false,
+            runs_jobs: false,
         };
         self.machines.insert(id, machine);
     }
@@ -319,7 +319,7 @@ impl Cluster {
                 }
                 // A sweep finds nothing.
                 Output::Evaluate(number, partition, round)
-                    if round.tasks.is_empty() && !machine.works_aside =>
+                    if round.tasks.is_empty() && !machine.runs_jobs =>
                 {
                     let outcome = RoundOutcome::Evaluated(Evaluation::default());
                     next.push(Input::Evaluated(number, partition, outcome));

@@ -154,7 +154,7 @@ fn a_wiped_replica_has_no_vote() {
     assert_eq!(cluster.value(B, "k"), Some(Bytes::from("v")));
 }
 
-/// The same with an old copy of its disk.
+/// A replica whose disk was restored from an old copy must not vote either.
 #[test]
 fn a_replica_with_an_old_copy_of_its_disk_has_no_vote() {
     let mut cluster = Cluster::new(&[A, B, C]);

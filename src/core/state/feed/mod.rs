@@ -234,7 +234,7 @@ pub fn feed(
         Some(_) | None => scan,
     };
     let mut items = page.items;
-    items.sort_by_key(|(_, shown)| *shown != VisibleValue::Nothing);
+    items.sort_by_key(|(_, visible)| *visible != VisibleValue::Nothing);
     Ok(FeedAnswer::Page(FeedPage {
         items,
         is_current: has_all && scan.is_none(),
@@ -275,10 +275,10 @@ impl<S: Read> Page<'_, S> {
     }
 
     /// Adds an element's current value, unless the page already has the element.
-    fn add(&mut self, key: RecordKey, shown: VisibleValue) {
+    fn add(&mut self, key: RecordKey, visible: VisibleValue) {
         if self.seen.insert(key.clone()) {
-            self.bytes += key.size() + shown.size() + ITEM_BYTES;
-            self.items.push((key, shown));
+            self.bytes += key.size() + visible.size() + ITEM_BYTES;
+            self.items.push((key, visible));
         }
     }
 

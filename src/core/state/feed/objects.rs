@@ -80,7 +80,7 @@ impl<S: Read> Page<'_, S> {
         }
         let object = &self.object(&changed.key)?;
         let key_type = KeyType::of(&changed.element);
-        let key = RecordKey::new(changed.key, shown_element(changed.element));
+        let key = RecordKey::new(changed.key, register_of(changed.element));
         if object.key_type.is_none() {
             self.add(
                 if key_type.is_some() { key } else { whole },
@@ -125,12 +125,12 @@ impl<S: Read> Page<'_, S> {
         if object.expires().is_none() {
             self.add(changed, VisibleValue::Nothing);
         } else if !has_elements {
-            let shown = VisibleValue::Object {
+            let visible = VisibleValue::Object {
                 written: None,
                 added: None,
                 expires: object.expires(),
             };
-            self.add(changed, shown);
+            self.add(changed, visible);
         }
         let (items, bytes) = (self.items.len(), self.bytes);
         if has_elements {
@@ -150,7 +150,7 @@ impl<S: Read> Page<'_, S> {
             if let ElementValue::Bytes(value) = value {
                 bytes += value.len();
             }
-            let element = RecordKey::new(key.clone(), shown_element(element));
+            let element = RecordKey::new(key.clone(), register_of(element));
             bytes += element.size();
             elements.push(element);
             if bytes > PAGE_BYTES_MAX {
@@ -186,12 +186,12 @@ impl<S: Read> Page<'_, S> {
             },
             None => None,
         };
-        let shown = if written.is_none() && added.is_none() {
+        let visible = if written.is_none() && added.is_none() {
             VisibleValue::Nothing
         } else {
             VisibleValue::object(written, added, object.expires())
         };
-        self.add(key, shown);
+        self.add(key, visible);
         Ok(())
     }
 
@@ -212,14 +212,14 @@ impl<S: Read> Page<'_, S> {
         if object.key_type != Some(key_type) || is_repeated {
             return Ok(());
         }
-        let key = RecordKey::new(key.key, shown_element(key.element));
+        let key = RecordKey::new(key.key, register_of(key.element));
         let before = self.items.len();
         self.add_object_element(key, object)?;
         // A scan reports no deletions.
         if self
             .items
             .get(before)
-            .is_some_and(|(_, shown)| *shown == VisibleValue::Nothing)
+            .is_some_and(|(_, visible)| *visible == VisibleValue::Nothing)
         {
             self.items.truncate(before);
         }
@@ -250,6 +250,6 @@ pub(in crate::state) fn register_and_counter(element: &Element) -> Option<(Eleme
 }
 
 /// The element that stands for a register and its counter.
-fn shown_element(element: Element) -> Element {
+fn register_of(element: Element) -> Element {
     register_and_counter(&element).map_or(element, |(register, _)| register)
 }

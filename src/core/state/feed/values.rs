@@ -24,8 +24,8 @@ impl<S: Read> Page<'_, S> {
             ColumnFamily::Records,
             &changed.stored(self.partition.records()),
         )?;
-        let shown = self.show(&changed, record)?;
-        self.add(changed, shown);
+        let visible = self.visible_value(&changed, record)?;
+        self.add(changed, visible);
         Ok(())
     }
 
@@ -37,9 +37,9 @@ impl<S: Read> Page<'_, S> {
         stored: &[u8],
     ) -> Result<(), StoreError> {
         let record = decode_value(ColumnFamily::Records, name, stored)?;
-        let shown = self.show(&key, Some(record))?;
-        if shown != VisibleValue::Nothing {
-            self.add(key, shown);
+        let visible = self.visible_value(&key, Some(record))?;
+        if visible != VisibleValue::Nothing {
+            self.add(key, visible);
         }
         Ok(())
     }
@@ -55,8 +55,8 @@ impl<S: Read> Page<'_, S> {
                 for member in found.items {
                     let member = named(Element::Member(member));
                     let record = load(self.store, ColumnFamily::Records, &member.stored(keyspace))?;
-                    let shown = self.show(&member, record)?;
-                    self.add(member, shown);
+                    let visible = self.visible_value(&member, record)?;
+                    self.add(member, visible);
                 }
             }
             Collection::Map => {
@@ -83,7 +83,7 @@ impl<S: Read> Page<'_, S> {
     }
 
     /// The visible value of a record.
-    fn show(
+    fn visible_value(
         &mut self,
         key: &RecordKey,
         record: Option<Record>,
@@ -94,8 +94,8 @@ impl<S: Read> Page<'_, S> {
         let collection = match key.element {
             Element::Value => {
                 let live = visible_value(&record, Etag(0), self.now).live;
-                let shown = Some(live).filter(|live| !live.is_empty());
-                return Ok(shown.map_or(VisibleValue::Nothing, VisibleValue::Values));
+                let visible = Some(live).filter(|live| !live.is_empty());
+                return Ok(visible.map_or(VisibleValue::Nothing, VisibleValue::Values));
             }
             Element::Counter | Element::FieldCounter(_) => {
                 let sum = match &record {

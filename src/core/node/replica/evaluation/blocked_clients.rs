@@ -18,9 +18,9 @@ use crate::{Duration, Time, Wall};
 /// A command batch waits at most this long. Then its client must ask again, because it may have left.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a command batch keeps its place while its node resends it.
-const AWAY_MAX: Duration = Duration::from_millis(100);
+const RESEND_MAX: Duration = Duration::from_millis(100);
 /// If a command batch that was woken is not back after this long, its node may have failed. More than a round trip between regions.
-const WOKEN_MAX: Duration = Duration::from_millis(500);
+const WAKE_UP_MAX: Duration = Duration::from_millis(500);
 
 /// The answer to a command batch that was woken, has waited for long enough, or has done part of its work.
 pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
@@ -30,7 +30,7 @@ type Place = (Option<Wall>, u64);
 
 /// A blocked command batch.
 #[derive(Debug)]
-struct Waiting {
+struct BlockedBatch {
     batch: Pending,
     keys: Vec<Bytes>,
     wanted: Wanted,
@@ -39,7 +39,7 @@ struct Waiting {
 
 /// The command batches that compete for the same elements of a key.
 #[derive(Debug, Default)]
-struct Line {
+struct WaitQueue {
     waiting: BTreeSet<Place>,
     /// How many batches were woken, and have not been resent yet.
     woken: usize,
@@ -47,7 +47,7 @@ struct Line {
 
 /// A wake-up that its command batch has not used yet.
 #[derive(Debug)]
-struct Woken {
+struct WakeUp {
     key: Bytes,
     wanted: Wanted,
     until: Time,
@@ -56,14 +56,14 @@ struct Woken {
 /// The blocked clients of a partition.
 #[derive(Debug, Default)]
 pub(crate) struct BlockedClients {
-    waiting: BTreeMap<Place, Waiting>,
+    waiting: BTreeMap<Place, BlockedBatch>,
     last_place: u64,
-    lines: BTreeMap<Bytes, BTreeMap<Wanted, Line>>,
-    woken: BTreeMap<Place, Woken>,
+    queues: BTreeMap<Bytes, BTreeMap<Wanted, WaitQueue>>,
+    woken: BTreeMap<Place, WakeUp>,
     /// The batches that are being resent, by the start of their wait, and until when each keeps its place.
-    away: BTreeMap<Wall, Time>,
+    resending: BTreeMap<Wall, Time>,
     /// Resent batches that have overtaken earlier ones, in order.
-    back: Vec<Pending>,
+    resent: Vec<Pending>,
 }
 
 /// When the client of a command batch began to wait. Nodes of earlier releases do not send this.
@@ -83,8 +83,8 @@ impl BlockedClients {
         self.last_place += 1;
         let place = (since(&batch), self.last_place);
         for key in &keys {
-            let lines = self.lines.entry(key.clone()).or_default();
-            lines
+            let queues = self.queues.entry(key.clone()).or_default();
+            queues
                 .entry(wanted.clone())
                 .or_default()
                 .waiting
@@ -95,7 +95,7 @@ impl BlockedClients {
             .min(batch.deadline);
         self.waiting.insert(
             place,
-            Waiting {
+            BlockedBatch {
                 batch,
                 keys,
                 wanted,
@@ -106,17 +106,17 @@ impl BlockedClients {
 
     /// Wakes one command batch for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be left.
     pub(crate) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
-        let Some(lines) = self.lines.get(key) else {
+        let Some(queues) = self.queues.get(key) else {
             return;
         };
-        let count = |(wanted, line): (&Wanted, &Line)| match wanted {
+        let count = |(wanted, queue): (&Wanted, &WaitQueue)| match wanted {
             Wanted::Entries => (Wanted::Entries, usize::MAX),
             Wanted::Element | Wanted::Group(_) => {
-                (wanted.clone(), added.max(usize::from(line.woken == 0)))
+                (wanted.clone(), added.max(usize::from(queue.woken == 0)))
             }
         };
-        for (wanted, count) in Vec::from_iter(lines.iter().map(count)) {
-            self.wake_line(key, &wanted, count, now, outputs);
+        for (wanted, count) in Vec::from_iter(queues.iter().map(count)) {
+            self.wake_queue(key, &wanted, count, now, outputs);
         }
     }
 
@@ -138,7 +138,7 @@ impl BlockedClients {
 
     /// Forgets the client that blocked at `since`, and passes its wake-up on.
     pub(crate) fn on_left(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
-        self.away.remove(&since);
+        self.resending.remove(&since);
         self.on_evaluated(since, |_| false, now, outputs);
     }
 
@@ -153,7 +153,7 @@ impl BlockedClients {
             .iter()
             .filter(|(_, waiting)| waiting.until <= now);
         for place in Vec::from_iter(over.map(|(place, _)| *place)) {
-            self.send_away(place, now, outputs);
+            self.return_to_sender(place, now, outputs);
         }
     }
 
@@ -166,16 +166,16 @@ impl BlockedClients {
 
     fn end_wake_up(
         &mut self,
-        woken: &Woken,
+        woken: &WakeUp,
         passed_on: usize,
         now: Time,
         outputs: &mut Vec<Output>,
     ) {
-        self.change_line(&woken.key, &woken.wanted, |line| line.woken -= 1);
-        self.wake_line(&woken.key, &woken.wanted, passed_on, now, outputs);
+        self.update_queue(&woken.key, &woken.wanted, |queue| queue.woken -= 1);
+        self.wake_queue(&woken.key, &woken.wanted, passed_on, now, outputs);
     }
 
-    fn wake_line(
+    fn wake_queue(
         &mut self,
         key: &Bytes,
         wanted: &Wanted,
@@ -183,72 +183,80 @@ impl BlockedClients {
         now: Time,
         outputs: &mut Vec<Output>,
     ) {
-        let line = self.lines.get(key).and_then(|lines| lines.get(wanted));
-        let first = line.into_iter().flat_map(|line| &line.waiting).take(count);
+        let queue = self.queues.get(key).and_then(|queues| queues.get(wanted));
+        let first = queue
+            .into_iter()
+            .flat_map(|queue| &queue.waiting)
+            .take(count);
         for place in Vec::from_iter(first.copied()) {
             if *wanted != Wanted::Entries {
-                self.change_line(key, wanted, |line| line.woken += 1);
-                let (key, wanted, until) = (key.clone(), wanted.clone(), now.after(WOKEN_MAX));
-                self.woken.insert(place, Woken { key, wanted, until });
+                self.update_queue(key, wanted, |queue| queue.woken += 1);
+                let (key, wanted, until) = (key.clone(), wanted.clone(), now.after(WAKE_UP_MAX));
+                self.woken.insert(place, WakeUp { key, wanted, until });
             }
-            self.send_away(place, now, outputs);
+            self.return_to_sender(place, now, outputs);
         }
     }
 
-    fn send_away(&mut self, place: Place, now: Time, outputs: &mut Vec<Output>) {
+    fn return_to_sender(&mut self, place: Place, now: Time, outputs: &mut Vec<Output>) {
         let Some(waiting) = self.waiting.remove(&place) else {
             return;
         };
         for key in &waiting.keys {
-            self.change_line(key, &waiting.wanted, |line| _ = line.waiting.remove(&place));
+            self.update_queue(key, &waiting.wanted, |queue| {
+                _ = queue.waiting.remove(&place)
+            });
         }
-        self.away.extend(place.0.zip(Some(now.after(AWAY_MAX))));
+        self.resending
+            .extend(place.0.zip(Some(now.after(RESEND_MAX))));
         waiting.batch.reply(SEND_AGAIN, outputs);
     }
 
     /// Updates a queue, and drops it if it becomes empty.
-    fn change_line(&mut self, key: &Bytes, wanted: &Wanted, change: impl FnOnce(&mut Line)) {
-        let Some(lines) = self.lines.get_mut(key) else {
+    fn update_queue(&mut self, key: &Bytes, wanted: &Wanted, change: impl FnOnce(&mut WaitQueue)) {
+        let Some(queues) = self.queues.get_mut(key) else {
             return;
         };
-        if let Some(line) = lines.get_mut(wanted) {
-            change(line);
-            if line.waiting.is_empty() && line.woken == 0 {
-                lines.remove(wanted);
+        if let Some(queue) = queues.get_mut(wanted) {
+            change(queue);
+            if queue.waiting.is_empty() && queue.woken == 0 {
+                queues.remove(wanted);
             }
         }
-        if lines.is_empty() {
-            self.lines.remove(key);
+        if queues.is_empty() {
+            self.queues.remove(key);
         }
     }
 
     /// Holds a resent command batch until its turn. Returns any other batch.
     pub(crate) fn admit(&mut self, batch: Pending) -> Option<Pending> {
         let own = since(&batch);
-        if own.and_then(|own| self.away.remove(&own)).is_none() {
+        if own.and_then(|own| self.resending.remove(&own)).is_none() {
             return Some(batch);
         }
-        let place = self.back.partition_point(|other| since(other) <= own);
-        self.back.insert(place, batch);
+        let place = self.resent.partition_point(|other| since(other) <= own);
+        self.resent.insert(place, batch);
         None
     }
 
     /// Takes the command batches whose turn it is.
     pub(crate) fn take_due(&mut self, now: Time) -> impl Iterator<Item = Pending> {
-        while let Some(first) = self.away.first_entry()
+        while let Some(first) = self.resending.first_entry()
             && *first.get() <= now
         {
             first.remove();
         }
-        let first = self.away.keys().next().copied();
+        let first = self.resending.keys().next().copied();
         let is_due = |batch: &Pending| first.is_none() || since(batch) < first;
-        self.back.drain(..self.back.partition_point(is_due))
+        self.resent.drain(..self.resent.partition_point(is_due))
     }
 
     /// Takes all command batches. The next leader refuses their old fences, so their nodes must send them again.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
-        let Self { waiting, back, .. } = std::mem::take(self);
+        let Self {
+            waiting, resent, ..
+        } = std::mem::take(self);
         let waiting = waiting.into_values().map(|waiting| waiting.batch);
-        back.into_iter().chain(waiting)
+        resent.into_iter().chain(waiting)
     }
 }

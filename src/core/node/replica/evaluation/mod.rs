@@ -52,7 +52,7 @@ const CHANGED_FULL: usize = 10_000;
 
 /// A round that is being evaluated or written.
 #[derive(Debug)]
-struct Running {
+struct OpenRound {
     number: u64,
     /// The time that its commands see.
     now: Wall,
@@ -70,10 +70,10 @@ struct Running {
     times: EntryTimes,
 }
 
-impl Running {
+impl OpenRound {
     /// Answers the blocking commands that consumed an element after their deadline, and returns whether there were any. This happens only
     /// below cluster version 8: a node of an earlier release has resent them, so nobody would get the element.
-    fn dismiss_late_takers(&mut self, evaluation: &Evaluation, turn: &mut Turn<'_>) -> bool {
+    fn dismiss_late_blocking(&mut self, evaluation: &Evaluation, turn: &mut Turn<'_>) -> bool {
         let now = turn.present.time;
         let is_late = |pending: &mut Pending| {
             let is_forwarded = matches!(pending.reply_to, ReplyTo::Node(..));
@@ -96,7 +96,7 @@ impl Running {
 
     /// The keys that the round invalidates for caching clients. Swept keys were already reported when they expired.
     fn changed(&self) -> Changed {
-        let mut hints = self.tasks.iter().flatten().map(Pending::cache_hints);
+        let mut hints = self.tasks.iter().flatten().map(Pending::tracking_hints);
         if hints.clone().any(|hints| hints.is_flush) {
             return Changed::All;
         }
@@ -122,7 +122,7 @@ pub(super) struct Evaluations {
     partition: PartitionId,
     queue: VecDeque<Pending>,
     /// The unanswered rounds, in order. Only the last one can still be in evaluation.
-    running: VecDeque<Running>,
+    running: VecDeque<OpenRound>,
     blocked: BlockedClients,
     parked: Parked,
     /// The jobs that the last evaluated round left unfinished.
@@ -177,7 +177,7 @@ impl Evaluations {
     }
 
     /// Whether a [`Job::Removal`] is under way. Only this leader can finish it.
-    pub(super) fn is_trimming(&self) -> bool {
+    pub(super) fn is_removing(&self) -> bool {
         let has_slice = self.running.iter().any(|running| running.has_slice);
         self.jobs.has_removal() || has_slice || self.parked.has_removals()
     }
@@ -193,7 +193,7 @@ impl Evaluations {
     }
 
     /// The size of the command batches that wait for a write budget.
-    pub(super) fn bytes_awaiting_room(&self) -> u64 {
+    pub(super) fn bytes_awaiting_budget(&self) -> u64 {
         let waiting = self.parked.awaiting(Awaited::WriteBudget);
         waiting.map(|it| it.size() as u64).sum()
     }
@@ -219,7 +219,8 @@ impl Evaluations {
     /// Whether a command that is older than [`COMMAND_MICROS_MAX`] may still be applied. Then the leader must send no status. A new
     /// leader sends none before it has applied the commands of earlier ones.
     pub(super) fn is_overdue(&self, now: Wall) -> bool {
-        let is_old = |running: &Running| now.0.saturating_sub(running.now.0) >= COMMAND_MICROS_MAX;
+        let is_old =
+            |running: &OpenRound| now.0.saturating_sub(running.now.0) >= COMMAND_MICROS_MAX;
         self.running.front().is_some_and(is_old)
     }
 
@@ -255,7 +256,7 @@ impl Evaluations {
     }
 
     /// Whether a round without command batches would find nothing to do, and the last was not long ago.
-    fn may_rest(&self, term: Term, local: &Local<'_>, present: Present) -> bool {
+    fn may_idle(&self, term: Term, local: &Local<'_>, present: Present) -> bool {
         present.time.since(self.swept_at) < IDLE_ROUND_EVERY
             && self.term == term
             && self.changed.as_ref().is_some_and(Vec::is_empty)
@@ -266,7 +267,7 @@ impl Evaluations {
     fn next_round(&self, tuning: &GroupTuning) -> (usize, bool) {
         let (mut count, mut statements, mut bytes) = (0, 0, 0);
         for pending in self.queue.iter().take(ROUND_TASKS_MAX) {
-            if pending.cache_hints().unless.is_some() {
+            if pending.tracking_hints().unless.is_some() {
                 // A `NOLOOP` client needs a round of its own.
                 return (count.max(1), false);
             }
@@ -300,9 +301,9 @@ impl Evaluations {
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
         // The other jobs write, so their next slice follows when the last is applied.
         let has_slice = self.jobs.has_load() || !self.jobs.0.is_empty() && self.running.is_empty();
-        let is_resting = self.may_rest(raft.term(), local, turn.present);
+        let is_idle = self.may_idle(raft.term(), local, turn.present);
         let has_work = !self.queue.is_empty()
-            || is_sweep_due && !is_resting
+            || is_sweep_due && !is_idle
             || has_slice
             || evictions.has_victims()
             || self.has_many_changes();
@@ -376,7 +377,7 @@ impl Evaluations {
         if round.changed.is_none() {
             self.first_remembered = number;
         }
-        self.running.push_back(Running {
+        self.running.push_back(OpenRound {
             number,
             now: time.now,
             tasks: tasks.into_iter().map(Some).collect(),
@@ -426,7 +427,7 @@ impl Evaluations {
             return self.take_back_running();
         }
         if !evaluation.writes.is_empty() {
-            if running.dismiss_late_takers(&evaluation, turn) {
+            if running.dismiss_late_blocking(&evaluation, turn) {
                 return self.take_back_running();
             }
             let command = Command::Write {
@@ -541,7 +542,7 @@ impl Evaluations {
             self.changed = None;
             self.blocked.wake_all();
         }
-        let is_reached = |running: &Running| {
+        let is_reached = |running: &OpenRound| {
             let own = running.position;
             own.is_some_and(|own| own.index <= position.index)
         };
@@ -581,7 +582,7 @@ impl Evaluations {
         }
     }
 
-    fn answer(&mut self, running: Running, state: &State, turn: &mut Turn<'_>) {
+    fn answer(&mut self, running: OpenRound, state: &State, turn: &mut Turn<'_>) {
         if turn.services.tracking.is_wanted(self.partition.keyspace) {
             turn.invalidate((self.partition, self.term), &running.changed());
         }
@@ -632,13 +633,13 @@ impl Evaluations {
 
     /// Takes back the rounds after the last one that is in the log.
     fn take_back_running(&mut self) {
-        let is_proposed = |running: &Running| running.position.is_some();
+        let is_proposed = |running: &OpenRound| running.position.is_some();
         let last = self.running.iter().rposition(is_proposed);
         let lost = self.running.split_off(last.map_or(0, |last| last + 1));
         self.take_back(lost);
     }
 
-    fn take_back(&mut self, lost: VecDeque<Running>) {
+    fn take_back(&mut self, lost: VecDeque<OpenRound>) {
         // The evaluator remembers changes that were not written.
         self.changed = None;
         self.blocked.wake_all();

@@ -8,11 +8,11 @@ use crate::replicate::RegionMessage;
 use crate::state::KeyTime;
 use crate::{Feature, RegionId, Wall};
 
-use super::{Action, Evictions, Situation};
+use super::{Action, EvictionInput, Evictions};
 
 impl Replica {
     /// Advances the eviction. Call it before each evaluation.
-    pub(crate) fn keep_capacity(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn enforce_capacity(&mut self, turn: &mut Turn<'_>) {
         let (layout, state) = (&turn.context.config.layout, &self.applied.state);
         // A region that is about to lose the keyspace must write nothing more, and a new one has no clients yet.
         let may_write = Feature::Partitions.is_in(state.cluster_version)
@@ -37,12 +37,12 @@ impl Replica {
         let rank = reachable.iter().filter(|region| **region < own).count();
         let is_responsible = usize::from(self.partition.number()) % (reachable.len() + 1) == rank;
         let max_offset = layout.limits.max_offset;
-        let situation = Situation {
+        let situation = EvictionInput {
             now,
             time: KeyTime::new(turn.timestamp(), state, max_offset),
             capacity,
             live: state.live,
-            waiting_bytes: self.evaluations.bytes_awaiting_room(),
+            waiting_bytes: self.evaluations.bytes_awaiting_budget(),
             // Only the members of cleared collections can be swept without waiting for other regions.
             is_clearing: self.applied.garbage_at == Some(Wall(0)),
             first_deadline: self.applied.first_deadline,

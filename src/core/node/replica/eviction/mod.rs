@@ -24,7 +24,7 @@ use crate::{Capacity, Duration, Eviction, RegionId, Time, Token, Wall};
 use last_uses::LastUses;
 
 const TARGET_PERCENT: u64 = 99;
-const HELP_PERCENT: u64 = 102;
+const ALL_REGIONS_PERCENT: u64 = 102;
 const CLIENTS_WAIT_PERCENT: u64 = 104;
 const URGENT_PERCENT: u64 = 107;
 /// The most that a pass frees in addition for waiting writes, in percent of the limit.
@@ -51,14 +51,14 @@ const SWEEP_TIMEOUT: Duration = Duration::from_millis(200);
 /// The pause after a pass, unless the size has fallen.
 const PAUSE: Duration = Duration::from_millis(10);
 /// After a scan of all keys finds no candidate, the next one waits this multiple of the scan's duration.
-const IN_VAIN_FACTOR: u32 = 10;
+const BACKOFF_FACTOR: u32 = 10;
 /// The minimum pause after a scan without candidates.
-const IN_VAIN_PAUSE_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
 /// The state of the leader on which eviction depends.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(super) struct Situation<'a> {
+pub(super) struct EvictionInput<'a> {
     pub(super) now: Time,
     pub(super) time: KeyTime,
     /// The partition's share of the limit.
@@ -97,12 +97,12 @@ pub(super) struct Evictions {
     is_exhausted: bool,
     uses: LastUses,
     /// The position at which the next keys are read.
-    hand: Vec<u8>,
+    cursor: Vec<u8>,
     phase: Phase,
     /// The end of the pause after a scan without candidates.
-    in_vain_until: Option<Time>,
+    backoff_until: Option<Time>,
     /// Far above the limit, as after it was lowered, writes go on up to this size: they may use half of what a pass frees.
-    eased: u64,
+    relaxed_limit: u64,
     /// Regions that have not answered in time.
     late: BTreeSet<RegionId>,
 }
@@ -110,26 +110,26 @@ pub(super) struct Evictions {
 #[derive(Debug)]
 enum Phase {
     /// Between two passes, with the lowest size since the last one, and when it was reached.
-    Resting {
+    Idle {
         lowest: u64,
         since: Time,
     },
     Reading(Sample),
-    Asking(Question),
+    Asking(IdlePoll),
     /// The victims that are in no round yet, and the size when they were chosen.
     Deleting(Vec<Victim>, u64),
 }
 
 impl Default for Phase {
     fn default() -> Self {
-        Self::resting(Time(0))
+        Self::idle(Time(0))
     }
 }
 
 impl Phase {
     /// An idle phase after which the next pass may start at once.
-    fn resting(since: Time) -> Self {
-        Self::Resting {
+    fn idle(since: Time) -> Self {
+        Self::Idle {
             lowest: u64::MAX,
             since,
         }
@@ -150,7 +150,7 @@ struct Sample {
 
 /// A pass that waits for the idle times of other regions.
 #[derive(Debug)]
-struct Question {
+struct IdlePoll {
     /// The candidates, each with its least idle time in the answers so far.
     candidates: Vec<(Candidate, u32)>,
     /// When the request was sent. This is also its id.
@@ -158,7 +158,7 @@ struct Question {
     awaited: BTreeSet<RegionId>,
 }
 
-impl Situation<'_> {
+impl EvictionInput<'_> {
     fn is_above(&self, percent: u64) -> bool {
         self.live.bytes > share(self.capacity, percent)
     }
@@ -166,7 +166,7 @@ impl Situation<'_> {
     /// The bytes to free. Far above the limit, all regions evict at once, so each frees only what lets clients write again.
     fn excess(&self) -> u64 {
         let target = if self.is_above(URGENT_PERCENT) {
-            HELP_PERCENT
+            ALL_REGIONS_PERCENT
         } else {
             TARGET_PERCENT
         };
@@ -182,73 +182,78 @@ impl Situation<'_> {
 
 impl Evictions {
     /// Takes the next step. Call it when time has passed, the size has changed, or an answer has arrived.
-    pub(super) fn advance(&mut self, at: &Situation<'_>) -> Option<Action> {
-        if self.capacity.replace(at.capacity) != Some(at.capacity) {
-            (self.phase, self.in_vain_until) = (Phase::resting(at.now), None);
-            self.eased = 0;
+    pub(super) fn advance(&mut self, input: &EvictionInput<'_>) -> Option<Action> {
+        if self.capacity.replace(input.capacity) != Some(input.capacity) {
+            (self.phase, self.backoff_until) = (Phase::idle(input.now), None);
+            self.relaxed_limit = 0;
         }
-        self.bytes = at.live.bytes;
-        if !at.is_above(100) {
-            (self.in_vain_until, self.eased) = (None, 0);
+        self.bytes = input.live.bytes;
+        if !input.is_above(100) {
+            (self.backoff_until, self.relaxed_limit) = (None, 0);
         }
-        let may_evict = match at.capacity.eviction {
-            Eviction::Never => at.first_deadline.is_some_and(|first| first <= at.time.now),
+        let may_evict = match input.capacity.eviction {
+            Eviction::Never => input
+                .first_deadline
+                .is_some_and(|first| first <= input.time.now),
             Eviction::AllKeys => true,
-            Eviction::Volatile => at.first_deadline.is_some(),
+            Eviction::Volatile => input.first_deadline.is_some(),
         };
-        if at.capacity.eviction != Eviction::Never {
-            self.uses.fit(at.live.records);
+        if input.capacity.eviction != Eviction::Never {
+            self.uses.fit(input.live.records);
         }
         let action = match std::mem::take(&mut self.phase) {
-            Phase::Resting { lowest, since } => self.rest((lowest, since), may_evict, at),
-            Phase::Reading(sample) => self.read(sample, at),
-            Phase::Asking(question) => {
-                self.wait(question, at);
+            Phase::Idle { lowest, since } => self.begin_pass((lowest, since), may_evict, input),
+            Phase::Reading(sample) => self.read(sample, input),
+            Phase::Asking(poll) => {
+                self.wait(poll, input);
                 None
             }
-            Phase::Deleting(victims, before) if at.is_evicting || !victims.is_empty() => {
+            Phase::Deleting(victims, before) if input.is_evicting || !victims.is_empty() => {
                 self.phase = Phase::Deleting(victims, before);
                 None
             }
-            Phase::Deleting(_, before) => self.rest((before, at.now), may_evict, at),
+            Phase::Deleting(_, before) => self.begin_pass((before, input.now), may_evict, input),
         };
-        self.is_exhausted = (!may_evict || self.in_vain_until.is_some()) && !at.is_clearing;
+        self.is_exhausted = (!may_evict || self.backoff_until.is_some()) && !input.is_clearing;
         action
     }
 
     /// Begins the next pass if it is due.
-    fn rest(
+    fn begin_pass(
         &mut self,
         (lowest, since): (u64, Time),
         may_evict: bool,
-        at: &Situation<'_>,
+        input: &EvictionInput<'_>,
     ) -> Option<Action> {
-        let has_fallen = at.live.bytes < lowest;
-        let since = if has_fallen { at.now } else { since };
-        let lowest = lowest.min(at.live.bytes);
-        self.phase = Phase::Resting { lowest, since };
-        let has_rested = if at.is_clearing {
-            at.now.since(since) >= SWEEP_TIMEOUT
+        let has_fallen = input.live.bytes < lowest;
+        let since = if has_fallen { input.now } else { since };
+        let lowest = lowest.min(input.live.bytes);
+        self.phase = Phase::Idle { lowest, since };
+        let has_paused = if input.is_clearing {
+            input.now.since(since) >= SWEEP_TIMEOUT
         } else {
-            has_fallen || at.now.since(since) >= PAUSE
+            has_fallen || input.now.since(since) >= PAUSE
         };
-        let is_due = at.is_above(if at.is_responsible { 100 } else { HELP_PERCENT })
-            && self.in_vain_until.is_none_or(|until| until <= at.now);
-        if !may_evict || !has_rested || !is_due {
+        let is_due = input.is_above(if input.is_responsible {
+            100
+        } else {
+            ALL_REGIONS_PERCENT
+        }) && self.backoff_until.is_none_or(|until| until <= input.now);
+        if !may_evict || !has_paused || !is_due {
             return None;
         }
         let sample = Sample {
             candidates: Vec::new(),
-            began_at: at.now,
-            start: self.hand.clone(),
+            began_at: input.now,
+            start: self.cursor.clone(),
             ends: 0,
             awaits_page: false,
         };
-        self.read(sample, at)
+        self.read(sample, input)
     }
 
     /// Reads the next page, or asks about the keys that were found.
-    fn read(&mut self, mut sample: Sample, at: &Situation<'_>) -> Option<Action> {
+    fn read(&mut self, mut sample: Sample, input: &EvictionInput<'_>) -> Option<Action> {
         if sample.awaits_page {
             self.phase = Phase::Reading(sample);
             return None;
@@ -258,89 +263,93 @@ impl Evictions {
         let key_bytes: usize = found.iter().map(|it| it.key.len()).sum();
         let lacking = (
             CANDIDATES_MIN.saturating_sub(found.len()),
-            (at.excess().saturating_mul(SAMPLE_FACTOR)).saturating_sub(bytes),
+            (input.excess().saturating_mul(SAMPLE_FACTOR)).saturating_sub(bytes),
         );
         // The size changes meanwhile, so that a little is always lacking.
         let has_enough = lacking.0 == 0 && lacking.1 <= bytes / SAMPLE_FACTOR;
         let is_full = found.len() >= CANDIDATES_FULL || key_bytes >= CANDIDATE_BYTES_FULL;
         if has_enough || is_full || sample.ends == 2 {
-            return self.ask(sample, at);
+            return self.ask(sample, input);
         }
         let query = CandidatesQuery {
-            from: self.hand.clone(),
+            from: self.cursor.clone(),
             to: (sample.ends > 0).then(|| sample.start.clone()),
             enough: lacking,
-            capacity: at.capacity,
-            time: at.time,
+            capacity: input.capacity,
+            time: input.time,
         };
         sample.awaits_page = true;
         self.phase = Phase::Reading(sample);
         Some(Action::Read(query))
     }
 
-    fn ask(&mut self, sample: Sample, at: &Situation<'_>) -> Option<Action> {
+    fn ask(&mut self, sample: Sample, input: &EvictionInput<'_>) -> Option<Action> {
         if sample.candidates.is_empty() {
-            let pause = at.now.since(sample.began_at) * IN_VAIN_FACTOR;
-            self.in_vain_until = Some(at.now.after(pause.max(IN_VAIN_PAUSE_MIN)));
-            self.phase = Phase::resting(at.now);
+            let pause = input.now.since(sample.began_at) * BACKOFF_FACTOR;
+            self.backoff_until = Some(input.now.after(pause.max(BACKOFF_MIN)));
+            self.phase = Phase::idle(input.now);
             return None;
         }
-        self.in_vain_until = None;
+        self.backoff_until = None;
         let tokens = sample.candidates.iter().map(|it| Token::of(&it.key));
         // Nobody uses keys that have expired.
-        let asks = !at.reachable.is_empty() && at.capacity.eviction != Eviction::Never;
-        let request = asks.then(|| Action::Ask(at.now.0, tokens.collect()));
-        let awaited = at
+        let asks = !input.reachable.is_empty() && input.capacity.eviction != Eviction::Never;
+        let request = asks.then(|| Action::Ask(input.now.0, tokens.collect()));
+        let awaited = input
             .reachable
             .iter()
             .filter(|it| asks && !self.late.contains(it));
         let candidates = sample.candidates.into_iter();
-        let question = Question {
+        let poll = IdlePoll {
             candidates: candidates.map(|it| (it, u32::MAX)).collect(),
-            asked_at: at.now,
+            asked_at: input.now,
             awaited: awaited.copied().collect(),
         };
-        self.wait(question, at);
+        self.wait(poll, input);
         request
     }
 
     /// Chooses the victims when the answers are there. The size cannot grow much meanwhile, because writes and merges wait.
-    fn wait(&mut self, mut question: Question, at: &Situation<'_>) {
-        question.awaited.retain(|it| at.reachable.contains(it));
-        if at.now.since(question.asked_at) >= ANSWER_TIMEOUT {
-            self.late.append(&mut question.awaited);
+    fn wait(&mut self, mut poll: IdlePoll, input: &EvictionInput<'_>) {
+        poll.awaited.retain(|it| input.reachable.contains(it));
+        if input.now.since(poll.asked_at) >= ANSWER_TIMEOUT {
+            self.late.append(&mut poll.awaited);
         }
-        self.phase = if question.awaited.is_empty() {
-            Phase::Deleting(self.choose(question.candidates, at), at.live.bytes)
+        self.phase = if poll.awaited.is_empty() {
+            Phase::Deleting(self.choose(poll.candidates, input), input.live.bytes)
         } else {
-            Phase::Asking(question)
+            Phase::Asking(poll)
         };
     }
 
     /// Chooses the keys that were idle longest. Another region may have freed space meanwhile.
-    fn choose(&mut self, mut candidates: Vec<(Candidate, u32)>, at: &Situation<'_>) -> Vec<Victim> {
+    fn choose(
+        &mut self,
+        mut candidates: Vec<(Candidate, u32)>,
+        input: &EvictionInput<'_>,
+    ) -> Vec<Victim> {
         for (candidate, idle_ms) in &mut candidates {
             // A write is a use that all regions know, also after their leaders have changed.
-            let written = at.time.now.0.saturating_sub(candidate.written.0) / 1000;
-            let used = self.uses.idle_ms(at.now, Token::of(&candidate.key));
+            let written = input.time.now.0.saturating_sub(candidate.written.0) / 1000;
+            let used = self.uses.idle_ms(input.now, Token::of(&candidate.key));
             *idle_ms = (*idle_ms)
                 .min(used)
                 .min(written.try_into().unwrap_or(u32::MAX));
         }
         // A key that can never fit must not displace the others first.
-        let must_go = |it: &Candidate| it.has_expired || it.bytes > at.capacity.bytes_max;
+        let must_go = |it: &Candidate| it.has_expired || it.bytes > input.capacity.bytes_max;
         candidates.sort_by_key(|(candidate, idle_ms)| Reverse((must_go(candidate), *idle_ms)));
         let limit = candidates.len().div_ceil(KEYS_PER_VICTIM);
         let (mut victims, mut freed) = (Vec::new(), 0);
         for (candidate, _) in candidates {
-            if freed >= at.excess() || victims.len() >= limit && !candidate.has_expired {
+            if freed >= input.excess() || victims.len() >= limit && !candidate.has_expired {
                 break;
             }
             freed += candidate.bytes;
             let Candidate { key, birth, .. } = candidate;
             victims.push(Victim { key, birth });
         }
-        self.eased = at.live.bytes.saturating_sub(freed.div_ceil(2));
+        self.relaxed_limit = input.live.bytes.saturating_sub(freed.div_ceil(2));
         victims
     }
 
@@ -354,12 +363,12 @@ impl Evictions {
         }
         sample.candidates.append(&mut page.candidates);
         sample.ends += u8::from(page.next.is_none());
-        self.hand = page.next.unwrap_or_default();
+        self.cursor = page.next.unwrap_or_default();
     }
 
     /// Ends the pass, because the store could not read the candidates.
     pub(super) fn on_page_failed(&mut self, now: Time) {
-        self.phase = Phase::Resting {
+        self.phase = Phase::Idle {
             lowest: 0,
             since: now,
         };
@@ -377,7 +386,7 @@ impl Evictions {
         if let Some(last) = tokens.last()
             && !matches!(self.phase, Phase::Reading(_))
         {
-            self.hand = last.0.wrapping_add(1).to_be_bytes().to_vec();
+            self.cursor = last.0.wrapping_add(1).to_be_bytes().to_vec();
         }
         let tokens = tokens.iter();
         tokens.map(|token| self.uses.idle_ms(now, *token)).collect()
@@ -386,11 +395,11 @@ impl Evictions {
     /// Another region has answered [`Action::Ask`].
     pub(super) fn on_response(&mut self, region: RegionId, id: u64, idle_ms: &[u32]) {
         self.late.remove(&region);
-        if let Phase::Asking(question) = &mut self.phase
-            && question.asked_at.0 == id
+        if let Phase::Asking(poll) = &mut self.phase
+            && poll.asked_at.0 == id
         {
-            question.awaited.remove(&region);
-            for ((_, least), idle_ms) in question.candidates.iter_mut().zip(idle_ms) {
+            poll.awaited.remove(&region);
+            for ((_, least), idle_ms) in poll.candidates.iter_mut().zip(idle_ms) {
                 *least = (*least).min(*idle_ms);
             }
         }
@@ -422,7 +431,7 @@ impl Evictions {
         if self.is_exhausted && self.bytes >= capacity.bytes_max {
             return WriteBudget::Full;
         }
-        let ceiling = share(capacity, CLIENTS_WAIT_PERCENT).max(self.eased);
+        let ceiling = share(capacity, CLIENTS_WAIT_PERCENT).max(self.relaxed_limit);
         let write_budget =
             usize::try_from(ceiling.saturating_sub(self.bytes)).unwrap_or(usize::MAX);
         WriteBudget::Bytes(write_budget.saturating_sub(unapplied))
@@ -431,7 +440,7 @@ impl Evictions {
     /// Whether changes of other regions come faster than keys are evicted. If none can be, the changes are merged all the same.
     pub(super) fn must_merges_wait(&self, live: LiveSize) -> bool {
         let evicts = |it: &Capacity| it.eviction != Eviction::Never && !self.is_exhausted;
-        let ceiling = |capacity| share(capacity, URGENT_PERCENT).max(self.eased);
+        let ceiling = |capacity| share(capacity, URGENT_PERCENT).max(self.relaxed_limit);
         (self.capacity.filter(evicts)).is_some_and(|capacity| live.bytes > ceiling(capacity))
     }
 }

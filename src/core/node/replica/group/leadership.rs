@@ -79,7 +79,7 @@ impl Replica {
         let is_strong = layout.is_strong(self.partition.keyspace);
         let is_fresh = is_strong && now.since(self.handover.followed_at) < STABLE_AFTER;
         // Only this leader knows that data is missing, or what is left of a large removal.
-        let must_stay = self.readiness.is_new() || self.evaluations.is_trimming();
+        let must_stay = self.readiness.is_new() || self.evaluations.is_removing();
         if is_fresh || must_stay || !turn.services.may_transfer() {
             return;
         }

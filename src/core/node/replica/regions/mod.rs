@@ -147,7 +147,7 @@ impl Replica {
         replicator.on_state(moment, &local, &mut effects);
         self.region_leaders
             .retain(|region, _| replicator.is_reachable(turn.present.time, *region));
-        self.carry_out(effects, turn);
+        self.run_effects(effects, turn);
     }
 
     pub(in crate::node) fn on_region_message(
@@ -187,10 +187,10 @@ impl Replica {
         }
         let mut effects = Vec::new();
         replicator.on_message(moment, region, message, &self.applied.state, &mut effects);
-        self.carry_out(effects, turn);
+        self.run_effects(effects, turn);
     }
 
-    fn carry_out(&mut self, effects: Vec<Effect>, turn: &mut Turn<'_>) {
+    fn run_effects(&mut self, effects: Vec<Effect>, turn: &mut Turn<'_>) {
         for effect in effects {
             match effect {
                 Effect::Send(region, message) => {
@@ -351,7 +351,7 @@ impl Replica {
                 _,
             ) => {}
         }
-        self.carry_out(effects, turn);
+        self.run_effects(effects, turn);
     }
 
     /// Another region has answered which changes it has.

@@ -122,8 +122,8 @@ impl RegionWaits {
                 when_behind: WhenBehind::Refuse,
             };
             let reply_to = ReplyTo::IncomingWait(self.partition, self.last_id);
-            let life = present.time..pending.deadline;
-            to_route.push(Pending::new(reply_to, question, life, region));
+            let lifetime = present.time..pending.deadline;
+            to_route.push(Pending::new(reply_to, question, lifetime, region));
         }
         self.incoming.push(IncomingWait {
             id: self.last_id,

@@ -33,7 +33,7 @@ enum Step {
 }
 
 /// A chunk of a snapshot that has arrived.
-pub(in crate::node) struct SnapshotPart {
+pub(in crate::node) struct SnapshotChunk {
     pub(in crate::node) from: NodeId,
     pub(in crate::node) part: u32,
     /// The last log entry in the snapshot.
@@ -102,7 +102,7 @@ impl SnapshotFetch {
     }
 
     /// Whether a chunk is the one that was requested. Then it has to be written.
-    pub(crate) fn accept(&mut self, arrived: &SnapshotPart) -> bool {
+    pub(crate) fn accept(&mut self, arrived: &SnapshotChunk) -> bool {
         let is_same_snapshot = arrived.part == 0 || self.applied == arrived.applied;
         let is_next = self.is_waiting()
             && (self.from, self.part) == (arrived.from, arrived.part)

@@ -13,10 +13,10 @@ use crate::node::tuning::GroupTuning;
 
 use super::Replica;
 use super::log::disk_order::AfterSync;
-use fetch::{SnapshotFetch, SnapshotPart};
+use fetch::{SnapshotChunk, SnapshotFetch};
 
 /// The most chunks that a node requests from other regions at the same time. More would be late on a slow link.
-const FAR_PARTS_MAX: usize = 2;
+const FAR_CHUNKS_MAX: usize = 2;
 
 impl Replica {
     /// The node from which this replica awaits a chunk.
@@ -51,14 +51,14 @@ impl Replica {
         };
         let tuning = GroupTuning::of(&turn.context.config.layout, self.partition);
         let is_far = !turn.context.config.layout.is_near(fetch.sender());
-        if fetch.has_stopped(turn.present.time, tuning.part_timeout) {
+        if fetch.has_stopped(turn.present.time, tuning.chunk_timeout) {
             fetch.restart(leader);
             self.clear(None, turn);
         } else if turn.services.may_copy(turn.present.time)
-            && (!is_far || turn.services.far_parts < FAR_PARTS_MAX)
+            && (!is_far || turn.services.far_chunks < FAR_CHUNKS_MAX)
             && let Some((from, part)) = fetch.request(turn.present.time)
         {
-            turn.services.far_parts += usize::from(is_far);
+            turn.services.far_chunks += usize::from(is_far);
             let partition = self.partition;
             let request = Message::FetchSnapshot { partition, part };
             turn.send(from, request);
@@ -91,7 +91,7 @@ impl Replica {
     }
 
     /// Installs a chunk.
-    pub(in crate::node) fn on_snapshot(&mut self, part: SnapshotPart, turn: &mut Turn<'_>) {
+    pub(in crate::node) fn on_snapshot(&mut self, part: SnapshotChunk, turn: &mut Turn<'_>) {
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
@@ -99,7 +99,7 @@ impl Replica {
             return;
         }
         if !turn.context.config.layout.is_near(part.from) {
-            turn.services.far_parts = turn.services.far_parts.saturating_sub(1);
+            turn.services.far_chunks = turn.services.far_chunks.saturating_sub(1);
         }
         let sizes = part
             .items

@@ -5,7 +5,7 @@ use crate::state::Deadline;
 use crate::{Duration, Wall};
 
 /// How often the leader checks for expired keys.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// The most keys in one query.
 const PAGE_KEYS_MAX: usize = 1_000;
 
@@ -17,7 +17,7 @@ pub(crate) struct Expiries {
     /// The last reported key, if more may be due.
     after: Option<Deadline>,
     /// The upper end of the deadlines in the outstanding query.
-    asked: Option<Wall>,
+    query_end: Option<Wall>,
 }
 
 impl Expiries {
@@ -25,7 +25,7 @@ impl Expiries {
         Self {
             until: now,
             after: None,
-            asked: None,
+            query_end: None,
         }
     }
 
@@ -37,7 +37,9 @@ impl Expiries {
     /// The query for the next keys that have expired by `now`, if it is due.
     pub(crate) fn next_query(&mut self, now: Wall, first_deadline: Option<Wall>) -> Option<Query> {
         let passed = Duration::from_micros(now.0.saturating_sub(self.until.0));
-        if self.asked.is_some() || now <= self.until || passed < LOOK_EVERY && self.after.is_none()
+        if self.query_end.is_some()
+            || now <= self.until
+            || passed < CHECK_EVERY && self.after.is_none()
         {
             return None;
         }
@@ -45,7 +47,7 @@ impl Expiries {
             *self = Self::new(now);
             return None;
         }
-        self.asked = Some(now);
+        self.query_end = Some(now);
         Some(Query::Deadlines {
             between: Wall(self.until.0 + 1)..=now,
             after: self.after.clone(),
@@ -55,7 +57,11 @@ impl Expiries {
 
     /// The store has answered the query that ended at `end`. `None` if it has failed.
     pub(crate) fn on_answer(&mut self, end: Wall, page: Option<&[Deadline]>) {
-        if self.asked.take_if(|asked| *asked == end).is_none() {
+        if self
+            .query_end
+            .take_if(|query_end| *query_end == end)
+            .is_none()
+        {
             return;
         }
         let Some(page) = page else { return };
