@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::state::{KeyType, is_stream_entry};
+use crate::element::{KeyType, is_stream_entry};
 use crate::{Dot, Element, VersionVector};
 
 /// The removals from a set or map. They hide its members at once, and sweeps delete them later.

@@ -8,8 +8,7 @@ use std::cmp::Ordering;
 use bytes::{BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
 
-use crate::state::KeyType;
-use crate::{Dot, KeyspaceId, Listed, Origin, PartitionId, RegionId, Token};
+use crate::{Dot, KeyspaceId, Origin, PartitionId, RegionId, Token};
 
 /// A kind of collection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -149,6 +148,85 @@ impl Element {
     }
 }
 
+/// The type of a key. If regions have written several types, the first in this order wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum KeyType {
+    /// A value, a counter, or both.
+    String,
+    /// Fields.
+    Hash,
+    /// Members.
+    Set,
+    /// Members with scores.
+    SortedSet,
+    /// Entries with ids.
+    Stream,
+    /// Items with positions.
+    List,
+}
+
+/// The length of the positions in a stream: an id with 16 bytes, and the region that has given it. Those in a list have a multiple of 12
+/// bytes.
+pub const STREAM_POSITION_BYTES: usize = 20;
+
+/// The name of a consumer group's record, if `position` belongs to one: it follows a position of zeros. Since cluster version 7.
+pub fn group_record(position: &[u8]) -> Option<&[u8]> {
+    let name = position.strip_prefix(&[0; STREAM_POSITION_BYTES]);
+    name.filter(|name| !name.is_empty())
+}
+
+/// Whether this is the position of an entry of a stream. The stream's history has a position of zeros.
+pub fn is_stream_entry(position: &[u8]) -> bool {
+    position.len() == STREAM_POSITION_BYTES && position.iter().any(|byte| *byte != 0)
+}
+
+impl KeyType {
+    /// All types, in their order.
+    pub const ALL: [Self; 6] = [
+        Self::String,
+        Self::Hash,
+        Self::Set,
+        Self::SortedSet,
+        Self::Stream,
+        Self::List,
+    ];
+
+    /// The collection whose clear removes its elements. A string has none.
+    pub(crate) fn collection(self) -> Option<Collection> {
+        match self {
+            Self::String => None,
+            Self::Set => Some(Collection::Set),
+            Self::Hash | Self::SortedSet | Self::Stream | Self::List => Some(Collection::Map),
+        }
+    }
+
+    /// The element that records when a key of this type was created.
+    pub(crate) fn creation(self) -> Element {
+        self.collection()
+            .map_or(Element::Value, |_| Element::Birth(self))
+    }
+
+    /// The type that an element belongs to. `None` if it belongs to none.
+    pub fn of(element: &Element) -> Option<Self> {
+        match element {
+            Element::Value | Element::Counter => Some(Self::String),
+            Element::FieldCounter(_) | Element::Field(_) => Some(Self::Hash),
+            Element::Member(_) => Some(Self::Set),
+            Element::AddedScore(_) | Element::Score(_) => Some(Self::SortedSet),
+            Element::Item(position) if position.len() == STREAM_POSITION_BYTES => {
+                Some(Self::Stream)
+            }
+            Element::Item(position) if group_record(position).is_some() => Some(Self::Stream),
+            Element::Item(_) => Some(Self::List),
+            Element::Clear(_)
+            | Element::Conflict(_)
+            | Element::Expiry
+            | Element::Floor
+            | Element::Birth(_) => None,
+        }
+    }
+}
+
 /// The key of a record within its keyspace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct RecordKey {
@@ -163,7 +241,7 @@ pub(crate) const LIFE: u8 = 0;
 pub(crate) const CLEAR_SET: u8 = 1;
 pub(crate) const CLEAR_MAP: u8 = 2;
 pub(crate) const COUNTER: u8 = 3;
-const CONFLICT: u8 = 4;
+pub(crate) const CONFLICT: u8 = 4;
 pub(crate) const FIELD_COUNTER: u8 = 5;
 pub(crate) const FIELD: u8 = 6;
 pub(crate) const MEMBER: u8 = 7;
@@ -277,18 +355,6 @@ pub(crate) fn split_stored(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     // In a key, 255 follows each 0.
     let end = pairs.position(|pair| pair == [0, 1])?;
     stored.split_at_checked(HASH_END + end + 2)
-}
-
-/// The first and the last tag of the records that a listing reads. A plain value has none, which counts as 0.
-pub(crate) fn listed_tags(listed: Listed) -> (u8, u8) {
-    match listed {
-        Listed::Values => (0, 0),
-        Listed::Keys => (0, ITEM),
-        Listed::Conflicts => (CONFLICT, CONFLICT),
-        Listed::Counters => (COUNTER, COUNTER),
-        Listed::Collections(Collection::Map) => (FIELD_COUNTER, FIELD),
-        Listed::Collections(Collection::Set) => (MEMBER, MEMBER),
-    }
 }
 
 /// The tags of a collection's members or fields. They follow [`stored_key`].

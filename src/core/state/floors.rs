@@ -5,12 +5,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::databases::client_key;
+use crate::element::KeyType;
 use crate::record::{Record, Version};
 use crate::store::{Store, StoreError};
 use crate::{Element, Feature, KeyspaceKind, Read, RecordKey, Timestamp};
 
 use super::StateMachine;
-use super::key_view::{Clears, KeyTime, KeyType, KeyView, floor, latest};
+use super::key_view::{Clears, KeyTime, KeyView, floor, latest};
 use super::write::Change;
 
 impl StateMachine {

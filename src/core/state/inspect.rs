@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::clear::Clear;
-use crate::element::stored_key;
+use crate::element::{KeyType, group_record, stored_key};
 use crate::record::{Record, Sum, Version};
 use crate::store::{ColumnFamily, Span, StoreError};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 };
 
 use super::feed::register_and_counter;
-use super::key_view::{Gaps, KeyTime, KeyType, KeyView, group_record, wall};
+use super::key_view::{Gaps, KeyTime, KeyView, wall};
 use super::read::clear_of;
 use super::{entries, load_digest, read_record};
 

@@ -10,11 +10,9 @@ use crate::{Addition, Collection, Element, RecordKey, Timestamp, Wall};
 
 use super::StateMachine;
 use super::index::names_in;
-use super::key_view::expiry;
+use super::key_view::{SMALL_KEY_RECORDS, expiry};
 use super::write::Change;
 
-/// A key with at most this many records is deleted record by record.
-pub(super) const SMALL_KEY_RECORDS: usize = 8;
 /// The expiry of a deleted key is kept for this long, in microseconds. Until then, other regions may not have deleted the key, and a writer
 /// that recreates it must know.
 const EXPIRY_KEPT: u64 = 20 * 60 * 1_000_000;

@@ -4,45 +4,18 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::element::KeyType;
 use crate::record::{Record, Version};
 use crate::store::{Store, StoreError};
 use crate::{Element, Timestamp};
 
 use super::StateMachine;
-use super::key_update::{Keep, KeyUpdate, Ttl, encoded};
-use super::key_view::{Gaps, KeyType, KeyView};
+use super::key_update::{End, Keep, KeyUpdate, Life, Ttl, encoded};
+use super::key_view::{Gaps, KeyView};
 use super::write::Change;
 
 /// The births and floors of up to this many regions never have equal timestamps.
 const REGIONS_APART: u32 = 256;
-
-/// The role of a [`KeyUpdate`] in the lifecycle of its key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub struct Life {
-    /// Whether the keyspace evicts.
-    pub is_cache: bool,
-    /// Whether no other region has the partition. Then nothing arrives that a floor would have to hide.
-    pub is_alone: bool,
-    /// Whether the store may have a deadline for the key.
-    pub has_expiry: bool,
-    /// Whether the old key is deleted or evicted before the update.
-    pub end: End,
-    /// The birth of the key as far as its writer knows: the mark of its first element. `None` if this update creates it.
-    pub birth: Option<Timestamp>,
-}
-
-/// How a key ends, other than by losing its last element.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum End {
-    /// The key stays.
-    #[default]
-    None,
-    /// A client deletes or replaces the key, whether it exists or not.
-    Deleted,
-    /// The key with this birth is evicted.
-    Evicted(Timestamp),
-}
 
 impl StateMachine {
     pub(super) fn update_life(

@@ -4,13 +4,13 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use crate::element::split_stored;
+use crate::element::{KeyType, split_stored};
 use crate::record::Record;
 use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Element, KeyspaceId, PartitionId, Read, RecordKey, Token, VersionVector, Wall};
 
 use super::index::names_in;
-use super::key_view::{Clears, Gaps, KeyTime, KeyType, KeyView, expiry, latest};
+use super::key_view::{Clears, Gaps, KeyTime, KeyView, expiry, latest};
 use super::names;
 use super::walk::{Next, walk};
 

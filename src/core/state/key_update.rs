@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::element::KeyType;
 use crate::record::{Expired, Record};
 use crate::store::{ColumnFamily, Store, StoreError};
 use crate::{
@@ -13,10 +14,9 @@ use crate::{
     WriteOp,
 };
 
-use super::key_change::{Deletion, KeyChange, SMALL_KEY_RECORDS};
-use super::key_life::Life;
-use super::key_view::{Clears, KeyTime, KeyType, KeyView, floor, latest};
-use super::merge::read_record;
+use super::key_change::{Deletion, KeyChange};
+use super::key_view::{Clears, KeyTime, KeyView, SMALL_KEY_RECORDS, floor, latest};
+use super::read::read_record;
 use super::write::Change;
 use super::{StateMachine, entries};
 
@@ -62,6 +62,34 @@ pub enum Ttl {
     Until(u64),
     /// The deadline has passed, and no region can still write what it must hide: it is removed.
     Swept,
+}
+
+/// The role of a [`KeyUpdate`] in the lifecycle of its key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub struct Life {
+    /// Whether the keyspace evicts.
+    pub is_cache: bool,
+    /// Whether no other region has the partition. Then nothing arrives that a floor would have to hide.
+    pub is_alone: bool,
+    /// Whether the store may have a deadline for the key.
+    pub has_expiry: bool,
+    /// Whether the old key is deleted or evicted before the update.
+    pub end: End,
+    /// The birth of the key as far as its writer knows: the mark of its first element. `None` if this update creates it.
+    pub birth: Option<Timestamp>,
+}
+
+/// How a key ends, other than by losing its last element.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum End {
+    /// The key stays.
+    #[default]
+    None,
+    /// A client deletes or replaces the key, whether it exists or not.
+    Deleted,
+    /// The key with this birth is evicted.
+    Evicted(Timestamp),
 }
 
 impl KeyUpdate {

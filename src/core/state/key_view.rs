@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
-use crate::element::{LIFE, stored_key};
+use crate::element::{KeyType, LIFE, stored_key};
 use crate::record::{Record, Version};
 use crate::store::{ColumnFamily, Order, Span, StoreError, Visit, load};
 use crate::{
@@ -14,9 +14,11 @@ use crate::{
     Wall,
 };
 
-use super::key_change::SMALL_KEY_RECORDS;
-use super::merge::read_record;
+use super::read::read_record;
 use super::{Records, State, decoded, entries};
+
+/// A key with at most this many records is deleted record by record.
+pub(super) const SMALL_KEY_RECORDS: usize = 8;
 
 /// The value of an element of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,85 +27,6 @@ pub enum ElementValue {
     Bytes(Bytes),
     /// A counter.
     Added(Added),
-}
-
-/// The type of a key. If regions have written several types, the first in this order wins.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum KeyType {
-    /// A value, a counter, or both.
-    String,
-    /// Fields.
-    Hash,
-    /// Members.
-    Set,
-    /// Members with scores.
-    SortedSet,
-    /// Entries with ids.
-    Stream,
-    /// Items with positions.
-    List,
-}
-
-/// The length of the positions in a stream: an id with 16 bytes, and the region that has given it. Those in a list have a multiple of 12
-/// bytes.
-pub const STREAM_POSITION_BYTES: usize = 20;
-
-/// The name of a consumer group's record, if `position` belongs to one: it follows a position of zeros. Since cluster version 7.
-pub fn group_record(position: &[u8]) -> Option<&[u8]> {
-    let name = position.strip_prefix(&[0; STREAM_POSITION_BYTES]);
-    name.filter(|name| !name.is_empty())
-}
-
-/// Whether this is the position of an entry of a stream. The stream's history has a position of zeros.
-pub fn is_stream_entry(position: &[u8]) -> bool {
-    position.len() == STREAM_POSITION_BYTES && position.iter().any(|byte| *byte != 0)
-}
-
-impl KeyType {
-    /// All types, in their order.
-    pub const ALL: [Self; 6] = [
-        Self::String,
-        Self::Hash,
-        Self::Set,
-        Self::SortedSet,
-        Self::Stream,
-        Self::List,
-    ];
-
-    /// The collection whose clear removes its elements. A string has none.
-    pub(super) fn collection(self) -> Option<Collection> {
-        match self {
-            Self::String => None,
-            Self::Set => Some(Collection::Set),
-            Self::Hash | Self::SortedSet | Self::Stream | Self::List => Some(Collection::Map),
-        }
-    }
-
-    /// The element that records when a key of this type was created.
-    pub(super) fn creation(self) -> Element {
-        self.collection()
-            .map_or(Element::Value, |_| Element::Birth(self))
-    }
-
-    /// The type that an element belongs to. `None` if it belongs to none.
-    pub fn of(element: &Element) -> Option<Self> {
-        match element {
-            Element::Value | Element::Counter => Some(Self::String),
-            Element::FieldCounter(_) | Element::Field(_) => Some(Self::Hash),
-            Element::Member(_) => Some(Self::Set),
-            Element::AddedScore(_) | Element::Score(_) => Some(Self::SortedSet),
-            Element::Item(position) if position.len() == STREAM_POSITION_BYTES => {
-                Some(Self::Stream)
-            }
-            Element::Item(position) if group_record(position).is_some() => Some(Self::Stream),
-            Element::Item(_) => Some(Self::List),
-            Element::Clear(_)
-            | Element::Conflict(_)
-            | Element::Expiry
-            | Element::Floor
-            | Element::Birth(_) => None,
-        }
-    }
 }
 
 /// The time by which deadlines are judged.

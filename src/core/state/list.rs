@@ -4,7 +4,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
-use crate::element::{HASH_END, listed_tags, push_escaped, split_stored};
+use crate::element::{
+    CONFLICT, COUNTER, FIELD, FIELD_COUNTER, HASH_END, ITEM, MEMBER, push_escaped, split_stored,
+};
 use crate::record::{Conflict, Record};
 use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Collection, Element, PartitionId, Read, RecordKey, Wall};
@@ -329,5 +331,17 @@ impl ItemReader {
             (Listed::Conflicts | Listed::Counters, _) => None,
         };
         Ok(item.map(|item| (key, item)))
+    }
+}
+
+/// The first and the last tag of the records that a listing reads. A plain value has none, which counts as 0.
+fn listed_tags(listed: Listed) -> (u8, u8) {
+    match listed {
+        Listed::Values => (0, 0),
+        Listed::Keys => (0, ITEM),
+        Listed::Conflicts => (CONFLICT, CONFLICT),
+        Listed::Counters => (COUNTER, COUNTER),
+        Listed::Collections(Collection::Map) => (FIELD_COUNTER, FIELD),
+        Listed::Collections(Collection::Set) => (MEMBER, MEMBER),
     }
 }

@@ -6,11 +6,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::element::KeyType;
 use crate::record::{Record, Version};
 use crate::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
 use crate::{KeyspaceKind, PartitionId, Read, RecordKey};
 
-use super::key_view::KeyType;
 use super::names;
 
 /// The size of a partition's live data, which `max_bytes` limits.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::DIGEST_LEAVES;
-use crate::element::stored_leaf;
+use crate::element::{KeyType, stored_leaf};
 use crate::record::{Conflict, Record, Version, merge};
 use crate::store::{ColumnFamily, Span, Store, StoreError, load};
 use crate::{
@@ -15,7 +15,8 @@ use crate::{
     Read, RecordKey, RegionId, Wall,
 };
 
-use super::key_view::{KeyTime, KeyType, KeyView, expiry, latest};
+use super::key_view::{KeyTime, KeyView, expiry, latest};
+use super::read::{read_record, without_cleared};
 use super::{ChangeLogEntry, ReplicationBatch, Reply, Rules, State, StateMachine, entries, names};
 
 /// The size of the largest page that is sent, in bytes.
@@ -544,40 +545,6 @@ pub fn read_to_send(
     Ok(added
         .map(|(key, it)| key.size() + it.as_ref().map_or(0, Record::size))
         .sum())
-}
-
-/// Reads a record without the versions that a clear covers. `None` if nothing is left.
-///
-/// Only this may be sent to other regions: one that has already collected the clear would take such versions for new.
-pub fn read_record(
-    keyspace: KeyspaceId,
-    key: &RecordKey,
-    store: &(impl Read + ?Sized),
-) -> Result<Option<Record>, StoreError> {
-    let record = load(store, ColumnFamily::Records, &key.stored(keyspace))?;
-    without_cleared(keyspace, key, record, store)
-}
-
-/// Removes the versions that a clear of the record's collection covers.
-pub(super) fn without_cleared(
-    keyspace: KeyspaceId,
-    key: &RecordKey,
-    record: Option<Record>,
-    store: &(impl Read + ?Sized),
-) -> Result<Option<Record>, StoreError> {
-    let collection = match (&key.element, &record) {
-        (Element::Member(_), Some(_)) => Collection::Set,
-        (Element::Field(_) | Element::Score(_) | Element::Item(_), Some(_)) => Collection::Map,
-        _ => return Ok(record),
-    };
-    let clear = RecordKey::new(key.key.clone(), Element::Clear(collection));
-    let clear = load(store, ColumnFamily::Records, &clear.stored(keyspace))?;
-    Ok(match clear {
-        Some(Record::Clear(clear)) => {
-            record.and_then(|record| record.without_cleared(&key.element, &clear))
-        }
-        Some(_) | None => record,
-    })
 }
 
 /// The names of all records of a partition.

@@ -56,6 +56,7 @@ use key_names::stored_expiry;
 use live::{live_bytes, stored_live_bytes};
 use sweep::{SweptMembers, sweep_cost};
 
+pub use crate::element::{KeyType, STREAM_POSITION_BYTES, group_record, is_stream_entry};
 pub use cache::CacheState;
 pub use candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
 pub use collect::expired_values;
@@ -65,18 +66,17 @@ pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Visibl
 pub use heads::{Census, HEAD_BYTES_MAX, Presence, Records};
 pub use inspect::{InspectedElement, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};
-pub use key_life::{End, Life};
 pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_names};
-pub use key_update::{Keep, KeyUpdate, Ttl};
+pub use key_update::{End, Keep, KeyUpdate, Life, Ttl};
 pub use key_view::{
-    Contents, ElementRange, ElementShown, ElementValue, Gaps, KeyTime, KeyType, KeyView,
-    STREAM_POSITION_BYTES, expiry, group_record, is_stream_entry,
+    Contents, ElementRange, ElementShown, ElementValue, Gaps, KeyTime, KeyView, expiry,
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
-pub use merge::{LeafRecords, PageQuery, leaf_records, read_record, read_to_send};
+pub use merge::{LeafRecords, PageQuery, leaf_records, read_to_send};
 pub use read::{
-    FieldValue, LiveValue, MembersPage, Value, counter, element, fields, members, size, value,
+    FieldValue, LiveValue, MembersPage, Value, counter, element, fields, members, read_record,
+    size, value,
 };
 pub(crate) use sweep::SWEEP_BUDGET;
 pub use sweep::SweepProgress;

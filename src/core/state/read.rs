@@ -325,3 +325,37 @@ pub fn element(
     )?;
     Ok(record.and_then(|record: Record| live(&record, clear.as_ref(), now)))
 }
+
+/// Reads a record without the versions that a clear covers. `None` if nothing is left.
+///
+/// Only this may be sent to other regions: one that has already collected the clear would take such versions for new.
+pub fn read_record(
+    keyspace: KeyspaceId,
+    key: &RecordKey,
+    store: &(impl Read + ?Sized),
+) -> Result<Option<Record>, StoreError> {
+    let record = load(store, ColumnFamily::Records, &key.stored(keyspace))?;
+    without_cleared(keyspace, key, record, store)
+}
+
+/// Removes the versions that a clear of the record's collection covers.
+pub(super) fn without_cleared(
+    keyspace: KeyspaceId,
+    key: &RecordKey,
+    record: Option<Record>,
+    store: &(impl Read + ?Sized),
+) -> Result<Option<Record>, StoreError> {
+    let collection = match (&key.element, &record) {
+        (Element::Member(_), Some(_)) => Collection::Set,
+        (Element::Field(_) | Element::Score(_) | Element::Item(_), Some(_)) => Collection::Map,
+        _ => return Ok(record),
+    };
+    let clear = RecordKey::new(key.key.clone(), Element::Clear(collection));
+    let clear = load(store, ColumnFamily::Records, &clear.stored(keyspace))?;
+    Ok(match clear {
+        Some(Record::Clear(clear)) => {
+            record.and_then(|record| record.without_cleared(&key.element, &clear))
+        }
+        Some(_) | None => record,
+    })
+}

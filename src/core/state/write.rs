@@ -13,8 +13,7 @@ use crate::{
     Addition, Dot, Element, Extra, Feature, Read, RecordKey, Timestamp, VersionVector, Wall, codec,
 };
 
-use super::merge::read_record;
-use super::read::etag_of;
+use super::read::{etag_of, read_record};
 use super::{ChangeLogEntry, Rules, StateMachine, names};
 
 /// A write that is being applied.

@@ -4,7 +4,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::state::key_view::{ElementValue, KeyTime, KeyType, KeyView, wall};
+use crate::element::KeyType;
+use crate::state::key_view::{ElementValue, KeyTime, KeyView, wall};
 use crate::store::StoreError;
 use crate::{Element, Read, RecordKey, Wall};
 

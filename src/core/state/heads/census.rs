@@ -16,9 +16,6 @@ use crate::{Element, PartitionId};
 use super::head::Head;
 use super::reader::Records;
 
-/// A write reads at most this many records to learn whether its key exists.
-pub(super) const HIDDEN_RECORDS_MAX: usize = 64;
-
 /// How a key is counted. This does not depend on the time: an expired key counts until it is swept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Presence {
@@ -37,40 +34,6 @@ impl Presence {
     /// The presence of a key that exists.
     pub fn existing(deadline: Option<u64>) -> Self {
         deadline.map_or(Self::Persistent, |_| Self::Expiring)
-    }
-
-    /// The presence of a key, if its head alone tells it.
-    pub(super) fn of_plain(head: &Head) -> Option<Self> {
-        if !head.has_live_data() {
-            return Some(Self::Absent);
-        }
-        (!head.may_hide() && !head.may_have(&[EXPIRY])).then_some(Self::Persistent)
-    }
-
-    /// Reads the presence of a key that has an expiry, a floor or a clear.
-    pub(super) fn read(
-        partition: PartitionId,
-        head: &Head,
-        records: &Records<'_>,
-    ) -> Result<Self, StoreError> {
-        let (keyspace, key) = (partition.records(), &head.client_key());
-        let expiry = latest(keyspace, key, Element::Expiry, records)?;
-        if expiry.as_ref().is_some_and(|it| it.expires.is_some()) {
-            // A sweep of cluster version 6 has left the expiry, and has taken it out of the index.
-            return Ok(Self::Unknown);
-        }
-        let view =
-            KeyView::with_expiry(keyspace, key, expiry.as_ref(), KeyTime::default(), records)?
-                .before_deadline();
-        let (existing, mut budget) = (Self::existing(view.deadline()), HIDDEN_RECORDS_MAX);
-        if !head.may_hide() {
-            return Ok(existing);
-        }
-        Ok(match view.type_within(&mut budget, records)? {
-            Some(Some(_)) => existing,
-            Some(None) => Self::Absent,
-            None => Self::Unknown,
-        })
     }
 }
 

@@ -5,19 +5,22 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::PartitionId;
-use crate::element::split_stored;
+use crate::element::{EXPIRY, split_stored};
+use crate::state::key_view::{KeyTime, KeyView, latest};
 use crate::state::merge::partition_span;
 use crate::state::names;
 use crate::store::ColumnFamily::{self, Meta, Records};
 use crate::store::{Order, Read, Span, Store, StoreError, Visit, save};
+use crate::{Element, PartitionId};
 
-use super::census::{Census, HIDDEN_RECORDS_MAX, Presence};
+use super::census::{Census, Presence};
 use super::head::{Head, Spilled, bound};
 use super::layout::{Converted, RowLayout, Scan};
 use super::reader;
 use super::section::Section;
 
+/// A write reads at most this many records to learn whether its key exists.
+const HIDDEN_RECORDS_MAX: usize = 64;
 /// The bounds of live records are narrowed after `head_bytes_max / HEAD_BYTES_PER_REMOVAL` removals.
 const HEAD_BYTES_PER_REMOVAL: usize = 8;
 
@@ -241,5 +244,41 @@ impl Store for RecordWriter<'_> {
         } else if self.outcome.is_ok() {
             self.outcome = self.write(name, value);
         }
+    }
+}
+
+impl Presence {
+    /// The presence of a key, if its head alone tells it.
+    fn of_plain(head: &Head) -> Option<Self> {
+        if !head.has_live_data() {
+            return Some(Self::Absent);
+        }
+        (!head.may_hide() && !head.may_have(&[EXPIRY])).then_some(Self::Persistent)
+    }
+
+    /// Reads the presence of a key that has an expiry, a floor or a clear.
+    fn read(
+        partition: PartitionId,
+        head: &Head,
+        records: &reader::Records<'_>,
+    ) -> Result<Self, StoreError> {
+        let (keyspace, key) = (partition.records(), &head.client_key());
+        let expiry = latest(keyspace, key, Element::Expiry, records)?;
+        if expiry.as_ref().is_some_and(|it| it.expires.is_some()) {
+            // A sweep of cluster version 6 has left the expiry, and has taken it out of the index.
+            return Ok(Self::Unknown);
+        }
+        let view =
+            KeyView::with_expiry(keyspace, key, expiry.as_ref(), KeyTime::default(), records)?
+                .before_deadline();
+        let (existing, mut budget) = (Self::existing(view.deadline()), HIDDEN_RECORDS_MAX);
+        if !head.may_hide() {
+            return Ok(existing);
+        }
+        Ok(match view.type_within(&mut budget, records)? {
+            Some(Some(_)) => existing,
+            Some(None) => Self::Absent,
+            None => Self::Unknown,
+        })
     }
 }
