@@ -131,10 +131,7 @@ impl Raft {
     pub(crate) fn on_timeout_now(&mut self) {
         let is_in_election = matches!(
             self.role,
-            Role::Candidate {
-                phase: ElectionPhase::Vote,
-                ..
-            }
+            Role::Candidate { phase, .. } if phase == ElectionPhase::Vote
         );
         if !self.is_leader() && !is_in_election {
             self.campaign(ElectionPhase::Vote);

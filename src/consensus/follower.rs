@@ -4,7 +4,7 @@ use crate::raft::Role;
 use crate::{Body, Entry, Error, LogIndex, Position, Raft, ReplicaId};
 
 /// The state of a follower.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Follower {
     pub(crate) leader: Option<ReplicaId>,
     /// The tick of the leader's last message.
@@ -23,12 +23,9 @@ impl Follower {
     /// Assumes that the leader's log is equal up to `commit`: every later leader has all committed entries (§5.4.3).
     pub(crate) fn new(commit: LogIndex) -> Self {
         Self {
-            leader: None,
-            last_contact: 0,
             accepted: commit,
             commit,
-            round: 0,
-            acknowledged: 0,
+            ..Self::default()
         }
     }
 
@@ -81,14 +78,12 @@ impl Raft {
         let last = self.log.last();
         let Some(end) = self.log.accept(prev, entries, self.commit)? else {
             let retry_prev = self.log.retry_prev(prev.index).max(self.commit);
-            self.send(
-                from,
-                Body::Rejected {
-                    prev: prev.index,
-                    retry_prev,
-                    round,
-                },
-            );
+            let reply = Body::Rejected {
+                prev: prev.index,
+                retry_prev,
+                round,
+            };
+            self.send(from, reply);
             return Ok(());
         };
         let is_changed = self.log.last() != last;
@@ -134,15 +129,12 @@ impl Raft {
         };
         let durable = follower.accepted.min(self.log.durable());
         follower.acknowledged = durable;
-        let (accepted, round) = (follower.accepted, follower.round);
-        self.send(
-            leader,
-            Body::Accepted {
-                accepted,
-                durable,
-                round,
-            },
-        );
+        let reply = Body::Accepted {
+            accepted: follower.accepted,
+            durable,
+            round: follower.round,
+        };
+        self.send(leader, reply);
     }
 
     /// After a sync, acknowledges the entries that are newly on disk.

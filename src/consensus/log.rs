@@ -32,7 +32,7 @@ pub struct LogWrite {
 }
 
 /// The log in memory. The terms of entries never decrease.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Log {
     start: LogStart,
     entries: VecDeque<SizedEntry>,
@@ -69,13 +69,7 @@ impl Log {
     pub(crate) fn new(start: LogStart, entries: Vec<Entry>) -> Self {
         let mut log = Self {
             start,
-            entries: VecDeque::new(),
-            memberships: Vec::new(),
-            durable: 0,
-            writes: VecDeque::new(),
-            first_unwritten: 0,
-            disk_end: 0,
-            start_is_unwritten: false,
+            ..Self::default()
         };
         for entry in entries {
             log.append(entry);

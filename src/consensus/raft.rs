@@ -646,13 +646,8 @@ impl Raft {
     pub(crate) fn send(&mut self, to: ReplicaId, body: Body) {
         // Drop messages while a slow disk holds back too many: any message may be lost.
         if self.is_hard_state_durable() || self.outbox.len() < MAX_OUTBOX_MESSAGES {
-            self.outbox.push((
-                to,
-                Message {
-                    term: self.term(),
-                    body,
-                },
-            ));
+            let term = self.term();
+            self.outbox.push((to, Message { term, body }));
         }
     }
 

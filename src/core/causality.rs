@@ -154,7 +154,7 @@ impl Coverage {
     }
 
     /// Whether this region knows all incarnations that the other one knows.
-    pub fn knows_incarnations_of(&self, other: &Self) -> bool {
+    pub(crate) fn knows_incarnations_of(&self, other: &Self) -> bool {
         let known = |(region, incarnation)| self.incarnations.get(region) >= Some(incarnation);
         other.incarnations.iter().all(known)
     }

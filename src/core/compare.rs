@@ -142,10 +142,8 @@ impl Comparison {
             self.stage = Stage::Done;
         }
         if self.theirs.is_none() {
-            effects.push(Effect::Send(
-                self.peer,
-                RegionMessage::DigestRequest(request.clone()),
-            ));
+            let message = RegionMessage::DigestRequest(request.clone());
+            effects.push(Effect::Send(self.peer, message));
         }
     }
 
@@ -240,10 +238,8 @@ impl Comparison {
         self.request = self.todo.pop();
         match &self.request {
             Some(request) => {
-                effects.push(Effect::Send(
-                    self.peer,
-                    RegionMessage::DigestRequest(request.clone()),
-                ));
+                let message = RegionMessage::DigestRequest(request.clone());
+                effects.push(Effect::Send(self.peer, message));
                 if !matches!(request, DigestRequest::Records(_)) {
                     effects.push(Effect::ReadOwn(request.clone()));
                 }

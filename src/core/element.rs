@@ -250,6 +250,8 @@ pub(crate) const ADDED_SCORE: u8 = 9;
 pub(crate) const SCORE: u8 = 10;
 pub(crate) const ITEM: u8 = 11;
 
+/// The length of the keyspace, with which stored keys begin.
+pub(crate) const KEYSPACE_BYTES: usize = 4;
 /// The length of the keyspace and the token, with which all stored keys begin.
 pub(crate) const HASH_END: usize = 12;
 

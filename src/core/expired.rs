@@ -6,6 +6,7 @@
 
 use crate::replicate::{Effect, Moment};
 use crate::state::Command;
+use crate::time::micros;
 use crate::{Coverage, Duration, Record, RecordKey, Rules, Time, Wall};
 
 /// Without a majority of the regions, this region's clock may be the only one that is wrong. Then a value must have expired this
@@ -66,7 +67,6 @@ impl ExpiredValues {
         } else {
             ALONE_MARGIN
         };
-        let margin = u64::try_from(margin.as_micros()).unwrap_or(u64::MAX);
         if moment.time.since(self.began_at) >= SEARCH_ALL_EVERY {
             self.began_at = moment.time;
             self.after.clear();
@@ -74,7 +74,7 @@ impl ExpiredValues {
         self.is_reading = true;
         effects.push(Effect::ReadExpired(ExpiredQuery {
             after: self.after.clone(),
-            until: Wall(earliest.0.saturating_sub(margin)),
+            until: Wall(earliest.0.saturating_sub(micros(margin))),
         }));
     }
 
@@ -83,7 +83,8 @@ impl ExpiredValues {
         &mut self,
         now: Time,
         page: ExpiredPage,
-        (own, rules): (&Coverage, Rules),
+        own: &Coverage,
+        rules: Rules,
         effects: &mut Vec<Effect>,
     ) {
         self.is_reading = false;

@@ -2,6 +2,7 @@
 
 use hybrid_logical_clock::HybridLogicalClock;
 
+use crate::time::micros;
 use crate::{Duration, Timestamp, Wall};
 
 /// A hybrid logical clock.
@@ -55,8 +56,7 @@ impl Hlc {
     }
 
     fn limit(&self, wall: Wall) -> u64 {
-        let offset = u64::try_from(self.max_offset.as_micros()).unwrap_or(u64::MAX);
-        wall.0.saturating_add(offset)
+        wall.0.saturating_add(micros(self.max_offset))
     }
 }
 

@@ -78,14 +78,14 @@ impl Token {
     }
 
     /// The index of its digest leaf. Leaves are `leaves` equal ranges of one of `count` partitions.
-    pub fn leaf_index(self, count: u16, leaves: u16) -> u16 {
+    pub(crate) fn leaf_index(self, count: u16, leaves: u16) -> u16 {
         let product = u128::from(self.0) * u128::from(count);
         let within = product & u128::from(u64::MAX);
         u16::try_from((within * u128::from(leaves)) >> 64).unwrap_or(u16::MAX)
     }
 
     /// The first token of a digest leaf, given the index of its partition.
-    pub fn leaf_start(index: u16, count: u16, leaf: u16, leaves: u16) -> Self {
+    pub(crate) fn leaf_start(index: u16, count: u16, leaf: u16, leaves: u16) -> Self {
         let all_leaves = u128::from(count) * u128::from(leaves);
         let leaves_before = u128::from(index) * u128::from(leaves) + u128::from(leaf);
         let start = (leaves_before << 64).div_ceil(all_leaves);

@@ -94,6 +94,20 @@ pub struct Siblings {
 }
 
 impl Siblings {
+    /// The siblings in a record. Empty if it is missing, or of another kind.
+    pub(crate) fn of(record: Option<Record>) -> Self {
+        match record {
+            Some(Record::Siblings(siblings)) => siblings,
+            Some(_) | None => Self::default(),
+        }
+    }
+
+    /// The record of these siblings, unless they have neither versions nor removals.
+    fn into_record(self) -> Option<Record> {
+        let is_empty = self.versions.is_empty() && self.removed.is_empty();
+        (!is_empty).then_some(Record::Siblings(self))
+    }
+
     /// The causal context for readers. A write with this context replaces exactly the versions that the reader has seen.
     pub fn context(&self) -> VersionVector {
         let mut context = self.removed.clone();
@@ -268,11 +282,7 @@ pub fn merge(
     }
     match (ours, theirs) {
         (Some(Record::Siblings(ours)), theirs) => {
-            let theirs = if let Some(Record::Siblings(theirs)) = theirs {
-                theirs
-            } else {
-                Siblings::default()
-            };
+            let theirs = Siblings::of(theirs);
             Some(Record::Siblings(ours.merge(&theirs, us, them)))
         }
         (None, Some(Record::Siblings(theirs))) => Some(Record::Siblings(
@@ -376,15 +386,10 @@ impl Record {
             }
             Self::Siblings(mut siblings) => {
                 siblings.remove_expired(now);
-                let Siblings {
-                    versions,
-                    mut removed,
-                } = siblings;
-                if at.collected.includes(&removed) {
-                    removed = VersionVector::default();
+                if at.collected.includes(&siblings.removed) {
+                    siblings.removed = VersionVector::default();
                 }
-                let is_empty = versions.is_empty() && removed.is_empty();
-                (!is_empty).then_some(Self::Siblings(Siblings { versions, removed }))
+                siblings.into_record()
             }
             Self::Counter(mut sums) => {
                 sums.retain(|sum| {
@@ -462,8 +467,7 @@ impl Record {
         if clear.all.upto.includes(&siblings.removed) {
             siblings.removed = VersionVector::default();
         }
-        let is_empty = siblings.versions.is_empty() && siblings.removed.is_empty();
-        (!is_empty).then_some(Self::Siblings(siblings))
+        siblings.into_record()
     }
 
     /// The [marks](crate::state::KeyView) of the record's live versions and sums. The mark of a value is its timestamp.

@@ -171,6 +171,15 @@ impl Order {
 /// A visitor, which gets keys and values until it breaks.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>;
 
+/// The result of a visitor that continues while a condition holds.
+pub(crate) fn continue_if(condition: bool) -> ControlFlow<()> {
+    if condition {
+        ControlFlow::Continue(())
+    } else {
+        ControlFlow::Break(())
+    }
+}
+
 /// Reads stored values.
 pub trait Read {
     /// Returns the value of a key.

@@ -13,10 +13,7 @@ pub struct Time(pub u64);
 impl Time {
     /// This time plus a duration, saturating.
     pub fn after(self, span: Duration) -> Self {
-        Self(
-            self.0
-                .saturating_add(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)),
-        )
+        Self(self.0.saturating_add(micros(span)))
     }
 
     /// The duration since `earlier`. Zero if that is later.
@@ -27,7 +24,7 @@ impl Time {
     /// The next later time that is a multiple of `interval`. Events at such times happen together.
     #[must_use]
     pub fn next_multiple_of(self, interval: Duration) -> Self {
-        let micros = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
+        let micros = micros(interval);
         Self(self.0.saturating_add(1).next_multiple_of(micros.max(1)))
     }
 }
@@ -77,4 +74,9 @@ impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.micros, self.logical)
     }
+}
+
+/// A duration in microseconds, saturating.
+pub(crate) fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -47,7 +47,7 @@ fn signs<T: Copy>(all: &BTreeMap<T, i64>) -> impl Iterator<Item = (T, i64)> {
 }
 
 /// The clocks of a region's nodes and of the other regions, as one node knows them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RegionClock {
     /// The clocks of the region's nodes. Nodes that are down are kept: with fewer clocks, a wrong one could become the median.
     nodes: BTreeMap<NodeId, i128>,
@@ -86,14 +86,8 @@ fn tolerance(layout: &Layout) -> u128 {
 impl RegionClock {
     pub(super) fn new(now: Time, own: Wall) -> Self {
         Self {
-            nodes: BTreeMap::new(),
             median: offset(now, own),
-            regions: BTreeMap::new(),
-            renewed_at: BTreeMap::new(),
-            confirmed: None,
-            dropped: BTreeMap::new(),
-            found: ClockDifferences::default(),
-            reported: ClockDifferences::default(),
+            ..Self::default()
         }
     }
 

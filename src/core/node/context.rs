@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_consensus::Config;
+use sterna_consensus::{Config, ReplicaId};
 
 use crate::node::clock::RegionClock;
 use crate::node::event::{DiskSpace, Present};
 use crate::node::fence::ProcessId;
-use crate::node::layout::{DiskId, Layout};
+use crate::node::layout::{DiskId, Layout, replica_id};
 use crate::node::message::NodeReport;
 use crate::replicate::Settings;
 use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
@@ -169,6 +169,13 @@ impl Context {
         };
         let neighbour = self.neighbours.get(&node);
         neighbour.is_some_and(|neighbour| now.since(neighbour.heard_at) < timeout)
+    }
+
+    /// The replica id of this node or of a neighbour, on its current disk.
+    pub(super) fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
+        let own = (node == self.config.layout.me).then_some(self.config.disk);
+        let disk = own.or_else(|| Some(self.neighbours.get(&node)?.disk))?;
+        Some(replica_id(node, disk))
     }
 
     /// The last report of a neighbour.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use sterna_consensus::ReplicaId;
 
 use crate::request::{Consistency, Operation, Request};
@@ -233,9 +234,7 @@ impl Layout {
 }
 
 /// A random identifier that a disk gets when it is first used.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize,
-)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct DiskId(pub u32);
 
 /// A replica is a node together with its disk. After the disk was replaced, it is another replica.

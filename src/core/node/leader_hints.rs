@@ -37,7 +37,8 @@ impl LeaderHints {
         &mut self,
         now: Time,
         node: NodeId,
-        (partition, term): (PartitionId, Term),
+        partition: PartitionId,
+        term: Term,
     ) -> bool {
         let known = self.0.get(&partition).filter(|known| known.is_valid(now));
         if known.is_some_and(|known| known.term > term) {
@@ -86,7 +87,7 @@ mod tests {
         let at = |millis| Time(0).after(Duration::from_millis(millis));
         let mut leader_hints = LeaderHints::default();
         let mut hint = |millis, node, term| {
-            leader_hints.add(at(millis), NodeId(node), (PARTITION, term));
+            leader_hints.add(at(millis), NodeId(node), PARTITION, term);
             let steady =
                 [millis, millis + 700].map(|millis| leader_hints.steady(at(millis)).next());
             assert_eq!(steady[1], None);

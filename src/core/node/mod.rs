@@ -175,10 +175,8 @@ impl Node {
             Input::Connected(peer) => self.on_connected(present.time, peer),
             Input::Disconnected(peer) => {
                 self.context.connected.remove(&peer);
-                let Services {
-                    tracking, outputs, ..
-                } = &mut self.services;
-                tracking.on_disconnected(peer, outputs);
+                let outputs = &mut self.services.outputs;
+                self.services.tracking.on_disconnected(peer, outputs);
                 self.on_disconnected(present, peer);
             }
             Input::Message(from, message) => self.on_message(present, from, message),
@@ -200,12 +198,9 @@ impl Node {
                 }
             }
             Input::StoreSynced(syncs) => {
-                for SyncId {
-                    partition, number, ..
-                } in syncs
-                {
-                    self.with_replica(partition, present, |replica, turn| {
-                        replica.on_store_synced(number, turn);
+                for sync in syncs {
+                    self.with_replica(sync.partition, present, |replica, turn| {
+                        replica.on_store_synced(sync.number, turn);
                     });
                 }
             }
@@ -228,7 +223,7 @@ impl Node {
                 is_last,
             } => {
                 self.with_replica(partition, present, |replica, turn| {
-                    replica.on_snapshot_read(to, part, items, (applied, is_last), turn);
+                    replica.on_snapshot_read(to, part, items, applied, is_last, turn);
                 });
             }
             Input::Disk(space) => {
@@ -450,10 +445,8 @@ impl Node {
             }
             Message::Consensus(_) if self.context.disk_space == DiskSpace::Full => {}
             Message::Consensus(ConsensusMessages { clock, messages }) => {
-                let Context {
-                    config, clock: own, ..
-                } = &mut self.context;
-                if !own.admits(present.time, from, clock, &config.layout) {
+                let layout = &self.context.config.layout;
+                if !self.context.clock.admits(present.time, from, clock, layout) {
                     return;
                 }
                 self.services.see_timestamp(present, clock);
@@ -467,7 +460,7 @@ impl Node {
                 partition,
                 from: region,
                 message,
-            } => self.on_region_message(present, (region, from), partition, message),
+            } => self.on_region_message(present, region, from, partition, message),
             Message::Request {
                 id,
                 may_forward,
@@ -542,19 +535,20 @@ impl Node {
     fn on_region_message(
         &mut self,
         present: Present,
-        (region, from): (RegionId, NodeId),
+        region: RegionId,
+        from: NodeId,
         partition: PartitionId,
         message: Box<RegionMessage>,
     ) {
         if let RegionMessage::Status(status) = &*message {
-            self.on_region_clock(present.time, (region, from), partition, status);
+            self.on_region_clock(present.time, region, from, partition, status);
         }
         let layout = &self.context.config.layout;
         let (me, is_direct) = (layout.me, layout.nodes.get(&from) == Some(&region));
         let leader = self.replicas.get(&partition).and_then(Replica::leader);
         if leader == Some(me) {
             self.with_replica(partition, present, |replica, turn| {
-                replica.on_region_message((region, from), *message, turn);
+                replica.on_region_message(region, from, *message, turn);
             });
         } else if let Some(leader) = leader.filter(|_| is_direct) {
             // The sender does not know who leads here. Messages are forwarded only once.

@@ -133,7 +133,7 @@ impl Node {
         let layout = &self.context.config.layout;
         for (partition, term) in led {
             if layout.regions(partition).is_some()
-                && self.leader_hints.add(now, from, (partition, term))
+                && self.leader_hints.add(now, from, partition, term)
             {
                 self.leaders.insert((layout.region, partition), from);
             }
@@ -236,7 +236,8 @@ impl Node {
     pub(super) fn on_region_clock(
         &mut self,
         now: Time,
-        (region, from): (RegionId, NodeId),
+        region: RegionId,
+        from: NodeId,
         partition: PartitionId,
         status: &Status,
     ) {

@@ -2,17 +2,21 @@
 
 use std::ops::Range;
 
-use crate::evaluation::{CommandBatch, KeyRequest, Task, TrackingHints};
+use crate::evaluation::{CommandBatch, KeyRequest, Task, TaskOutcome, TrackingHints};
 use crate::node::event::{Output, RequestId};
 use crate::node::fence::Fence;
 use crate::node::layout::METADATA;
 use crate::node::message::{Answer, Message};
 use crate::node::stages::{EntryTimes, WriteTimes};
 use crate::request::{Operation, Outcome, Request, Unavailable, Write};
+use crate::time::micros;
 use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
 /// Deadlines are checked at each tick. If one has passed for longer than this, the process has been paused.
 pub(super) const PAUSED_AFTER: Duration = Duration::from_millis(400);
+
+/// The answer to a command batch that was woken, has waited long enough, or has done part of its work.
+pub(super) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
 
 /// Who gets the answer to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,26 +66,11 @@ impl Pending {
 
     /// The approximate size of its write in a log entry, in bytes.
     pub(super) fn size(&self) -> usize {
-        match &self.request.operation {
-            Operation::Write(write) | Operation::WriteWithTtl(write, _) => {
-                write.key.len() + write.op.size()
-            }
-            operation @ (Operation::Evaluate(_) | Operation::Task(..)) => {
-                match operation.key_request() {
-                    Some(KeyRequest::Write(write)) => write.key.len() + write.op.size(),
-                    Some(_) | None => operation.batch().map_or(0, CommandBatch::size),
-                }
-            }
-            Operation::Read { .. }
-            | Operation::List { .. }
-            | Operation::ListConflicts { .. }
-            | Operation::ListKeys { .. }
-            | Operation::Feed { .. }
-            | Operation::FeedWithKeyExpiry(_)
-            | Operation::SlotFeed(..)
-            | Operation::Inspect(..)
-            | Operation::StopWaiting(..)
-            | Operation::AwaitReplication { .. } => 0,
+        let operation = &self.request.operation;
+        match (operation.write(), operation.key_request()) {
+            (Some(write), _) => write.key.len() + write.op.size(),
+            (_, Some(KeyRequest::Write(write))) => write.key.len() + write.op.size(),
+            _ => operation.batch().map_or(0, CommandBatch::size),
         }
     }
 
@@ -145,7 +134,7 @@ impl Pending {
         };
         write.after = seen.filter(is_near).fold(write.after, Timestamp::max);
         if let Operation::WriteWithTtl(_, ttl) = self.request.operation {
-            let micros = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
+            let micros = micros(ttl);
             write.expires = Some(Wall(clock.micros.saturating_add(micros)));
         }
         Some(write)
@@ -153,22 +142,10 @@ impl Pending {
 
     /// The request may be answered once the partition's closed timestamp is at least this.
     pub(super) fn min_closed_timestamp(&self) -> Timestamp {
-        match self.request.operation {
-            Operation::AwaitReplication { after, .. } => after,
-            Operation::Write(_)
-            | Operation::WriteWithTtl(..)
-            | Operation::Read { .. }
-            | Operation::List { .. }
-            | Operation::ListConflicts { .. }
-            | Operation::ListKeys { .. }
-            | Operation::Feed { .. }
-            | Operation::FeedWithKeyExpiry(_)
-            | Operation::SlotFeed(..)
-            | Operation::Inspect(..)
-            | Operation::StopWaiting(..)
-            | Operation::Evaluate(_)
-            | Operation::Task(..) => Timestamp::ZERO,
-        }
+        let Operation::AwaitReplication { after, .. } = self.request.operation else {
+            return Timestamp::ZERO;
+        };
+        after
     }
 
     pub(super) fn reply(self, outcome: Outcome, outputs: &mut Vec<Output>) {

@@ -9,7 +9,7 @@ use crate::compare::{DigestData, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredPage, ExpiredQuery};
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
 use crate::state::{
-    self, CandidatesPage, CandidatesQuery, Deadline, FeedExpiry, KeyTime, PageQuery,
+    self, CandidatesPage, CandidatesQuery, Deadline, FeedExpiry, KeyTime, MembersQuery, PageQuery,
     ReplicationBatch, State, Sweepable,
 };
 use crate::store::{Read, StoreError};
@@ -49,17 +49,10 @@ pub enum Query {
 impl Query {
     /// Whether it reads a single value.
     pub fn is_short(&self) -> bool {
-        matches!(
-            self,
-            Self::Client(
-                _,
-                Operation::Read {
-                    what: ReadWhat::Value | ReadWhat::Counter,
-                    ..
-                },
-                _
-            )
-        )
+        let Self::Client(_, Operation::Read { what, .. }, _) = self else {
+            return false;
+        };
+        matches!(what, ReadWhat::Value | ReadWhat::Counter)
     }
 }
 
@@ -95,8 +88,7 @@ pub fn answer(
     };
     let found = match query {
         Query::Client(keyspace, operation, now) => {
-            client(partition, partitions, (keyspace, operation, now), store)
-                .map(QueryAnswer::Client)
+            client(partition, partitions, keyspace, operation, now, store).map(QueryAnswer::Client)
         }
         Query::Page(query) => State::load(partition, store)
             .and_then(|state| state.page(partition, query, store))
@@ -129,12 +121,13 @@ pub fn answer(
 fn client(
     partition: PartitionId,
     partitions: u16,
-    (keyspace, operation, now): (KeyspaceId, Operation, Wall),
+    keyspace: KeyspaceId,
+    operation: Operation,
+    now: Wall,
     store: &impl Read,
 ) -> Result<Outcome, StoreError> {
     let state = State::load(partition, store)?;
-    let closed = Wall(state.closed_timestamp.micros);
-    let time = KeyTime { now, closed };
+    let time = KeyTime::at(now, &state);
     let data = match operation {
         Operation::Read { key, what } => read(keyspace, &key, what, now, store)?,
         Operation::List { query, .. } => {
@@ -155,7 +148,7 @@ fn client(
             Data::Feed(state::feed(partition, partitions, query, now, store)?)
         }
         Operation::Inspect(_, key) => {
-            let found = state::inspect((partition, partitions), &key, time, store)?;
+            let found = state::inspect(partition, partitions, &key, time, store)?;
             Data::Inspection(Box::new(found))
         }
         // The leader handles these without the store.
@@ -178,36 +171,32 @@ fn read(
     now: Wall,
     store: &impl Read,
 ) -> Result<Data, StoreError> {
+    let page = |after, limit, bytes_max| MembersQuery {
+        after,
+        limit,
+        bytes_max,
+    };
     Ok(match what {
         ReadWhat::Value => Data::Value(state::value(keyspace, key, now, store)?),
         ReadWhat::Counter => {
             Data::Counter(state::counter(keyspace, key, Element::Counter, store)?.unwrap_or(0))
         }
-        ReadWhat::Members { after, limit } => Data::Members(state::members(
-            keyspace,
-            key,
-            (after.as_ref(), limit, now),
-            MEMBERS_BYTES_MAX,
-            store,
-        )?),
+        ReadWhat::Members { after, limit } => {
+            let query = page(after, limit, MEMBERS_BYTES_MAX);
+            Data::Members(state::members(keyspace, key, &query, now, store)?)
+        }
         ReadWhat::Fields {
             after,
             limit,
             bytes_max,
-        } => Data::Fields(state::fields(
-            keyspace,
-            key,
-            (after.as_ref(), limit, now),
-            bytes_max,
-            store,
-        )?),
-        ReadWhat::Member(name) => Data::Member(state::element(
-            keyspace,
-            key,
-            Element::Member(name),
-            now,
-            store,
-        )?),
+        } => {
+            let query = page(after, limit, bytes_max);
+            Data::Fields(state::fields(keyspace, key, &query, now, store)?)
+        }
+        ReadWhat::Member(name) => {
+            let member = Element::Member(name);
+            Data::Member(state::element(keyspace, key, member, now, store)?)
+        }
         ReadWhat::Field(name) => Data::Field(
             state::element(keyspace, key, Element::Field(name.clone()), now, store)?,
             state::counter(keyspace, key, Element::FieldCounter(name), store)?,

@@ -8,6 +8,7 @@ use crate::node::event::{Output, Present};
 use crate::node::fence::ProcessId;
 use crate::node::message::{Forward, Message};
 use crate::node::pending::Pending;
+use crate::time::micros;
 use crate::{Duration, Feature, NodeId, RegionId, Time};
 
 /// How long after its deadline a forwarded request may still be answered.
@@ -25,7 +26,7 @@ pub(super) struct Forwarded {
     pub(super) pending: Pending,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Requests {
     last_id: u64,
     forwarded: BTreeMap<u64, Forwarded>,
@@ -40,9 +41,7 @@ impl Requests {
     pub(super) fn new(present: Present) -> Self {
         Self {
             last_id: present.wall.0,
-            forwarded: BTreeMap::new(),
-            parked: Vec::new(),
-            last_received: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -54,14 +53,14 @@ impl Requests {
     pub(super) fn forward(
         &mut self,
         now: Time,
-        (to, may_forward): (NodeId, bool),
+        to: NodeId,
+        may_forward: bool,
         pending: Pending,
         context: &Context,
     ) -> Output {
         self.last_id += 1;
         let (id, request) = (self.last_id, pending.request.clone());
-        let timeout_micros =
-            u64::try_from(pending.deadline.since(now).as_micros()).unwrap_or(u64::MAX);
+        let timeout_micros = micros(pending.deadline.since(now));
         // The node of the client may know of a new cluster version before this one does.
         let has_fences =
             pending.fence.is_some() || Feature::Fences.is_in(context.config.layout.cluster_version);
@@ -90,16 +89,14 @@ impl Requests {
         let is_waiting = !has_fences
             && pending.request.operation.may_wait()
             && !pending.tracking_hints().is_flush;
-        self.forwarded.insert(
-            id,
-            Forwarded {
-                to,
-                process,
-                at: now,
-                is_waiting,
-                pending,
-            },
-        );
+        let forwarded = Forwarded {
+            to,
+            process,
+            at: now,
+            is_waiting,
+            pending,
+        };
+        self.forwarded.insert(id, forwarded);
         Output::Send(to, message)
     }
 
@@ -148,12 +145,8 @@ impl Requests {
         own_region: RegionId,
         is_alive: impl Fn(NodeId) -> bool,
     ) -> Vec<Forwarded> {
-        let is_late = |Forwarded {
-                           to,
-                           is_waiting,
-                           pending,
-                           ..
-                       }: &Forwarded| {
+        let is_late = |forwarded: &Forwarded| {
+            let pending = &forwarded.pending;
             // Another node may wait for the answer.
             let grace = if pending.asks_another_region(own_region) {
                 Duration::ZERO
@@ -161,9 +154,9 @@ impl Requests {
                 ANSWER_GRACE
             };
             now.since(pending.deadline) > grace
-                && (*is_waiting && pending.fence.is_some()
+                && (forwarded.is_waiting && pending.fence.is_some()
                     || now.since(pending.deadline_at_leader()) > grace
-                    || !is_alive(*to))
+                    || !is_alive(forwarded.to))
         };
         let forwarded = self.forwarded.extract_if(.., |_, it| is_late(it));
         forwarded.map(|(_, forwarded)| forwarded).collect()

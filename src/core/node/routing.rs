@@ -6,13 +6,14 @@ use crate::node::event::{DiskSpace, Present};
 use crate::node::fence::{Fenced, ProcessId};
 use crate::node::layout::{Layout, METADATA};
 use crate::node::message::{Answer, Forward};
-use crate::node::pending::{PAUSED_AFTER, Pending, ReplyTo};
+use crate::node::pending::{PAUSED_AFTER, Pending, ReplyTo, SEND_AGAIN};
 use crate::node::replica::Replica;
 use crate::node::requests::Forwarded;
 use crate::node::services::Turn;
 use crate::request::{
     Consistency, Operation, Outcome, Refusal, Request, Seen, Unavailable, WriteOp,
 };
+use crate::time::micros;
 use crate::{Duration, Feature, Limits, NodeId, PartitionId, RegionId, Time, Wall};
 
 /// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
@@ -34,10 +35,8 @@ impl Node {
         let deadline = present
             .time
             .after(Duration::from_micros(forward.timeout_micros));
-        let (reply_to, region) = (
-            ReplyTo::Node(from, forward.id),
-            self.context.config.layout.region,
-        );
+        let reply_to = ReplyTo::Node(from, forward.id);
+        let region = self.context.config.layout.region;
         let mut pending = Pending::new(reply_to, forward.request, present.time..deadline, region);
         (pending.may_forward, pending.fence) = (forward.may_forward, forward.fence);
         // The request is for an earlier process. Its sender retries it elsewhere when it learns that this process has ended.
@@ -157,10 +156,7 @@ impl Node {
     /// Passes a request to this node's replica if that can serve it. Otherwise forwards it to another node.
     pub(super) fn route(&mut self, present: Present, mut pending: Pending) {
         let partition = self.context.config.layout.partition_of(&pending.request);
-        let (me, region) = (
-            self.context.config.layout.me,
-            self.context.config.layout.region,
-        );
+        let Layout { me, region, .. } = self.context.config.layout;
         if pending.is_abandoned(present.time) {
             return pending.time_out(region, &mut self.services.outputs);
         }
@@ -327,25 +323,21 @@ impl Node {
     fn forward(&mut self, now: Time, to: NodeId, may_forward: bool, pending: Pending) {
         let message = self
             .requests
-            .forward(now, (to, may_forward), pending, &self.context);
+            .forward(now, to, may_forward, pending, &self.context);
         self.services.outputs.push(message);
     }
 
     pub(super) fn on_response(&mut self, present: Present, from: NodeId, id: u64, answer: Answer) {
         if answer == Answer::Waiting {
-            let pending = self.requests.on_waiting(id);
-            return pending
-                .into_iter()
-                .for_each(|it| it.announce_waiting(&mut self.services.outputs));
+            if let Some(pending) = self.requests.on_waiting(id) {
+                pending.announce_waiting(&mut self.services.outputs);
+            }
+            return;
         }
-        let Some(Forwarded {
-            at: forwarded,
-            mut pending,
-            ..
-        }) = self.requests.take(id)
-        else {
+        let Some(forwarded) = self.requests.take(id) else {
             return;
         };
+        let mut pending = forwarded.pending;
         let partition = self.context.config.layout.partition_of(&pending.request);
         let group = (pending.region, partition);
         match answer {
@@ -364,7 +356,7 @@ impl Node {
                 pending.reply(outcome, &mut self.services.outputs);
             }
             Answer::Timed(outcome, times) => {
-                let times = times.with_forwarding(pending.arrived, forwarded, present.time);
+                let times = times.with_forwarding(pending.arrived, forwarded.at, present.time);
                 let turn = &mut Turn::new(present, &self.context, &mut self.services);
                 turn.reply_timed(pending, outcome, times);
             }
@@ -409,14 +401,9 @@ impl Node {
 
     /// A forwarded request will get no answer. Returns it if it is a read.
     fn on_unanswered(&mut self, forwarded: Forwarded) -> Option<Pending> {
-        let Forwarded {
-            pending,
-            is_waiting,
-            ..
-        } = forwarded;
+        let (pending, is_waiting) = (forwarded.pending, forwarded.is_waiting);
         if is_waiting {
-            let send_again = Outcome::Evaluated(TaskOutcome::SendAgain);
-            pending.reply(send_again, &mut self.services.outputs);
+            pending.reply(SEND_AGAIN, &mut self.services.outputs);
         } else if pending.is_write() {
             self.give_up(pending);
         } else {
@@ -471,9 +458,7 @@ impl Node {
 ///
 /// After a clock error, the timestamps of a region stay ahead. A session that has seen them here waits for nothing.
 fn is_too_far_in_future(request: &Request, wall: Wall, layout: &Layout) -> bool {
-    let limit = wall
-        .0
-        .saturating_add(u64::try_from(layout.limits.max_offset.as_micros()).unwrap_or(u64::MAX));
+    let limit = wall.0.saturating_add(micros(layout.limits.max_offset));
     let operation = &request.operation;
     let after = if let Operation::AwaitReplication { after, .. } = operation {
         Some(*after)

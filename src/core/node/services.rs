@@ -147,6 +147,10 @@ impl<'a> Turn<'a> {
         }
     }
 
+    pub(super) fn layout(&self) -> &'a Layout {
+        &self.context.config.layout
+    }
+
     pub(super) fn timestamp(&mut self) -> Timestamp {
         self.services.timestamp(self.present)
     }
@@ -179,8 +183,8 @@ impl<'a> Turn<'a> {
     }
 
     /// Reports a change in a partition that this node leads to the nodes whose clients cache keys.
-    pub(super) fn invalidate(&mut self, leadership: (PartitionId, Term), changed: &Changed) {
-        self.with_tracking(|tracking, node| tracking.report(leadership, changed, node));
+    pub(super) fn invalidate(&mut self, partition: PartitionId, term: Term, changed: &Changed) {
+        self.with_tracking(|tracking, node| tracking.report(partition, term, changed, node));
     }
 
     pub(super) fn with_tracking(

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 use sterna_consensus::{LogIndex, Raft};
 
+use crate::time::micros;
 use crate::{Duration, Time};
 
 /// A step in the life of a write. Each begins where the one before ends, except that a forwarded write waits at both nodes.
@@ -97,7 +98,7 @@ impl Stages {
 
     /// Records that `count` writes have each spent this time in a stage.
     pub fn record(&mut self, stage: Stage, took: Duration, count: u64) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let micros = micros(took);
         self.record_micros(stage, micros, count);
     }
 

@@ -116,7 +116,8 @@ impl Tracking {
     /// Tells the subscribers what has changed in a partition that this node leads. If nothing has, only those whose heartbeat is due.
     pub(super) fn report(
         &mut self,
-        (partition, term): (PartitionId, Term),
+        partition: PartitionId,
+        term: Term,
         changed: &Changed,
         node: &mut TrackingContext<'_>,
     ) {

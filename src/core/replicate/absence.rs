@@ -45,16 +45,11 @@ impl Replicator {
         if present.iter().any(|(region, _)| **region < self.region) {
             return;
         }
-        let next = |region| {
-            (
-                region,
-                state.coverage.new_origin(region, moment.wall).incarnation,
-            )
-        };
+        let next = |region| state.coverage.new_origin(region, moment.wall).incarnation;
         let away = away.into_iter().map(|(region, _)| *region);
         let ended: BTreeMap<_, _> = away
             .filter(|it| !self.given_up.contains_key(it))
-            .map(next)
+            .map(|region| (region, next(region)))
             .collect();
         if !ended.is_empty() {
             self.given_up.extend(&ended);
@@ -104,12 +99,9 @@ impl Replicator {
     ) {
         let before = std::mem::replace(&mut self.origin, state.origin);
         if before.is_some() && before != state.origin && self.may_be_emptied(state) {
-            effects.extend(
-                state
-                    .cache
-                    .is_emptying()
-                    .then_some(Effect::GivenUp(self.region)),
-            );
+            if state.cache.is_emptying() {
+                effects.push(Effect::GivenUp(self.region));
+            }
             let others = self.peers.keys().copied();
             *self = Self {
                 origin: state.origin,

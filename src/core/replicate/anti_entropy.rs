@@ -22,7 +22,7 @@ impl Replicator {
     }
 
     /// The region that anti-entropy is comparing with.
-    pub fn comparing_with(&self) -> Option<RegionId> {
+    pub(crate) fn comparing_with(&self) -> Option<RegionId> {
         self.comparison.as_ref().map(Comparison::peer)
     }
 

@@ -36,14 +36,14 @@ impl Replicator {
     }
 
     /// Whether a region is reachable, but its changes of the last seconds are missing. They may be waiting for their turn.
-    pub fn is_catching_up(&self, now: Time, region: RegionId) -> bool {
+    pub(crate) fn is_catching_up(&self, now: Time, region: RegionId) -> bool {
         let sent_at = self.status(region).map_or(0, |status| status.sent_at.0);
         let missing = Duration::from_micros(sent_at.saturating_sub(self.as_of(region).0));
         self.is_reachable(now, region) && missing >= self.settings.silence_max
     }
 
     /// Sends the backlog without further delay, because a client waits for replication.
-    pub fn end_catch_up_delay(&mut self) {
+    pub(crate) fn end_catch_up_delay(&mut self) {
         for peer in self.peers.values_mut() {
             peer.catch_up_at = Time(0);
         }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use crate::evaluation::COMMAND_MICROS_MAX;
 use crate::expired::{ExpiredPage, ExpiredValues};
 use crate::state::{Command, SWEEP_BUDGET, State, SweepProgress, Sweepable};
+use crate::time::micros;
 use crate::{Duration, Feature, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
 
-use super::{Effect, Local, Moment, Replicator, STEPS_MAX, micros};
+use super::{Effect, Local, Moment, Replicator, STEPS_MAX};
 
 /// The interval between sweeps, unless the last one left garbage that is due.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
@@ -72,8 +73,8 @@ impl Replicator {
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
-        let own = (&state.coverage, self.rules);
-        self.expired.on_page(now, page, own, effects);
+        self.expired
+            .on_page(now, page, &state.coverage, self.rules, effects);
     }
 
     /// The expired keys that can be deleted, if there may be any: all regions have everything that any of them wrote before their
@@ -169,10 +170,7 @@ impl Replicator {
                 .filter(|status| status.coverage.knows_incarnations_of(own));
             let Some(status) = status else { return };
             let coverage = &status.coverage;
-            let sent_at = Timestamp {
-                micros: status.sent_at.0,
-                logical: 0,
-            };
+            let sent_at = Timestamp::at(status.sent_at);
             at = at.min(sent_at.max(status.closed_timestamp));
             all_have = all_have.meet(&coverage.applied);
             any_has.join(&coverage.applied);

@@ -30,7 +30,7 @@ impl Replicator {
     }
 
     /// Whether a region is reachable, or this leader is too new to know.
-    pub fn may_be_reachable(&self, now: Time, region: RegionId) -> bool {
+    pub(crate) fn may_be_reachable(&self, now: Time, region: RegionId) -> bool {
         let peer = self.peers.get(&region);
         peer.is_some_and(|peer| now.since(peer.heard_at) < self.settings.silence_max)
     }
@@ -82,12 +82,12 @@ impl Replicator {
     }
 
     /// All changes that a region had made by this time have been applied here.
-    pub fn as_of(&self, region: RegionId) -> Wall {
+    pub(crate) fn as_of(&self, region: RegionId) -> Wall {
         self.peers.get(&region).map_or(Wall(0), |peer| peer.as_of)
     }
 
     /// Whether all other regions have all changes that this one has made.
-    pub fn has_handed_over(&self, state: &State) -> bool {
+    pub(crate) fn has_handed_over(&self, state: &State) -> bool {
         let own = state.coverage.applied.iter();
         let mut own = own.filter(|dot| dot.origin.region == self.region);
         own.all(|dot| {
@@ -97,14 +97,14 @@ impl Replicator {
     }
 
     /// Whether this region has all changes that the others had when this leader began.
-    pub fn has_caught_up(&self, state: &State) -> bool {
+    pub(crate) fn has_caught_up(&self, state: &State) -> bool {
         self.peers.values().all(|peer| peer.status.is_some())
             && state.coverage.applied.includes(&self.first_seen)
     }
 
     /// Whether a new region has all data that it should have. One that `is_joining` must have heard from another region. `may_answer`
     /// says whether a region that this leader has not heard yet is probably there.
-    pub fn completeness(
+    pub(crate) fn completeness(
         &self,
         now: Time,
         is_joining: bool,

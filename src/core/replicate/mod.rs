@@ -261,23 +261,18 @@ impl Replicator {
         rules: Rules,
         settings: Settings,
     ) -> Self {
+        let peer = || Peer {
+            heard_at: now,
+            agreed_at: now,
+            ..Peer::default()
+        };
         Self {
             region,
             term,
             began_at: now,
             rules,
             settings,
-            peers: others
-                .into_iter()
-                .map(|other| {
-                    let peer = Peer {
-                        heard_at: now,
-                        agreed_at: now,
-                        ..Peer::default()
-                    };
-                    (other, peer)
-                })
-                .collect(),
+            peers: others.into_iter().map(|other| (other, peer())).collect(),
             proposed: BTreeMap::new(),
             truncated: VersionVector::default(),
             log_ends: BTreeMap::new(),
@@ -326,7 +321,7 @@ impl Replicator {
     }
 
     /// A proposed command was rejected.
-    pub fn on_proposal_rejected(&mut self) {
+    pub(crate) fn on_proposal_rejected(&mut self) {
         self.proposed.clear();
         self.given_up.clear();
         self.truncated = VersionVector::default();
@@ -340,8 +335,4 @@ impl Replicator {
     pub fn regions(&self) -> impl Iterator<Item = &RegionId> {
         self.peers.keys()
     }
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -2,9 +2,10 @@
 
 use crate::compare::DigestData;
 use crate::state::{Command, ReplicationBatch, State};
+use crate::time::micros;
 use crate::{Duration, Origin, RegionId, Time};
 
-use super::{Effect, Moment, RegionMessage, Replicator, micros};
+use super::{Effect, Moment, RegionMessage, Replicator};
 
 impl Replicator {
     /// Handles a message from the leader of another region.
@@ -44,7 +45,7 @@ impl Replicator {
     }
 
     /// A page was dropped before it was proposed, or could not be merged. It may come again.
-    pub fn on_merge_dropped(&mut self) {
+    pub(crate) fn on_merge_dropped(&mut self) {
         self.proposed.clear();
     }
 

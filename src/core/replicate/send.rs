@@ -64,13 +64,13 @@ impl Replicator {
     }
 
     /// How many bytes of changes are on their way to other regions.
-    pub fn unacknowledged(&self) -> usize {
+    pub(crate) fn unacknowledged(&self) -> usize {
         let windows = self.peers.values().flat_map(|peer| peer.windows.values());
         windows.map(SendWindow::bytes).sum()
     }
 
     /// Another region has a new leader. It waits for a status, and has perhaps not got what was sent to the last one.
-    pub fn on_new_leader(&mut self, region: RegionId) {
+    pub(crate) fn on_new_leader(&mut self, region: RegionId) {
         self.status_at = Time(0);
         let peer = self.peers.get_mut(&region).into_iter();
         for window in peer.flat_map(|peer| peer.windows.values_mut()) {
@@ -99,14 +99,9 @@ impl Replicator {
                 .any(|dot| dot.origin.region != self.region && !last.coverage.applied.covers(dot))
         });
         // All partitions send their idle status at the same times, so that they share messages.
-        let Settings {
-            status_every,
-            idle_status_every,
-            ..
-        } = self.settings;
         let is_over = |interval| now >= self.status_at.next_multiple_of(interval);
-        let is_due =
-            is_over(idle_status_every) || (has_changed && (has_merged || is_over(status_every)));
+        let is_due = is_over(self.settings.idle_status_every)
+            || (has_changed && (has_merged || is_over(self.settings.status_every)));
         // A new leader may lack acknowledged writes until it has applied an entry of its own term.
         if !is_due || state.last_applied.term != self.term {
             return;

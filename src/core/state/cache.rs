@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::databases::{DATABASES, client_key};
 use crate::record::Record;
-use crate::store::{ColumnFamily, Store, StoreError, load, save};
+use crate::store::{ColumnFamily, Store, StoreError, continue_if, load, save};
 use crate::{
     Coverage, Feature, Origin, PartitionId, Read, RecordKey, Timestamp, VersionVector, Wall,
 };
@@ -15,7 +15,7 @@ use crate::{
 use super::index::names_in;
 use super::merge::partition_span;
 use super::sweep::{SWEEP_BUDGET, sweep_cost};
-use super::{LiveSize, Reply, State, StateMachine, entries, names};
+use super::{LiveSize, Reply, State, StateMachine, entries, names, scan_records};
 
 /// What a tombstone and its entry in the index take beside their names, in bytes.
 const TOMBSTONE_BYTES: usize = 100;
@@ -68,12 +68,8 @@ impl StateMachine {
 
     pub(super) fn save_cache_state(&self, store: &mut impl Store) {
         if self.has_cache_state() {
-            save(
-                store,
-                ColumnFamily::Meta,
-                names::cache(self.partition),
-                &self.state.cache,
-            );
+            let name = names::cache(self.partition);
+            save(store, ColumnFamily::Meta, name, &self.state.cache);
         }
     }
 
@@ -158,27 +154,19 @@ impl StateMachine {
     ) -> Result<bool, StoreError> {
         let span = partition_span(self.partition, self.partitions).after(&emptying.after);
         let (mut found, mut spent) = (Vec::new(), 0);
-        entries(
-            store,
-            ColumnFamily::Records,
-            &span,
-            |name, record: Record| {
-                emptying.after = name.to_vec();
-                let key = RecordKey::of_stored(name);
-                spent += key
-                    .as_ref()
-                    .map_or(1, |it| sweep_cost(&it.element, record.size()));
-                let is_new = matches!(&record, Record::Latest(it) if Some(it.dot.origin) == self.state.origin);
-                // The notification setting is not cached data, so it stays.
-                let key = key.filter(|it| !is_new && client_key(&it.key).0 < DATABASES);
-                found.extend(key.zip(Some(record.is_within(&emptying.known))));
-                if spent < SWEEP_BUDGET {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
-            },
-        )?;
+        scan_records(store, &span, |name, record| {
+            emptying.after = name.to_vec();
+            let key = RecordKey::of_stored(name);
+            spent += key
+                .as_ref()
+                .map_or(1, |it| sweep_cost(&it.element, record.size()));
+            let is_new =
+                matches!(&record, Record::Latest(it) if Some(it.dot.origin) == self.state.origin);
+            // The notification setting is not cached data, so it stays.
+            let key = key.filter(|it| !is_new && client_key(&it.key).0 < DATABASES);
+            found.extend(key.zip(Some(record.is_within(&emptying.known))));
+            continue_if(spent < SWEEP_BUDGET)
+        })?;
         for (key, _) in &found {
             self.replace(key, None, Wall(0), store)?;
         }

@@ -75,7 +75,7 @@ pub fn candidates(
     let from = [&keyspace[..], &query.from].concat();
     let (mut page, mut bytes, mut cost) = (CandidatesPage::default(), 0, 0);
     let mut current: Option<KeyScan> = None;
-    walk((partition, 1), &from, store, |name, stored, _| {
+    walk(partition, 1, &from, store, |name, stored, _| {
         let (Some(position), Some(key)) = (name.get(keyspace.len()..), RecordKey::of_stored(name))
         else {
             return Ok(Next::Record);

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use crate::element::{cleared_tags, stored_key};
-use crate::store::{ColumnFamily, Span, Store, StoreError};
+use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if};
 use crate::{
     Clear, Collection, Dot, Element, Feature, Observed, Record, RecordKey, Trim, TrimRange,
     VersionVector,
 };
 
 use super::write::Change;
-use super::{StateMachine, entries, names};
+use super::{StateMachine, entries, names, scan_records};
 
 impl StateMachine {
     /// The changes before this one that the region has applied.
@@ -46,33 +46,24 @@ impl StateMachine {
         let mut is_empty = true;
         for &tag in cleared_tags(collection) {
             let span = Span::prefix(&[prefix.as_slice(), &[tag]].concat());
-            entries(
-                store,
-                ColumnFamily::Records,
-                &span,
-                |name, record: Record| {
-                    is_empty = false;
-                    match &record {
-                        Record::Siblings(siblings) => {
-                            let dots = siblings.versions.iter().map(|version| version.dot);
-                            ahead.extend(dots.filter(|dot| !applied.covers(*dot)));
-                        }
-                        Record::Counter(_) => {
-                            counters.extend(RecordKey::of_stored(name).map(|key| key.element));
-                        }
-                        Record::Latest(_)
-                        | Record::Clear(_)
-                        | Record::Conflict(_)
-                        | Record::Expired(_) => {}
+            scan_records(store, &span, |name, record| {
+                is_empty = false;
+                match &record {
+                    Record::Siblings(siblings) => {
+                        let dots = siblings.versions.iter().map(|version| version.dot);
+                        ahead.extend(dots.filter(|dot| !applied.covers(*dot)));
                     }
-                    // Read all members only if some may have changes that arrived early.
-                    if has_ahead || matches!(record, Record::Counter(_)) {
-                        ControlFlow::Continue(())
-                    } else {
-                        ControlFlow::Break(())
+                    Record::Counter(_) => {
+                        counters.extend(RecordKey::of_stored(name).map(|key| key.element));
                     }
-                },
-            )?;
+                    Record::Latest(_)
+                    | Record::Clear(_)
+                    | Record::Conflict(_)
+                    | Record::Expired(_) => {}
+                }
+                // Read all members only if some may have changes that arrived early.
+                continue_if(has_ahead || matches!(record, Record::Counter(_)))
+            })?;
         }
         for counter in counters {
             self.reset(counter, change, store)?;
@@ -97,7 +88,7 @@ impl StateMachine {
         let (upto, mut ahead) = (self.applied_before(change), BTreeSet::new());
         if self.has_ahead() {
             let span = Span::prefix(&stored_key(self.partition.records(), change.key));
-            entries(store, ColumnFamily::Records, &span, |name, record| {
+            scan_records(store, &span, |name, record| {
                 if let Record::Siblings(siblings) = record
                     && RecordKey::of_stored(name).is_some_and(|key| range.contains(&key.element))
                 {
@@ -111,13 +102,8 @@ impl StateMachine {
             range: range.clone(),
             observed: Observed { upto, ahead },
         };
-        self.put_clear(
-            Collection::Map,
-            Observed::default(),
-            Some(trim),
-            change,
-            store,
-        )
+        let all = Observed::default();
+        self.put_clear(Collection::Map, all, Some(trim), change, store)
     }
 
     /// Writes a clear that includes the collection's previous one.
@@ -140,6 +126,6 @@ impl StateMachine {
         }
         let entry = names::cleared(self.partition, &key.stored(self.partition.records()));
         self.garbage.cleared.add(entry, store);
-        self.put(key, Some(&Record::Clear(clear)), change, store)
+        self.put(key, &Record::Clear(clear), change, store)
     }
 }

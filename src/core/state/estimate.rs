@@ -32,7 +32,7 @@ pub fn estimate_size(
     let (mut sample, mut end) = (Size::default(), None);
     let (mut keys, mut records, mut key_records) = (0, 0, 0);
     let (mut current, mut is_counted) = (Vec::new(), false);
-    walk((partition, partitions), &[], store, |name, stored, _| {
+    walk(partition, partitions, &[], store, |name, stored, _| {
         let Some((key, _)) = split_stored(name) else {
             return Ok(Next::Record);
         };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::databases::client_key;
 use crate::element::KeyType;
 use crate::record::{Record, Version};
-use crate::store::{Store, StoreError};
+use crate::store::{Store, StoreError, continue_if};
 use crate::{Element, Feature, KeyspaceKind, Read, RecordKey, Timestamp};
 
 use super::StateMachine;
@@ -31,7 +31,7 @@ impl StateMachine {
             timestamp,
             ..tombstone
         });
-        self.put(change.element(Element::Floor), Some(&record), change, store)
+        self.put(change.element(Element::Floor), &record, change, store)
     }
 
     /// Raises the floor before a remote record is merged, if the record predates a flush, or its key was born after the deadline that it
@@ -101,13 +101,9 @@ impl StateMachine {
         store: &impl Read,
     ) -> Result<bool, StoreError> {
         let (view, mut is_hiding) = (self.above_floor(key, store)?, false);
-        view.records(&view.span(), Clears::default(), store, |_, _, visible| {
+        view.records(store, |_, _, visible| {
             (*records, is_hiding) = (*records + visible.cost(), visible.has_expired);
-            if is_hiding {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
+            continue_if(!is_hiding)
         })?;
         Ok(is_hiding)
     }
@@ -131,13 +127,8 @@ impl StateMachine {
 
     /// The view of a key without its expiry.
     fn above_floor(&self, key: &Bytes, store: &impl Read) -> Result<KeyView, StoreError> {
-        KeyView::with_expiry(
-            self.partition.records(),
-            key,
-            None,
-            KeyTime::default(),
-            store,
-        )
+        let keyspace = self.partition.records();
+        KeyView::with_expiry(keyspace, key, None, KeyTime::default(), store)
     }
 
     /// Removes the expiry and the births of a key that has no other record, not even a tombstone: no region can add to it any more.

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::Read;
-use crate::store::{ColumnFamily, Span, Store, StoreError};
+use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if};
 
 /// An index in the store, with its first entries cached in memory. The cache changes no result.
 #[derive(Clone, Debug)]
@@ -104,11 +104,7 @@ pub(super) fn names_in(
     let mut found = Vec::new();
     store.range(space, span, &mut |name, _| {
         found.push(name.to_vec());
-        if found.len() < limit {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        continue_if(found.len() < limit)
     })?;
     Ok(found)
 }

@@ -19,7 +19,7 @@ use crate::{
 use super::feed::register_and_counter;
 use super::key_view::{Gaps, KeyTime, KeyView, wall};
 use super::read::clear_of;
-use super::{entries, load_digest, read_record};
+use super::{entries, load_digest, read_record, scan_records};
 
 /// The most records that are read. A record counts once more for each [`RECORD_BYTES`].
 const RECORDS_MAX: usize = 5_000;
@@ -80,17 +80,14 @@ pub struct InspectedVersion {
 
 /// Reads a key of a partition, of `partitions` in its keyspace.
 pub fn inspect(
-    (partition, partitions): (PartitionId, u16),
+    partition: PartitionId,
+    partitions: u16,
     key: &Bytes,
     time: KeyTime,
     store: &impl Read,
 ) -> Result<Inspection, StoreError> {
-    let mut filter = Filter::open(
-        partition,
-        key,
-        (time, &Gaps::load(partition, store)?),
-        store,
-    )?;
+    let gaps = Gaps::load(partition, store)?;
+    let mut filter = Filter::open(partition, key, time, &gaps, store)?;
 
     let mut found = Inspection::default();
     let (mut hash, mut cost, mut is_whole) = (Xxh3Default::new(), 0, true);
@@ -128,7 +125,7 @@ pub fn inspect(
         }
         ControlFlow::Continue(())
     };
-    entries(store, ColumnFamily::Records, &span, visit)?;
+    scan_records(store, &span, visit)?;
     for element in first {
         found.elements.extend(filter.read(&element, store)?);
     }
@@ -191,7 +188,8 @@ impl Filter {
     pub(super) fn open(
         partition: PartitionId,
         key: &Bytes,
-        (time, gaps): (KeyTime, &Gaps),
+        time: KeyTime,
+        gaps: &Gaps,
         store: &(impl Read + ?Sized),
     ) -> Result<Self, StoreError> {
         let keyspace = partition.records();

@@ -84,8 +84,8 @@ impl StateMachine {
                     self.write_element(element.clone(), Some(value.clone()), change, store)?;
                 }
                 Element::Counter | Element::FieldCounter(_) | Element::AddedScore(_) => {
-                    let added = (0, Addition::decode(value.clone()));
-                    let _in_range = self.add_with(element.clone(), added, change, store)?;
+                    let added = Addition::decode(value.clone());
+                    let _in_range = self.add_with(element.clone(), 0, added, change, store)?;
                 }
                 Element::Clear(_) | Element::Conflict(_) | Element::Floor | Element::Birth(_) => {}
             }
@@ -167,7 +167,7 @@ impl StateMachine {
                         value: version.value.filter(|_| is_expiry),
                         ..version
                     });
-                    self.put(key, Some(&expired), change, store)?;
+                    self.put(key, &expired, change, store)?;
                 }
                 Ok(())
             }
@@ -200,6 +200,6 @@ impl StateMachine {
             return Ok(());
         }
         let record = Record::Latest(change.version(replaced, value.cloned()));
-        self.put(key, Some(&record), change, store)
+        self.put(key, &record, change, store)
     }
 }

@@ -40,7 +40,7 @@ impl StateMachine {
         if life.has_expiry || update.keep != Keep::All {
             view = KeyView::open(keyspace, key, update.time, store)?;
         }
-        if self.end_key(&view, (update, life), change, store)? && life.has_expiry {
+        if self.end_key(&view, update, life, change, store)? && life.has_expiry {
             // A value that is gone no longer cancels the expiry.
             view = KeyView::open(keyspace, key, update.time, store)?;
         }
@@ -84,7 +84,8 @@ impl StateMachine {
     fn end_key(
         &mut self,
         view: &KeyView,
-        (update, life): (&KeyUpdate, Life),
+        update: &KeyUpdate,
+        life: Life,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
@@ -139,12 +140,8 @@ impl StateMachine {
             Some(Record::Latest(before)) => change.replaced(&before),
             Some(_) | None => Timestamp::ZERO,
         };
-        self.put(
-            name,
-            Some(&Record::Latest(change.version(replaced, None))),
-            change,
-            store,
-        )
+        let record = Record::Latest(change.version(replaced, None));
+        self.put(name, &record, change, store)
     }
 
     /// Sets or removes the deadline of a key with this birth, or of a new one. Renewals and `PERSIST` keep the birth that is recorded.
@@ -167,12 +164,8 @@ impl StateMachine {
             },
         };
         let version = change.version(Timestamp::ZERO, deadline);
-        self.put(
-            name,
-            Some(&Record::Latest(Version { birth, ..version })),
-            change,
-            store,
-        )
+        let record = Record::Latest(Version { birth, ..version });
+        self.put(name, &record, change, store)
     }
 
     /// Rounds the timestamp of a change up to one that no other region uses for a birth or a floor. Of two refills, one must be later.

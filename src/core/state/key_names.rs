@@ -68,7 +68,7 @@ pub fn key_names(
     let (mut records, mut last_start) = (0, None);
     let gaps = Gaps::load(partition, store)?;
     let from = token_name(partition.records(), query.from);
-    walk((partition, partitions), &from, store, |name, stored, _| {
+    walk(partition, partitions, &from, store, |name, stored, _| {
         let (Some((prefix, _)), Some(RecordKey { key, element })) =
             (split_stored(name), RecordKey::of_stored(name))
         else {

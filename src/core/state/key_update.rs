@@ -18,7 +18,7 @@ use super::key_change::{Deletion, KeyChange};
 use super::key_view::{Clears, KeyTime, KeyView, SMALL_KEY_RECORDS, floor, latest};
 use super::read::read_record;
 use super::write::Change;
-use super::{StateMachine, entries};
+use super::{StateMachine, entries, scan_records};
 
 /// What command batches change about a key: first what they do not keep, then its time to live, then its elements. Since cluster version 7.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -178,21 +178,16 @@ impl StateMachine {
                 }
             }
             for &collection in &spared {
-                self.clear_before_visible(collection, (view, is_kept), change, store)?;
+                self.clear_before_visible(collection, view, is_kept, change, store)?;
             }
             elements = vec![Element::Value, Element::Counter];
             if !spared.is_empty() {
-                view.records(
-                    &view.span(),
-                    Clears::default(),
-                    store,
-                    |of, element, visible| {
-                        if visible.has_expired || !is_kept(of) {
-                            elements.push(element);
-                        }
-                        ControlFlow::Continue(())
-                    },
-                )?;
+                view.records(store, |of, element, visible| {
+                    if visible.has_expired || !is_kept(of) {
+                        elements.push(element);
+                    }
+                    ControlFlow::Continue(())
+                })?;
             }
         }
         for element in elements {
@@ -219,34 +214,29 @@ impl StateMachine {
     fn clear_before_visible(
         &mut self,
         collection: Collection,
-        (view, is_kept): (&KeyView, &dyn Fn(KeyType) -> bool),
+        view: &KeyView,
+        is_kept: &dyn Fn(KeyType) -> bool,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let applied = self.state.coverage.applied.iter();
         let mut upto: BTreeMap<Origin, u64> = applied.map(|dot| (dot.origin, dot.number)).collect();
         let (mut clears, mut hidden) = (Clears::default(), 0);
-        entries(
-            store,
-            ColumnFamily::Records,
-            &view.span(),
-            |name, record| {
-                let live =
-                    RecordKey::of_stored(name).and_then(|key| clears.live(&key.element, record));
-                if let Some((of, Record::Siblings(siblings))) = live
-                    && of.collection() == Some(collection)
-                {
-                    for version in siblings.versions {
-                        if !is_kept(of) || view.has_expired(version.mark()) {
-                            hidden += 1;
-                        } else if let Some(last) = upto.get_mut(&version.dot.origin) {
-                            *last = version.dot.number.saturating_sub(1).min(*last);
-                        }
+        scan_records(store, &view.span(), |name, record| {
+            let live = RecordKey::of_stored(name).and_then(|key| clears.live(&key.element, record));
+            if let Some((of, Record::Siblings(siblings))) = live
+                && of.collection() == Some(collection)
+            {
+                for version in siblings.versions {
+                    if !is_kept(of) || view.has_expired(version.mark()) {
+                        hidden += 1;
+                    } else if let Some(last) = upto.get_mut(&version.dot.origin) {
+                        *last = version.dot.number.saturating_sub(1).min(*last);
                     }
                 }
-                ControlFlow::Continue(())
-            },
-        )?;
+            }
+            ControlFlow::Continue(())
+        })?;
         if hidden <= SMALL_KEY_RECORDS {
             return Ok(());
         }
@@ -287,8 +277,8 @@ impl StateMachine {
                 is_changed = true;
             }
         }
-        if is_changed {
-            self.put(key, record.as_ref(), change, store)?;
+        if is_changed && let Some(record) = &record {
+            self.put(key, record, change, store)?;
         }
         Ok(())
     }
@@ -308,6 +298,6 @@ impl StateMachine {
             of: version.rank(),
             dot: change.dot,
         });
-        self.put(change.element(element), Some(&tombstone), change, store)
+        self.put(change.element(element), &tombstone, change, store)
     }
 }

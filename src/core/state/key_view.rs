@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::clear::Clear;
 use crate::element::{KeyType, LIFE, stored_key};
 use crate::record::{Record, Version};
-use crate::store::{ColumnFamily, Order, Span, StoreError, Visit, load};
+use crate::store::{ColumnFamily, Order, Span, StoreError, Visit, continue_if, load};
 use crate::{
     Added, Collection, Dot, Duration, Element, KeyspaceId, PartitionId, Read, RecordKey, Timestamp,
     Wall,
 };
 
 use super::read::read_record;
-use super::{Records, State, decoded, entries};
+use super::{Records, State, decoded, entries, scan_records};
 
 /// A key with at most this many records is deleted record by record.
 pub(super) const SMALL_KEY_RECORDS: usize = 8;
@@ -48,10 +48,13 @@ impl KeyTime {
         } else {
             clock.micros
         };
-        Self {
-            now: Wall(now),
-            closed: Wall(closed),
-        }
+        Self::at(Wall(now), state)
+    }
+
+    /// The time of a reader whose clock shows `now`.
+    pub(crate) fn at(now: Wall, state: &State) -> Self {
+        let closed = Wall(state.closed_timestamp.micros);
+        Self { now, closed }
     }
 
     /// Whether a deadline has passed that was set with this timestamp. One that timestamps have crossed stays passed when the clock is
@@ -286,18 +289,13 @@ impl KeyView {
         let (mut prefix, mut births) = (stored_key(self.keyspace, &self.key), Vec::new());
         let element_start = prefix.len();
         prefix.push(LIFE);
-        entries(
-            store,
-            ColumnFamily::Records,
-            &Span::prefix(&prefix),
-            |name, record| {
-                let element = name.get(element_start..).and_then(Element::of_stored);
-                if let (Some(Element::Birth(key_type)), Record::Latest(birth)) = (element, record) {
-                    births.push((key_type, birth));
-                }
-                ControlFlow::Continue(())
-            },
-        )?;
+        scan_records(store, &Span::prefix(&prefix), |name, record| {
+            let element = name.get(element_start..).and_then(Element::of_stored);
+            if let (Some(Element::Birth(key_type)), Record::Latest(birth)) = (element, record) {
+                births.push((key_type, birth));
+            }
+            ControlFlow::Continue(())
+        })?;
         Ok(births)
     }
 
@@ -328,21 +326,14 @@ impl KeyView {
 
     /// The mark of the first visible element. Zero if many deleted ones come before it.
     pub(super) fn first_mark(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
-        let (mut mark, mut budget) = (Timestamp::ZERO, SMALL_KEY_RECORDS);
-        self.page(
-            &ElementRange::ALL,
-            Order::Ascending,
-            &mut budget,
-            store,
-            &mut |_, _, content| {
-                if content.value.is_none() {
-                    return ControlFlow::Continue(());
-                }
-                mark = content.mark;
-                ControlFlow::Break(())
-            },
-        )?;
-        Ok(mark)
+        let (mut mark, mut budget) = (None, SMALL_KEY_RECORDS);
+        let visit = &mut |_, _, content: ElementShown| {
+            mark = content.value.map(|_| content.mark);
+            continue_if(mark.is_none())
+        };
+        let all = &ElementRange::ALL;
+        self.page(all, Order::Ascending, &mut budget, store, visit)?;
+        Ok(mark.unwrap_or_default())
     }
 
     /// Whether a collection of this type is hidden until its creation has arrived.
@@ -445,11 +436,8 @@ impl KeyView {
         store: &(impl Read + ?Sized),
     ) -> Result<ElementShown, StoreError> {
         let key_type = KeyType::of(&element);
-        let record = read_record(
-            self.keyspace,
-            &RecordKey::new(self.key.clone(), element),
-            store,
-        )?;
+        let key = RecordKey::new(self.key.clone(), element);
+        let record = read_record(self.keyspace, &key, store)?;
         let content = key_type.zip(record).map(|(of, it)| self.visible(of, it));
         Ok(content.unwrap_or_default())
     }
@@ -461,22 +449,17 @@ impl KeyView {
         visit: &mut dyn FnMut(KeyType, Element, ElementValue) -> ControlFlow<()>,
     ) -> Result<Contents, StoreError> {
         let mut found = Contents::default();
-        self.records(
-            &self.span(),
-            Clears::default(),
-            store,
-            |key_type, element, content| {
-                found.hidden += usize::from(content.has_expired);
-                let Some(value) = content.value else {
-                    return ControlFlow::Continue(());
-                };
-                if *found.key_type.get_or_insert(key_type) == key_type {
-                    return visit(key_type, element, value);
-                }
-                found.hidden += 1;
-                ControlFlow::Continue(())
-            },
-        )?;
+        self.records(store, |key_type, element, content| {
+            found.hidden += usize::from(content.has_expired);
+            let Some(value) = content.value else {
+                return ControlFlow::Continue(());
+            };
+            if *found.key_type.get_or_insert(key_type) == key_type {
+                return visit(key_type, element, value);
+            }
+            found.hidden += 1;
+            ControlFlow::Continue(())
+        })?;
         Ok(found)
     }
 
@@ -517,11 +500,8 @@ impl KeyView {
             last = name.get(element_start..).and_then(Element::of_stored);
             ControlFlow::Break(())
         };
-        decoded(
-            ColumnFamily::Records,
-            |visit| store.scan_live(&span, order, visit),
-            records,
-        )?;
+        let scan = |visit: Visit<'_>| store.scan_live(&span, order, visit);
+        decoded(ColumnFamily::Records, scan, records)?;
         Ok(last)
     }
 
@@ -532,16 +512,11 @@ impl KeyView {
         store: &(impl Read + ?Sized),
     ) -> Result<Option<Option<KeyType>>, StoreError> {
         let mut found = None;
-        let rest = self.page(
-            &ElementRange::ALL,
-            Order::Ascending,
-            budget,
-            store,
-            &mut |key_type, _, content| {
-                found = content.value.map(|_| key_type);
-                found.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
-            },
-        )?;
+        let visit = &mut |key_type, _, content: ElementShown| {
+            found = content.value.map(|_| key_type);
+            continue_if(found.is_none())
+        };
+        let rest = self.page(&ElementRange::ALL, Order::Ascending, budget, store, visit)?;
         Ok((found.is_some() || rest.is_none()).then_some(found))
     }
 
@@ -613,19 +588,23 @@ impl KeyView {
             (span, clears) = (span.starting_at(&self.name(next)), self.clears(store)?);
         }
         let mut is_found = false;
-        self.records(&span, clears, store, |key_type, _, content| {
+        self.records_in(&span, clears, store, |key_type, _, content| {
             is_found = is_wanted(key_type, content);
-            if is_found {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
+            continue_if(!is_found)
         })?;
         Ok(is_found)
     }
 
     /// Visits all records that have a value or a sum, also hidden ones.
     pub(super) fn records(
+        &self,
+        store: &(impl Read + ?Sized),
+        visit: impl FnMut(KeyType, Element, ElementShown) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.records_in(&self.span(), Clears::default(), store, visit)
+    }
+
+    fn records_in(
         &self,
         span: &Span,
         mut clears: Clears,

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
 use crate::element::{
-    CONFLICT, COUNTER, FIELD, FIELD_COUNTER, HASH_END, ITEM, MEMBER, push_escaped, split_stored,
+    CONFLICT, COUNTER, FIELD, FIELD_COUNTER, HASH_END, ITEM, KEYSPACE_BYTES, MEMBER, push_escaped,
+    split_stored,
 };
 use crate::record::{Conflict, Record};
 use crate::store::{ColumnFamily, StoreError, decode_value};
@@ -16,9 +17,6 @@ use super::inspect::Filter;
 use super::key_view::{Gaps, KeyTime};
 use super::read::{Value, clear_of, etag_of, visible_counter, visible_element, visible_value};
 use super::walk::{Next, walk};
-
-/// The length of the keyspace, with which stored keys begin.
-const KEYSPACE_BYTES: usize = 4;
 
 /// What a listing shows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -143,8 +141,8 @@ pub fn list(
             None
         }
     };
-    let query = (Listed::Values, query);
-    list_after(partition, partitions, query, now, store, convert)
+    let query = query.to_key_query(Listed::Values, partition);
+    list_page(partition, partitions, &query, now, store, convert)
 }
 
 /// The kept versions of a partition that lost to concurrent ones.
@@ -159,32 +157,37 @@ pub fn conflicts(
         ListItem::Conflict(conflict) => Some(conflict),
         ListItem::Value(_) | ListItem::Counter(_) | ListItem::Collection | ListItem::Key(_) => None,
     };
-    let query = (Listed::Conflicts, query);
-    list_after(partition, partitions, query, now, store, convert)
+    let query = query.to_key_query(Listed::Conflicts, partition);
+    list_page(partition, partitions, &query, now, store, convert)
 }
 
-fn list_after<T>(
+impl ListQuery {
+    fn to_key_query(&self, listed: Listed, partition: PartitionId) -> KeyQuery {
+        let mut from = Vec::new();
+        if let Some(after) = &self.after {
+            from = after.stored(partition.records()).split_off(KEYSPACE_BYTES);
+            from.push(0);
+        }
+        KeyQuery {
+            listed,
+            prefix: Bytes::new(),
+            from: from.into(),
+            limit: self.limit,
+            bytes_max: self.bytes_max,
+            visits_max: self.visits_max,
+        }
+    }
+}
+
+fn list_page<T>(
     partition: PartitionId,
     partitions: u16,
-    (listed, query): (Listed, &ListQuery),
+    query: &KeyQuery,
     now: Wall,
     store: &(impl Read + ?Sized),
     convert: impl Fn(ListItem) -> Option<T>,
 ) -> Result<ListPage<T>, StoreError> {
-    let mut from = Vec::new();
-    if let Some(after) = &query.after {
-        from = after.stored(partition.records()).split_off(KEYSPACE_BYTES);
-        from.push(0);
-    }
-    let query = KeyQuery {
-        listed,
-        prefix: Bytes::new(),
-        from: from.into(),
-        limit: query.limit,
-        bytes_max: query.bytes_max,
-        visits_max: query.visits_max,
-    };
-    let (items, stop) = scan(partition, partitions, &query, now, store)?;
+    let (items, stop) = scan(partition, partitions, query, now, store)?;
     let items = items.into_iter();
     let items = items.filter_map(|(key, item)| Some((key, convert(item)?)));
     Ok(ListPage {
@@ -208,43 +211,39 @@ fn scan(
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut last, mut next) = (Vec::new(), None);
     let from = [&partition.records().0.to_be_bytes()[..], &query.from].concat();
-    walk(
-        (partition, partitions),
-        &from,
-        store,
-        |name, stored, visits| {
-            if items.len() >= query.limit || bytes >= query.bytes_max || visits > query.visits_max {
-                next = Some(name.to_vec());
-                return Ok(Next::Stop);
-            }
-            last.clear();
-            last.extend_from_slice(name);
-            let Some((key, element)) = split_stored(name) else {
-                return Ok(Next::Record);
-            };
-            let tag = element.first().copied().unwrap_or(0);
-            let has_prefix = key
-                .get(HASH_END..)
-                .is_some_and(|key| key.starts_with(&prefix));
-            let mut is_done = !has_prefix || tag > last_tag;
-            if !is_done
-                && tag >= first_tag
-                && let Some(item) = reader.item(name, stored, store)?
-            {
-                bytes += name.len() + stored.len();
-                items.push(item);
-                // A key may have several conflicts.
-                is_done = query.listed != Listed::Conflicts;
-            }
-            Ok(if is_done {
-                Next::after_key(key)
-            } else if tag < first_tag {
-                Next::From([key, &[first_tag]].concat())
-            } else {
-                Next::Record
-            })
-        },
-    )?;
+    let visit = |name: &[u8], stored: &Bytes, visits| {
+        if items.len() >= query.limit || bytes >= query.bytes_max || visits > query.visits_max {
+            next = Some(name.to_vec());
+            return Ok(Next::Stop);
+        }
+        last.clear();
+        last.extend_from_slice(name);
+        let Some((key, element)) = split_stored(name) else {
+            return Ok(Next::Record);
+        };
+        let tag = element.first().copied().unwrap_or(0);
+        let has_prefix = key
+            .get(HASH_END..)
+            .is_some_and(|key| key.starts_with(&prefix));
+        let mut is_done = !has_prefix || tag > last_tag;
+        if !is_done
+            && tag >= first_tag
+            && let Some(item) = reader.item(name, stored, store)?
+        {
+            bytes += name.len() + stored.len();
+            items.push(item);
+            // A key may have several conflicts.
+            is_done = query.listed != Listed::Conflicts;
+        }
+        Ok(if is_done {
+            Next::after_key(key)
+        } else if tag < first_tag {
+            Next::From([key, &[first_tag]].concat())
+        } else {
+            Next::Record
+        })
+    };
+    walk(partition, partitions, &from, store, visit)?;
     Ok((items, next.map(|next| Stop { last, next })))
 }
 
@@ -252,9 +251,7 @@ fn scan(
 pub(super) struct ItemReader {
     partition: PartitionId,
     listed: Listed,
-    now: Wall,
-    /// The closed timestamp of the partition.
-    closed: Wall,
+    time: KeyTime,
     gaps: Gaps,
     /// The filter of the last key.
     filter: Option<Filter>,
@@ -273,8 +270,7 @@ impl ItemReader {
         Ok(Self {
             partition,
             listed,
-            now,
-            closed: Wall(state.closed_timestamp.micros),
+            time: KeyTime::at(now, &state),
             gaps: Gaps::of(partition, &state),
             clear: None,
             filter: None,
@@ -294,13 +290,13 @@ impl ItemReader {
         let item = match (self.listed, record) {
             (Listed::Values, _) if element != Element::Value => None,
             (Listed::Values, record) => {
-                let value = visible_value(&record, etag_of(stored), self.now);
+                let value = visible_value(&record, etag_of(stored), self.time.now);
                 Some(value)
                     .filter(|value| !value.live.is_empty())
                     .map(ListItem::Value)
             }
             (Listed::Conflicts, Record::Conflict(conflict)) => Some(conflict)
-                .filter(|conflict| conflict.expires > self.now)
+                .filter(|conflict| conflict.expires > self.time.now)
                 .map(ListItem::Conflict),
             (Listed::Counters, Record::Counter(sums)) => {
                 visible_counter(&sums).map(ListItem::Counter)
@@ -311,18 +307,12 @@ impl ItemReader {
                     self.clear = Some((key.clone(), clear));
                 }
                 let clear = self.clear.as_ref().and_then(|(_, clear)| clear.as_ref());
-                visible_element(&record, clear, self.now).map(|_| ListItem::Collection)
+                visible_element(&record, clear, self.time.now).map(|_| ListItem::Collection)
             }
             (Listed::Keys, record) => {
                 if self.filter.as_ref().is_none_or(|filter| filter.key != key) {
-                    let (now, closed) = (self.now, self.closed);
-                    let time = KeyTime { now, closed };
-                    self.filter = Some(Filter::open(
-                        self.partition,
-                        &key,
-                        (time, &self.gaps),
-                        store,
-                    )?);
+                    let filter = Filter::open(self.partition, &key, self.time, &self.gaps, store)?;
+                    self.filter = Some(filter);
                 }
                 let filter = self.filter.as_mut();
                 let visible = filter.and_then(|filter| filter.visible(&element, record));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::digest::DIGEST_LEAVES;
 use crate::element::{KeyType, stored_leaf};
 use crate::record::{Conflict, Record, Version, merge};
-use crate::store::{ColumnFamily, Span, Store, StoreError, load};
+use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if, load};
 use crate::{
     Collection, Coverage, Dot, Element, Feature, KeyspaceId, KeyspaceKind, Origin, PartitionId,
     Read, RecordKey, RegionId, Wall,
@@ -270,11 +270,7 @@ impl StateMachine {
         passed: &[(Bytes, Version)],
         store: &impl Read,
     ) -> Result<Vec<RecordKey>, StoreError> {
-        let closed = Wall(self.state.closed_timestamp.micros);
-        let time = KeyTime {
-            now: closed,
-            closed,
-        };
+        let time = KeyTime::at(Wall(self.state.closed_timestamp.micros), &self.state);
         let mut revived = Vec::new();
         for (key, expiry) in passed {
             let view =
@@ -317,12 +313,7 @@ impl StateMachine {
         &mut self,
         key: &RecordKey,
         mut theirs: Option<Record>,
-        Merging {
-            sender,
-            rules,
-            lost,
-            ..
-        }: &mut Merging<'_>,
+        merging: &mut Merging<'_>,
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
         if let (Element::Expiry, Some(Record::Latest(expiry))) = (&key.element, &mut theirs) {
@@ -344,9 +335,9 @@ impl StateMachine {
         if let (Some(Record::Latest(ours)), Some(Record::Latest(theirs))) = (&ours, &theirs)
             && key.element == Element::Value
         {
-            self.note_conflict(key, ours, theirs, rules, lost, store)?;
+            self.note_conflict(key, ours, theirs, merging, store)?;
         }
-        let merged = merge(ours.clone(), theirs, &self.state.coverage, sender);
+        let merged = merge(ours.clone(), theirs, &self.state.coverage, merging.sender);
         let merged = without_cleared(keyspace, key, merged, store)?;
         let collect = |record: Option<Record>| {
             let record = record?;
@@ -390,17 +381,16 @@ impl StateMachine {
         key: &RecordKey,
         ours: &Version,
         theirs: &Version,
-        rules: &Rules,
-        lost: &mut BTreeMap<RegionId, u64>,
+        merging: &mut Merging<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let (winner, loser) = ((theirs.timestamp, theirs.dot), (ours.timestamp, ours.dot));
+        let (winner, loser) = (theirs.rank(), ours.rank());
         let is_own = self.state.origin == Some(ours.dot.origin);
         if !is_own || ours.value.is_none() || winner <= loser || ours.timestamp <= theirs.replaced {
             return Ok(());
         }
-        *lost.entry(theirs.dot.origin.region).or_default() += 1;
-        if rules.conflicts_kept_s == 0 {
+        *merging.lost.entry(theirs.dot.origin.region).or_default() += 1;
+        if merging.rules.conflicts_kept_s == 0 {
             return Ok(());
         }
         // Keeping it is a change of this region, like a client's write.
@@ -409,29 +399,19 @@ impl StateMachine {
             number: after + 1,
             ..ours.dot
         };
-        let kept_micros = u64::from(rules.conflicts_kept_s) * 1_000_000;
+        let kept_micros = u64::from(merging.rules.conflicts_kept_s) * 1_000_000;
+        let now = self.state.closed_timestamp.micros;
         let conflict = Conflict {
             dot,
             winner,
             loser: ours.clone(),
-            expires: Wall(
-                self.state
-                    .closed_timestamp
-                    .micros
-                    .saturating_add(kept_micros),
-            ),
+            expires: Wall(now.saturating_add(kept_micros)),
         };
         let name = RecordKey::new(key.key.clone(), Element::Conflict(ours.dot));
         self.replace(&name, Some(&Record::Conflict(conflict)), Wall(0), store)?;
-        self.append_change(
-            dot.origin,
-            &ChangeLogEntry {
-                after,
-                keys: vec![name],
-            },
-            dot.number,
-            store,
-        );
+        let keys = vec![name];
+        let entry = ChangeLogEntry { after, keys };
+        self.append_change(dot.origin, &entry, dot.number, store);
         Ok(())
     }
 }
@@ -464,21 +444,14 @@ impl State {
         let mut first_after = None;
         let mut log_entries = Vec::new();
         let mut bytes = 0;
-        entries(
-            store,
-            ColumnFamily::Logs,
-            &names::changes(partition, origin, after, last),
-            |name, entry: ChangeLogEntry| {
-                first_after.get_or_insert(entry.after);
-                bytes += entry.keys.iter().map(RecordKey::size).sum::<usize>();
-                log_entries.push((names::upto_of(name), entry.keys));
-                if bytes < bytes_max {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
-            },
-        )?;
+        let visit = |name: &[u8], entry: ChangeLogEntry| {
+            first_after.get_or_insert(entry.after);
+            bytes += entry.keys.iter().map(RecordKey::size).sum::<usize>();
+            log_entries.push((names::upto_of(name), entry.keys));
+            continue_if(bytes < bytes_max)
+        };
+        let span = names::changes(partition, origin, after, last);
+        entries(store, ColumnFamily::Logs, &span, visit)?;
         page.after = first_after.unwrap_or(after);
         let (mut keys, mut sent) = (BTreeSet::new(), BTreeSet::new());
         bytes = 0;

@@ -75,8 +75,8 @@ pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflic
 pub use live::LiveSize;
 pub use merge::{LeafRecords, PageQuery, leaf_records, read_to_send};
 pub use read::{
-    FieldValue, LiveValue, MembersPage, Value, counter, element, fields, members, read_record,
-    size, value,
+    FieldValue, LiveValue, MembersPage, MembersQuery, Value, counter, element, fields, members,
+    read_record, size, value,
 };
 pub(crate) use sweep::SWEEP_BUDGET;
 pub use sweep::SweepProgress;
@@ -349,12 +349,8 @@ impl StateMachine {
 
     /// Saves the state and the changed leaves of the digest. Each command saves its records itself.
     pub fn save(&mut self, store: &mut impl Store) {
-        save(
-            store,
-            ColumnFamily::Meta,
-            names::state(self.partition),
-            &self.state,
-        );
+        let name = names::state(self.partition);
+        save(store, ColumnFamily::Meta, name, &self.state);
         self.save_cache_state(store);
         if !self.changed_leaves.is_empty() {
             self.state.live.save(self.partition, store);
@@ -373,11 +369,7 @@ impl StateMachine {
     }
 
     fn load(&self, key: &RecordKey, store: &impl Read) -> Result<Option<Record>, StoreError> {
-        load(
-            store,
-            ColumnFamily::Records,
-            &key.stored(self.partition.records()),
-        )
+        read::load_record(self.partition.records(), key, store)
     }
 
     /// Replaces a record, and updates the digest, the size and the list of garbage. Returns whether it changed.
@@ -391,18 +383,24 @@ impl StateMachine {
         let name = key.stored(self.partition.records());
         let before = store.get(ColumnFamily::Records, &name)?;
         let after = record.map(|record| encode_value(ColumnFamily::Records, &name, record));
-        Ok(self.replace_stored(key, name, (before, after), (record, written), store))
+        let row = RowChange {
+            name,
+            before,
+            after,
+        };
+        Ok(self.replace_stored(key, row, record, written, store))
     }
 
     /// Like [`StateMachine::replace`], with the stored forms already at hand.
     fn replace_stored(
         &mut self,
         key: &RecordKey,
-        name: Vec<u8>,
-        (before, after): (Option<Bytes>, Option<Bytes>),
-        (record, written): (Option<&Record>, Wall),
+        row: RowChange,
+        record: Option<&Record>,
+        written: Wall,
         store: &mut impl Store,
     ) -> bool {
+        let (name, before, after) = (row.name, row.before, row.after);
         if before == after {
             return false;
         }
@@ -556,6 +554,13 @@ fn hash(name: &[u8], stored: &[u8]) -> u128 {
     hash.digest128()
 }
 
+/// The name of a record, and its stored value before and after a change.
+struct RowChange {
+    name: Vec<u8>,
+    before: Option<Bytes>,
+    after: Option<Bytes>,
+}
+
 /// An entry of a change log. Its storage key contains its last change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct ChangeLogEntry {
@@ -563,6 +568,15 @@ struct ChangeLogEntry {
     after: u64,
     /// The changed records.
     keys: Vec<RecordKey>,
+}
+
+/// Visits the decoded records in a span of the store.
+fn scan_records(
+    store: &(impl Read + ?Sized),
+    span: &Span,
+    visit: impl FnMut(&[u8], Record) -> ControlFlow<()>,
+) -> Result<(), StoreError> {
+    entries(store, ColumnFamily::Records, span, visit)
 }
 
 /// Visits all decoded values in a span of the store.

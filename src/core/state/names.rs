@@ -26,6 +26,14 @@ fn tagged(tag: u8, partition: PartitionId) -> Vec<u8> {
     out
 }
 
+/// An entry of one of the [`timed_indexes`].
+fn timed(tag: u8, partition: PartitionId, at: Wall, rest: &[u8]) -> Vec<u8> {
+    let mut out = tagged(tag, partition);
+    out.extend(at.0.to_be_bytes());
+    out.extend(rest);
+    out
+}
+
 /// The [`State`](super::State).
 pub(super) fn state(partition: PartitionId) -> Vec<u8> {
     tagged(STATE, partition)
@@ -76,10 +84,7 @@ pub(super) fn leaf_of(name: &[u8]) -> u16 {
 
 /// An index entry: the record with this name may contain garbage from this time on.
 pub(super) fn garbage(partition: PartitionId, at: Wall, record: &[u8]) -> Vec<u8> {
-    let mut out = tagged(GARBAGE, partition);
-    out.extend(at.0.to_be_bytes());
-    out.extend(record);
-    out
+    timed(GARBAGE, partition, at, record)
 }
 
 /// All [`garbage`] entries up to a time.
@@ -126,10 +131,7 @@ pub(super) fn record_of_cleared(name: &[u8]) -> Option<&[u8]> {
 
 /// An index entry: this key expires at this time.
 pub(super) fn deadline(partition: PartitionId, at: Wall, key: &[u8]) -> Vec<u8> {
-    let mut out = tagged(DEADLINE, partition);
-    out.extend(at.0.to_be_bytes());
-    out.extend(key);
-    out
+    timed(DEADLINE, partition, at, key)
 }
 
 /// The index entries of keys that expire from one time up to another.
@@ -154,10 +156,7 @@ pub(super) fn idempotency(partition: PartitionId, id: u128) -> Vec<u8> {
 
 /// An index entry: an [`idempotency`] result expires at this time.
 pub(super) fn idempotency_expires(partition: PartitionId, at: Wall, id: u128) -> Vec<u8> {
-    let mut out = tagged(IDEMPOTENCY_EXPIRES, partition);
-    out.extend(at.0.to_be_bytes());
-    out.extend(id.to_be_bytes());
-    out
+    timed(IDEMPOTENCY_EXPIRES, partition, at, &id.to_be_bytes())
 }
 
 /// All [`idempotency_expires`] entries up to a time.

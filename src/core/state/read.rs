@@ -9,12 +9,12 @@ use crate::clear::Clear;
 use crate::element::{collection_tags, stored_key};
 use crate::record::{Record, Sum, Version, counter_value};
 use crate::request::Etag;
-use crate::store::{ColumnFamily, Span, StoreError, decode_value, load};
+use crate::store::{ColumnFamily, Span, StoreError, continue_if, decode_value, load};
 use crate::{
     Collection, Element, KeyspaceId, Read, RecordKey, RegionId, Timestamp, VersionVector, Wall,
 };
 
-use super::entries;
+use super::{entries, scan_records};
 
 /// One value, as a client sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,6 +49,17 @@ pub enum FieldValue {
     Value(LiveValue),
     /// A counter field.
     Counter(i128),
+}
+
+/// Asks for a page of the members of a set, or of the fields of a map.
+#[derive(Clone, Debug)]
+pub struct MembersQuery {
+    /// Begin after this element.
+    pub after: Option<Element>,
+    /// The most items to return, at least 1.
+    pub limit: usize,
+    /// Stop after this many bytes of names and values.
+    pub bytes_max: usize,
 }
 
 /// Some members of a set, or fields of a map.
@@ -91,9 +102,7 @@ pub(super) fn visible_value(record: &Record, etag: Etag, now: Wall) -> Value {
                 .iter()
                 .filter(|version| version.is_live(now))
                 .collect();
-            live.sort_unstable_by_key(|version| {
-                std::cmp::Reverse((version.timestamp, version.dot))
-            });
+            live.sort_unstable_by_key(|version| std::cmp::Reverse(version.rank()));
             value.live.extend(live.into_iter().map(entry));
             value.context = Some(siblings.context());
         }
@@ -124,11 +133,7 @@ pub fn counter(
     element: Element,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<i128>, StoreError> {
-    let record = load(
-        store,
-        ColumnFamily::Records,
-        &RecordKey::new(key.clone(), element).stored(keyspace),
-    )?;
+    let record = load_record(keyspace, &RecordKey::new(key.clone(), element), store)?;
     Ok(match record {
         Some(Record::Counter(sums)) => visible_counter(&sums),
         Some(_) | None => None,
@@ -164,8 +169,7 @@ fn live(record: &Record, clear: Option<&Clear>, now: Wall) -> Option<LiveValue> 
         .iter()
         .filter(|version| clear.is_none_or(|clear| !clear.all.covers(version.dot)));
     let live = versions.filter(|version| version.is_live(now));
-    live.max_by_key(|version| (version.timestamp, version.dot))
-        .map(entry)
+    live.max_by_key(|version| version.rank()).map(entry)
 }
 
 /// The visible value of a member or field; `None` if it does not exist.
@@ -186,7 +190,8 @@ fn visit(
     keyspace: KeyspaceId,
     key: &Bytes,
     collection: Collection,
-    (after, now): (Option<&Element>, Wall),
+    after: Option<&Element>,
+    now: Wall,
     store: &(impl Read + ?Sized),
     mut visit: impl FnMut(&Element, FieldValue) -> ControlFlow<()>,
 ) -> Result<Option<Element>, StoreError> {
@@ -201,24 +206,19 @@ fn visit(
         if stopped.is_some() || span.is_empty() {
             continue;
         }
-        entries(
-            store,
-            ColumnFamily::Records,
-            &span,
-            |name, record: Record| {
-                let Some(RecordKey { element, .. }) = RecordKey::of_stored(name) else {
-                    return ControlFlow::Continue(());
-                };
-                let Some(value) = visible_element(&record, clear.as_ref(), now) else {
-                    return ControlFlow::Continue(());
-                };
-                let flow = visit(&element, value);
-                if flow.is_break() {
-                    stopped = Some(element);
-                }
-                flow
-            },
-        )?;
+        scan_records(store, &span, |name, record| {
+            let Some(RecordKey { element, .. }) = RecordKey::of_stored(name) else {
+                return ControlFlow::Continue(());
+            };
+            let Some(value) = visible_element(&record, clear.as_ref(), now) else {
+                return ControlFlow::Continue(());
+            };
+            let flow = visit(&element, value);
+            if flow.is_break() {
+                stopped = Some(element);
+            }
+            flow
+        })?;
     }
     Ok(stopped)
 }
@@ -227,30 +227,21 @@ fn visit(
 pub fn members(
     keyspace: KeyspaceId,
     key: &Bytes,
-    (after, limit, now): (Option<&Element>, usize, Wall),
-    bytes_max: usize,
+    query: &MembersQuery,
+    now: Wall,
     store: &(impl Read + ?Sized),
 ) -> Result<MembersPage<Bytes>, StoreError> {
     let mut items = Vec::new();
     let mut bytes = 0;
-    let next = visit(
-        keyspace,
-        key,
-        Collection::Set,
-        (after, now),
-        store,
-        |element, _| {
-            if let Element::Member(name) = element {
-                bytes += name.len();
-                items.push(name.clone());
-            }
-            if items.len() < limit && bytes < bytes_max {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        },
-    )?;
+    let add = |element: &Element, _| {
+        if let Element::Member(name) = element {
+            bytes += name.len();
+            items.push(name.clone());
+        }
+        continue_if(items.len() < query.limit && bytes < query.bytes_max)
+    };
+    let after = query.after.as_ref();
+    let next = visit(keyspace, key, Collection::Set, after, now, store, add)?;
     Ok(MembersPage { items, next })
 }
 
@@ -258,33 +249,24 @@ pub fn members(
 pub fn fields(
     keyspace: KeyspaceId,
     key: &Bytes,
-    (after, limit, now): (Option<&Element>, usize, Wall),
-    bytes_max: usize,
+    query: &MembersQuery,
+    now: Wall,
     store: &(impl Read + ?Sized),
 ) -> Result<MembersPage<(Bytes, FieldValue)>, StoreError> {
     let mut items = Vec::new();
     let mut bytes = 0;
-    let next = visit(
-        keyspace,
-        key,
-        Collection::Map,
-        (after, now),
-        store,
-        |element, value| {
-            if let FieldValue::Value(entry) = &value {
-                bytes += entry.value.len();
-            }
-            if let Element::Field(name) | Element::FieldCounter(name) = element {
-                bytes += name.len();
-                items.push((name.clone(), value));
-            }
-            if items.len() < limit && bytes < bytes_max {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        },
-    )?;
+    let add = |element: &Element, value| {
+        if let FieldValue::Value(entry) = &value {
+            bytes += entry.value.len();
+        }
+        if let Element::Field(name) | Element::FieldCounter(name) = element {
+            bytes += name.len();
+            items.push((name.clone(), value));
+        }
+        continue_if(items.len() < query.limit && bytes < query.bytes_max)
+    };
+    let after = query.after.as_ref();
+    let next = visit(keyspace, key, Collection::Map, after, now, store, add)?;
     Ok(MembersPage { items, next })
 }
 
@@ -297,7 +279,7 @@ pub fn size(
     store: &(impl Read + ?Sized),
 ) -> Result<u64, StoreError> {
     let mut count = 0;
-    visit(keyspace, key, collection, (None, now), store, |_, _| {
+    visit(keyspace, key, collection, None, now, store, |_, _| {
         count += 1;
         ControlFlow::Continue(())
     })?;
@@ -318,11 +300,7 @@ pub fn element(
         Collection::Map
     };
     let clear = clear_of(keyspace, key, collection, store)?;
-    let record = load(
-        store,
-        ColumnFamily::Records,
-        &RecordKey::new(key.clone(), element).stored(keyspace),
-    )?;
+    let record = load_record(keyspace, &RecordKey::new(key.clone(), element), store)?;
     Ok(record.and_then(|record: Record| live(&record, clear.as_ref(), now)))
 }
 
@@ -334,8 +312,7 @@ pub fn read_record(
     key: &RecordKey,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<Record>, StoreError> {
-    let record = load(store, ColumnFamily::Records, &key.stored(keyspace))?;
-    without_cleared(keyspace, key, record, store)
+    without_cleared(keyspace, key, load_record(keyspace, key, store)?, store)
 }
 
 /// Removes the versions that a clear of the record's collection covers.
@@ -350,12 +327,17 @@ pub(super) fn without_cleared(
         (Element::Field(_) | Element::Score(_) | Element::Item(_), Some(_)) => Collection::Map,
         _ => return Ok(record),
     };
-    let clear = RecordKey::new(key.key.clone(), Element::Clear(collection));
-    let clear = load(store, ColumnFamily::Records, &clear.stored(keyspace))?;
-    Ok(match clear {
-        Some(Record::Clear(clear)) => {
-            record.and_then(|record| record.without_cleared(&key.element, &clear))
-        }
-        Some(_) | None => record,
+    Ok(match clear_of(keyspace, &key.key, collection, store)? {
+        Some(clear) => record.and_then(|record| record.without_cleared(&key.element, &clear)),
+        None => record,
     })
+}
+
+/// Reads a record as it is stored.
+pub(super) fn load_record(
+    keyspace: KeyspaceId,
+    key: &RecordKey,
+    store: &(impl Read + ?Sized),
+) -> Result<Option<Record>, StoreError> {
+    load(store, ColumnFamily::Records, &key.stored(keyspace))
 }

@@ -11,7 +11,7 @@ use crate::record::Record;
 use crate::store::{ColumnFamily, Span, Store, StoreError, decode_value, save};
 use crate::{Element, Feature, RecordKey, Wall};
 
-use super::{StateMachine, entries, names};
+use super::{StateMachine, entries, names, scan_records};
 
 /// What one sweep spends on each kind of garbage, so that client writes need not wait long. See [`sweep_cost`].
 pub(crate) const SWEEP_BUDGET: usize = 512;
@@ -221,7 +221,7 @@ impl StateMachine {
                 upto = Some(name.to_vec());
                 ControlFlow::Break(())
             };
-            entries(store, ColumnFamily::Records, &span, visit)?;
+            scan_records(store, &span, visit)?;
         }
         let now = Wall(self.state.closed_timestamp.micros);
         for (key, left) in &covered {

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::digest::DIGEST_LEAVES;
-use crate::store::{ColumnFamily, Span, StoreError};
+use crate::store::{ColumnFamily, Span, StoreError, continue_if};
 use crate::{PartitionId, Read, Token};
 
 use super::merge::{leaves_span, partition_span};
@@ -37,7 +37,8 @@ impl Next {
 /// Visits the records of a partition, of `partitions` in its keyspace, from a name on. The visitor also gets the number of records that
 /// were read so far.
 pub(super) fn walk(
-    (partition, partitions): (PartitionId, u16),
+    partition: PartitionId,
+    partitions: u16,
     from: &[u8],
     store: &(impl Read + ?Sized),
     mut visit: impl FnMut(&[u8], &Bytes, usize) -> Result<Next, StoreError>,
@@ -65,11 +66,7 @@ pub(super) fn walk(
                     Err(error) => end = Some(Err(error)),
                 }
             }
-            if steps < STEPS_MAX && end.is_none() {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
+            continue_if(steps < STEPS_MAX && end.is_none())
         })?;
         match (end, span.to) {
             (Some(end), _) => return end,

@@ -14,7 +14,7 @@ use crate::{
 };
 
 use super::read::{etag_of, read_record};
-use super::{ChangeLogEntry, Rules, StateMachine, names};
+use super::{ChangeLogEntry, RowChange, Rules, StateMachine, names};
 
 /// A write that is being applied.
 pub(super) struct Change<'a> {
@@ -35,7 +35,7 @@ pub(super) struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    fn new(key: &'a Bytes, (timestamp, dot): (Timestamp, Dot), rules: &'a Rules) -> Self {
+    fn new(key: &'a Bytes, timestamp: Timestamp, dot: Dot, rules: &'a Rules) -> Self {
         Self {
             key,
             timestamp,
@@ -149,15 +149,9 @@ impl StateMachine {
         let mut changed = Vec::with_capacity(writes.len());
         let mut results = Vec::with_capacity(writes.len());
         for write in writes {
-            let (result, keys) = self.apply_write(
-                write,
-                (rules, clock),
-                Dot {
-                    origin,
-                    number: upto + 1,
-                },
-                store,
-            )?;
+            let number = upto + 1;
+            let dot = Dot { origin, number };
+            let (result, keys) = self.apply_write(write, rules, clock, dot, store)?;
             if !keys.is_empty() {
                 upto += 1;
                 changed.extend(keys);
@@ -189,7 +183,7 @@ impl StateMachine {
         let (timestamp, number) = (self.state.closed_timestamp.next(), after + 1);
         // The rules concern only the values of HTTP keyspaces.
         let rules = Rules::default();
-        let mut change = Change::new(key, (timestamp, Dot { origin, number }), &rules);
+        let mut change = Change::new(key, timestamp, Dot { origin, number }, &rules);
         act(self, &mut change, store)?;
         let mut keys = change.changed_keys;
         if !keys.is_empty() {
@@ -208,7 +202,8 @@ impl StateMachine {
     fn apply_write(
         &mut self,
         write: &Write,
-        (rules, clock): (&Rules, Timestamp),
+        rules: &Rules,
+        clock: Timestamp,
         dot: Dot,
         store: &mut impl Store,
     ) -> Result<(Result<Written, Denied>, Vec<RecordKey>), StoreError> {
@@ -236,7 +231,7 @@ impl StateMachine {
         let mut change = Change {
             expired_until: Wall(now.micros),
             expires: write.expires,
-            ..Change::new(&write.key, (timestamp, dot), rules)
+            ..Change::new(&write.key, timestamp, dot, rules)
         };
         let counter = match self.apply_op(write, &mut change, store)? {
             Ok(counter) => counter,
@@ -276,41 +271,34 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> OpResult<Option<i128>> {
-        let no_counter = |outcome: Result<(), Denied>| outcome.map(|()| None);
-        Ok(match &write.op {
+        let mut result = Ok(());
+        match &write.op {
             WriteOp::Put { value, context } => {
-                no_counter(self.write_value(write, Some(value), context.as_ref(), change, store)?)
+                result = self.write_value(write, Some(value), context.as_ref(), change, store)?;
             }
             WriteOp::Delete { context } => {
-                no_counter(self.write_value(write, None, context.as_ref(), change, store)?)
+                result = self.write_value(write, None, context.as_ref(), change, store)?;
             }
-            WriteOp::Add(delta) => self.add(Element::Counter, *delta, change, store)?.map(Some),
+            WriteOp::Add(delta) => {
+                return Ok(self.add(Element::Counter, *delta, change, store)?.map(Some));
+            }
             WriteOp::ResetCounter => {
                 self.reset(Element::Counter, change, store)?;
-                Ok(Some(0))
+                return Ok(Ok(Some(0)));
             }
             WriteOp::ChangeSet { add, remove } => {
                 for member in remove.iter().filter(|member| !add.contains(member)) {
                     self.write_element(Element::Member(member.clone()), None, change, store)?;
                 }
                 for member in add {
-                    self.write_element(
-                        Element::Member(member.clone()),
-                        Some(Bytes::new()),
-                        change,
-                        store,
-                    )?;
+                    let member = Element::Member(member.clone());
+                    self.write_element(member, Some(Bytes::new()), change, store)?;
                 }
-                Ok(None)
             }
             WriteOp::ChangeMap { put, add, remove } => {
                 for (field, delta) in add {
-                    if let Err(denied) = self.check_range(
-                        &Element::FieldCounter(field.clone()),
-                        *delta,
-                        change,
-                        store,
-                    )? {
+                    let counter = Element::FieldCounter(field.clone());
+                    if let Err(denied) = self.check_range(&counter, *delta, change, store)? {
                         return Ok(Err(denied));
                     }
                 }
@@ -319,12 +307,8 @@ impl StateMachine {
                     self.reset(Element::FieldCounter(field.clone()), change, store)?;
                 }
                 for (field, value) in put {
-                    self.write_element(
-                        Element::Field(field.clone()),
-                        Some(value.clone()),
-                        change,
-                        store,
-                    )?;
+                    let field = Element::Field(field.clone());
+                    self.write_element(field, Some(value.clone()), change, store)?;
                 }
                 for (field, delta) in add {
                     if let Err(denied) =
@@ -333,42 +317,29 @@ impl StateMachine {
                         return Ok(Err(denied));
                     }
                 }
-                Ok(None)
             }
-            WriteOp::Clear(collection) => {
-                self.clear(*collection, change, store)?;
-                Ok(None)
-            }
-            WriteOp::Change(wanted) => {
-                self.change_key(wanted, change, store)?;
-                Ok(None)
-            }
-            WriteOp::Update(update) => {
-                self.update_key(update, change, store)?;
-                Ok(None)
-            }
+            WriteOp::Clear(collection) => self.clear(*collection, change, store)?,
+            WriteOp::Change(wanted) => self.change_key(wanted, change, store)?,
+            WriteOp::Update(update) => self.update_key(update, change, store)?,
             WriteOp::LifeUpdate(update, life, trimmed) => {
                 for range in trimmed {
                     self.trim_items(range, change, store)?;
                 }
                 self.update_life(update, *life, change, store)?;
-                Ok(None)
             }
-            WriteOp::Flush(database) => {
-                self.note_flush(*database, change.timestamp);
-                Ok(None)
-            }
-        })
+            WriteOp::Flush(database) => self.note_flush(*database, change.timestamp),
+        }
+        Ok(result.map(|()| None))
     }
 
     pub(super) fn put(
         &mut self,
         key: RecordKey,
-        record: Option<&Record>,
+        record: &Record,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        if self.replace(&key, record, change.now(), store)? {
+        if self.replace(&key, Some(record), change.now(), store)? {
             change.changed_keys.push(key);
         }
         Ok(())
@@ -413,11 +384,7 @@ impl StateMachine {
             }
             (None, false) => Record::Latest(change.version(Timestamp::ZERO, value.cloned())),
             (siblings, _) => {
-                let siblings = match siblings {
-                    Some(Record::Siblings(siblings)) => siblings,
-                    Some(_) | None => Siblings::default(),
-                };
-                match self.write_siblings(siblings, write, value, context, change) {
+                match self.write_siblings(Siblings::of(siblings), write, value, context, change) {
                     Ok(siblings) => Record::Siblings(siblings),
                     Err(denied) => return Ok(Err(denied)),
                 }
@@ -428,8 +395,12 @@ impl StateMachine {
         if !matches!(&record, Record::Siblings(siblings) if is_empty_record(siblings)) {
             let after = encode_value(ColumnFamily::Records, &name, &record);
             change.etag = Some(etag_of(&after));
-            let before_and_after = (stored, Some(after));
-            if self.replace_stored(&key, name, before_and_after, (Some(&record), now), store) {
+            let row = RowChange {
+                name,
+                before: stored,
+                after: Some(after),
+            };
+            if self.replace_stored(&key, row, Some(&record), now, store) {
                 change.changed_keys.push(key);
             }
         }
@@ -491,12 +462,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let key = change.element(element);
-        let before = read_record(self.partition.records(), &key, store)?;
-        let mut siblings = if let Some(Record::Siblings(siblings)) = before {
-            siblings
-        } else {
-            Siblings::default()
-        };
+        let mut siblings = Siblings::of(read_record(self.partition.records(), &key, store)?);
         let is_there = !siblings.versions.is_empty();
         let is_own = |version: &Version| version.dot.origin == change.dot.origin;
         let supersedes = is_there
@@ -516,7 +482,7 @@ impl StateMachine {
             None if !is_there => return Ok(()),
             None => {}
         }
-        self.put(key, Some(&Record::Siblings(siblings)), change, store)
+        self.put(key, &Record::Siblings(siblings), change, store)
     }
 
     fn sums(&self, key: &RecordKey, store: &impl Read) -> Result<Vec<Sum>, StoreError> {
@@ -572,14 +538,15 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> OpResult<i128> {
-        self.add_with(element, (delta, None), change, store)
+        self.add_with(element, delta, None, change, store)
     }
 
     /// Adds an integer to a counter, and perhaps a fraction or a sketch.
     pub(super) fn add_with(
         &mut self,
         element: Element,
-        (delta, addition): (i64, Option<Addition>),
+        delta: i64,
+        addition: Option<Addition>,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> OpResult<i128> {
@@ -615,7 +582,7 @@ impl StateMachine {
             }
         }
         let value = counter_value(&sums);
-        self.put(key, Some(&Record::Counter(sums)), change, store)?;
+        self.put(key, &Record::Counter(sums), change, store)?;
         Ok(Ok(value))
     }
 
@@ -633,6 +600,6 @@ impl StateMachine {
         for sum in &mut sums {
             sum.reset_by(change.dot);
         }
-        self.put(key, Some(&Record::Counter(sums)), change, store)
+        self.put(key, &Record::Counter(sums), change, store)
     }
 }

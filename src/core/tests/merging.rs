@@ -134,9 +134,13 @@ fn a_clear_covers_what_came_early() {
     cluster.run(1);
     for id in [US, EU] {
         let store = &cluster.region(id).store;
-        let all = (None, 10, Wall(0));
+        let all = crate::state::MembersQuery {
+            after: None,
+            limit: 10,
+            bytes_max: 1000,
+        };
         let members =
-            crate::state::members(PARTITION.keyspace, &Bytes::from("k"), all, 1000, store);
+            crate::state::members(PARTITION.keyspace, &Bytes::from("k"), &all, Wall(0), store);
         assert_eq!(members.unwrap().items, ["other"]);
     }
 }

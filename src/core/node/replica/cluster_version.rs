@@ -10,8 +10,8 @@ use super::Replica;
 impl Replica {
     /// Proposes the current cluster version, if this replica leads and the partition may rise to it.
     pub(super) fn raise_version(&mut self, context: &Context) {
-        let leading = self.raft.as_ref().filter(|raft| raft.is_leader());
-        let (Some(raft), Some(cluster_version)) = (leading, self.due_version(context)) else {
+        let (Some(raft), Some(cluster_version)) = (self.leading_raft(), self.due_version(context))
+        else {
             return;
         };
         // A proposal is lost only with the leadership.

@@ -18,23 +18,22 @@ use sterna_consensus::{
     Config, Error, LogIndex, LogWrite, Persist, Raft, ReplicaId, Saved, Term, WriteId,
 };
 
-use super::tuning::GroupTuning;
 use crate::evaluation::RoundOutcome;
 use crate::node::applier::{Applied, StoreOp, encode};
 use crate::node::context::{Context, Neighbour};
 use crate::node::event::{Output, Report};
 use crate::node::fence::{Fence, Fenced, SeenFences};
 use crate::node::layout::{node_of, replica_id};
-use crate::node::pending::Pending;
+use crate::node::pending::{Pending, SEND_AGAIN};
 use crate::node::query::Query;
 use crate::node::services::Turn;
+use crate::node::tuning::GroupTuning;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, Written};
 use crate::state::{Command, Rules, State};
 use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use evaluation::Evaluations;
-use evaluation::blocked_clients;
 use eviction::Evictions;
 use group::leadership::Handover;
 #[cfg(test)]
@@ -131,7 +130,7 @@ impl Replica {
             replicator: None,
             change_times: ChangeTimes::default(),
             region_leaders: BTreeMap::new(),
-            readiness: Readiness::new(turn.context.config.layout.is_joining(partition)),
+            readiness: Readiness::new(turn.layout().is_joining(partition)),
             fences: SeenFences::default(),
             writes: Writes::default(),
             reads: Reads::default(),
@@ -190,8 +189,7 @@ impl Replica {
     }
 
     fn report_diverged(&self, error: &Error, turn: &mut Turn<'_>) {
-        let report = Report::Diverged(self.partition, error.to_string());
-        turn.report(report);
+        turn.report(Report::Diverged(self.partition, error.to_string()));
     }
 
     /// Bootstraps the Raft group once every node of the region has answered that it never had the partition. If one has it,
@@ -200,7 +198,7 @@ impl Replica {
     /// For a strong partition, every node of the cluster must answer: the keyspace may have been in other regions before.
     pub(super) fn bootstrap(&mut self, turn: &mut Turn<'_>) -> bool {
         let has_begun = |raft: &Raft| raft.term() > 0 || raft.last().index > 0;
-        let layout = &turn.context.config.layout;
+        let layout = turn.layout();
         if !self.is_uninitialized
             || self.leaving == Leaving::Deleting
             || self.raft.as_ref().is_some_and(has_begun)
@@ -302,6 +300,11 @@ impl Replica {
     pub(super) fn admit(&mut self, fence: Fence) -> Result<(), Fenced> {
         let raft = self.raft.as_ref().filter(|raft| raft.is_leader());
         raft.map_or(Ok(()), |raft| self.fences.admit(fence, raft.term()))
+    }
+
+    /// The Raft replica, if it leads.
+    fn leading_raft(&self) -> Option<&Raft> {
+        self.raft.as_ref().filter(|raft| raft.is_leader())
     }
 
     pub(super) fn is_leader(&self) -> bool {
@@ -435,22 +438,15 @@ impl Replica {
         }
         let may_be_reachable = |region| replicator.may_be_reachable(turn.present.time, region);
         if pending.is_write()
-            && turn.context.config.layout.consistency(&pending.request) == Consistency::AllRegions
+            && turn.layout().consistency(&pending.request) == Consistency::AllRegions
             && !replicator.regions().copied().all(may_be_reachable)
         {
             pending.fail(Unavailable::Region, &mut turn.services.outputs);
             return None;
         }
         let applied = &self.applied.state.coverage.applied;
-        let (waits, to_route) = (&mut self.region_waits, &mut turn.services.to_route);
-        let pending = waits.admit(
-            turn.present,
-            pending,
-            replicator,
-            applied,
-            turn.context,
-            to_route,
-        )?;
+        let waits = &mut self.region_waits;
+        let pending = waits.admit(pending, replicator, applied, turn)?;
         self.execute(pending, turn)
     }
 
@@ -459,7 +455,7 @@ impl Replica {
         let Some(raft) = self.raft.as_mut().filter(|raft| raft.is_leader()) else {
             return Some(pending);
         };
-        if pending.is_write() && turn.context.config.layout.is_closing(self.partition) {
+        if pending.is_write() && turn.layout().is_closing(self.partition) {
             // Check only now, because the request may have waited. Once the partition is settled, nothing more may be written.
             let refusal = Outcome::Refused(Refusal::KeyspaceElsewhere);
             pending.reply(refusal, &mut turn.services.outputs);
@@ -467,7 +463,7 @@ impl Replica {
         }
         if let Operation::StopWaiting(_, since) = pending.request.operation {
             self.evaluations.on_left(since, turn);
-            pending.reply(blocked_clients::SEND_AGAIN, &mut turn.services.outputs);
+            pending.reply(SEND_AGAIN, &mut turn.services.outputs);
             return None;
         }
         if pending.request.operation.is_task() {
@@ -475,7 +471,7 @@ impl Replica {
             return None;
         }
         if pending.is_write() {
-            let layout = &turn.context.config.layout;
+            let layout = turn.layout();
             // The clocks of the client's region may be behind.
             if layout.is_strong(self.partition.keyspace) {
                 let window = u64::try_from(layout.limits.operation_window.as_micros()).unwrap_or(0);
@@ -618,7 +614,7 @@ impl Replica {
 
     /// Whether this leader has proposed writes that the next [group commit](crate::node::group_commit) waits for.
     pub(super) fn is_in_group_commit(&self, context: &Context) -> bool {
-        let Some(raft) = self.raft.as_ref().filter(|raft| raft.is_leader()) else {
+        let Some(raft) = self.leading_raft() else {
             return false;
         };
         let done = if context.config.layout.is_strong(self.partition.keyspace) {
@@ -661,7 +657,7 @@ impl Replica {
         let (Some(rules), Some(raft)) = (rules, &mut self.raft) else {
             return false;
         };
-        let tuning = GroupTuning::of(&turn.context.config.layout, self.partition);
+        let tuning = GroupTuning::of(turn.layout(), self.partition);
         let now = turn.present.time;
         let is_fenced = |pending: &Pending| {
             pending.is_abandoned(now) || !self.fences.allows(pending.fence, raft.term())
@@ -700,9 +696,9 @@ impl Replica {
         }
         self.enforce_capacity(turn);
         if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
-            let others = (replicator, &mut self.evictions, &self.fences);
+            let (local, evictions) = (&self.applied.local(), &mut self.evictions);
             self.evaluations
-                .begin(raft, &self.applied.local(), others, turn);
+                .begin(raft, local, replicator, evictions, &self.fences, turn);
         }
     }
 
@@ -715,7 +711,7 @@ impl Replica {
         let rules = self.rules(turn.context);
         if let (Some(raft), Some(rules)) = (&mut self.raft, rules) {
             self.evaluations
-                .on_evaluated(number, found, (raft, rules), turn);
+                .on_evaluated(number, found, raft, rules, turn);
         }
     }
 
@@ -775,8 +771,7 @@ impl Replica {
             for (pending, result) in writes.done {
                 let outcome = result.map_or_else(Outcome::Denied, Outcome::Written);
                 if let Ok(written) = result
-                    && turn.context.config.layout.consistency(&pending.request)
-                        == Consistency::AllRegions
+                    && turn.layout().consistency(&pending.request) == Consistency::AllRegions
                 {
                     // The later stages show how long it waits for the other regions.
                     if let Some(times) = pending.times(writes.times, turn.present.time) {
@@ -817,12 +812,7 @@ impl Replica {
     fn compact_log(&mut self, turn: &mut Turn<'_>) {
         let Some(raft) = &self.raft else { return };
         let applied = self.applied.state.last_applied.index;
-        let end = self.log_compaction.end(
-            turn.present.time,
-            (self.partition, raft),
-            applied,
-            turn.context,
-        );
+        let end = self.log_compaction.end(self.partition, raft, applied, turn);
         if let Some(end) = end.filter(|_| !self.disk.is_compacting()) {
             self.disk
                 .sync_store(AfterSync::CompactLog(end), turn.services);

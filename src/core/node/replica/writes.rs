@@ -77,7 +77,7 @@ impl Writes {
         turn: &mut Turn<'_>,
     ) -> bool {
         let mut has_proposed = false;
-        let max_offset = turn.context.config.layout.limits.max_offset;
+        let max_offset = turn.layout().limits.max_offset;
         while !self.queue.is_empty() {
             let mut bytes = 0;
             let fits = |pending: &&Pending| {

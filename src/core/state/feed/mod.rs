@@ -14,21 +14,20 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
-use crate::store::{ColumnFamily, StoreError};
+use crate::element::KEYSPACE_BYTES;
+use crate::store::{ColumnFamily, StoreError, continue_if};
 use crate::{
     Collection, Dot, Element, KeyspaceKind, PartitionId, Read, RecordKey, VersionVector, Wall,
 };
 
 use super::merge::partition_span;
 use super::read::LiveValue;
-use super::{ChangeLogEntry, Gaps, State, entries, names};
+use super::{ChangeLogEntry, Gaps, KeyTime, State, entries, names};
 
 use objects::Object;
 
 pub(super) use objects::register_and_counter;
 
-/// The length of the keyspace, with which stored keys begin.
-const KEYSPACE_BYTES: usize = 4;
 /// The most bytes of changes in a page.
 const PAGE_BYTES_MAX: usize = 12 << 20;
 /// The limit of a page including its scan, which must fit into a message. The scan may add a large sibling from each region.
@@ -200,8 +199,7 @@ pub fn feed(
         partition,
         prefix: query.prefix,
         expiry,
-        now,
-        closed: Wall(state.closed_timestamp.micros),
+        time: KeyTime::at(now, &state),
         gaps: Gaps::of(partition, &state),
         store,
         items: Vec::new(),
@@ -214,18 +212,14 @@ pub fn feed(
     };
     // The scan gets at least half of the page, so that it ends however much changes.
     let share = if scan.is_some() { 2 } else { 1 };
-    let limits = (query.limit.div_ceil(share), query.bytes_max.div_ceil(share));
-    let Some(has_all) = page.add_changes(&state, &mut since, limits)? else {
+    let (limit, bytes_max) = (query.limit.div_ceil(share), query.bytes_max.div_ceil(share));
+    let Some(has_all) = page.add_changes(&state, &mut since, limit, bytes_max)? else {
         return Ok(FeedAnswer::Lost);
     };
-    let limits = (
-        page.items.len() + limits.0,
-        page.bytes + limits.1,
-        query.visits_max,
-    );
+    let (limit, bytes_max) = (page.items.len() + limit, page.bytes + bytes_max);
     let scan = match scan {
         Some(from) if page.bytes <= PAGE_BYTES_MAX => {
-            let next = page.scan(partitions, &from, limits)?;
+            let next = page.scan(partitions, &from, limit, bytes_max, query.visits_max)?;
             if page.bytes > MESSAGE_BYTES_MAX {
                 return Ok(FeedAnswer::Lost);
             }
@@ -250,9 +244,7 @@ struct Page<'a, S> {
     partition: PartitionId,
     prefix: Bytes,
     expiry: FeedExpiry,
-    now: Wall,
-    /// The closed timestamp of the partition.
-    closed: Wall,
+    time: KeyTime,
     gaps: Gaps,
     store: &'a S,
     items: Vec<(RecordKey, VisibleValue)>,
@@ -287,7 +279,8 @@ impl<S: Read> Page<'_, S> {
         &mut self,
         state: &State,
         since: &mut VersionVector,
-        (limit, bytes_max): (usize, usize),
+        limit: usize,
+        bytes_max: usize,
     ) -> Result<Option<bool>, StoreError> {
         let mut known = BTreeSet::new();
         for Dot { origin, number } in state.coverage.applied.iter() {
@@ -300,20 +293,12 @@ impl<S: Read> Page<'_, S> {
             }
             let span = names::changes(self.partition, origin, after, number);
             let (mut changes, mut count) = (Vec::new(), 0);
-            entries(
-                self.store,
-                ColumnFamily::Logs,
-                &span,
-                |name, entry: ChangeLogEntry| {
-                    count += entry.keys.len();
-                    changes.push((names::upto_of(name), entry.keys));
-                    if count < limit {
-                        ControlFlow::Continue(())
-                    } else {
-                        ControlFlow::Break(())
-                    }
-                },
-            )?;
+            let visit = |name: &[u8], entry: ChangeLogEntry| {
+                count += entry.keys.len();
+                changes.push((names::upto_of(name), entry.keys));
+                continue_if(count < limit)
+            };
+            entries(self.store, ColumnFamily::Logs, &span, visit)?;
             for (upto, keys) in changes {
                 let (items, bytes) = (self.items.len(), self.bytes);
                 if items - self.repeated.0 >= limit || bytes - self.repeated.1 >= bytes_max {
@@ -355,7 +340,9 @@ impl<S: Read> Page<'_, S> {
         &mut self,
         partitions: u16,
         from: &Bytes,
-        (limit, bytes_max, visits_max): (usize, usize, usize),
+        limit: usize,
+        bytes_max: usize,
+        visits_max: usize,
     ) -> Result<Option<Bytes>, StoreError> {
         let mut first = self.partition.records().0.to_be_bytes().to_vec();
         first.extend_from_slice(from);
@@ -369,11 +356,7 @@ impl<S: Read> Page<'_, S> {
                 return ControlFlow::Break(());
             }
             failed = self.add_record(name, stored);
-            if failed.is_ok() {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
+            continue_if(failed.is_ok())
         })?;
         failed.map(|()| next)
     }

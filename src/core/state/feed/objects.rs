@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::element::KeyType;
 use crate::state::key_view::{ElementValue, KeyTime, KeyView, wall};
-use crate::store::StoreError;
+use crate::store::{StoreError, continue_if};
 use crate::{Element, Read, RecordKey, Wall};
 
 use super::{FeedExpiry, PAGE_BYTES_MAX, Page, VisibleValue};
@@ -33,11 +33,7 @@ impl Object {
                 bytes += value.len();
             }
             is_large = count >= LARGE_ELEMENTS || bytes >= LARGE_BYTES;
-            if is_large {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
+            continue_if(!is_large)
         })?;
         Ok(Self {
             view,
@@ -57,13 +53,7 @@ impl<S: Read> Page<'_, S> {
         if let Some(object) = self.objects.get(key) {
             return Ok(object.clone());
         }
-        let (now, closed) = (self.now, self.closed);
-        let view = KeyView::open(
-            self.partition.records(),
-            key,
-            KeyTime { now, closed },
-            self.store,
-        )?;
+        let view = KeyView::open(self.partition.records(), key, self.time, self.store)?;
         let view = view.without_early(&self.gaps, self.store)?;
         let mut object = Object::load(view, self.store)?;
         if object.key_type.is_none() && object.view.has_passed() && self.expiry == FeedExpiry::Key {
@@ -83,10 +73,8 @@ impl<S: Read> Page<'_, S> {
         let key_type = KeyType::of(&changed.element);
         let key = RecordKey::new(changed.key, register_of(changed.element));
         if object.key_type.is_none() {
-            self.add(
-                if key_type.is_some() { key } else { whole },
-                VisibleValue::Nothing,
-            );
+            let deleted = if key_type.is_some() { key } else { whole };
+            self.add(deleted, VisibleValue::Nothing);
             return Ok(());
         }
         let is_other = key.element != Element::Expiry && key_type != object.key_type;
@@ -100,10 +88,8 @@ impl<S: Read> Page<'_, S> {
         }
         if object.view.has_passed() {
             // The key was written again after its deadline.
-            self.add(
-                RecordKey::new(key.key.clone(), Element::Expiry),
-                VisibleValue::Nothing,
-            );
+            let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
+            self.add(expiry, VisibleValue::Nothing);
         }
         self.add_object_element(key, object)
     }
@@ -126,12 +112,7 @@ impl<S: Read> Page<'_, S> {
         if object.expires().is_none() {
             self.add(changed, VisibleValue::Nothing);
         } else if !has_elements {
-            let visible = VisibleValue::Object {
-                written: None,
-                added: None,
-                expires: object.expires(),
-            };
-            self.add(changed, visible);
+            self.add(changed, VisibleValue::object(None, None, object.expires()));
         }
         let (items, bytes) = (self.items.len(), self.bytes);
         if has_elements {
@@ -154,11 +135,7 @@ impl<S: Read> Page<'_, S> {
             let element = RecordKey::new(key.clone(), register_of(element));
             bytes += element.size();
             elements.push(element);
-            if bytes > PAGE_BYTES_MAX {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
+            continue_if(bytes <= PAGE_BYTES_MAX)
         })?;
         if bytes > PAGE_BYTES_MAX {
             // The reader must start again.

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use crate::record::Record;
 use crate::request::Etag;
 use crate::state::read::{
-    FieldValue, clear_of, fields, members, visible_counter, visible_element, visible_value,
+    FieldValue, MembersQuery, clear_of, fields, load_record, members, visible_counter,
+    visible_element, visible_value,
 };
 use crate::store::{ColumnFamily, StoreError, decode_value, load};
 use crate::{Collection, Element, Read, RecordKey};
@@ -19,11 +20,7 @@ impl<S: Read> Page<'_, S> {
             self.add(changed.clone(), VisibleValue::Nothing);
             return self.add_collection(&changed.key, collection);
         }
-        let record = load(
-            self.store,
-            ColumnFamily::Records,
-            &changed.stored(self.partition.records()),
-        )?;
+        let record = load_record(self.partition.records(), &changed, self.store)?;
         let visible = self.visible_value(&changed, record)?;
         self.add(changed, visible);
         Ok(())
@@ -47,35 +44,34 @@ impl<S: Read> Page<'_, S> {
     /// Adds all members or fields of a collection.
     fn add_collection(&mut self, key: &Bytes, collection: Collection) -> Result<(), StoreError> {
         let keyspace = self.partition.records();
-        let query = (None, usize::MAX, self.now);
+        let query = MembersQuery {
+            after: None,
+            limit: usize::MAX,
+            bytes_max: PAGE_BYTES_MAX,
+        };
         let named = |element| RecordKey::new(key.clone(), element);
         match collection {
             Collection::Set => {
-                let found = members(keyspace, key, query, PAGE_BYTES_MAX, self.store)?;
+                let found = members(keyspace, key, &query, self.time.now, self.store)?;
                 for member in found.items {
                     let member = named(Element::Member(member));
-                    let record = load(self.store, ColumnFamily::Records, &member.stored(keyspace))?;
+                    let record = load_record(keyspace, &member, self.store)?;
                     let visible = self.visible_value(&member, record)?;
                     self.add(member, visible);
                 }
             }
             Collection::Map => {
-                let found = fields(keyspace, key, query, PAGE_BYTES_MAX, self.store)?;
+                let found = fields(keyspace, key, &query, self.time.now, self.store)?;
                 for (name, value) in found.items {
-                    match value {
-                        FieldValue::Value(value) => {
-                            self.add(
-                                named(Element::Field(name)),
-                                VisibleValue::Values(vec![value]),
-                            );
+                    let (element, visible) = match value {
+                        FieldValue::Value(it) => {
+                            (Element::Field(name), VisibleValue::Values(vec![it]))
                         }
                         FieldValue::Counter(sum) => {
-                            self.add(
-                                named(Element::FieldCounter(name)),
-                                VisibleValue::Counter(sum),
-                            );
+                            (Element::FieldCounter(name), VisibleValue::Counter(sum))
                         }
-                    }
+                    };
+                    self.add(named(element), visible);
                 }
             }
         }
@@ -93,19 +89,15 @@ impl<S: Read> Page<'_, S> {
         };
         let collection = match key.element {
             Element::Value => {
-                let live = visible_value(&record, Etag(0), self.now).live;
+                let live = visible_value(&record, Etag(0), self.time.now).live;
                 let visible = Some(live).filter(|live| !live.is_empty());
                 return Ok(visible.map_or(VisibleValue::Nothing, VisibleValue::Values));
             }
             Element::Counter | Element::FieldCounter(_) => {
-                let sum = match &record {
-                    Record::Counter(sums) => visible_counter(sums),
-                    Record::Latest(_)
-                    | Record::Siblings(_)
-                    | Record::Clear(_)
-                    | Record::Conflict(_)
-                    | Record::Expired(_) => None,
+                let Record::Counter(sums) = &record else {
+                    return Ok(VisibleValue::Nothing);
                 };
+                let sum = visible_counter(sums);
                 return Ok(sum.map_or(VisibleValue::Nothing, VisibleValue::Counter));
             }
             Element::Member(_) => Collection::Set,
@@ -126,7 +118,7 @@ impl<S: Read> Page<'_, S> {
             self.clear = Some(((key.key.clone(), collection), clear));
         }
         let clear = self.clear.as_ref().and_then(|(_, clear)| clear.as_ref());
-        Ok(match visible_element(&record, clear, self.now) {
+        Ok(match visible_element(&record, clear, self.time.now) {
             Some(FieldValue::Value(value)) => VisibleValue::Values(vec![value]),
             Some(FieldValue::Counter(_)) | None => VisibleValue::Nothing,
         })

@@ -101,10 +101,8 @@ impl Head {
 
     /// The name and the value of the head's row. An empty head has no value.
     pub(super) fn encode(&self) -> (Vec<u8>, Option<Bytes>) {
-        let (name, body) = (
-            head_name(&self.key),
-            (self.presence, &self.spilled, &self.inline),
-        );
+        let name = head_name(&self.key);
+        let body = (self.presence, &self.spilled, &self.inline);
         let row = (!self.is_empty())
             .then(|| encode_version(VERSION, ColumnFamily::Records, &name, &body));
         (name, row)

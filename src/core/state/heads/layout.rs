@@ -254,11 +254,7 @@ fn scan_key(
     rows: &dyn Read,
     visit: Visit<'_>,
 ) -> Result<(), StoreError> {
-    let Scan {
-        span,
-        order,
-        may_skip_tombstones,
-    } = scan;
+    let Scan { span, order, .. } = scan;
     let (mut value, mut spans) = (None, Vec::new());
     for (section, spilled) in &head.spilled {
         let rows_in = match section.tag() {
@@ -267,7 +263,7 @@ fn scan_key(
                 None
             }
             None => None,
-            Some(_) if may_skip_tombstones => spilled.live_span(&head.key),
+            Some(_) if scan.may_skip_tombstones => spilled.live_span(&head.key),
             Some(tag) => Some(Span::prefix(&head.name_of(&[tag]))),
         };
         spans.extend(rows_in.map(|it| it.within(span)));
@@ -278,16 +274,12 @@ fn scan_key(
         |element: &[u8]| !span.is_empty() && from <= element && to.is_none_or(|to| element < to);
     let inline = head.inline.iter().filter(|(element, _)| is_wanted(element));
     let inline = inline.map(|(element, record)| (head.name_of(element), Some(record.clone())));
-    overlay(
-        order,
-        order.arrange(value.into_iter().chain(inline)),
-        visit,
-        |visit| {
-            scan_each(&disjoint(spans), order, visit, |span, visit| {
-                rows.scan(Records, span, order, visit)
-            })
-        },
-    )
+    let inline = order.arrange(value.into_iter().chain(inline));
+    overlay(order, inline, visit, |visit| {
+        scan_each(&disjoint(spans), order, visit, |span, visit| {
+            rows.scan(Records, span, order, visit)
+        })
+    })
 }
 
 /// Merges bounded spans into ascending ones that do not touch.

@@ -58,10 +58,8 @@ impl<'a> Records<'a> {
 
     /// The head of a client's key, unless the key may have plain rows.
     fn head(&self, key: &[u8]) -> Result<Option<Rc<Head>>, StoreError> {
-        let (key, converted) = (
-            stored_key(self.partition.records(), key),
-            &self.layout.converted,
-        );
+        let key = stored_key(self.partition.records(), key);
+        let converted = &self.layout.converted;
         let is_converted = *converted == Converted::All || converted.contains(&end_of(&key));
         is_converted
             .then(|| self.layout.head(&key, self.rows))

@@ -9,7 +9,7 @@ use super::section::Section;
 use super::{Converted, HEAD_BYTES_MAX, RecordWriter, Records, Recount};
 use crate::element::{split_stored, stored_key};
 use crate::state::KeyType;
-use crate::store::{decode_value, encode_value};
+use crate::store::{continue_if, decode_value, encode_value};
 use crate::{
     ColumnFamily, Dot, Element, KeyspaceId, Memory, Order, PartitionId, Read, Record, RecordKey,
     Siblings, Span, Store, StoreError, Timestamp, Version, Visit,
@@ -69,11 +69,7 @@ fn found(limit: usize, scan: impl FnOnce(Visit<'_>) -> Result<(), StoreError>) -
     let mut found = Vec::new();
     scan(&mut |name, record| {
         found.push((name.to_vec(), record.clone()));
-        if found.len() < limit {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        continue_if(found.len() < limit)
     })
     .unwrap();
     found

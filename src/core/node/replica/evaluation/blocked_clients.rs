@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::evaluation::{Task, TaskOutcome, Wanted};
 use crate::node::event::Output;
-use crate::node::pending::Pending;
+use crate::node::pending::{Pending, SEND_AGAIN};
 use crate::request::{Operation, Outcome};
 use crate::{Duration, Time, Wall};
 
@@ -21,9 +21,6 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 const RESEND_MAX: Duration = Duration::from_millis(100);
 /// If a command batch that was woken is not back after this long, its node may have failed. More than a round trip between regions.
 const WAKE_UP_MAX: Duration = Duration::from_millis(500);
-
-/// The answer to a command batch that was woken, has waited for long enough, or has done part of its work.
-pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
 
 /// A place in a queue: when the client began to wait, and a number that breaks ties.
 type Place = (Option<Wall>, u64);
@@ -55,7 +52,7 @@ struct WakeUp {
 
 /// The blocked clients of a partition.
 #[derive(Debug, Default)]
-pub(crate) struct BlockedClients {
+pub(super) struct BlockedClients {
     waiting: BTreeMap<Place, BlockedBatch>,
     last_place: u64,
     queues: BTreeMap<Bytes, BTreeMap<Wanted, WaitQueue>>,
@@ -67,7 +64,7 @@ pub(crate) struct BlockedClients {
 }
 
 /// When the client of a command batch began to wait. Nodes of earlier releases do not send this.
-pub(crate) fn since(batch: &Pending) -> Option<Wall> {
+pub(super) fn since(batch: &Pending) -> Option<Wall> {
     let Operation::Task(_, task) = &batch.request.operation else {
         return None;
     };
@@ -79,7 +76,7 @@ pub(crate) fn since(batch: &Pending) -> Option<Wall> {
 
 impl BlockedClients {
     /// Blocks a command batch on these keys.
-    pub(crate) fn wait(&mut self, batch: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
+    pub(super) fn wait(&mut self, batch: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
         self.last_place += 1;
         let place = (since(&batch), self.last_place);
         for key in &keys {
@@ -93,19 +90,17 @@ impl BlockedClients {
         let until = now
             .after(WAIT_MAX.min(batch.request.wait))
             .min(batch.deadline);
-        self.waiting.insert(
-            place,
-            BlockedBatch {
-                batch,
-                keys,
-                wanted,
-                until,
-            },
-        );
+        let blocked = BlockedBatch {
+            batch,
+            keys,
+            wanted,
+            until,
+        };
+        self.waiting.insert(place, blocked);
     }
 
     /// Wakes one command batch for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be left.
-    pub(crate) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
+    pub(super) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
         let Some(queues) = self.queues.get(key) else {
             return;
         };
@@ -121,7 +116,7 @@ impl BlockedClients {
     }
 
     /// Ends the wake-up of the client that blocked at `since`, after its batch was evaluated again. An unused wake-up passes on.
-    pub(crate) fn on_evaluated(
+    pub(super) fn on_evaluated(
         &mut self,
         since: Wall,
         is_used: impl Fn(&Bytes) -> bool,
@@ -137,13 +132,13 @@ impl BlockedClients {
     }
 
     /// Forgets the client that blocked at `since`, and passes its wake-up on.
-    pub(crate) fn on_left(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
+    pub(super) fn on_left(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
         self.resending.remove(&since);
         self.on_evaluated(since, |_| false, now, outputs);
     }
 
     /// Returns the batches that have waited long enough to their nodes, and passes on the wake-ups of those that were not resent.
-    pub(crate) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
+    pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
         let lost = Vec::from_iter(self.woken.extract_if(.., |_, woken| woken.until <= now));
         for (_, woken) in lost {
             self.end_wake_up(&woken, 1, now, outputs);
@@ -158,7 +153,7 @@ impl BlockedClients {
     }
 
     /// Makes all clients retry at the next tick, because the state that blocked them may never be committed.
-    pub(crate) fn wake_all(&mut self) {
+    pub(super) fn wake_all(&mut self) {
         self.waiting
             .values_mut()
             .for_each(|waiting| waiting.until = Time(0));
@@ -229,7 +224,7 @@ impl BlockedClients {
     }
 
     /// Holds a resent command batch until its turn. Returns any other batch.
-    pub(crate) fn admit(&mut self, batch: Pending) -> Option<Pending> {
+    pub(super) fn admit(&mut self, batch: Pending) -> Option<Pending> {
         let own = since(&batch);
         if own.and_then(|own| self.resending.remove(&own)).is_none() {
             return Some(batch);
@@ -240,7 +235,7 @@ impl BlockedClients {
     }
 
     /// Takes the command batches whose turn it is.
-    pub(crate) fn take_due(&mut self, now: Time) -> impl Iterator<Item = Pending> {
+    pub(super) fn take_due(&mut self, now: Time) -> impl Iterator<Item = Pending> {
         while let Some(first) = self.resending.first_entry()
             && *first.get() <= now
         {
@@ -252,7 +247,7 @@ impl BlockedClients {
     }
 
     /// Takes all command batches. The next leader refuses their old fences, so their nodes must send them again.
-    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
         let Self {
             waiting, resent, ..
         } = std::mem::take(self);

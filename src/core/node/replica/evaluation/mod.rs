@@ -4,7 +4,7 @@
 //! read directly, and need no condition. The next round need not wait until these effects are applied, because the evaluator
 //! remembers them. If they are lost, so are those of all later rounds. See [`crate::evaluation`].
 
-pub(crate) mod blocked_clients;
+mod blocked_clients;
 mod parked;
 
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
 use crate::node::event::{DiskSpace, Output, Present};
 use crate::node::fence::SeenFences;
-use crate::node::pending::{Pending, ReplyTo};
+use crate::node::pending::{Pending, ReplyTo, SEND_AGAIN};
 use crate::node::pubsub::Publication;
 use crate::node::services::Turn;
 use crate::node::stages::EntryTimes;
@@ -32,7 +32,7 @@ use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
 use crate::{Duration, Element, PartitionId, RecordKey, Time, Wall};
 
 use super::eviction::Evictions;
-use blocked_clients::{BlockedClients, SEND_AGAIN, since};
+use blocked_clients::{BlockedClients, since};
 use parked::{Parked, Reason};
 
 /// The most command batches in a round.
@@ -288,7 +288,9 @@ impl Evaluations {
         &mut self,
         raft: &mut Raft,
         local: &Local<'_>,
-        (replicator, evictions, fences): (&Replicator, &mut Evictions, &SeenFences),
+        replicator: &Replicator,
+        evictions: &mut Evictions,
+        fences: &SeenFences,
         turn: &mut Turn<'_>,
     ) {
         let applied = local.state;
@@ -307,7 +309,7 @@ impl Evaluations {
             || has_slice
             || evictions.has_victims()
             || self.has_many_changes();
-        let layout = &turn.context.config.layout;
+        let layout = turn.layout();
         let tuning = GroupTuning::of(layout, self.partition);
         let is_busy = self.is_evaluating() || self.running.len() >= tuning.running_max;
         let is_cache_valid = self.changed.is_some() && self.term == raft.term();
@@ -335,7 +337,7 @@ impl Evaluations {
             .to_route
             .extend(tasks.extract_if(.., is_fenced));
         self.merges = 0;
-        let max_offset = turn.context.config.layout.limits.max_offset;
+        let max_offset = turn.layout().limits.max_offset;
         let time = KeyTime::new(turn.timestamp(), applied, max_offset);
         if is_sweep_due {
             self.swept_at = now;
@@ -397,7 +399,8 @@ impl Evaluations {
         &mut self,
         number: u64,
         outcome: RoundOutcome,
-        (raft, rules): (&mut Raft, Rules),
+        raft: &mut Raft,
+        rules: Rules,
         turn: &mut Turn<'_>,
     ) {
         let running = self.running.back_mut();
@@ -519,10 +522,9 @@ impl Evaluations {
                 ReadState::Waiting if !first.tasks.is_empty() => return,
                 ReadState::Lost => return self.take_back_running(),
                 ReadState::Waiting | ReadState::ReadAt(_) => {
-                    let first = self.running.pop_front();
-                    first
-                        .into_iter()
-                        .for_each(|first| self.answer(first, state, turn));
+                    if let Some(first) = self.running.pop_front() {
+                        self.answer(first, state, turn);
+                    }
                 }
             }
         }
@@ -584,7 +586,7 @@ impl Evaluations {
 
     fn answer(&mut self, running: OpenRound, state: &State, turn: &mut Turn<'_>) {
         if turn.services.tracking.is_wanted(self.partition.keyspace) {
-            turn.invalidate((self.partition, self.term), &running.changed());
+            turn.invalidate(self.partition, self.term, &running.changed());
         }
         let Some(evaluation) = running.evaluation else {
             return;

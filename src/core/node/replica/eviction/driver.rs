@@ -13,7 +13,7 @@ use super::{Action, EvictionInput, Evictions};
 impl Replica {
     /// Advances the eviction. Call it before each evaluation.
     pub(crate) fn enforce_capacity(&mut self, turn: &mut Turn<'_>) {
-        let (layout, state) = (&turn.context.config.layout, &self.applied.state);
+        let (layout, state) = (turn.layout(), &self.applied.state);
         // A region that is about to lose the keyspace must write nothing more, and a new one has no clients yet.
         let may_write = Feature::Partitions.is_in(state.cluster_version)
             && !layout.is_closing(self.partition)

@@ -202,7 +202,7 @@ impl Evictions {
             self.uses.fit(input.live.records);
         }
         let action = match std::mem::take(&mut self.phase) {
-            Phase::Idle { lowest, since } => self.begin_pass((lowest, since), may_evict, input),
+            Phase::Idle { lowest, since } => self.begin_pass(lowest, since, may_evict, input),
             Phase::Reading(sample) => self.read(sample, input),
             Phase::Asking(poll) => {
                 self.wait(poll, input);
@@ -212,7 +212,7 @@ impl Evictions {
                 self.phase = Phase::Deleting(victims, before);
                 None
             }
-            Phase::Deleting(_, before) => self.begin_pass((before, input.now), may_evict, input),
+            Phase::Deleting(_, before) => self.begin_pass(before, input.now, may_evict, input),
         };
         self.is_exhausted = (!may_evict || self.backoff_until.is_some()) && !input.is_clearing;
         action
@@ -221,7 +221,8 @@ impl Evictions {
     /// Begins the next pass if it is due.
     fn begin_pass(
         &mut self,
-        (lowest, since): (u64, Time),
+        lowest: u64,
+        since: Time,
         may_evict: bool,
         input: &EvictionInput<'_>,
     ) -> Option<Action> {

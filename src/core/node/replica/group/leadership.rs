@@ -6,10 +6,9 @@ use sterna_consensus::{Raft, ReplicaId};
 
 use crate::node::context::Context;
 use crate::node::layout::{node_of, replica_id};
+use crate::node::replica::Replica;
 use crate::node::services::Turn;
 use crate::{Duration, NodeId, RegionId, Time};
-
-use crate::node::replica::Replica;
 
 /// A node must be up for this long before it is given leaderships. And the leader of a strong partition leads for this long before it
 /// hands over, so that clients do not wait for an election and a transfer in a row.

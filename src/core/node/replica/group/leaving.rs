@@ -26,7 +26,7 @@ pub(crate) enum Leaving {
 
 impl Leaving {
     /// Follows the layout. Returns whether the replica has to ask the others if it was removed from its group.
-    pub(crate) fn follow(&mut self, now: Time, layout: &Layout, partition: PartitionId) -> bool {
+    pub(super) fn follow(&mut self, now: Time, layout: &Layout, partition: PartitionId) -> bool {
         let is_unwanted = || layout.members(partition).is_empty();
         let (next, asks) = match *self {
             Self::Deleting => (Self::Deleting, false),
@@ -42,14 +42,14 @@ impl Leaving {
         asks
     }
 
-    pub(crate) fn on_removed(&mut self, now: Time) {
+    pub(super) fn on_removed(&mut self, now: Time) {
         if matches!(self, Self::Member(_)) {
             *self = Self::Removed(now);
         }
     }
 
     /// Whether the data can be deleted.
-    pub(crate) fn is_over(&self, now: Time) -> bool {
+    pub(super) fn is_over(&self, now: Time) -> bool {
         matches!(self, Self::Removed(at) | Self::Dropped(at) if now.since(*at) >= DELETE_AFTER)
     }
 }

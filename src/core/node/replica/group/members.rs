@@ -27,7 +27,7 @@ const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 
 impl Replica {
     /// Whether a follower has answered this leader, and has almost the whole log on disk.
-    pub(crate) fn has_caught_up(&self, id: ReplicaId, context: &Context) -> bool {
+    pub(super) fn has_caught_up(&self, id: ReplicaId, context: &Context) -> bool {
         let Some(raft) = &self.raft else { return false };
         let is_far = !context.config.layout.is_near(node_of(id));
         raft.followers().any(|(follower, progress)| {
@@ -41,10 +41,10 @@ impl Replica {
     /// until all of them have caught up.
     pub(crate) fn update_membership(&mut self, turn: &mut Turn<'_>) {
         turn.services.end_move(self.partition);
-        let Some(raft) = self.raft.as_ref().filter(|raft| raft.is_leader()) else {
+        let Some(raft) = self.leading_raft() else {
             return;
         };
-        let layout = &turn.context.config.layout;
+        let layout = turn.layout();
         let wanted = layout.members(self.partition);
         // The keyspace is no longer in this region: the data is deleted later, and nobody gets it.
         if wanted.is_empty() {
@@ -56,10 +56,8 @@ impl Replica {
         }
         let mut target = BTreeSet::new();
         for &node in wanted {
-            if node == layout.me {
-                target.insert(replica_id(node, turn.context.config.disk));
-            } else if let Some(neighbour) = turn.context.neighbours.get(&node) {
-                target.insert(replica_id(node, neighbour.disk));
+            if let Some(id) = turn.context.replica_on(node) {
+                target.insert(id);
             } else if let Some(known) =
                 (members.voters.iter()).find(|replica| node_of(**replica) == node)
             {
@@ -96,8 +94,7 @@ impl Replica {
             return;
         } else {
             for id in joining.difference(&learners) {
-                let report = Report::Replaced(self.partition, node_of(*id));
-                turn.report(report);
+                turn.report(Report::Replaced(self.partition, node_of(*id)));
             }
             // Those that have caught up stay learners until all have.
             raft.change_membership(voters, joining)
@@ -108,7 +105,7 @@ impl Replica {
 
     /// Whether this replica leads, and the members are not the nodes that the layout names.
     pub(in crate::node) fn is_moving(&self, context: &Context) -> bool {
-        let Some(raft) = self.raft.as_ref().filter(|raft| raft.is_leader()) else {
+        let Some(raft) = self.leading_raft() else {
             return false;
         };
         let layout = &context.config.layout;
@@ -129,21 +126,14 @@ impl Replica {
 
     /// The surviving voters, if the group has lost its quorum for good because too many disks were replaced. Otherwise empty.
     fn remaining_voters(&self, now: Time, context: &Context) -> Vec<ReplicaId> {
-        let me = context.config.layout.me;
-        let disk_of = |node: NodeId| {
-            let disk = context.neighbours.get(&node).map(|one| one.disk);
-            disk.or((node == me).then_some(context.config.disk))
-        };
         let Some(raft) = &self.raft else {
             return Vec::new();
         };
         let voters = &raft.membership().voters;
-        let is_alive = |id: &&ReplicaId| {
-            let node = node_of(**id);
-            disk_of(node).is_some_and(|disk| replica_id(node, disk) == **id)
-        };
+        let current = |id: &ReplicaId| context.replica_on(node_of(*id));
+        let is_alive = |id: &&ReplicaId| current(id) == Some(**id);
         let alive: Vec<ReplicaId> = voters.iter().filter(is_alive).copied().collect();
-        let are_all_up = voters.iter().all(|id| disk_of(node_of(*id)).is_some());
+        let are_all_up = voters.iter().all(|id| current(id).is_some());
         let has_lost_quorum = raft.leader().is_none()
             && now.since(self.leaderless_since) >= QUORUM_LOST_AFTER
             && are_all_up
@@ -171,17 +161,8 @@ impl Replica {
             return survivors.first().copied();
         }
         // This replica's members may be outdated, and a node that it takes for lost may have a newer log on another disk.
-        let on_its_disk = |node: &NodeId| {
-            let disk = context.neighbours.get(node).map(|it| it.disk);
-            Some(replica_id(
-                *node,
-                disk.or((*node == layout.me).then_some(context.config.disk))?,
-            ))
-        };
-        let others = layout
-            .members(self.partition)
-            .iter()
-            .filter_map(on_its_disk);
+        let members = layout.members(self.partition).iter();
+        let others = members.filter_map(|node| context.replica_on(*node));
         let rank = |id: ReplicaId| {
             let end = match node_of(id) {
                 node if node == layout.me => self.log_end_without_leader(now)?,
@@ -286,7 +267,7 @@ impl Replica {
 
     /// Follows the layout: a replica that should not be here asks the others whether it was removed from the group.
     pub(crate) fn leave(&mut self, turn: &mut Turn<'_>) {
-        let layout = &turn.context.config.layout;
+        let layout = turn.layout();
         if self
             .leaving
             .follow(turn.present.time, layout, self.partition)

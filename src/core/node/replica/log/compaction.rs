@@ -4,6 +4,7 @@ use sterna_consensus::{LogIndex, Progress, ProgressState, Raft};
 
 use crate::node::context::Context;
 use crate::node::event::DiskSpace;
+use crate::node::services::Turn;
 use crate::{Duration, NodeId, PartitionId, Time};
 
 /// `NodeConfig::log_bytes_max` when the disk is nearly full.
@@ -24,11 +25,12 @@ impl LogCompaction {
     /// Returns the last entry to delete: the older half if the log is too long, and everything that is applied if nobody needs it.
     pub(crate) fn end(
         &mut self,
-        now: Time,
-        (partition, raft): (PartitionId, &Raft),
+        partition: PartitionId,
+        raft: &Raft,
         applied: LogIndex,
-        context: &Context,
+        turn: &Turn<'_>,
     ) -> Option<LogIndex> {
+        let (now, context) = (turn.present.time, turn.context);
         if self.applied != applied {
             (self.applied, self.applied_at) = (applied, now);
         }

@@ -32,7 +32,7 @@ pub(crate) struct ChangeTimes {
 
 impl ChangeTimes {
     /// Records the remote changes that are now merged, and starts timing new local changes for each of `regions`.
-    pub(crate) fn on_state<'a>(
+    pub(super) fn on_state<'a>(
         &mut self,
         now: Time,
         state: &State,
@@ -70,7 +70,7 @@ impl ChangeTimes {
     }
 
     /// A page is sent. Changes count only the first time, and only in the region that has made them.
-    pub(crate) fn on_sent(
+    pub(super) fn on_sent(
         &mut self,
         now: Time,
         to: RegionId,
@@ -96,10 +96,11 @@ impl ChangeTimes {
     }
 
     /// A page has arrived over a link with this delay. Changes count only the first time.
-    pub(crate) fn on_arrived(
+    pub(super) fn on_arrived(
         &mut self,
         now: Time,
-        (page, delay): (&ReplicationBatch, Duration),
+        page: &ReplicationBatch,
+        delay: Duration,
         state: &State,
         stages: &mut Stages,
     ) {

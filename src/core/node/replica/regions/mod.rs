@@ -1,9 +1,9 @@
 //! The leader's exchange with the leaders of the same partition in other regions. [`Replicator`] decides, and this module executes its
 //! effects. The submodules measure the delays, and hold the requests that must wait for other regions.
 
-pub(crate) mod change_times;
-pub(crate) mod readiness;
-pub(crate) mod waits;
+pub(super) mod change_times;
+pub(super) mod readiness;
+pub(super) mod waits;
 
 use std::collections::BTreeMap;
 
@@ -152,7 +152,8 @@ impl Replica {
 
     pub(in crate::node) fn on_region_message(
         &mut self,
-        (region, from): (RegionId, NodeId),
+        region: RegionId,
+        from: NodeId,
         message: RegionMessage,
         turn: &mut Turn<'_>,
     ) {
@@ -160,7 +161,7 @@ impl Replica {
             return;
         };
         // A follower here may have forwarded the message.
-        let replicas = turn.context.config.layout.replicas(self.partition, region);
+        let replicas = turn.layout().replicas(self.partition, region);
         if replicas.contains(&from) && self.region_leaders.insert(region, from) != Some(from) {
             replicator.on_new_leader(region);
         }
@@ -183,7 +184,7 @@ impl Replica {
         if let (RegionMessage::Page(page), Some(delay)) = (&message, replicator.delay(region)) {
             let (state, stages) = (&self.applied.state, &mut turn.services.view.stages);
             self.change_times
-                .on_arrived(moment.time, (page, delay), state, stages);
+                .on_arrived(moment.time, page, delay, state, stages);
         }
         let mut effects = Vec::new();
         replicator.on_message(moment, region, message, &self.applied.state, &mut effects);
@@ -193,9 +194,7 @@ impl Replica {
     fn run_effects(&mut self, effects: Vec<Effect>, turn: &mut Turn<'_>) {
         for effect in effects {
             match effect {
-                Effect::Send(region, message) => {
-                    self.send_to_region(region, message, turn);
-                }
+                Effect::Send(region, message) => self.send_to_region(region, message, turn),
                 Effect::Propose(merge @ Command::Merge { .. }) => {
                     if !turn.services.merges.push(self.partition, merge)
                         && let Some(replicator) = &mut self.replicator
@@ -249,7 +248,7 @@ impl Replica {
             self.change_times
                 .on_sent(turn.present.time, region, page, stages);
         }
-        let layout = &turn.context.config.layout;
+        let layout = turn.layout();
         let replicas = layout.replicas(self.partition, region);
         let wrap = |message| Message::Region {
             partition: self.partition,
@@ -387,7 +386,7 @@ impl Replica {
     /// Forwards a read to the region that made the latest change in its session, if the client allows that. Otherwise
     /// the request fails.
     fn give_up_waiting(&self, mut pending: Pending, turn: &mut Turn<'_>) {
-        let own = turn.context.config.layout.region;
+        let own = turn.layout().region;
         let seen = pending.request.session.0.iter();
         let others = seen.filter(|(region, _)| ![own, RegionId::ALL].contains(region));
         let latest = others.max_by_key(|(_, seen)| seen.timestamp);

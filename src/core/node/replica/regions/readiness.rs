@@ -60,13 +60,13 @@ impl Readiness {
     }
 
     /// Updates the state on a follower. `leader_serves` says whether the leader has the data, if there is one.
-    pub(crate) fn follow(&mut self, leader_serves: Option<bool>) {
+    pub(super) fn follow(&mut self, leader_serves: Option<bool>) {
         self.completeness = Completeness::Complete;
         self.is_new &= leader_serves != Some(true);
     }
 
     /// Updates the state on the leader.
-    pub(crate) fn update(
+    pub(super) fn update(
         &mut self,
         now: Time,
         partition: PartitionId,

@@ -4,6 +4,7 @@
 use crate::node::context::Context;
 use crate::node::event::{Output, Present};
 use crate::node::pending::{Pending, ReplyTo};
+use crate::node::services::Turn;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Request, Session, WhenBehind};
 use crate::{Duration, PartitionId, RegionId, Time, Timestamp, VersionVector};
@@ -51,7 +52,7 @@ impl RegionWaits {
     }
 
     /// Whether a request waits for other regions, or another region asks which changes are here.
-    pub(crate) fn has_outgoing(&self) -> bool {
+    pub(super) fn has_outgoing(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
@@ -60,19 +61,16 @@ impl RegionWaits {
         incoming.any(|wait| wait.pending.is_write())
     }
 
-    /// Lets a request wait if it must see changes that are not here yet. Returns it if it need not wait. `to_route` gets questions to
-    /// other regions.
+    /// Lets a request wait if it must see changes that are not here yet. Returns it if it need not wait.
     pub(crate) fn admit(
         &mut self,
-        present: Present,
         pending: Pending,
         replicator: &Replicator,
         applied: &VersionVector,
-        context: &Context,
-        to_route: &mut Vec<Pending>,
+        turn: &mut Turn<'_>,
     ) -> Option<Pending> {
         let request = &pending.request;
-        let layout = &context.config.layout;
+        let (layout, now) = (turn.layout(), turn.present.time);
         let reads_all =
             !pending.is_write() && layout.consistency(request) == Consistency::AllRegions;
         let mut needed = VersionVector::default();
@@ -81,7 +79,7 @@ impl RegionWaits {
             let seen = request.session.0.get(&region);
             if let Some(seen) = seen.filter(|seen| seen.at != layout.region) {
                 // A question also makes the region send what it holds back.
-                let is_usable = !replicator.is_catching_up(present.time, region);
+                let is_usable = !replicator.is_catching_up(now, region);
                 match replicator.status(region).filter(|_| is_usable) {
                     // The region's version vector includes all its changes up to that timestamp.
                     Some(status) if status.closed_timestamp >= seen.timestamp => {
@@ -105,7 +103,7 @@ impl RegionWaits {
         }
         self.last_id += 1;
         let wait = request.wait.max(Duration::from_millis(1));
-        let until = pending.deadline.min(present.time.after(wait));
+        let until = pending.deadline.min(now.after(wait));
         for &(region, after) in &to_ask {
             let question = Request {
                 region: None,
@@ -122,8 +120,8 @@ impl RegionWaits {
                 when_behind: WhenBehind::Refuse,
             };
             let reply_to = ReplyTo::IncomingWait(self.partition, self.last_id);
-            let lifetime = present.time..pending.deadline;
-            to_route.push(Pending::new(reply_to, question, lifetime, region));
+            let question = Pending::new(reply_to, question, now..pending.deadline, region);
+            turn.services.to_route.push(question);
         }
         self.incoming.push(IncomingWait {
             id: self.last_id,
@@ -136,7 +134,7 @@ impl RegionWaits {
     }
 
     /// Another region has answered which changes it has.
-    pub(crate) fn on_version_vector(&mut self, id: u64, region: RegionId, has: &VersionVector) {
+    pub(super) fn on_version_vector(&mut self, id: u64, region: RegionId, has: &VersionVector) {
         if let Some(wait) = self.incoming.iter_mut().find(|wait| wait.id == id) {
             wait.needed.join(has);
             wait.unanswered.retain(|other| *other != region);
@@ -144,7 +142,7 @@ impl RegionWaits {
     }
 
     /// Takes back the requests whose changes have arrived.
-    pub(crate) fn take_arrived(&mut self, applied: &VersionVector) -> Vec<Pending> {
+    pub(super) fn take_arrived(&mut self, applied: &VersionVector) -> Vec<Pending> {
         let is_over =
             |wait: &mut IncomingWait| wait.unanswered.is_empty() && applied.includes(&wait.needed);
         let over = self.incoming.extract_if(.., is_over);
@@ -152,7 +150,7 @@ impl RegionWaits {
     }
 
     /// Takes back the requests that have waited for too long.
-    pub(crate) fn take_late(&mut self, now: Time) -> Vec<Pending> {
+    pub(super) fn take_late(&mut self, now: Time) -> Vec<Pending> {
         let late = self.incoming.extract_if(.., |wait| wait.until <= now);
         late.map(|wait| wait.pending).collect()
     }
@@ -181,7 +179,7 @@ impl RegionWaits {
 
     /// Answers the requests whose change has arrived in the other regions, and late ones. Without a replicator, this replica does not
     /// lead.
-    pub(crate) fn answer_replicated(
+    pub(super) fn answer_replicated(
         &mut self,
         now: Time,
         replicator: Option<&Replicator>,

@@ -44,7 +44,7 @@ pub(in crate::node) struct SnapshotChunk {
 }
 
 impl SnapshotFetch {
-    pub(crate) fn new(from: NodeId) -> Self {
+    pub(super) fn new(from: NodeId) -> Self {
         Self {
             from,
             part: 0,
@@ -54,7 +54,7 @@ impl SnapshotFetch {
     }
 
     /// Starts again, from the leader if there is one.
-    pub(crate) fn restart(&mut self, leader: Option<NodeId>) {
+    pub(super) fn restart(&mut self, leader: Option<NodeId>) {
         *self = Self::new(leader.unwrap_or(self.from));
     }
 
@@ -71,12 +71,12 @@ impl SnapshotFetch {
     }
 
     /// The node that sends the chunks.
-    pub(crate) fn sender(&self) -> NodeId {
+    pub(super) fn sender(&self) -> NodeId {
         self.from
     }
 
     /// Whether a chunk was requested, and has not arrived.
-    pub(crate) fn is_waiting(&self) -> bool {
+    pub(super) fn is_waiting(&self) -> bool {
         matches!(self.step, Step::Requested(_))
     }
 
@@ -87,13 +87,13 @@ impl SnapshotFetch {
     }
 
     /// Whether a chunk is late: its sender may have restarted, or be gone.
-    pub(crate) fn has_stopped(&self, now: Time, timeout: Duration) -> bool {
+    pub(super) fn has_stopped(&self, now: Time, timeout: Duration) -> bool {
         self.step == Step::Lost
             || matches!(self.step, Step::Requested(at) if now.since(at) > timeout)
     }
 
     /// Returns the chunk to request next, and the node that sends it, unless something else comes first.
-    pub(crate) fn request(&mut self, now: Time) -> Option<(NodeId, u32)> {
+    pub(super) fn request(&mut self, now: Time) -> Option<(NodeId, u32)> {
         let is_ready = self.step == Step::Ready;
         is_ready.then(|| {
             self.step = Step::Requested(now);
@@ -102,7 +102,7 @@ impl SnapshotFetch {
     }
 
     /// Whether a chunk is the one that was requested. Then it has to be written.
-    pub(crate) fn accept(&mut self, arrived: &SnapshotChunk) -> bool {
+    pub(super) fn accept(&mut self, arrived: &SnapshotChunk) -> bool {
         let is_same_snapshot = arrived.part == 0 || self.applied == arrived.applied;
         let is_next = self.is_waiting()
             && (self.from, self.part) == (arrived.from, arrived.part)

@@ -1,6 +1,6 @@
 //! Snapshots: a replica that needs entries which the leader's log no longer has gets the leader's whole state, in chunks.
 
-pub(crate) mod fetch;
+pub(super) mod fetch;
 
 use sterna_consensus::{LogIndex, LogStart};
 
@@ -31,8 +31,7 @@ impl Replica {
         let deletion = raft.forget_log();
         self.clear(Some(deletion), turn);
         self.snapshot_fetch = Some(SnapshotFetch::new(from));
-        let report = Report::FetchingSnapshot(self.partition, from);
-        turn.report(report);
+        turn.report(Report::FetchingSnapshot(self.partition, from));
     }
 
     /// A new leader may still have the whole log, and send it. Then no snapshot is needed.
@@ -49,8 +48,8 @@ impl Replica {
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
-        let tuning = GroupTuning::of(&turn.context.config.layout, self.partition);
-        let is_far = !turn.context.config.layout.is_near(fetch.sender());
+        let tuning = GroupTuning::of(turn.layout(), self.partition);
+        let is_far = !turn.layout().is_near(fetch.sender());
         if fetch.has_stopped(turn.present.time, tuning.chunk_timeout) {
             fetch.restart(leader);
             self.clear(None, turn);
@@ -71,7 +70,8 @@ impl Replica {
         to: NodeId,
         part: u32,
         items: Vec<SnapshotItem>,
-        (applied, is_last): (LogIndex, bool),
+        applied: LogIndex,
+        is_last: bool,
         turn: &mut Turn<'_>,
     ) {
         // A snapshot is useless if the log no longer reaches back to it.
@@ -98,14 +98,14 @@ impl Replica {
         if !fetch.accept(&part) {
             return;
         }
-        if !turn.context.config.layout.is_near(part.from) {
+        if !turn.layout().is_near(part.from) {
             turn.services.far_chunks = turn.services.far_chunks.saturating_sub(1);
         }
         let sizes = part
             .items
             .iter()
             .map(|(_, name, value)| name.len() + value.len());
-        let rate = turn.context.config.layout.limits.copy_bytes_per_second;
+        let rate = turn.layout().limits.copy_bytes_per_second;
         turn.services
             .count_copied(turn.present.time, sizes.sum(), rate);
         let install = StoreOp::Install(self.partition, part.items);

@@ -21,7 +21,7 @@ pub(crate) struct Expiries {
 }
 
 impl Expiries {
-    pub(crate) fn new(now: Wall) -> Self {
+    pub(super) fn new(now: Wall) -> Self {
         Self {
             until: now,
             after: None,
@@ -30,12 +30,12 @@ impl Expiries {
     }
 
     /// Keys with later deadlines must not be swept yet, or nobody would report them.
-    pub(crate) fn reported_until(&self) -> Wall {
+    pub(super) fn reported_until(&self) -> Wall {
         self.until
     }
 
     /// The query for the next keys that have expired by `now`, if it is due.
-    pub(crate) fn next_query(&mut self, now: Wall, first_deadline: Option<Wall>) -> Option<Query> {
+    pub(super) fn next_query(&mut self, now: Wall, first_deadline: Option<Wall>) -> Option<Query> {
         let passed = Duration::from_micros(now.0.saturating_sub(self.until.0));
         if self.query_end.is_some()
             || now <= self.until
@@ -56,7 +56,7 @@ impl Expiries {
     }
 
     /// The store has answered the query that ended at `end`. `None` if it has failed.
-    pub(crate) fn on_answer(&mut self, end: Wall, page: Option<&[Deadline]>) {
+    pub(super) fn on_answer(&mut self, end: Wall, page: Option<&[Deadline]>) {
         if self
             .query_end
             .take_if(|query_end| *query_end == end)

@@ -1,6 +1,6 @@
 //! Client tracking on the leader: heartbeats, and invalidations for merged and expired keys. See [`crate::node::tracking`].
 
-pub(crate) mod expiries;
+pub(super) mod expiries;
 
 use crate::Wall;
 use crate::node::changed_keys::Changed;
@@ -18,7 +18,7 @@ impl Replica {
             self.expiries = None;
             return self.evaluations.limit_sweep(None);
         };
-        let max_offset = turn.context.config.layout.limits.max_offset;
+        let max_offset = turn.layout().limits.max_offset;
         let now = KeyTime::new(turn.timestamp(), &self.applied.state, max_offset).now;
         // The deadlines that a round sets are not in the store yet.
         let now = self.evaluations.oldest_time().map_or(now, |it| it.min(now));
@@ -31,7 +31,7 @@ impl Replica {
         }
         self.evaluations
             .limit_sweep(Some(expiries.reported_until()));
-        turn.invalidate((self.partition, term), &Changed::Keys(Vec::new(), None));
+        turn.invalidate(self.partition, term, &Changed::Keys(Vec::new(), None));
     }
 
     /// Reports the keys that another region has changed.
@@ -46,7 +46,7 @@ impl Replica {
             Reply::Revealed => Changed::All,
             Reply::Written(_) | Reply::Ignored | Reply::Done => return,
         };
-        turn.invalidate((self.partition, term), &changed);
+        turn.invalidate(self.partition, term, &changed);
     }
 
     /// Reports the keys that have expired by `end`. `None` if the store has failed.
@@ -61,14 +61,13 @@ impl Replica {
         }
         if let Some((term, page)) = self.tracked_term(turn).zip(page) {
             let changed = Changed::of(page.iter().map(|deadline| &deadline.key), None);
-            turn.invalidate((self.partition, term), &changed);
+            turn.invalidate(self.partition, term, &changed);
         }
     }
 
     /// The term, if this replica leads and any node wants to know what changes.
     fn tracked_term(&self, turn: &Turn<'_>) -> Option<sterna_consensus::Term> {
         let is_wanted = turn.services.tracking.is_wanted(self.partition.keyspace);
-        let raft = self.raft.as_ref();
-        Some(raft.filter(|raft| is_wanted && raft.is_leader())?.term())
+        Some(self.leading_raft().filter(|_| is_wanted)?.term())
     }
 }
