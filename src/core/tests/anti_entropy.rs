@@ -242,10 +242,7 @@ fn a_log_waits_for_a_region_that_compares() {
     let add = |cluster: &mut Cluster| {
         // The log contains the names of members.
         let member = Bytes::from(vec![b'm'; 100_000]);
-        let add = WriteOp::ChangeSet {
-            add: vec![member],
-            remove: Vec::new(),
-        };
+        let add = add_members(vec![member]);
         cluster.write(US, "k", add);
         cluster.run_once();
     };

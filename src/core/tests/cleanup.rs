@@ -5,11 +5,6 @@ use crate::replicate::TRUNCATE_STEP;
 use crate::state::{SWEEP_BUDGET, SweepProgress};
 use crate::{ChangeLog, Dot, Duration, State};
 
-const ORIGIN: Origin = Origin {
-    region: US,
-    incarnation: 1,
-};
-
 /// The leader of a single region. Time stands still, and the tests say what is applied.
 struct Leader {
     replicator: Replicator,
@@ -20,19 +15,13 @@ struct Leader {
 
 impl Leader {
     fn new() -> Self {
-        let rules = Rules {
-            has_siblings: false,
-            siblings_max: 1,
-            siblings_bytes_max: 1,
-            conflicts_kept_s: 0,
-        };
         let settings = Settings {
             changes_kept: Duration::ZERO,
             log_bytes_max: u64::MAX,
             ..Settings::default()
         };
         Self {
-            replicator: Replicator::new(Time(0), US, 1, [], rules, settings),
+            replicator: Replicator::new(Time(0), US, 1, [], LWW, settings),
             state: State::empty(),
             garbage_at: None,
             sweeps: SweepProgress::default(),
@@ -80,9 +69,9 @@ impl Leader {
             start: changes.start,
             bytes: (changes.end - changes.start) * change_bytes,
         };
-        self.state.logs.insert(ORIGIN, log);
+        self.state.logs.insert(origin(US), log);
         self.state.coverage.applied.add(Dot {
-            origin: ORIGIN,
+            origin: origin(US),
             number: changes.end,
         });
         let ends = self.proposals().into_iter().map(|command| {

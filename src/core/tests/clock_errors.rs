@@ -8,12 +8,7 @@ const SECOND: u64 = 1_000_000;
 /// A single region that has written and collected garbage with the wrong time. Its clock is right again.
 fn after_clock_error(rules: Rules) -> Cluster {
     let mut cluster = Cluster::new(&[US], rules);
-    cluster.apply(
-        US,
-        &Command::Raise {
-            cluster_version: CLUSTER_VERSION,
-        },
-    );
+    cluster.apply(US, &UPGRADE);
     cluster.region(US).skew = 3_600_000_000;
     cluster.write(US, "other", put("v"));
     cluster.write(US, "other", DELETE);
@@ -36,15 +31,7 @@ fn take_lock(cluster: &mut Cluster, holder: &'static str) -> Result<Written, Den
         condition: Some(Condition::Absent),
         ..expiring(cluster, "lock", put(holder))
     };
-    let command = Command::Write {
-        clock: cluster.clock(US),
-        rules: cluster.rules,
-        writes: vec![write],
-    };
-    let Reply::Written(mut results) = cluster.apply(US, &command) else {
-        panic!("no results");
-    };
-    results.remove(0)
+    cluster.try_write(US, vec![write]).remove(0)
 }
 
 #[test]
@@ -69,10 +56,7 @@ fn a_lock_has_one_holder_until_its_time_to_live_ends() {
 fn new_values_and_members_are_collected_only_after_their_time_to_live() {
     for rules in [LWW, SIBLINGS] {
         let mut cluster = after_clock_error(rules);
-        let add = WriteOp::ChangeSet {
-            add: vec![Bytes::from("m")],
-            remove: Vec::new(),
-        };
+        let add = add_members(vec![Bytes::from("m")]);
         let writes = [put("v"), add].map(|op| expiring(&cluster, "k", op));
         cluster.write_all(US, writes.into());
         let keys = [Element::Value, Element::Member(Bytes::from("m"))]

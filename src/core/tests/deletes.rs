@@ -55,10 +55,7 @@ fn an_expired_value_hides_an_older_one() {
 fn cleared_members_do_not_come_back() {
     const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
     let mut cluster = Cluster::new(&[US, EU], LWW);
-    let add = WriteOp::ChangeSet {
-        add: vec![Bytes::from("m")],
-        remove: Vec::new(),
-    };
+    let add = add_members(vec![Bytes::from("m")]);
     for key in KEYS {
         cluster.write(US, key, add.clone());
     }
@@ -121,15 +118,8 @@ fn expiring(cluster: &Cluster, key: String, seconds: u64) -> Write {
 
 /// The size of all records of a region.
 fn stored_bytes(cluster: &mut Cluster, id: RegionId) -> usize {
-    let mut bytes = 0;
-    let store = &cluster.region(id).store;
-    let all = Span::prefix(&[]);
-    let visit = &mut |_: &[u8], value: &Bytes| {
-        bytes += value.len();
-        ControlFlow::Continue(())
-    };
-    store.range(ColumnFamily::Records, &all, visit).unwrap();
-    bytes
+    let sizes = cluster.stored_sizes(id, ColumnFamily::Records, b"");
+    sizes.iter().sum()
 }
 
 /// Sessions of a day would otherwise fill the disks of the healthy regions.
@@ -138,12 +128,7 @@ fn expired_values_take_no_space_while_a_region_is_away() {
     for rules in [LWW, SIBLINGS] {
         let mut cluster = Cluster::new(&[US, EU, AP], rules);
         for id in [US, EU, AP] {
-            cluster.apply(
-                id,
-                &Command::Raise {
-                    cluster_version: CLUSTER_VERSION,
-                },
-            );
+            cluster.apply(id, &UPGRADE);
         }
         cluster.run(1);
         for (a, b) in [(US, AP), (AP, US), (EU, AP), (AP, EU)] {
@@ -184,16 +169,7 @@ fn responses_are_forgotten_while_a_region_is_away() {
         cluster.apply(US, &Command::Raise { cluster_version });
         cluster.cut(US, EU);
         cluster.cut(EU, US);
-        let responses = |cluster: &mut Cluster| {
-            let (prefix, mut count) = (Span::prefix(b"I"), 0);
-            let visit = &mut |_: &[u8], _: &Bytes| {
-                count += 1;
-                ControlFlow::Continue(())
-            };
-            let store = &cluster.region(US).store;
-            store.range(ColumnFamily::Meta, &prefix, visit).unwrap();
-            count
-        };
+        let responses = |it: &Cluster| it.stored_sizes(US, ColumnFamily::Meta, b"I").len();
         for id in 0..100 {
             let key = IdempotencyKey {
                 id,
@@ -205,12 +181,12 @@ fn responses_are_forgotten_while_a_region_is_away() {
             };
             cluster.write_all(US, vec![write]);
         }
-        assert_eq!(responses(&mut cluster), 100);
+        assert_eq!(responses(&cluster), 100);
         cluster.run(20);
         cluster.write(US, "another", put("v"));
         cluster.run(1);
         assert_eq!(
-            responses(&mut cluster),
+            responses(&cluster),
             if cluster_version == 1 { 100 } else { 0 }
         );
         assert_eq!(cluster.counter(US, "counter"), 100);
@@ -221,12 +197,7 @@ fn responses_are_forgotten_while_a_region_is_away() {
 #[test]
 fn a_region_alone_frees_expired_values_only_later() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
-    cluster.apply(
-        US,
-        &Command::Raise {
-            cluster_version: CLUSTER_VERSION,
-        },
-    );
+    cluster.apply(US, &UPGRADE);
     cluster.run(1);
     cluster.cut(US, EU);
     cluster.cut(EU, US);

@@ -6,24 +6,27 @@ use crate::{
     VisibleValue,
 };
 
+fn read_feed(
+    partition: PartitionId,
+    position: FeedPosition,
+    limit: usize,
+    now: u64,
+    store: &Memory,
+) -> FeedAnswer {
+    let query = FeedQuery {
+        position,
+        prefix: Bytes::new(),
+        limit,
+        bytes_max: 1 << 20,
+        visits_max: 100,
+    };
+    crate::state::feed(partition, 1, (query, FeedExpiry::Element), Wall(now), store).unwrap()
+}
+
 impl Cluster {
     fn feed(&self, id: RegionId, position: &FeedPosition) -> FeedAnswer {
-        let query = FeedQuery {
-            position: position.clone(),
-            prefix: Bytes::new(),
-            limit: 100,
-            bytes_max: 1 << 20,
-            visits_max: 100,
-        };
         let store = &self.regions[&id].store;
-        crate::state::feed(
-            PARTITION,
-            1,
-            (query, FeedExpiry::Element),
-            Wall(self.now),
-            store,
-        )
-        .unwrap()
+        read_feed(PARTITION, position.clone(), 100, self.now, store)
     }
 
     fn feed_page(&self, id: RegionId, position: &FeedPosition) -> FeedPage {
@@ -71,10 +74,7 @@ fn a_region_that_is_behind_answers_only_later() {
 #[test]
 fn members_that_survive_a_clear_follow_it() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
-    let add = |name: &'static str| WriteOp::ChangeSet {
-        add: vec![Bytes::from(name)],
-        remove: Vec::new(),
-    };
+    let add = |name: &'static str| add_members(vec![Bytes::from(name)]);
     cluster.write(US, "set", add("old"));
     cluster.run(3);
     cluster.write(EU, "set", add("new"));
@@ -135,22 +135,9 @@ fn a_scan_goes_on_however_much_changes() {
     for _ in 0..6 {
         let writes = ["g", "h", "i", "j"].map(|key| Write::new(Bytes::from(key), put("2")));
         cluster.write_all(US, writes.into());
-        let query = FeedQuery {
-            position,
-            prefix: Bytes::new(),
-            limit: 4,
-            bytes_max: 1 << 20,
-            visits_max: 100,
-        };
         let store = &cluster.regions[&US].store;
-        let answer = crate::state::feed(
-            PARTITION,
-            1,
-            (query, FeedExpiry::Element),
-            Wall(cluster.now),
-            store,
-        );
-        let Ok(FeedAnswer::Page(page)) = answer else {
+        let answer = read_feed(PARTITION, position, 4, cluster.now, store);
+        let FeedAnswer::Page(page) = answer else {
             panic!("{answer:?}");
         };
         position = page.next;
@@ -197,21 +184,8 @@ fn a_type_that_becomes_hidden_is_deleted() {
         };
         machine.apply(at, &command, &mut store).unwrap();
         machine.save(&mut store);
-        let query = FeedQuery {
-            position,
-            prefix: Bytes::new(),
-            limit: 100,
-            bytes_max: 1 << 20,
-            visits_max: 100,
-        };
-        let answer = crate::state::feed(
-            partition,
-            1,
-            (query, FeedExpiry::Element),
-            Wall(START),
-            &store,
-        );
-        let Ok(FeedAnswer::Page(page)) = answer else {
+        let answer = read_feed(partition, position, 100, START, &store);
+        let FeedAnswer::Page(page) = answer else {
             panic!("{answer:?}");
         };
         position = page.next;

@@ -58,10 +58,7 @@ fn write_something(cluster: &mut Cluster, names: &[Bytes], rng: &mut fastrand::R
             add: Vec::new(),
             remove: elements,
         },
-        7 => WriteOp::ChangeSet {
-            add: elements,
-            remove: Vec::new(),
-        },
+        7 => add_members(elements),
         8 => WriteOp::ChangeMap {
             put: elements
                 .into_iter()
@@ -162,10 +159,7 @@ fn a_large_set_does_not_lengthen_listings() {
             .collect()
     };
     for n in 0..20 {
-        let op = WriteOp::ChangeSet {
-            add: members(n * 1_000),
-            remove: Vec::new(),
-        };
+        let op = add_members(members(n * 1_000));
         cluster.write(US, "large", op);
     }
     for key in ["a", "b", "c"] {

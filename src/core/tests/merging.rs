@@ -116,10 +116,8 @@ fn a_clear_covers_what_came_early() {
     cluster.settings.page_bytes_max = 1;
     cluster.elect(US);
     cluster.cut(US, EU);
-    let add = |members: &[&'static str]| WriteOp::ChangeSet {
-        add: members.iter().copied().map(Bytes::from).collect(),
-        remove: Vec::new(),
-    };
+    let add =
+        |members: &[&'static str]| add_members(members.iter().copied().map(Bytes::from).collect());
     cluster.write(US, "k", add(&["a", "m"]));
     cluster.write(US, "k", add(&["other"]));
     cluster.write(US, "k", add(&["m"]));

@@ -19,11 +19,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_consensus::Position;
 
+use crate::compare::{DigestRequest, DigestResponse};
 use crate::node::{Query, QueryAnswer, answer};
 use crate::replicate::{Effect, Local, Moment, RegionMessage, Replicator, Settings};
 use crate::state::{expired_values, read_record, value};
 use crate::{
-    ColumnFamily, Command, DIGEST_LEAVES, Element, KeyspaceId, Memory, Origin, PartitionId,
+    ColumnFamily, Command, DIGEST_LEAVES, Denied, Element, KeyspaceId, Memory, Origin, PartitionId,
     Read as _, Record, RecordKey, RegionId, Reply, Rules, Span, State, StateMachine, Store as _,
     Time, Timestamp, Token, Wall, Write, WriteOp, Written,
 };
@@ -100,7 +101,15 @@ fn put(value: &'static str) -> WriteOp {
     }
 }
 
+fn add_members(add: Vec<Bytes>) -> WriteOp {
+    let remove = Vec::new();
+    WriteOp::ChangeSet { add, remove }
+}
+
 const DELETE: WriteOp = WriteOp::Delete { context: None };
+const UPGRADE: Command = Command::Raise {
+    cluster_version: crate::CLUSTER_VERSION,
+};
 
 impl Cluster {
     fn new(ids: &[RegionId], rules: Rules) -> Self {
@@ -218,19 +227,28 @@ impl Cluster {
 
     /// The number of entries in a region's change logs.
     fn log_entries(&self, id: RegionId) -> usize {
-        let (all, mut count) = (Span::prefix(&[]), 0);
-        let visit = &mut |_: &[u8], _: &Bytes| {
-            count += 1;
+        self.stored_sizes(id, ColumnFamily::Logs, b"").len()
+    }
+
+    /// The size of each stored value whose name has this prefix.
+    fn stored_sizes(&self, id: RegionId, space: ColumnFamily, prefix: &[u8]) -> Vec<usize> {
+        let (store, mut sizes) = (&self.regions[&id].store, Vec::new());
+        let visit = &mut |_: &[u8], value: &Bytes| {
+            sizes.push(value.len());
             ControlFlow::Continue(())
         };
-        let store = &self.regions[&id].store;
-        store.range(ColumnFamily::Logs, &all, visit).unwrap();
-        count
+        store.range(space, &Span::prefix(prefix), visit).unwrap();
+        sizes
     }
 
     /// Applies writes in one command.
     fn write_all(&mut self, id: RegionId, writes: Vec<Write>) -> Vec<Written> {
         self.now += 1_000;
+        let results = self.try_write(id, writes);
+        results.into_iter().map(Result::unwrap).collect()
+    }
+
+    fn try_write(&mut self, id: RegionId, writes: Vec<Write>) -> Vec<Result<Written, Denied>> {
         let command = Command::Write {
             clock: self.clock(id),
             rules: self.rules,
@@ -239,7 +257,7 @@ impl Cluster {
         let Reply::Written(results) = self.apply(id, &command) else {
             panic!("no results");
         };
-        results.into_iter().map(Result::unwrap).collect()
+        results
     }
 
     fn write(&mut self, id: RegionId, key: &'static str, op: WriteOp) -> Written {
@@ -265,13 +283,8 @@ impl Cluster {
 
     /// The live values of a key.
     fn values(&mut self, id: RegionId, key: &'static str) -> Vec<Bytes> {
-        let now = Wall(self.now);
-        let found = value(
-            PARTITION.keyspace,
-            &Bytes::from(key),
-            now,
-            &self.region(id).store,
-        );
+        let (now, store) = (Wall(self.now), &self.region(id).store);
+        let found = value(PARTITION.keyspace, &Bytes::from(key), now, store);
         let live = found.unwrap().live.into_iter();
         live.map(|entry| entry.value).collect()
     }
@@ -348,17 +361,9 @@ impl Cluster {
         }
     }
 
-    fn answer(
-        &mut self,
-        id: RegionId,
-        request: crate::compare::DigestRequest,
-    ) -> crate::compare::DigestResponse {
-        let found = answer(
-            PARTITION,
-            1,
-            Query::Compare(request),
-            &self.region(id).store,
-        );
+    fn answer(&mut self, id: RegionId, request: DigestRequest) -> DigestResponse {
+        let store = &self.region(id).store;
+        let found = answer(PARTITION, 1, Query::Compare(request), store);
         let QueryAnswer::Compare(found) = found else {
             panic!("{found:?}");
         };
@@ -391,11 +396,8 @@ impl Cluster {
         };
         let now = self.present(to);
         let mut effects = Vec::new();
-        let Region {
-            machine,
-            replicator,
-            ..
-        } = self.region(to);
+        let region = self.region(to);
+        let (machine, replicator) = (&region.machine, &mut region.replicator);
         replicator.on_message(now, from, message, machine.state(), &mut effects);
         self.run_effects(to, effects);
         self.tick(to);

@@ -27,15 +27,7 @@ fn attempt(cluster: &mut Cluster, id: u128, op: WriteOp) -> Result<Written, Deni
         }),
         ..Write::new(Bytes::from("k"), op)
     };
-    let command = Command::Write {
-        clock: cluster.clock(US),
-        rules: cluster.rules,
-        writes: vec![write],
-    };
-    let Reply::Written(mut results) = cluster.apply(US, &command) else {
-        panic!("no results");
-    };
-    results.remove(0)
+    cluster.try_write(US, vec![write]).remove(0)
 }
 
 fn field(cluster: &mut Cluster, name: &'static str) -> (Option<Bytes>, Option<i128>) {
@@ -49,12 +41,7 @@ fn field(cluster: &mut Cluster, name: &'static str) -> (Option<Bytes>, Option<i1
 #[test]
 fn another_write_with_the_same_key_is_denied() {
     let mut cluster = Cluster::new(&[US], LWW);
-    cluster.apply(
-        US,
-        &Command::Raise {
-            cluster_version: CLUSTER_VERSION,
-        },
-    );
+    cluster.apply(US, &UPGRADE);
     let first = attempt(&mut cluster, 1, WriteOp::Add(5));
     assert_eq!(first.unwrap().counter, Some(5));
     cluster.write(US, "k", WriteOp::Add(1));
@@ -86,12 +73,7 @@ fn another_write_with_the_same_key_is_denied() {
 #[test]
 fn a_retry_changes_nothing() {
     let mut cluster = Cluster::new(&[US], LWW);
-    cluster.apply(
-        US,
-        &Command::Raise {
-            cluster_version: CLUSTER_VERSION,
-        },
-    );
+    cluster.apply(US, &UPGRADE);
     let change = || WriteOp::ChangeMap {
         put: vec![(Bytes::from("r"), Bytes::from("one"))],
         add: vec![(Bytes::from("n"), 1)],
@@ -114,12 +96,7 @@ fn retries_may_span_an_upgrade() {
     let mut cluster = Cluster::new(&[US], LWW);
     let first = attempt(&mut cluster, 1, WriteOp::Add(5));
     assert_eq!(attempt(&mut cluster, 1, WriteOp::Add(6)), first);
-    cluster.apply(
-        US,
-        &Command::Raise {
-            cluster_version: CLUSTER_VERSION,
-        },
-    );
+    cluster.apply(US, &UPGRADE);
     assert_eq!(attempt(&mut cluster, 1, WriteOp::Add(5)), first);
     assert_eq!(cluster.counter(US, "k"), 5);
 }

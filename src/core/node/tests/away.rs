@@ -17,10 +17,7 @@ fn the_lag_of_a_region_that_is_away_survives_new_leaders() {
         cluster.start_on(id, disk, store);
         cluster.advance(10 * SECOND);
         let leader = cluster.leader().expect("a leader");
-        let present = Present {
-            time: Time(cluster.now),
-            wall: Wall(cluster.now),
-        };
+        let present = present(cluster.now, 0);
         let view = cluster.machine(leader).node.view(present);
         let lag = view.regions[&EU].lag.expect("a lag");
         assert!(lag > known + Duration::from_secs(20), "{lag:?}");
@@ -53,8 +50,7 @@ fn a_partition_without_a_majority_of_its_disks_is_reported() {
     cluster.advance(60 * SECOND);
     assert_eq!(count(&cluster), [(A, 1)]);
     cluster.recovers_without_quorum = true;
-    let (disk, store) = cluster.stop(A);
-    cluster.start_on(A, disk, store);
+    cluster.restart(A);
     cluster.advance(30 * SECOND);
     assert!(cluster.leader().is_some());
 }

@@ -44,13 +44,9 @@ fn a_wrong_clock_does_no_harm_while_another_node_is_down() {
 #[test]
 fn a_leader_with_a_wrong_clock_ends_no_values() {
     let mut cluster = Cluster::new(&[A, B, C]);
-    let op = WriteOp::Put {
-        value: Bytes::from("v"),
-        context: None,
-    };
     let write = Write {
         expires: Some(Wall(cluster.now + 600 * SECOND)),
-        ..Write::new(Bytes::from("k"), op)
+        ..put("k", "v")
     };
     cluster.request(A, Operation::Write(Box::new(write)));
     cluster.must_put(A, "other", "v");
@@ -73,11 +69,7 @@ fn a_session_does_not_wait_for_an_idle_partition() {
     };
     let mut session = Session::default();
     session.see(EU, [(EU, seen)]);
-    let operation = Operation::Read {
-        key: Bytes::from("k"),
-        what: ReadWhat::Value,
-    };
-    let request = cluster.request_in_session(A, operation, session);
+    let request = cluster.request_in_session(A, get("k"), session);
     cluster.advance(500 * MILLISECOND);
     let outcome = cluster.outcomes.get(&request);
     assert!(matches!(outcome, Some(Outcome::Read(..))), "{outcome:?}");
@@ -87,22 +79,14 @@ fn a_session_does_not_wait_for_an_idle_partition() {
 #[test]
 fn an_expired_value_does_not_come_back_with_the_next_leader() {
     let mut cluster = Cluster::new(&[A, B, C]);
-    let op = WriteOp::Put {
-        value: Bytes::from("v"),
-        context: None,
-    };
     let write = Write {
         expires: Some(Wall(cluster.now + 2 * SECOND)),
-        ..Write::new(Bytes::from("k"), op)
+        ..put("k", "v")
     };
     cluster.request(A, Operation::Write(Box::new(write)));
     cluster.advance(1_300 * MILLISECOND);
     let read = |cluster: &mut Cluster, id| {
-        let operation = Operation::Read {
-            key: Bytes::from("k"),
-            what: ReadWhat::Value,
-        };
-        let request = cluster.request(id, operation);
+        let request = cluster.request(id, get("k"));
         cluster.advance(50 * MILLISECOND);
         match cluster.outcomes.remove(&request) {
             Some(Outcome::Read(Data::Value(value), _)) => !value.live.is_empty(),

@@ -5,6 +5,7 @@ use crate::evaluation::{
     Access, Awaited, COMMAND_MICROS_MAX, CommandBatch, Evaluated, Job, Jobs, Statement, Task,
     TaskOutcome, TrackingHints, Wanted,
 };
+use crate::node::pending::SEND_AGAIN;
 
 const TASKS: PartitionId = PartitionId {
     index: PartitionId::ONLY,
@@ -14,7 +15,6 @@ const TASKS: PartitionId = PartitionId {
 const KEY: Bytes = Bytes::from_static(b"n");
 const REPLY: TaskOutcome = TaskOutcome::Resp(Bytes::from_static(b"+OK\r\n"));
 const DONE: Outcome = Outcome::Evaluated(REPLY);
-const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
 const FAILED: Outcome = Outcome::Unavailable(Unavailable::NoLeader);
 
 /// Starts nodes with a keyspace for command batches. The first of each region leads.
@@ -48,8 +48,16 @@ fn batch() -> CommandBatch {
 
 /// This many command batches have only read.
 pub(super) fn reads(count: usize) -> Evaluation {
+    with_results(vec![Evaluated::Done(REPLY); count])
+}
+
+pub(super) fn blocks_on(key: Bytes) -> Evaluation {
+    with_results(vec![Evaluated::Waits(vec![key], Wanted::Element)])
+}
+
+pub(super) fn with_results(results: Vec<Evaluated>) -> Evaluation {
     Evaluation {
-        results: vec![Evaluated::Done(REPLY); count],
+        results,
         ..Evaluation::default()
     }
 }
@@ -79,11 +87,7 @@ impl Cluster {
     /// Sends a command batch that finds nothing to take from a key.
     fn wait_for(&mut self, key: Bytes) -> RequestId {
         let request = self.send_blocking(A);
-        let evaluation = Evaluation {
-            results: vec![Evaluated::Waits(vec![key], Wanted::Element)],
-            ..Evaluation::default()
-        };
-        self.evaluate(A, evaluation);
+        self.evaluate(A, blocks_on(key));
         request
     }
 
@@ -99,30 +103,8 @@ impl Cluster {
         self.end_round(id, RoundOutcome::Evaluated(evaluation))
     }
 
-    fn outcome(&self, request: RequestId) -> Option<Outcome> {
-        self.outcomes.get(&request).cloned()
-    }
-
-    fn counter(&mut self, id: NodeId) -> i128 {
-        let what = ReadWhat::Counter;
-        let request = self.request(id, Operation::Read { key: KEY, what });
-        self.advance(300 * MILLISECOND);
-        match self.outcome(request) {
-            Some(Outcome::Read(Data::Counter(sum), _)) => sum,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// From now on, a node applies nothing.
-    fn pause_writer(&mut self, id: NodeId) {
-        self.machine(id).unapplied = Some(Vec::new());
-    }
-
     fn resume_writer(&mut self, id: NodeId) {
-        let machine = self.machine(id);
-        let ops = machine.unapplied.take().expect("a paused writer");
-        let applied = machine.write(ops);
-        self.input(id, Input::Applied(applied));
+        self.apply(id);
         self.deliver_messages();
     }
 
@@ -151,14 +133,9 @@ fn a_batch_is_answered_when_its_effects_are_applied() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.pause_writer(A);
     let request = cluster.send_batch(A);
-    let published = vec![(KEY, KEY)];
-    cluster.evaluate(
-        A,
-        Evaluation {
-            published,
-            ..adds(1)
-        },
-    );
+    let mut evaluation = adds(1);
+    evaluation.published.push((KEY, KEY));
+    cluster.evaluate(A, evaluation);
     assert_eq!(
         (cluster.outcome(request), cluster.published.len()),
         (None, 0)
@@ -426,13 +403,8 @@ fn a_queued_batch_that_times_out_is_never_evaluated() {
 #[test]
 fn a_batch_that_waits_takes_nothing_after_its_deadline() {
     let mut cluster = start(&[A, B, C], &[]);
-    cluster
-        .machine(B)
-        .node
-        .context
-        .config
-        .layout
-        .cluster_version = 7;
+    let config = &mut cluster.machine(B).node.context.config;
+    config.layout.cluster_version = 7;
     cluster.timeout = 100 * MILLISECOND;
     let request = cluster.send_blocking(B);
     cluster.advance(SECOND);
@@ -479,14 +451,7 @@ fn a_client_that_has_left_passes_its_wake_up_on() {
     let mut cluster = start(&[A], &[]);
     let requests = [1, 2, 3].map(|since| {
         let request = send_blocking_since(&mut cluster, A, since);
-        let results = vec![Evaluated::Waits(vec![KEY], Wanted::Element)];
-        cluster.evaluate(
-            A,
-            Evaluation {
-                results,
-                ..reads(0)
-            },
-        );
+        cluster.evaluate(A, blocks_on(KEY));
         request
     });
     cluster.send_batch(A);
@@ -615,14 +580,9 @@ fn trim(cluster: &mut Cluster) -> (RequestId, u64) {
     cluster.machine(A).runs_jobs = true;
     let request = cluster.send_batch(A);
     let (number, _) = cluster.machine(A).rounds[0];
-    let results = vec![Evaluated::Removing(REPLY)];
-    cluster.evaluate(
-        A,
-        Evaluation {
-            results,
-            ..slice(Some(number))
-        },
-    );
+    let mut evaluation = slice(Some(number));
+    evaluation.results.push(Evaluated::Removing(REPLY));
+    cluster.evaluate(A, evaluation);
     (request, number)
 }
 
@@ -734,18 +694,12 @@ pub(super) fn send_blocking_since(cluster: &mut Cluster, id: NodeId, since: u64)
         may_wait: true,
         ..batch()
     };
-    let since = Some(Wall(since));
-    cluster.request(
-        id,
-        Operation::Task(
-            0,
-            Box::new(Task::Commands {
-                batch,
-                since,
-                hints: TrackingHints::default(),
-            }),
-        ),
-    )
+    let task = Task::Commands {
+        batch,
+        since: Some(Wall(since)),
+        hints: TrackingHints::default(),
+    };
+    cluster.request(id, Operation::Task(0, Box::new(task)))
 }
 
 #[test]
@@ -753,14 +707,7 @@ fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
     let mut cluster = start(&[A], &[]);
     let requests = [3, 1, 2].map(|since| {
         let request = send_blocking_since(&mut cluster, A, since);
-        let results = vec![Evaluated::Waits(vec![KEY], Wanted::Element)];
-        cluster.evaluate(
-            A,
-            Evaluation {
-                results,
-                ..reads(0)
-            },
-        );
+        cluster.evaluate(A, blocks_on(KEY));
         request
     });
     cluster.send_batch(A);
@@ -858,21 +805,9 @@ fn a_node_that_may_have_missed_a_change_invalidates_everything() {
 impl Cluster {
     /// Lets A begin to hand over to B. The messages that `is_held` names keep that from ending.
     fn begin_handover(&mut self, is_held: fn(&Message) -> bool) {
-        let keyspace = self.layout.keyspaces.get_mut(&TASKS.keyspace).unwrap();
-        keyspace
-            .replicas
-            .insert(TASKS.index, [(US, vec![B, A, C])].into());
-        self.layout.epoch += 1;
+        self.place(US, &[B, A, C]);
         self.is_held = is_held;
-        for me in [A, B, C] {
-            self.input(
-                me,
-                Input::Layout(Box::new(Layout {
-                    me,
-                    ..self.layout.clone()
-                })),
-            );
-        }
+        self.announce();
         self.advance(200 * MILLISECOND);
         assert!(!self.held.is_empty());
     }

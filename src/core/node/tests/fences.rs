@@ -1,6 +1,8 @@
 //! Requests that come late, and answers that do.
 
-use super::evaluations::{DEFERRED, adds, loading, reads, send_blocking_since, start};
+use super::evaluations::{
+    DEFERRED, adds, blocks_on, loading, reads, send_blocking_since, start, with_results,
+};
 use super::*;
 use crate::evaluation::{Evaluated, TaskOutcome, Wanted};
 
@@ -9,13 +11,6 @@ fn is_forward(message: &Message) -> bool {
 }
 
 impl Cluster {
-    /// Delivers the held messages now.
-    pub(super) fn release(&mut self) {
-        self.is_held = |_| false;
-        self.sent.extend(self.held.drain(..));
-        self.deliver_messages();
-    }
-
     /// The link between B and the leader A loses its packets, until B has given up what it has sent. Returns those messages.
     fn stall(
         &mut self,
@@ -35,7 +30,7 @@ impl Cluster {
 fn of_values() -> Cluster {
     let mut cluster = Cluster::down(&[A, B, C]);
     cluster.layout.cluster_version = crate::CLUSTER_VERSION;
-    [A, B, C].into_iter().for_each(|id| cluster.start(id));
+    cluster.start_all(&[A, B, C]);
     cluster.advance(4 * SECOND);
     cluster
 }
@@ -47,8 +42,7 @@ fn a_write_that_was_given_up_does_not_follow_a_later_one() {
         cluster.must_put(B, "k", "first");
         let late = cluster.stall(|cluster| cluster.put(B, "k", "old"));
         if restarts {
-            let (disk, store) = cluster.stop(B);
-            cluster.start_on(B, disk, store);
+            cluster.restart(B);
             cluster.advance(2 * SECOND);
         }
         // It goes through C.
@@ -94,14 +88,7 @@ fn a_client_that_only_waits_does_not_hear_that_its_leader_has_failed() {
     let mut cluster = start(&[A, B, C], &[]);
     let request = cluster.send_blocking(B);
     cluster.deliver_messages();
-    let results = vec![Evaluated::Waits(vec!["k".into()], Wanted::Element)];
-    cluster.evaluate(
-        A,
-        Evaluation {
-            results,
-            ..reads(0)
-        },
-    );
+    cluster.evaluate(A, blocks_on("k".into()));
     cluster.stop(A);
     let send_again = Outcome::Evaluated(TaskOutcome::SendAgain);
     assert_eq!(cluster.outcomes.get(&request), Some(&send_again));
@@ -127,7 +114,7 @@ fn a_late_goodbye_repeats_nothing_that_the_next_process_has_got() {
     let mut cluster = Cluster::down(&[A]);
     cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.layout.nodes.insert(D, US);
-    [A, D].into_iter().for_each(|id| cluster.start(id));
+    cluster.start_all(&[A, D]);
     cluster.advance(3 * SECOND);
     cluster.must_put(D, "k", "v");
     cluster.is_held = |message| {
@@ -141,8 +128,7 @@ fn a_late_goodbye_repeats_nothing_that_the_next_process_has_got() {
     cluster.deliver_messages();
     let goodbye = std::mem::take(&mut cluster.held);
     cluster.is_held = |it| matches!(it, Message::Response { answer, .. } if matches!(**answer, Answer::Timed(..)));
-    let (disk, store) = cluster.stop(A);
-    cluster.start_on(A, disk, store);
+    cluster.restart(A);
     cluster.advance(3 * SECOND);
     let add = Write::new("n".into(), WriteOp::Add(1));
     let request = cluster.request(D, Operation::Write(Box::new(add)));
@@ -180,16 +166,8 @@ fn sessions_work_after_most_clocks_were_ahead() {
     session.see(US, [(US, written.timestamp)]);
     // A token that is further ahead moves no timestamp.
     let mut forged = session.clone();
-    forged.see(
-        US,
-        [(
-            US,
-            Timestamp {
-                micros: 2 * written.timestamp.micros,
-                logical: 0,
-            },
-        )],
-    );
+    let further = Timestamp::at(Wall(2 * written.timestamp.micros));
+    forged.see(US, [(US, further)]);
     for session in [session, forged] {
         let add = Write::new("n".into(), WriteOp::Add(1));
         let request = cluster.request_in_session(C, Operation::Write(Box::new(add)), session);
@@ -210,8 +188,7 @@ fn a_session_of_another_region_that_is_far_ahead_is_refused() {
     let mut session = Session::default();
     let micros = cluster.now + 2 * SECOND;
     session.see(EU, [(EU, Timestamp { micros, logical: 0 })]);
-    let (key, what) = ("k".into(), ReadWhat::Value);
-    let request = cluster.request_in_session(A, Operation::Read { key, what }, session);
+    let request = cluster.request_in_session(A, get("k"), session);
     let refused = Outcome::Refused(crate::Refusal::SessionAhead);
     assert_eq!(cluster.outcomes.get(&request), Some(&refused));
 }
@@ -231,15 +208,8 @@ fn recover_with_one_behind(disk_of_b: DiskId) {
     cluster.advance(4 * SECOND);
     let behind = cluster.stop(A);
     let (disk, store) = cluster.stop(B);
-    cluster.start_on(
-        B,
-        disk_of_b,
-        if disk == disk_of_b {
-            store
-        } else {
-            Memory::default()
-        },
-    );
+    let kept = (disk == disk_of_b).then_some(store);
+    cluster.start_on(B, disk_of_b, kept.unwrap_or_default());
     cluster.advance(10 * SECOND);
     cluster.must_put(B, "k", "v");
     let [current, ..] = [B, C, D, E].map(|id| cluster.stop(id));
@@ -263,14 +233,7 @@ fn a_command_that_was_evaluated_during_a_pause_is_not_begun_again() {
     let request = cluster.send_batch(A);
     cluster.now += 3 * SECOND;
     cluster.send_batch(A);
-    let results = vec![DEFERRED];
-    cluster.evaluate(
-        A,
-        Evaluation {
-            results,
-            ..reads(0)
-        },
-    );
+    cluster.evaluate(A, with_results(vec![DEFERRED]));
     assert_eq!(cluster.evaluate(A, reads(1)).tasks.len(), 1);
     let failed = Outcome::Unavailable(Unavailable::NoLeader);
     assert_eq!(cluster.outcomes.get(&request), Some(&failed));

@@ -11,9 +11,7 @@ fn is_missing(report: &Report) -> bool {
 fn a_region_that_has_lost_all_stores_does_not_begin_empty() {
     let mut cluster = Cluster::down(&[A, B, C]);
     cluster.lost = BTreeSet::from([PARTITION]);
-    for id in [A, B, C] {
-        cluster.start(id);
-    }
+    cluster.start_all(&[A, B, C]);
     cluster.advance(30 * SECOND);
     assert_eq!(cluster.leader(), None);
     assert_eq!(cluster.count(is_missing), 3);
@@ -22,9 +20,7 @@ fn a_region_that_has_lost_all_stores_does_not_begin_empty() {
     for id in [A, B, C] {
         cluster.stop(id);
     }
-    for id in [A, B, C] {
-        cluster.start(id);
-    }
+    cluster.start_all(&[A, B, C]);
     cluster.advance(4 * SECOND);
     cluster.must_put(A, "k", "v");
 }
@@ -61,7 +57,7 @@ fn a_replica_that_is_being_filled_answers_no_reads() {
     cluster.must_put(A, "k", "v");
     cluster.stop(C);
     cluster.start_on(C, DiskId(100), Memory::default());
-    cluster.machine(C).unapplied = Some(Vec::new());
+    cluster.pause_writer(C);
     cluster.consistency = Some(Consistency::Eventual);
     for _ in 0..40 {
         cluster.advance(100 * MILLISECOND);

@@ -96,6 +96,21 @@ struct Cluster {
     lost: BTreeSet<PartitionId>,
 }
 
+fn present(now: u64, skew: i64) -> Present {
+    let (time, wall) = (Time(now), Wall(now.saturating_add_signed(skew)));
+    Present { time, wall }
+}
+
+fn get(key: &str) -> Operation {
+    let (key, what) = (key.to_owned().into(), ReadWhat::Value);
+    Operation::Read { key, what }
+}
+
+fn put(key: &str, value: impl Into<Bytes>) -> Write {
+    let (value, context) = (value.into(), None);
+    Write::new(key.to_owned().into(), WriteOp::Put { value, context })
+}
+
 impl Cluster {
     /// Starts these nodes, which hold one partition. The first is the preferred leader.
     fn new(nodes: &[NodeId]) -> Self {
@@ -110,14 +125,7 @@ impl Cluster {
     /// Like [`Cluster::new`], with nodes in another region.
     fn in_two_regions(us: &[NodeId], eu: &[NodeId]) -> Self {
         let mut cluster = Self::down(us);
-        cluster.layout.nodes.extend(eu.iter().map(|id| (*id, EU)));
-        for keyspace in cluster.layout.keyspaces.values_mut() {
-            keyspace
-                .replicas
-                .get_mut(&0)
-                .unwrap()
-                .insert(EU, eu.to_vec());
-        }
+        cluster.place(EU, eu);
         us.iter().chain(eu).for_each(|id| cluster.start(*id));
         cluster.advance(3 * SECOND);
         cluster
@@ -187,18 +195,14 @@ impl Cluster {
     }
 
     fn start_on(&mut self, id: NodeId, disk: DiskId, store: Memory) {
-        self.start_with_skew(id, (disk, store), 0);
+        self.start_with_skew(id, disk, store, 0);
     }
 
     /// Starts a node whose clock is wrong by this many microseconds.
-    fn start_with_skew(&mut self, id: NodeId, (disk, store): (DiskId, Memory), skew: i64) {
+    fn start_with_skew(&mut self, id: NodeId, disk: DiskId, store: Memory, skew: i64) {
         self.starts += 1;
         let config = NodeConfig {
-            layout: Layout {
-                me: id,
-                region: self.layout.nodes[&id],
-                ..self.layout.clone()
-            },
+            layout: self.layout_of(id),
             disk,
             process: ProcessId(self.starts),
             consensus: Config::default(),
@@ -210,11 +214,7 @@ impl Cluster {
             starts_empty: self.starts_empty,
             recovers_without_quorum: self.recovers_without_quorum,
         };
-        let present = Present {
-            time: Time(self.now),
-            wall: Wall(self.now.saturating_add_signed(skew)),
-        };
-        let (node, applier) = Node::open(present, config, &store).unwrap();
+        let (node, applier) = Node::open(present(self.now, skew), config, &store).unwrap();
         let machine = Machine {
             node,
             applier,
@@ -241,6 +241,53 @@ impl Cluster {
             self.input(other, Input::Disconnected(id));
         }
         (machine.disk, machine.store)
+    }
+
+    fn start_all(&mut self, nodes: &[NodeId]) {
+        nodes.iter().for_each(|id| self.start(*id));
+    }
+
+    fn restart(&mut self, id: NodeId) {
+        let (disk, store) = self.stop(id);
+        self.start_on(id, disk, store);
+    }
+
+    /// Sets the replicas of the partition in a region, without telling the nodes.
+    fn place(&mut self, region: RegionId, nodes: &[NodeId]) {
+        let (partition, layout) = (self.partition(), &mut self.layout);
+        layout.nodes.extend(nodes.iter().map(|id| (*id, region)));
+        let keyspace = layout.keyspaces.get_mut(&partition.keyspace).unwrap();
+        let regions = keyspace.replicas.get_mut(&partition.index).unwrap();
+        regions.insert(region, nodes.to_vec());
+    }
+
+    fn layout_of(&self, me: NodeId) -> Layout {
+        Layout {
+            me,
+            region: self.layout.nodes[&me],
+            ..self.layout.clone()
+        }
+    }
+
+    /// Gives the layout to all running nodes, with a new epoch.
+    fn announce(&mut self) {
+        self.layout.epoch += 1;
+        for id in Vec::from_iter(self.machines.keys().copied()) {
+            self.input(id, Input::Layout(Box::new(self.layout_of(id))));
+        }
+    }
+
+    /// From now on, a node applies nothing.
+    fn pause_writer(&mut self, id: NodeId) {
+        self.machine(id).unapplied = Some(Vec::new());
+    }
+
+    /// Resumes a node's writer, and applies what it has committed meanwhile.
+    fn apply(&mut self, id: NodeId) {
+        let machine = self.machine(id);
+        let ops = machine.unapplied.take().expect("a paused writer");
+        let applied = machine.write(ops);
+        self.input(id, Input::Applied(applied));
     }
 
     fn machine(&mut self, id: NodeId) -> &mut Machine {
@@ -290,10 +337,7 @@ impl Cluster {
     fn input(&mut self, id: NodeId, input: Input) {
         let now = self.now;
         let machine = self.machine(id);
-        let present = Present {
-            time: Time(now),
-            wall: Wall(now.saturating_add_signed(machine.skew)),
-        };
+        let present = present(now, machine.skew);
         machine.node.step(present, input);
         let outputs = machine.node.flush(present);
         let mut ops = Vec::new();
@@ -365,6 +409,13 @@ impl Cluster {
         }
     }
 
+    /// Delivers the held messages now.
+    fn release(&mut self) {
+        self.is_held = |_| false;
+        self.sent.append(&mut self.held);
+        self.deliver_messages();
+    }
+
     /// Lets time pass.
     fn advance(&mut self, micros: u64) {
         let until = self.now + micros;
@@ -417,13 +468,7 @@ impl Cluster {
     }
 
     fn put(&mut self, id: NodeId, key: &str, value: impl Into<Bytes>) -> RequestId {
-        let value = value.into();
-        let op = WriteOp::Put {
-            value,
-            context: None,
-        };
-        let write = Write::new(Bytes::copy_from_slice(key.as_bytes()), op);
-        self.request(id, Operation::Write(Box::new(write)))
+        self.request(id, Operation::Write(Box::new(put(key, value))))
     }
 
     /// Writes, and waits until it is done.
@@ -437,16 +482,27 @@ impl Cluster {
     }
 
     fn value(&mut self, id: NodeId, key: &str) -> Option<Bytes> {
-        let operation = Operation::Read {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            what: ReadWhat::Value,
-        };
-        let request = self.request(id, operation);
+        let request = self.request(id, get(key));
         self.advance(300 * MILLISECOND);
         match self.outcomes.remove(&request) {
             Some(Outcome::Read(Data::Value(value), _)) => {
                 value.live.into_iter().next().map(|entry| entry.value)
             }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn outcome(&self, request: RequestId) -> Option<Outcome> {
+        self.outcomes.get(&request).cloned()
+    }
+
+    /// Reads the counter `n`.
+    fn counter(&mut self, id: NodeId) -> i128 {
+        let (key, what) = ("n".into(), ReadWhat::Counter);
+        let request = self.request(id, Operation::Read { key, what });
+        self.advance(300 * MILLISECOND);
+        match self.outcome(request) {
+            Some(Outcome::Read(Data::Counter(sum), _)) => sum,
             other => panic!("{other:?}"),
         }
     }

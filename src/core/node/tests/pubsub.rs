@@ -85,14 +85,9 @@ fn what_could_not_be_sent_is_sent_later() {
     d.on_connected(A);
     let names: Vec<Bytes> = (0..10_000).map(|n| format!("channel-{n}").into()).collect();
     for name in &names {
-        let name = name.clone();
-        d.set_own(
-            Topic {
-                name,
-                ..channel("")
-            },
-            1,
-        );
+        let mut topic = channel("");
+        topic.name = name.clone();
+        d.set_own(topic, 1);
     }
     let lost = d.next_counts(A).unwrap();
     assert!(lost.len() < names.len(), "in several messages");

@@ -8,23 +8,8 @@ use crate::node::replica::DELETE_AFTER;
 impl Cluster {
     /// Gives the partition other replicas, and tells the running nodes.
     fn move_to(&mut self, nodes: &[NodeId]) {
-        self.layout.epoch += 1;
-        self.layout.nodes.extend(nodes.iter().map(|id| (*id, US)));
-        for keyspace in self.layout.keyspaces.values_mut() {
-            keyspace
-                .replicas
-                .get_mut(&0)
-                .unwrap()
-                .insert(US, nodes.to_vec());
-        }
-        let running: Vec<NodeId> = self.machines.keys().copied().collect();
-        for id in running {
-            let layout = Layout {
-                me: id,
-                ..self.layout.clone()
-            };
-            self.input(id, Input::Layout(Box::new(layout)));
-        }
+        self.place(US, nodes);
+        self.announce();
     }
 
     fn has_partition(&self, id: NodeId) -> bool {
@@ -37,7 +22,7 @@ fn a_partition_moves_to_other_nodes() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.must_put(A, "k", "v");
     cluster.move_to(&[D, E, F]);
-    [D, E, F].iter().for_each(|id| cluster.start(*id));
+    cluster.start_all(&[D, E, F]);
     cluster.advance(10 * SECOND);
     assert_eq!(cluster.leader(), Some(D));
     assert_eq!(cluster.value(A, "k"), Some(Bytes::from("v")));
@@ -49,8 +34,7 @@ fn a_partition_moves_to_other_nodes() {
     cluster.consistency = None;
 
     // A node restarts before it has deleted its data.
-    let (disk, store) = cluster.stop(B);
-    cluster.start_on(B, disk, store);
+    cluster.restart(B);
     cluster.advance(5 * SECOND);
     assert!(cluster.has_partition(B));
     cluster.now += u64::try_from(DELETE_AFTER.as_micros()).unwrap();
@@ -60,8 +44,7 @@ fn a_partition_moves_to_other_nodes() {
         assert_eq!(cluster.value(id, "k"), Some(Bytes::from("new")));
     }
     // And it starts without the partition.
-    let (disk, store) = cluster.stop(B);
-    cluster.start_on(B, disk, store);
+    cluster.restart(B);
     assert!(!cluster.has_partition(B));
 }
 
@@ -71,7 +54,7 @@ fn the_outcome_of_every_write_is_known_while_a_partition_moves() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.must_put(A, "k", "v");
     cluster.move_to(&[D, E, F]);
-    [D, E, F].iter().for_each(|id| cluster.start(*id));
+    cluster.start_all(&[D, E, F]);
     let (mut delivered, mut writes) = (0, Vec::new());
     for _ in 0..500 {
         cluster.now += 10 * MILLISECOND;
@@ -106,7 +89,7 @@ fn a_group_that_moves_is_not_created_again() {
         cluster.cuts.extend([(old, new), (new, old)]);
     }
     cluster.move_to(&[D, E, F]);
-    [D, E, F].iter().for_each(|id| cluster.start(*id));
+    cluster.start_all(&[D, E, F]);
     cluster.advance(5 * SECOND);
     assert!(cluster.machine(D).node.replicas[&PARTITION].is_uninitialized());
     cluster.cuts.clear();

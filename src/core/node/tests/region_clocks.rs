@@ -171,10 +171,7 @@ fn wrong_clocks_of_a_region_are_reported_once_in_each_region() {
 #[test]
 fn changes_that_wait_are_reported() {
     let mut cluster = Cluster::down(&[A]);
-    cluster.layout.nodes.insert(D, EU);
-    for keyspace in cluster.layout.keyspaces.values_mut() {
-        keyspace.replicas.get_mut(&0).unwrap().insert(EU, vec![D]);
-    }
+    cluster.place(EU, &[D]);
     cluster.start(D);
     cluster.start(A);
     set_clocks(&mut cluster, &[A], 120_000_000);

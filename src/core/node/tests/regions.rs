@@ -65,8 +65,7 @@ fn a_session_does_not_wait_for_the_turn_of_its_partition() {
     let (mut cluster, key, written) = before_its_turn();
     let mut session = Session::default();
     session.see(US, [(US, written.timestamp)]);
-    let (key, what) = (key.into(), ReadWhat::Value);
-    let request = cluster.request_in_session(D, Operation::Read { key, what }, session);
+    let request = cluster.request_in_session(D, get(&key), session);
     cluster.advance(300 * MILLISECOND);
     assert!(matches!(cluster.outcomes[&request], Outcome::Read(..)));
 }
@@ -76,8 +75,7 @@ fn a_read_for_all_regions_is_answered_when_the_connection_is_back() {
     let mut cluster = Cluster::in_two_regions(&[A], &[D]);
     cluster.cut(A, &[D]);
     cluster.consistency = Some(Consistency::AllRegions);
-    let (key, what) = ("k".into(), ReadWhat::Value);
-    let request = cluster.request(A, Operation::Read { key, what });
+    let request = cluster.request(A, get("k"));
     cluster.advance(100 * MILLISECOND);
     cluster.connect(A, D);
     cluster.advance(200 * MILLISECOND);
@@ -90,16 +88,13 @@ fn a_leader_that_resigns_does_not_acknowledge_for_all_regions() {
     let mut cluster = Cluster::in_two_regions(&[A, B, C], &[D]);
     cluster.advance(4 * SECOND);
     cluster.consistency = Some(Consistency::AllRegions);
-    cluster.machine(A).unapplied = Some(Vec::new());
+    cluster.pause_writer(A);
     let request = cluster.put(A, "k", "v");
     cluster.deliver_messages();
     cluster.input(A, Input::Stopping);
     cluster.advance(SECOND);
     assert!(!cluster.machine(A).node.replicas[&PARTITION].is_leader());
-    let machine = cluster.machine(A);
-    let ops = machine.unapplied.take().expect("the write is committed");
-    let applied = machine.write(ops);
-    cluster.input(A, Input::Applied(applied));
+    cluster.apply(A);
     assert_eq!(cluster.outcomes.get(&request), Some(&Outcome::Unknown));
 }
 

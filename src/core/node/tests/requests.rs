@@ -8,19 +8,6 @@ fn add(cluster: &mut Cluster, id: NodeId) -> RequestId {
     cluster.request(id, Operation::Write(Box::new(write)))
 }
 
-fn counter(cluster: &mut Cluster, id: NodeId) -> i128 {
-    let operation = Operation::Read {
-        key: Bytes::from("n"),
-        what: ReadWhat::Counter,
-    };
-    let request = cluster.request(id, operation);
-    cluster.advance(300 * MILLISECOND);
-    match cluster.outcomes.get(&request) {
-        Some(Outcome::Read(Data::Counter(sum), _)) => *sum,
-        other => panic!("{other:?}"),
-    }
-}
-
 /// The leader has replicated the write, and dies before it answers.
 #[test]
 fn a_write_is_not_repeated_when_its_leader_dies() {
@@ -33,7 +20,7 @@ fn a_write_is_not_repeated_when_its_leader_dies() {
     cluster.stop(A);
     assert_eq!(cluster.outcomes.get(&request), Some(&Outcome::Unknown));
     cluster.advance(2 * SECOND);
-    assert_eq!(counter(&mut cluster, B), 1);
+    assert_eq!(cluster.counter(B), 1);
 }
 
 /// The old leader does not know the outcome until another entry is committed at the same index.
@@ -50,7 +37,7 @@ fn a_write_that_was_replaced_in_the_log_is_done_again() {
     cluster.advance(2 * SECOND);
     let outcome = cluster.outcomes.get(&request);
     assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
-    assert_eq!(counter(&mut cluster, A), 2);
+    assert_eq!(cluster.counter(A), 2);
 }
 
 /// Some writes were in the log at their deadline, the others were still queued.
@@ -181,11 +168,7 @@ fn a_session_whose_region_is_lost_gets_not_yet() {
     let written = cluster.must_put(D, "k", "new");
     let mut session = Session::default();
     session.see(EU, [(EU, written.timestamp)]);
-    let operation = Operation::Read {
-        key: Bytes::from("k"),
-        what: ReadWhat::Value,
-    };
-    let request = cluster.request_in_session(A, operation, session);
+    let request = cluster.request_in_session(A, get("k"), session);
     cluster.advance(4 * SECOND);
     assert_eq!(cluster.outcomes.get(&request), Some(&Outcome::NotYet));
 }

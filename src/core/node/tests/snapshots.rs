@@ -213,11 +213,7 @@ fn a_snapshot_has_everything_that_commands_read() {
     machine.write(vec![StoreOp::Clear(PARTITION)]);
     let rest = crate::Span::prefix(&[]);
     let mut names = Vec::new();
-    for space in [
-        crate::ColumnFamily::Records,
-        crate::ColumnFamily::Logs,
-        crate::ColumnFamily::Meta,
-    ] {
+    for space in crate::ColumnFamily::ALL {
         let visit = &mut |name: &[u8], _: &Bytes| {
             names.push(name.to_vec());
             std::ops::ControlFlow::Continue(())

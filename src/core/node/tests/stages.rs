@@ -25,24 +25,16 @@ impl Cluster {
     fn pause(&mut self, millis: u64) {
         self.now += millis * MILLISECOND;
     }
-
-    /// Applies what a node has committed.
-    fn apply(&mut self, id: NodeId) {
-        let machine = self.machine(id);
-        let ops = machine.unapplied.take().expect("a writer that waits");
-        let applied = machine.write(ops);
-        self.input(id, Input::Applied(applied));
-    }
 }
 
 #[test]
 fn the_stages_of_a_forwarded_write_add_up_at_the_node_of_its_client() {
     let mut cluster = Cluster::down(&[A, B, C]);
     cluster.layout.cluster_version = crate::CLUSTER_VERSION;
-    [A, B, C].into_iter().for_each(|id| cluster.start(id));
+    cluster.start_all(&[A, B, C]);
     cluster.advance(5 * SECOND);
     cluster.machine(A).is_hung = true;
-    cluster.machine(A).unapplied = Some(Vec::new());
+    cluster.pause_writer(A);
     cluster.is_held = |message| matches!(message, Message::Consensus(_));
     let request = cluster.put(B, "k", "v");
     cluster.pause(1);
@@ -51,9 +43,7 @@ fn the_stages_of_a_forwarded_write_add_up_at_the_node_of_its_client() {
     let synced = std::mem::take(&mut cluster.machine(A).unsynced);
     cluster.input(A, Input::LogSynced(synced));
     cluster.pause(4);
-    cluster.is_held = |_| false;
-    cluster.sent.append(&mut cluster.held);
-    cluster.deliver_messages();
+    cluster.release();
     cluster.pause(8);
     cluster.apply(A);
     cluster.pause(16);
@@ -95,7 +85,7 @@ fn a_change_waits_for_a_cut_link_crosses_it_and_is_merged() {
     let mut cluster = Cluster::in_two_regions(&[A], &[D]);
     cluster.delay = 30 * MILLISECOND;
     cluster.advance(2 * SECOND);
-    cluster.machine(D).unapplied = Some(Vec::new());
+    cluster.pause_writer(D);
     cluster.put(A, "a", "v");
     cluster.put(A, "b", "v");
     cluster.advance(80 * MILLISECOND);

@@ -103,7 +103,7 @@ fn writes_wait_only_briefly_when_the_leader_is_lost() {
 fn a_silent_link_to_the_leader_is_avoided() {
     let mut cluster = Cluster::down(&[A, B, C]);
     cluster.layout.nodes.insert(D, US);
-    [A, B, C, D].into_iter().for_each(|id| cluster.start(id));
+    cluster.start_all(&[A, B, C, D]);
     cluster.advance(4 * SECOND);
     cluster.must_put(D, "k", "before");
     cluster.cuts.extend([(A, D), (D, A)]);
@@ -258,10 +258,9 @@ fn eventual_reads_after_a_crash_have_what_was_not_in_the_checkpoint() {
     for (is_cut_off, wanted) in [(false, "new"), (true, "old")] {
         let mut cluster = Cluster::new(&[A, B, C]);
         cluster.must_put(A, "k", "old");
-        cluster.machine(C).unapplied = Some(Vec::new());
+        cluster.pause_writer(C);
         cluster.must_put(A, "k", "new");
-        let (disk, store) = cluster.stop(C);
-        cluster.start_on(C, disk, store);
+        cluster.restart(C);
         // Opening the store takes time.
         cluster.now += 2 * SECOND;
         if is_cut_off {

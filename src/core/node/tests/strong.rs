@@ -47,20 +47,6 @@ fn three_regions() -> Cluster {
     running(&[(A, US), (B, EU), (C, AP)], &[A, B, C])
 }
 
-/// Tells all nodes the layout of the cluster, as a new one.
-fn announce(cluster: &mut Cluster) {
-    cluster.layout.epoch += 1;
-    for me in Vec::from_iter(cluster.machines.keys().copied()) {
-        let region = cluster.layout.nodes[&me];
-        let layout = Layout {
-            me,
-            region,
-            ..cluster.layout.clone()
-        };
-        cluster.input(me, Input::Layout(Box::new(layout)));
-    }
-}
-
 /// Waits for the outcome of a request, and returns it with the milliseconds that it took.
 fn finish(cluster: &mut Cluster, request: RequestId) -> (Outcome, u64) {
     let began = cluster.now;
@@ -83,13 +69,9 @@ fn timed_put(cluster: &mut Cluster, node: NodeId) -> u64 {
 
 /// Tries to take a lock for ten seconds.
 fn lock(cluster: &mut Cluster, node: NodeId) -> Outcome {
-    let op = WriteOp::Put {
-        value: "mine".into(),
-        context: None,
-    };
     let write = Write {
         condition: Some(Condition::Absent),
-        ..Write::new("lock".into(), op)
+        ..put("lock", "mine")
     };
     let operation = Operation::WriteWithTtl(Box::new(write), Duration::from_secs(10));
     let request = cluster.request(node, operation);
@@ -160,7 +142,7 @@ fn a_keyspace_that_comes_back_in_another_region_has_its_data() {
     let mut cluster = running(&[(A, US), (B, EU)], &[A]);
     cluster.must_put(A, "key", "before");
     let keyspace = cluster.layout.keyspaces.remove(&PARTITION.keyspace);
-    announce(&mut cluster);
+    cluster.announce();
     cluster.advance(SECOND);
     cluster
         .layout
@@ -168,7 +150,7 @@ fn a_keyspace_that_comes_back_in_another_region_has_its_data() {
         .insert(PARTITION.keyspace, keyspace.unwrap());
     set_members(&mut cluster, &[B]);
     let (disk, store) = cluster.stop(B);
-    announce(&mut cluster);
+    cluster.announce();
     cluster.advance(SECOND);
     // The old replica stays as long as the new one is away.
     cluster.now += u64::try_from(replica::DELETE_AFTER.as_micros()).unwrap();
@@ -195,10 +177,10 @@ fn nodes_of_other_regions_do_not_count_for_the_time_of_a_region() {
 fn a_region_whose_clock_is_ahead_has_no_vote() {
     let mut cluster = three_regions();
     assert!(matches!(lock(&mut cluster, B), Outcome::Written(_)));
-    let disk = cluster.stop(A);
+    let (disk, store) = cluster.stop(A);
     // It cannot learn the time.
     cluster.is_held = |message| matches!(message, Message::Region { .. });
-    cluster.start_with_skew(A, disk, HOUR);
+    cluster.start_with_skew(A, disk, store, HOUR);
     cluster.advance(8 * SECOND);
     assert!(is_taken(&lock(&mut cluster, A)));
     cluster.advance(8 * SECOND);
@@ -211,9 +193,9 @@ fn a_region_whose_clock_is_ahead_has_no_vote() {
 fn the_only_region_learns_the_time_before_it_serves() {
     let mut cluster = running(&[(A, US), (B, EU), (C, AP)], &[A]);
     assert!(matches!(lock(&mut cluster, B), Outcome::Written(_)));
-    let disk = cluster.stop(A);
+    let (disk, store) = cluster.stop(A);
     cluster.is_held = |message| matches!(message, Message::Region { .. });
-    cluster.start_with_skew(A, disk, HOUR);
+    cluster.start_with_skew(A, disk, store, HOUR);
     cluster.advance(SECOND);
     cluster.is_held = |_| false;
     for _ in 0..5 {
@@ -225,9 +207,9 @@ fn the_only_region_learns_the_time_before_it_serves() {
 #[test]
 fn a_time_to_live_runs_by_the_clock_of_the_leader() {
     let mut cluster = three_regions();
-    let disk = cluster.stop(C);
+    let (disk, store) = cluster.stop(C);
     cluster.is_held = |message| matches!(message, Message::Region { .. });
-    cluster.start_with_skew(C, disk, -100 * SECOND.cast_signed());
+    cluster.start_with_skew(C, disk, store, -100 * SECOND.cast_signed());
     cluster.advance(SECOND);
     assert!(matches!(lock(&mut cluster, C), Outcome::Written(_)));
     cluster.advance(9 * SECOND);
@@ -247,11 +229,7 @@ fn an_eventual_read_stays_in_its_region_if_that_has_what_the_session_has_seen() 
     session.see(US, [(RegionId::ALL, written.timestamp)]);
     cluster.consistency = Some(Consistency::Eventual);
     let mut read = |node| {
-        let operation = Operation::Read {
-            key: "key".into(),
-            what: ReadWhat::Value,
-        };
-        let request = cluster.request_in_session(node, operation, session.clone());
+        let request = cluster.request_in_session(node, get("key"), session.clone());
         let (Outcome::Read(Data::Value(value), _), took) = finish(&mut cluster, request) else {
             panic!("not read")
         };
@@ -306,10 +284,7 @@ fn a_region_that_is_cut_off_is_available_for_its_own_keyspaces() {
     let mut cluster = three_regions();
     cluster.cut(C, &[A, B]);
     cluster.advance(2 * SECOND);
-    let present = Present {
-        time: Time(cluster.now),
-        wall: Wall(cluster.now),
-    };
+    let present = present(cluster.now, 0);
     let view = cluster.machine(C).node.view(present);
     assert!(view.is_available() && view.strong_unavailable == 1);
     assert_eq!(view.silent, BTreeSet::from([A, B]));
@@ -360,7 +335,7 @@ fn members_do_not_change_while_the_new_ones_have_no_majority() {
     let mut cluster = three_regions();
     cluster.stop(C);
     set_members(&mut cluster, &[A, C]);
-    announce(&mut cluster);
+    cluster.announce();
     cluster.advance(3 * SECOND);
     assert_eq!(timed_put(&mut cluster, A), 100);
 }
