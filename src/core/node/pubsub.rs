@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::glob;
 use crate::node::layout::Layout;
-use crate::{Feature, KeyspaceId, NodeId};
+use crate::{Feature, KeyspaceId, NodeId, glob};
 
 /// The approximate size limit of the topic names in one update, in bytes.
 const UPDATE_BYTES_FULL: usize = 32 << 10;

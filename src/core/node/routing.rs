@@ -1,6 +1,5 @@
 //! Client requests: validating them, and passing them to the leader of their partition.
 
-use crate::evaluation::TaskOutcome;
 use crate::node::Node;
 use crate::node::event::{DiskSpace, Present};
 use crate::node::fence::{Fenced, ProcessId};

@@ -3,7 +3,7 @@
 use crate::state::{PageQuery, ReplicationBatch, State};
 use crate::{Dot, Origin, RegionId, Time};
 
-use super::{Effect, Local, Moment, RegionMessage, Replicator, Settings, Status};
+use super::{Effect, Local, Moment, RegionMessage, Replicator, Status};
 
 /// The size of the first page, in bytes. Each further one is as large as all that are in flight, as in TCP's slow start.
 const FIRST_PAGE: usize = 16 << 10;

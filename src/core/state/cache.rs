@@ -1,7 +1,6 @@
 //! What a partition of a cache remembers beside its records, and how it is emptied after other regions have given it up. Since cluster version 8.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +14,7 @@ use crate::{
 use super::index::names_in;
 use super::merge::partition_span;
 use super::sweep::{SWEEP_BUDGET, sweep_cost};
-use super::{LiveSize, Reply, State, StateMachine, entries, names, scan_records};
+use super::{LiveSize, Reply, State, StateMachine, names, scan_records};
 
 /// What a tombstone and its entry in the index take beside their names, in bytes.
 const TOMBSTONE_BYTES: usize = 100;

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use crate::element::{cleared_tags, stored_key};
-use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if};
+use crate::store::{Span, Store, StoreError, continue_if};
 use crate::{
     Clear, Collection, Dot, Element, Feature, Observed, Record, RecordKey, Trim, TrimRange,
     VersionVector,
 };
 
 use super::write::Change;
-use super::{StateMachine, entries, names, scan_records};
+use super::{StateMachine, names, scan_records};
 
 impl StateMachine {
     /// The changes before this one that the region has applied.

@@ -1,7 +1,5 @@
 //! The floors of Redis keys: how merges raise them, and how the sweep removes what they hide. Since cluster version 8.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 
 use crate::databases::client_key;
@@ -11,7 +9,7 @@ use crate::store::{Store, StoreError, continue_if};
 use crate::{Element, Feature, KeyspaceKind, Read, RecordKey, Timestamp};
 
 use super::StateMachine;
-use super::key_view::{Clears, KeyTime, KeyView, floor, latest};
+use super::key_view::{KeyTime, KeyView, floor, latest};
 use super::write::Change;
 
 impl StateMachine {

@@ -3,7 +3,6 @@
 //! The engine passes over deleted entries slowly. So the first entries are kept in memory, and the store is searched only after them.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
 

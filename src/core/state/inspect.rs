@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::clear::Clear;
 use crate::element::{KeyType, group_record, stored_key};
 use crate::record::{Record, Sum, Version};
-use crate::store::{ColumnFamily, Span, StoreError};
+use crate::store::{Span, StoreError};
 use crate::{
     Added, Collection, DIGEST_LEAVES, Element, KeyspaceKind, PartitionId, Read, RecordKey,
     RegionId, Timestamp, Token, Wall, codec,
@@ -19,7 +19,7 @@ use crate::{
 use super::feed::register_and_counter;
 use super::key_view::{Gaps, KeyTime, KeyView, wall};
 use super::read::clear_of;
-use super::{entries, load_digest, read_record, scan_records};
+use super::{load_digest, read_record, scan_records};
 
 /// The most records that are read. A record counts once more for each [`RECORD_BYTES`].
 const RECORDS_MAX: usize = 5_000;

@@ -2,7 +2,6 @@
 //! has the rules.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::element::KeyType;
 use crate::record::{Record, Version};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::element::KeyType;
 use crate::record::{Expired, Record};
-use crate::store::{ColumnFamily, Store, StoreError};
+use crate::store::{Store, StoreError};
 use crate::{
     Collection, Dot, Element, Feature, Observed, Origin, RecordKey, Timestamp, TrimRange, Write,
     WriteOp,
@@ -18,7 +18,7 @@ use super::key_change::{Deletion, KeyChange};
 use super::key_view::{Clears, KeyTime, KeyView, SMALL_KEY_RECORDS, floor, latest};
 use super::read::read_record;
 use super::write::Change;
-use super::{StateMachine, entries, scan_records};
+use super::{StateMachine, scan_records};
 
 /// What command batches change about a key: first what they do not keep, then its time to live, then its elements. Since cluster version 7.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ use crate::{
 };
 
 use super::read::read_record;
-use super::{Records, State, decoded, entries, scan_records};
+use super::{Records, State, decoded, scan_records};
 
 /// A key with at most this many records is deleted record by record.
 pub(super) const SMALL_KEY_RECORDS: usize = 8;

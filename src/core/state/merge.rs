@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::digest::DIGEST_LEAVES;
 use crate::element::{KeyType, stored_leaf};
 use crate::record::{Conflict, Record, Version, merge};
-use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if, load};
+use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if};
 use crate::{
-    Collection, Coverage, Dot, Element, Feature, KeyspaceId, KeyspaceKind, Origin, PartitionId,
-    Read, RecordKey, RegionId, Wall,
+    Coverage, Dot, Element, Feature, KeyspaceKind, Origin, PartitionId, Read, RecordKey, RegionId,
+    Wall,
 };
 
 use super::key_view::{KeyTime, KeyView, expiry, latest};

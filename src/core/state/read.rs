@@ -14,7 +14,7 @@ use crate::{
     Collection, Element, KeyspaceId, Read, RecordKey, RegionId, Timestamp, VersionVector, Wall,
 };
 
-use super::{entries, scan_records};
+use super::scan_records;
 
 /// One value, as a client sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

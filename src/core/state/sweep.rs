@@ -11,7 +11,7 @@ use crate::record::Record;
 use crate::store::{ColumnFamily, Span, Store, StoreError, decode_value, save};
 use crate::{Element, Feature, RecordKey, Wall};
 
-use super::{StateMachine, entries, names, scan_records};
+use super::{StateMachine, names, scan_records};
 
 /// What one sweep spends on each kind of garbage, so that client writes need not wait long. See [`sweep_cost`].
 pub(crate) const SWEEP_BUDGET: usize = 512;

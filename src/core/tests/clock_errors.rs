@@ -1,7 +1,7 @@
 //! Times to live after all clocks were an hour ahead. Timestamps, and the time of the last collection, stay ahead for that hour.
 
 use super::*;
-use crate::{CLUSTER_VERSION, Condition, Denied, IdempotencyKey};
+use crate::{Condition, Denied, IdempotencyKey};
 
 const SECOND: u64 = 1_000_000;
 

@@ -1,7 +1,7 @@
 //! Writes with idempotency keys.
 
 use super::*;
-use crate::{CLUSTER_VERSION, Denied, IdempotencyKey};
+use crate::{Denied, IdempotencyKey};
 
 fn map(put: &[(&'static str, &'static str)], add: &[(&'static str, i64)]) -> WriteOp {
     let put = put.iter();

@@ -4,7 +4,7 @@ use super::evaluations::{
     DEFERRED, adds, blocks_on, loading, reads, send_blocking_since, start, with_results,
 };
 use super::*;
-use crate::evaluation::{Evaluated, TaskOutcome, Wanted};
+use crate::evaluation::TaskOutcome;
 
 fn is_forward(message: &Message) -> bool {
     matches!(message, Message::Forward(_))

@@ -1,11 +1,9 @@
 //! The feed of a Redis keyspace, in which each key has one type and one expiry.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 
 use crate::element::KeyType;
-use crate::state::key_view::{ElementValue, KeyTime, KeyView, wall};
+use crate::state::key_view::{ElementValue, KeyView, wall};
 use crate::store::{StoreError, continue_if};
 use crate::{Element, Read, RecordKey, Wall};
 

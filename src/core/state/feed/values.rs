@@ -8,7 +8,7 @@ use crate::state::read::{
     FieldValue, MembersQuery, clear_of, fields, load_record, members, visible_counter,
     visible_element, visible_value,
 };
-use crate::store::{ColumnFamily, StoreError, decode_value, load};
+use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Collection, Element, Read, RecordKey};
 
 use super::{PAGE_BYTES_MAX, Page, VisibleValue};

@@ -5,16 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::PartitionId;
 use crate::databases::{DATABASES, client_key};
-use crate::element::EXPIRY;
 use crate::evaluation::KeyCount;
-use crate::state::key_view::latest;
-use crate::state::{KeyTime, KeyView, names};
+use crate::state::names;
 use crate::store::{ColumnFamily, Read, StoreError, load};
-use crate::{Element, PartitionId};
-
-use super::head::Head;
-use super::reader::Records;
 
 /// How a key is counted. This does not depend on the time: an expired key counts until it is swept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

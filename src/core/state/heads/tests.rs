@@ -1,7 +1,5 @@
 //! Whatever the layout, the records are those of a store with plain rows.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use proptest::prelude::{Just, Strategy, prop_assert, prop_assert_eq, prop_oneof, proptest};
 

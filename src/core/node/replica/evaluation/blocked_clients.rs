@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::evaluation::{Task, TaskOutcome, Wanted};
+use crate::evaluation::{Task, Wanted};
 use crate::node::event::Output;
 use crate::node::pending::{Pending, SEND_AGAIN};
-use crate::request::{Operation, Outcome};
+use crate::request::Operation;
 use crate::{Duration, Time, Wall};
 
 /// A command batch waits at most this long. Then its client must ask again, because it may have left.

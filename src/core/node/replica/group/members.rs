@@ -16,7 +16,7 @@ use crate::node::message::Message;
 use crate::node::replica::Replica;
 use crate::node::services::Turn;
 use crate::state::Command;
-use crate::{Duration, Feature, NodeId, Time};
+use crate::{Duration, Feature, Time};
 
 use super::leaving::Leaving;
 

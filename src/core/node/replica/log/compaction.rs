@@ -2,7 +2,6 @@
 
 use sterna_consensus::{LogIndex, Progress, ProgressState, Raft};
 
-use crate::node::context::Context;
 use crate::node::event::DiskSpace;
 use crate::node::services::Turn;
 use crate::{Duration, NodeId, PartitionId, Time};

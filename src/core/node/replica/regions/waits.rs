@@ -1,8 +1,7 @@
 //! Requests that wait for other regions: some must see changes that have not arrived here yet, others are answered once
 //! their own change has arrived in the other regions.
 
-use crate::node::context::Context;
-use crate::node::event::{Output, Present};
+use crate::node::event::Output;
 use crate::node::pending::{Pending, ReplyTo};
 use crate::node::services::Turn;
 use crate::replicate::Replicator;
