@@ -182,7 +182,7 @@ impl PartitionId {
         }
     }
 
-    /// The partition's token range, as its number and the count of equal ranges. `partitions` is the cluster's default count. Evaluated
+    /// The partition's token range, as its number and the count of equal ranges. `partitions` is the cluster's default count. Redis
     /// keyspaces are divided by slots, so each of their partitions spans all tokens.
     pub fn range(self, partitions: u16) -> (u16, u16) {
         match self.kind() {
@@ -191,7 +191,7 @@ impl PartitionId {
         }
     }
 
-    /// The partition's hash slots, if its keyspace is a Redis keyspace and has several partitions.
+    /// The partition's hash slots, in a Redis keyspace with several partitions.
     pub fn slots(self) -> Option<Range<u16>> {
         let (number, count) = self.own_place().filter(|(_, count)| *count > 1)?;
         let each = SLOTS / count;

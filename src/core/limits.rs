@@ -48,8 +48,8 @@ impl Limits {
     pub const VALUE_BYTES_MAX: usize = 8 << 20;
     /// The maximum of [`Limits::value_bytes_max`] below cluster version 7.
     pub const EARLIER_VALUE_BYTES_MAX: usize = 4 << 20;
-    /// The most bytes that one write or command batch changes in a strong keyspace. On a link of 100 Mbit/s, a larger log entry would hold up
-    /// the heartbeats until another leader is elected.
+    /// The most bytes that one write or command batch changes in a strong keyspace. On a link of 100 Mbit/s, a larger log entry would hold
+    /// up the heartbeats until another leader is elected.
     pub const STRONG_WRITE_BYTES_MAX: usize = 2 << 20;
 }
 

@@ -106,7 +106,8 @@ pub enum Message {
     Published(Publication),
     /// The numbers of the sender's subscribers that have changed, or that the receiver does not know yet. Since cluster version 4.
     Subscribers(Vec<(Topic, u32)>),
-    /// The cluster version of the sender. `None` if it is new, and asks for that of the receiver. Only between nodes that know cluster version 7.
+    /// The cluster version of the sender. `None` if it is new, and asks for that of the receiver. Only between nodes that know cluster
+    /// version 7.
     ClusterVersion(Option<VersionReport>),
     /// A question to a node, or its answer. Only between nodes that know cluster version 7.
     Inquiry(Box<Inquiry>),

@@ -21,8 +21,8 @@ pub struct View {
     pub is_isolated: bool,
     /// The nodes, this one among them, that should have replicas of strong partitions, and are silent or have not copied them yet.
     pub strong_incomplete: BTreeSet<NodeId>,
-    /// The strong partitions that are known to have begun while they had no replica here. They belong in [`NodeConfig::lost`](super::NodeConfig::lost)
-    /// at the next start.
+    /// The strong partitions that are known to have begun while they had no replica here. They belong in
+    /// [`NodeConfig::lost`](super::NodeConfig::lost) at the next start.
     pub strong_elsewhere: BTreeSet<PartitionId>,
     /// The lowest cluster version that a partition here has applied, except strong ones. `None` without partitions.
     pub lowest_version: Option<u16>,

@@ -317,8 +317,8 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
         if let (Element::Expiry, Some(Record::Latest(expiry))) = (&key.element, &mut theirs) {
-            // Up to cluster version 6: the sender has deleted the expired key. This region may have elements of it that the sender has never seen, and deletes it
-            // by itself.
+            // Up to cluster version 6: the sender has deleted the expired key. This region may have elements of it that the sender has
+            // never seen, and deletes it by itself.
             expiry.expires = None;
         }
         if let Some(theirs) = &theirs {

@@ -38,8 +38,8 @@ pub struct SweepProgress {
     pub(crate) written: usize,
 }
 
-/// Up to cluster version 6: how far the members of a cleared collection were searched. Nothing before this point is covered by the clear, because
-/// what it covers is never written again. So this saves time, but changes no result.
+/// Up to cluster version 6: how far the members of a cleared collection were searched. Nothing before this point is covered by the clear,
+/// because what it covers is never written again. So this saves time, but changes no result.
 #[derive(Clone, Debug)]
 pub(super) struct SweptMembers {
     /// The entry of the garbage index that led to the clear.

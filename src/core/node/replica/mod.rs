@@ -715,7 +715,8 @@ impl Replica {
         }
     }
 
-    /// Whether a command would change data that is being evaluated, or the rules for it. Merges also wait for evictions that are far behind.
+    /// Whether a command would change data that is being evaluated, or the rules for it. Merges also wait for evictions that are far
+    /// behind.
     pub(super) fn must_wait(&self, command: &Command) -> bool {
         let is_overfull = self.evictions.must_merges_wait(self.applied.state.live);
         (self.evaluations.must_merges_wait() || is_overfull)

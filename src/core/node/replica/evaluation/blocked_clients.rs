@@ -99,7 +99,8 @@ impl BlockedClients {
         self.waiting.insert(place, blocked);
     }
 
-    /// Wakes one command batch for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be left.
+    /// Wakes one command batch for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be
+    /// left.
     pub(super) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
         let Some(queues) = self.queues.get(key) else {
             return;
