@@ -47,14 +47,13 @@ impl Listing {
         limit: usize,
         cursor: Option<&str>,
     ) -> Result<Page<T>, Error> {
-        let cursor = ("cursor", cursor);
-        let page = match self.client.page(path, limit, cursor).await {
+        let page = match self.client.page(path, limit, "cursor", cursor).await {
             Err(error) if error.is_code("bad_level") => {
                 tracing::warn!(
                     "this node runs an earlier release, which lists at `eventual`: the latest writes may be missing"
                 );
                 self.client = self.client.clone().with_consistency(None);
-                self.client.page(path, limit, cursor).await
+                self.client.page(path, limit, "cursor", cursor).await
             }
             page => page,
         };

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use sterna_core::Consistency;
 use sterna_wire::{header, millis};
 
-use sterna_client::internal::{Reply, key_path};
+use sterna_client::internal::{JsonReply, key_path};
 use sterna_client::{Client, Credentials, Error, Metadata};
 
 use crate::cli::{CommandError, Exit};
@@ -158,7 +158,7 @@ impl KeyArgs {
         client: &Client,
         body: &Value,
     ) -> Result<Exit, CommandError> {
-        let reply: Reply<()> = client.post_json(&self.path(kind)?, body).await?;
+        let reply: JsonReply<()> = client.post_json(&self.path(kind)?, body).await?;
         self.request.print_write(out, &reply.metadata)
     }
 
@@ -226,7 +226,7 @@ impl ReadKeyArgs {
         &self,
         kind: &str,
         query: &str,
-    ) -> Result<Reply<T>, CommandError> {
+    ) -> Result<JsonReply<T>, CommandError> {
         let client = self.options.apply(self.key.request.client()?)?;
         let path = self.key.path(kind)? + query;
         Ok(client.get_json(&path).await?)
@@ -244,8 +244,9 @@ impl ReadKeyArgs {
         let path = self.key.path(kind)?;
         let mut after = None;
         loop {
-            let cursor = ("after", after.as_deref());
-            let reply = client.page(&path, PAGE_ITEMS, cursor).await?;
+            let reply = client
+                .page(&path, PAGE_ITEMS, "after", after.as_deref())
+                .await?;
             for item in &reply.body.items {
                 print(out, item, request.json)?;
             }

@@ -1,15 +1,51 @@
-//! The Rust client of Sterna.
+//! The Rust client of Sterna, a multi-region key-value store.
+//!
+//! [`Client`] reads and writes through the HTTP API of one node, and [`RedisConnection`] sends single Redis commands. Both need a Tokio
+//! runtime. `sterna dev` starts a cluster for this example:
+//!
+//! ```no_run
+//! use sterna_client::{Bytes, Client, Error};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Error> {
+//!     let client = Client::new("http://127.0.0.1:7101")?;
+//!     client.put("default", b"greeting", Bytes::from("hello")).await?;
+//!     if let Some(stored) = client.get("default", b"greeting").await? {
+//!         println!("{:?}, written in {}", stored.value, stored.metadata.region);
+//!     }
+//!     Ok(())
+//! }
+//! ```
+//!
+//! `cargo run -p sterna-client --example tour` also shows sessions, conditional writes and safe retries.
+//!
+//! # Errors and unknown outcomes
+//!
+//! The client neither retries nor fails over to another node. [`Error::outcome`] tells you whether a retry is safe.
+//!
+//! [`Outcome::Unknown`] means that a write may have been applied, or may still be. A read does not settle that, because the write can
+//! be applied after the read. To make a write safe to retry, send the same header with every attempt, using [`Client::with_header`]:
+//!
+//! - `if-match` or `if-none-match` for [`Client::put`] and [`Client::delete`], so that only one attempt can succeed;
+//! - `idempotency-key` for [`Client::add`], so that the addition counts once.
+//!
+//! Retry in the same region, unless the keyspace is strong.
 
 mod http;
 mod redis;
 
+pub use bytes::Bytes;
+pub use sterna_core::Consistency;
+pub use sterna_core::evaluation::Reply;
+pub use sterna_wire::json::{ScrubState, Status};
+
 pub use http::{Client, Credentials, Error, Metadata, Outcome, StoredValue};
 pub use redis::RedisConnection;
 
-/// What the command line of Sterna needs besides. It may change in any release, and so may the hidden methods of [`Client`].
+/// Items for Sterna's own command line. They may change in any release, and so may the hidden methods of [`Client`].
 #[doc(hidden)]
 pub mod internal {
     pub use crate::http::{
-        Access, ItemResult, Page, ReadResult, Reply, Sibling, key_path, keyspace_path, segment,
+        Access, ItemResult, JsonReply, Page, ReadResult, Sibling, key_path, keyspace_path, segment,
     };
 }

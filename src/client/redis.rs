@@ -1,4 +1,4 @@
-//! A connection to a node's Redis endpoint, for commands as people type them.
+//! A minimal Redis client that sends inline commands.
 
 use std::io;
 
@@ -8,10 +8,11 @@ use sterna_wire::resp;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// The longest reply.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
-/// A connection without TLS. After an error, or a call that was cancelled, it is of no further use.
+/// A connection to a node's Redis endpoint, without TLS or pipelining. For more than single commands, use any Redis client library.
+///
+/// After an error or a cancelled call, drop the connection: a later call could get the reply to an earlier command.
 #[derive(Debug)]
 pub struct RedisConnection(TcpStream);
 
@@ -19,15 +20,18 @@ impl RedisConnection {
     /// Connects to `host:port`.
     ///
     /// # Errors
-    /// Nobody listens there.
+    /// Fails if the address cannot be resolved or the connection cannot be established.
     pub async fn open(address: &str) -> io::Result<Self> {
         TcpStream::connect(address).await.map(Self)
     }
 
-    /// Sends one line as an inline command, which the node splits into words as `redis-cli` does.
+    /// Sends one command, such as `SET greeting "hello world"`. The node splits `line` into words as `redis-cli` does. Nothing is
+    /// escaped, so `line` must contain no line break or untrusted text.
+    ///
+    /// An error of the command is returned as [`Reply::Error`]. If it begins with `UNKNOWN`, a write may still be applied.
     ///
     /// # Errors
-    /// The connection has ended, or the reply is too long.
+    /// Fails if the connection breaks or the reply exceeds 1 MiB. The command may have been executed in both cases.
     pub async fn call(&mut self, line: &str) -> io::Result<Reply> {
         self.0.write_all(format!("{line}\r\n").as_bytes()).await?;
         let mut received = Vec::new();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sterna_wire::json::{LinkChange, LinkState};
 
 use sterna_client::Client;
-use sterna_client::internal::{Reply, segment};
+use sterna_client::internal::{JsonReply, segment};
 
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
@@ -80,7 +80,7 @@ impl LinkArgs {
             for (a, b) in pairs(regions, &links)? {
                 let (a, b) = (segment(a.as_bytes()), segment(b.as_bytes()));
                 let path = format!("/v1/dev/links/{a}/{b}");
-                let _changed: Reply<Value> = client.post_json(&path, &json!(change)).await?;
+                let _changed: JsonReply<Value> = client.post_json(&path, &json!(change)).await?;
             }
         }
         self.print(out, self::links(&client).await?)

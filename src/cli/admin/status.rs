@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
 
 use sterna_client::Client;
-use sterna_client::internal::Reply;
+use sterna_client::internal::JsonReply;
 
 use super::upgrade::reminder;
 use super::verify::ANSWER_WITHIN;
@@ -54,7 +54,7 @@ impl StatusArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let client = self.node.client()?;
         if self.json {
-            let status: Reply<Value> = client.get_json("/v1/status").await?;
+            let status: JsonReply<Value> = client.get_json("/v1/status").await?;
             writeln!(out, "{}", status.body)?;
             let is_ready = status.body.get("ready") == Some(&Value::Bool(true));
             return Ok(Exit::success_if(is_ready));

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::{Args, Subcommand};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Value, json};
-use sterna_client::internal::{Reply, segment};
+use sterna_client::internal::{JsonReply, segment};
 use sterna_core::Wall;
 use sterna_placement::{AccessToken, Permission};
 use sterna_wire::json::Tokens;
@@ -121,11 +121,11 @@ impl TokenArgs {
                 random.map_err(|_error| CommandError::Stopped("no random numbers".to_owned()))?;
                 let secret = format!("sterna.{}.{}", args.name, URL_SAFE_NO_PAD.encode(secret));
                 let body = json!({"name": args.name, "token": args.token(&secret)});
-                let _: Reply<Value> = client.post_json("/v1/tokens", &body).await?;
+                let _: JsonReply<Value> = client.post_json("/v1/tokens", &body).await?;
                 writeln!(out, "{secret}")?;
             }
             TokenAction::List => {
-                let reply: Reply<Tokens<BTreeMap<String, AccessToken>>> =
+                let reply: JsonReply<Tokens<BTreeMap<String, AccessToken>>> =
                     client.get_json("/v1/tokens").await?;
                 let rows = reply.body.tokens.into_iter().map(|(name, token)| {
                     let permissions = token.permissions.iter();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sterna_wire::json::Status;
 
 use sterna_client::Client;
-use sterna_client::internal::Reply;
+use sterna_client::internal::JsonReply;
 
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
@@ -158,7 +158,7 @@ impl Versions {
         }
         let epoch = current(client).await?.epoch;
         let body = json!({"epoch": epoch, "level": cluster_version, "by": user()});
-        let _: Reply<Value> = client.post_json("/v1/topology", &body).await?;
+        let _: JsonReply<Value> = client.post_json("/v1/topology", &body).await?;
         writeln!(
             out,
             "the cluster version is {cluster_version}: from now on, no node can go back to an earlier release"

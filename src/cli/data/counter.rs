@@ -7,7 +7,7 @@ use serde_json::json;
 use sterna_wire::header;
 use sterna_wire::json::Counter;
 
-use sterna_client::internal::Reply;
+use sterna_client::internal::JsonReply;
 
 use crate::cli::options::{KeyArgs, ReadKeyArgs};
 use crate::cli::{CommandError, Exit};
@@ -76,7 +76,11 @@ impl CounterArgs {
     }
 }
 
-fn print(out: &mut dyn Write, key: &KeyArgs, reply: &Reply<Counter>) -> Result<Exit, CommandError> {
+fn print(
+    out: &mut dyn Write,
+    key: &KeyArgs,
+    reply: &JsonReply<Counter>,
+) -> Result<Exit, CommandError> {
     let value = reply.body.value;
     if key.request.json {
         // Formatted here, because `json!` holds at most 64 bits.

@@ -7,7 +7,7 @@ use serde_json::json;
 use sterna_wire::json::Field;
 use sterna_wire::{Blob, header};
 
-use sterna_client::internal::{Reply, segment};
+use sterna_client::internal::{JsonReply, segment};
 
 use super::counter::IdempotencyArgs;
 use super::set::{names, size};
@@ -137,7 +137,7 @@ fn parse_pairs(key: &KeyArgs, words: &[String]) -> Result<Vec<(Blob, Blob)>, Com
 async fn get(out: &mut dyn Write, read: &ReadKeyArgs, field: &str) -> Result<Exit, CommandError> {
     let key = &read.key;
     let query = format!("?field={}", segment(&key.request.name(field)?));
-    let reply: Reply<Field> = match read.get("map", &query).await {
+    let reply: JsonReply<Field> = match read.get("map", &query).await {
         Err(CommandError::Client(error)) if error.is_code("not_found") => {
             let (key, keyspace) = (&key.key, key.request.keyspace());
             return Err(CommandError::Negative(format!(

@@ -7,7 +7,7 @@ use serde_json::json;
 use sterna_wire::Blob;
 use sterna_wire::json::{Membership, Size};
 
-use sterna_client::internal::{Reply, segment};
+use sterna_client::internal::{JsonReply, segment};
 
 use crate::cli::options::{KeyArgs, ReadKeyArgs, RequestArgs, TtlArgs};
 use crate::cli::{CommandError, Exit};
@@ -96,7 +96,7 @@ pub(crate) fn names(request: &RequestArgs, texts: &[String]) -> Result<Vec<Blob>
 async fn has(out: &mut dyn Write, read: &ReadKeyArgs, member: &str) -> Result<Exit, CommandError> {
     let request = &read.key.request;
     let query = format!("?member={}", segment(&request.name(member)?));
-    let reply: Reply<Membership> = read.get("set", &query).await?;
+    let reply: JsonReply<Membership> = read.get("set", &query).await?;
     let (is_member, session) = (reply.body.is_member, &reply.metadata.session);
     if request.json {
         let line = json!({"is_member": is_member, "session": session});
@@ -125,7 +125,7 @@ pub(crate) async fn size(
     read: &ReadKeyArgs,
 ) -> Result<Exit, CommandError> {
     let request = &read.key.request;
-    let reply: Reply<Size> = read.get(kind, "?size=true").await?;
+    let reply: JsonReply<Size> = read.get(kind, "?size=true").await?;
     let (size, session) = (reply.body.size, &reply.metadata.session);
     if request.json {
         writeln!(out, "{}", json!({"size": size, "session": session}))?;

@@ -18,7 +18,7 @@ use futures_util::future::try_join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 use sterna_client::Client;
-use sterna_client::internal::{Reply, segment};
+use sterna_client::internal::{JsonReply, segment};
 use sterna_core::Duration;
 use sterna_wire::Utc;
 use tokio::time::Instant;
@@ -333,7 +333,7 @@ async fn carry_out(
                     .at(&node.http)
                     .post_json::<Value>(&path, &change)
                     .await;
-                let _: Option<Reply<Value>> = changed.ok();
+                let _: Option<JsonReply<Value>> = changed.ok();
             }
         }
     }

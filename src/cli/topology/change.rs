@@ -12,7 +12,7 @@ use sterna_wire::Utc;
 use sterna_wire::json::TopologyState;
 use tokio::time::Instant;
 
-use sterna_client::internal::Reply;
+use sterna_client::internal::JsonReply;
 use sterna_client::{Client, Error};
 
 use super::lost::LostArgs;
@@ -154,7 +154,7 @@ impl ChangeCommand {
 }
 
 pub(crate) async fn current(client: &Client) -> Result<Current, Error> {
-    let reply: Reply<Current> = client.get_json("/v1/topology").await?;
+    let reply: JsonReply<Current> = client.get_json("/v1/topology").await?;
     Ok(reply.body)
 }
 
@@ -174,7 +174,8 @@ async fn change(
     let until = Instant::now() + RETRY_FOR;
     loop {
         let body = json!({ "epoch": epoch, "text": text, "by": user(), "force": is_forced });
-        let reply: Result<Reply<Current>, Error> = client.post_json("/v1/topology", &body).await;
+        let reply: Result<JsonReply<Current>, Error> =
+            client.post_json("/v1/topology", &body).await;
         match reply {
             // Perhaps the last change was completed meanwhile, or a token was created.
             Err(error) if error.is_code("topology_changed") && Instant::now() < until => {
@@ -206,7 +207,8 @@ async fn apply(
         if args.force && now.unfinished > 0 {
             // What is leaving is lost. If it still works, the cluster refuses this, and waits for it.
             let body = json!({ "epoch": now.epoch, "by": user(), "force": true });
-            let ended: Result<Reply<Value>, Error> = client.post_json("/v1/topology", &body).await;
+            let ended: Result<JsonReply<Value>, Error> =
+                client.post_json("/v1/topology", &body).await;
             ended.map(drop).or_else(|error| {
                 if error.is_code("topology_changed") {
                     Ok(())

@@ -10,7 +10,7 @@ use sterna_core::RegionId;
 use sterna_placement::Topology;
 use sterna_wire::json::{RegionPartition, RegionState};
 
-use sterna_client::internal::{Reply, segment};
+use sterna_client::internal::{JsonReply, segment};
 use sterna_client::{Error, Outcome};
 
 use super::change::{ShowArgs, current};
@@ -41,7 +41,8 @@ async fn lost(
     let path = format!("/v1/regions/{}", segment(region.as_bytes()));
     let others = status.nodes.iter().filter(|node| node.region != *region);
     let requests = others.map(async |node| {
-        let reply: Result<Reply<RegionState>, Error> = client.at(&node.http).get_json(&path).await;
+        let reply: Result<JsonReply<RegionState>, Error> =
+            client.at(&node.http).get_json(&path).await;
         reply.map(|reply| reply.body)
     });
     let mut latest: BTreeMap<(String, u16), RegionPartition> = BTreeMap::new();

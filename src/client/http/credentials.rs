@@ -1,4 +1,4 @@
-//! How the command line proves who it is, and whom it trusts.
+//! How a client authenticates itself, and which CAs it trusts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
 }
 
 impl Credentials {
-    /// The text of the token.
+    /// The token itself, read from its file if it was given as `@FILE`.
     pub(super) fn token(&self) -> Result<Option<String>, Error> {
         let Some(token) = &self.token else {
             return Ok(None);
@@ -63,7 +63,7 @@ impl Credentials {
         Ok(Some(text.trim().to_owned()))
     }
 
-    /// The settings of TLS.
+    /// Builds the TLS configuration.
     #[doc(hidden)]
     pub fn tls(&self) -> Result<ClientConfig, Error> {
         let failed = |error: rustls::Error| Error::Credentials(error.to_string());

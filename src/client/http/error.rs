@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use rustls::{AlertDescription, CertificateError};
 
-/// Why a request failed. The message says what to do about it.
+/// Why a request failed. The message says what to do about it, and [`Error::outcome`] whether a write may have been applied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
-    /// The endpoint has another form than `http://host:port` or `https://host:port`.
+    /// The endpoint is not of the form `http://host:port` or `https://host:port`.
     #[error("`{0}` is not an endpoint: write it as http://host:port or https://host:port")]
     Endpoint(String),
     /// A token, certificate or CA cannot be used.
@@ -18,7 +18,7 @@ pub enum Error {
     /// A header value has characters beyond visible ASCII.
     #[error("`{0}` has characters that a header cannot carry: use visible ASCII")]
     Header(String),
-    /// The connection was refused.
+    /// The connection was refused. Nothing was sent.
     #[error(
         "nothing listens at {authority}: is the node running? `sterna dev` starts a cluster for development. Or \
          name another node with --endpoint"
@@ -32,7 +32,7 @@ pub enum Error {
     Unreachable {
         /// `host:port` of the node.
         authority: String,
-        /// The error of the system.
+        /// The underlying error.
         cause: String,
     },
     /// No TLS connection was made. Nothing was sent.
@@ -43,7 +43,7 @@ pub enum Error {
         /// The reason, and what to do.
         why: String,
     },
-    /// The node did not respond in time.
+    /// The node did not respond in time. The outcome of a write is unknown.
     #[error(
         "{authority} did not answer within {after:?}: a write may still happen; \
          try again, or another node"
@@ -54,7 +54,7 @@ pub enum Error {
         /// How long the client waited.
         after: Duration,
     },
-    /// The connection broke before the response was complete.
+    /// The connection broke before the response was complete. The outcome of a write is unknown.
     #[error(
         "the connection to {authority} broke ({cause}): a write may still happen; \
          try again, or another node"
@@ -62,7 +62,7 @@ pub enum Error {
     ConnectionLost {
         /// `host:port` of the node.
         authority: String,
-        /// The error of the system.
+        /// The underlying error.
         cause: String,
     },
     /// The node responded with an error.
@@ -75,7 +75,8 @@ pub enum Error {
         /// What is wrong and what to do.
         message: String,
     },
-    /// The response is not one of a Sterna node.
+    /// The response is not what the request expects of a Sterna node. Its outcome counts as [`Outcome::Refused`], but if a proxy
+    /// sent the response, a write may still have reached the node.
     #[error("{authority} does not answer like a Sterna node ({what}): check --endpoint")]
     InvalidResponse {
         /// `host:port` of the node.
@@ -88,11 +89,11 @@ pub enum Error {
 /// The effect of a failed request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It had no effect, and would fail again.
+    /// The request had no effect, and would fail again.
     Refused,
-    /// It had no effect. A retry may succeed.
+    /// The request had no effect. A retry may succeed.
     Failed,
-    /// Unknown: a write may have taken effect, or may do so later.
+    /// A write may have been applied, or may still be. See [how to retry it safely](crate#errors-and-unknown-outcomes).
     Unknown,
 }
 
@@ -109,7 +110,7 @@ impl Outcome {
 }
 
 impl Error {
-    /// The effect of the request.
+    /// Whether the request may have had an effect, and whether a retry can succeed.
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Endpoint(_)
@@ -122,7 +123,7 @@ impl Error {
         }
     }
 
-    /// Whether the node responded with this error code.
+    /// Whether the node responded with this error code, such as `condition_failed`.
     pub fn is_code(&self, wanted: &str) -> bool {
         matches!(self, Self::Server { code, .. } if code == wanted)
     }
@@ -165,7 +166,7 @@ impl Error {
     }
 }
 
-/// The error of TLS in an error of the system.
+/// Finds the TLS error that an I/O error wraps.
 fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     error.downcast_ref().or_else(|| {
         let inner = error.downcast_ref::<io::Error>()?.get_ref()?;
@@ -173,7 +174,7 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Erro
     })
 }
 
-/// Says what to do about the most frequent errors of TLS.
+/// Adds advice to the most frequent TLS errors.
 fn explain(error: &rustls::Error) -> String {
     if let rustls::Error::InvalidMessage(_) = error {
         return "the node speaks plain HTTP: write http://".to_owned();

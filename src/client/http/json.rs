@@ -9,26 +9,25 @@ use serde::{Deserialize, Deserializer, Serialize};
 use sterna_wire::json::ErrorDetails;
 use sterna_wire::{Blob, header};
 
-/// What the headers of a response say about a version and the session. Texts are empty if there is no version: writes to
-/// counters, sets and maps have none.
+/// The version of a value, and the tokens for later requests. The strings are empty if the response names no version.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Metadata {
-    /// `micros.logical`.
+    /// The hybrid logical timestamp of the write, as `micros.logical`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub timestamp: String,
     /// The region that accepted the write.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub region: String,
-    /// For `If-Match`.
+    /// The entity tag, without quotes. For a conditional write, send it in double quotes as `if-match`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub etag: String,
     /// When the value expires, as in RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<String>,
-    /// A write with this token replaces the siblings that were read.
+    /// In a keyspace with siblings: send it as `sterna-context` with a write, to replace the values that were read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
-    /// The session token for the next request.
+    /// The session token. A request that sends it as `sterna-session` sees at least what this one saw, in any region.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
 }
@@ -50,9 +49,9 @@ impl Metadata {
 /// A value with its version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredValue {
-    /// The value.
+    /// The bytes that were written.
     pub value: Bytes,
-    /// Its version.
+    /// The version of the value, and the session token.
     pub metadata: Metadata,
 }
 
@@ -67,7 +66,7 @@ pub enum ReadResult {
 
 /// A JSON response.
 #[doc(hidden)]
-pub struct Reply<T> {
+pub struct JsonReply<T> {
     pub body: T,
     pub metadata: Metadata,
 }

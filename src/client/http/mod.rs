@@ -1,9 +1,8 @@
-//! HTTP client for the API of a node (`docs/api.md`).
-//!
-//! It does not retry and does not choose nodes: its callers do.
+//! The client for the HTTP API of a node (`docs/api.md`).
 
 mod credentials;
 mod error;
+mod internal;
 mod json;
 
 use std::path::PathBuf;
@@ -20,15 +19,14 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use sterna_core::Consistency;
-use sterna_wire::json::{Counter, ErrorBody, LinkState, Links, Results, ScrubState, Status};
-use sterna_wire::{Blob, header, millis};
+use sterna_wire::json::{Counter, ErrorBody, ScrubState, Status};
+use sterna_wire::{header, millis};
 
 pub use credentials::Credentials;
 pub use error::{Error, Outcome};
-pub use json::{ItemResult, Page, ReadResult, Reply, Sibling};
-pub use json::{Metadata, StoredValue};
+pub use json::{ItemResult, JsonReply, Metadata, Page, ReadResult, Sibling, StoredValue};
 
 /// Characters that are escaped in a path segment.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
@@ -46,7 +44,11 @@ const SERVER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// How much longer than the node's timeout the client waits for the response.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// A client of one node. Clones share their connections.
+/// A client of one node. Any node accepts any key, and forwards the request to the key's leader.
+///
+/// Clones share a connection pool. To set an option for a single request, call a `with_` method on a clone.
+///
+/// Every request can fail with a connection error, or with an [`Error::Server`] such as `unavailable` or `forbidden`.
 #[derive(Clone, Debug)]
 pub struct Client {
     pool: Pool<HttpsConnector<HttpConnector>, Full<Bytes>>,
@@ -95,7 +97,7 @@ pub fn key_path(kind: &str, keyspace: &str, key: &[u8]) -> String {
 /// The TLS settings and the token of a [`Client`], for connections that do not go through it.
 #[derive(Clone, Default)]
 pub struct Access {
-    /// The settings of TLS; `None` is plain HTTP.
+    /// `None` means plain HTTP.
     pub tls: Option<Arc<rustls::ClientConfig>>,
     /// The access token.
     pub token: Option<String>,
@@ -114,19 +116,25 @@ struct Response {
 }
 
 impl Client {
-    /// A client of the node at `endpoint`. It connects at the first request.
+    /// Creates a client for `http://host:port`, `https://host:port` or `host:port`. It connects at the first request.
+    ///
+    /// # Errors
+    /// [`Error::Endpoint`] if `endpoint` has another form.
     pub fn new(endpoint: &str) -> Result<Self, Error> {
         Self::with_credentials(endpoint, &Credentials::default())
     }
 
-    /// A client with a token or a certificate.
+    /// Creates a client that authenticates with a token or a certificate, or trusts the cluster's own CA.
+    ///
+    /// # Errors
+    /// [`Error::Endpoint`] as for [`Client::new`], and [`Error::Credentials`] if a token, certificate or key is unreadable or malformed.
     pub fn with_credentials(endpoint: &str, credentials: &Credentials) -> Result<Self, Error> {
         let (scheme, authority) = parse_endpoint(endpoint)?;
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIME_MAX));
         connector.enforce_http(false);
-        // Reading the CAs of the system takes some milliseconds.
+        // Plain HTTP skips loading the system's CAs, which takes some milliseconds.
         let unused = Credentials {
             ca: Some(PathBuf::from("/dev/null")),
             ..Credentials::default()
@@ -160,21 +168,6 @@ impl Client {
         })
     }
 
-    /// What the load generator needs to use the same nodes.
-    #[doc(hidden)]
-    pub fn access(&self) -> Access {
-        self.access.clone()
-    }
-
-    /// The same client for the node at `authority`, a `host:port`.
-    #[doc(hidden)]
-    pub fn at(&self, authority: &str) -> Self {
-        Self {
-            authority: authority.to_owned(),
-            ..self.clone()
-        }
-    }
-
     /// Sets the consistency level of all requests; `None` is the default of the keyspace.
     #[must_use]
     pub fn with_consistency(self, consistency: Option<Consistency>) -> Self {
@@ -184,20 +177,20 @@ impl Client {
         }
     }
 
-    /// Sets the time that the node has for each request; `None` is the node's default.
+    /// Sets the time that the node has for each request, from 1 ms to 60 s; `None` is the node's default. The client itself gives up
+    /// 5 s later, or after 65 s with `None`.
     #[must_use]
     pub fn with_timeout(self, timeout: Option<Duration>) -> Self {
         Self { timeout, ..self }
     }
 
-    /// Sets the time that the node has for each request, unless the user has set one.
-    #[doc(hidden)]
-    pub fn or_timeout(self, timeout: Duration) -> Self {
-        let timeout = self.timeout.or(Some(timeout));
-        Self { timeout, ..self }
-    }
-
-    /// Sends a header with every request, unless `value` is `None`.
+    /// Sends a header with every request, unless `value` is `None`. `docs/api.md` lists the headers, such as `sterna-ttl`.
+    ///
+    /// # Errors
+    /// [`Error::Header`] if `value` has a space, or any other character that is not visible ASCII.
+    ///
+    /// # Panics
+    /// If `name` is not a valid header name in lower case.
     pub fn with_header(
         mut self,
         name: &'static str,
@@ -215,13 +208,16 @@ impl Client {
         Ok(self)
     }
 
-    /// Reads the value of a key; `None` if there is none. Concurrent values are an error.
+    /// Reads the value of a key; `None` if there is none. A read is always safe to retry.
+    ///
+    /// # Errors
+    /// [`Error::InvalidResponse`] if the key has several concurrent values, in a keyspace with siblings.
     pub async fn get(&self, keyspace: &str, key: &[u8]) -> Result<Option<StoredValue>, Error> {
         let (value, metadata) = self.get_version(keyspace, key).await?;
         Ok(value.map(|value| StoredValue { value, metadata }))
     }
 
-    /// Like [`Client::get`], but also returns the version of a delete.
+    /// Reads a key like [`Client::get`], with the same errors, but also returns the metadata if the key is absent or deleted.
     pub async fn get_version(
         &self,
         keyspace: &str,
@@ -234,33 +230,21 @@ impl Client {
         }
     }
 
-    /// Adds to a counter, and returns its new value.
+    /// Adds to a counter, which starts at 0. Returns its new value, without the additions of other regions that have not arrived yet.
+    ///
+    /// # Errors
+    /// After [`Outcome::Unknown`], a retry may count twice, unless all attempts have the same `idempotency-key` header.
     pub async fn add(&self, keyspace: &str, key: &[u8], delta: i64) -> Result<i128, Error> {
         let path = key_path("counter", keyspace, key);
-        let reply: Reply<Counter> = self.post_json(&path, &json!({ "add": delta })).await?;
+        let reply: JsonReply<Counter> = self.post_json(&path, &json!({ "add": delta })).await?;
         Ok(reply.body.value)
     }
 
-    /// Reads the value or the concurrent values at a path from [`key_path`].
-    #[doc(hidden)]
-    pub async fn read(&self, path: &str) -> Result<ReadResult, Error> {
-        let response = self.send(Method::GET, path, Bytes::new()).await?;
-        let metadata = Metadata::of(&response.headers);
-        if response.status == StatusCode::MULTIPLE_CHOICES {
-            let body: json::Siblings = self.parse(&response.body)?;
-            return Ok(ReadResult::Siblings(body.siblings, metadata));
-        }
-        match self.checked(response) {
-            Ok(response) => Ok(ReadResult::Value(StoredValue {
-                metadata,
-                value: response.body,
-            })),
-            Err(error) if error.is_code("not_found") => Ok(ReadResult::Absent(metadata)),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Writes a value.
+    /// Writes a value. On success, a majority of the replicas has it on disk: those of the node's region, unless the keyspace is strong.
+    ///
+    /// # Errors
+    /// The code `condition_failed` if an `if-match` or `if-none-match` header does not hold. After [`Outcome::Unknown`], the value may
+    /// still be written.
     pub async fn put(&self, keyspace: &str, key: &[u8], value: Bytes) -> Result<Metadata, Error> {
         let path = key_path("kv", keyspace, key);
         let response = self.request(Method::PUT, &path, value).await?;
@@ -268,66 +252,11 @@ impl Client {
     }
 
     /// Deletes a value. It is no error if there is none.
+    ///
+    /// # Errors
+    /// As for [`Client::put`].
     pub async fn delete(&self, keyspace: &str, key: &[u8]) -> Result<Metadata, Error> {
         self.delete_path(&key_path("kv", keyspace, key)).await
-    }
-
-    /// Deletes what is at a path from [`key_path`].
-    #[doc(hidden)]
-    pub async fn delete_path(&self, path: &str) -> Result<Metadata, Error> {
-        let response = self.request(Method::DELETE, path, Bytes::new()).await?;
-        Ok(Metadata::of(&response.headers))
-    }
-
-    /// Reads one page of a listing. `parameter` is the name of the query parameter for the cursor.
-    #[doc(hidden)]
-    pub async fn page<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        limit: usize,
-        (parameter, cursor): (&str, Option<&str>),
-    ) -> Result<Reply<Page<T>>, Error> {
-        let separator = if path.contains('?') { '&' } else { '?' };
-        let mut path = format!("{path}{separator}limit={limit}");
-        if let Some(cursor) = cursor {
-            path += &format!("&{parameter}={}", segment(cursor.as_bytes()));
-        }
-        let page: Reply<Page<T>> = self.get_json(&path).await?;
-        // Pages may be empty, so only this check stops an endless loop.
-        if cursor.is_some() && page.body.next.as_deref() == cursor {
-            return Err(self.invalid("a page that leads nowhere"));
-        }
-        Ok(page)
-    }
-
-    /// Writes up to 1000 items, which are JSON objects. The results are in the same order.
-    #[doc(hidden)]
-    pub async fn post_items(&self, path: &str, items: &[&str]) -> Result<Vec<ItemResult>, Error> {
-        let body = format!("{{\"items\":[{}]}}", items.join(","));
-        self.batch(path, body, items.len()).await
-    }
-
-    /// Reads up to 1000 keys independently of each other. The results are in the same order.
-    #[doc(hidden)]
-    pub async fn get_batch(&self, keyspace: &str, keys: &[Blob]) -> Result<Vec<ItemResult>, Error> {
-        let path = format!("{}/get", keyspace_path("batch", keyspace));
-        let body = json!({ "keys": keys }).to_string();
-        self.batch(&path, body, keys.len()).await
-    }
-
-    async fn batch(
-        &self,
-        path: &str,
-        body: String,
-        count: usize,
-    ) -> Result<Vec<ItemResult>, Error> {
-        let response = self.request(Method::POST, path, body.into()).await?;
-        let reply: Results<ItemResult> = self.parse(&response.body)?;
-        if reply.results.len() == count {
-            Ok(reply.results)
-        } else {
-            Err(self.invalid("a batch with another number of results"))
-        }
     }
 
     /// Reads the state of the node and its view of the cluster.
@@ -335,59 +264,12 @@ impl Client {
         Ok(self.get_json("/v1/status").await?.body)
     }
 
-    /// Starts a scrub, and returns the state before it.
+    /// Starts a scrub, in which the node checks everything on its disk. Returns at once, with the state before the call.
     pub async fn scrub(&self) -> Result<ScrubState, Error> {
         let response = self
             .request(Method::POST, "/v1/scrub", Bytes::new())
             .await?;
         self.parse(&response.body)
-    }
-
-    /// Lists the emulated links; `None` if the cluster has real links.
-    #[doc(hidden)]
-    pub async fn links(&self) -> Result<Option<Vec<LinkState>>, Error> {
-        match self.get_json::<Links>("/v1/dev/links").await {
-            Ok(reply) => Ok(Some(reply.body.links)),
-            Err(Error::Server { status: 404, .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Sends a GET request.
-    #[doc(hidden)]
-    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<Reply<T>, Error> {
-        let response = self.request(Method::GET, path, Bytes::new()).await?;
-        self.reply(&response)
-    }
-
-    /// Reads a text.
-    #[doc(hidden)]
-    pub async fn get_text(&self, path: &str) -> Result<String, Error> {
-        let response = self.request(Method::GET, path, Bytes::new()).await?;
-        Ok(String::from_utf8_lossy(&response.body).into_owned())
-    }
-
-    /// Sends a POST request. `T` is `()` where the response has no body.
-    #[doc(hidden)]
-    pub async fn post_json<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &Value,
-    ) -> Result<Reply<T>, Error> {
-        let body = body.to_string().into();
-        let response = self.request(Method::POST, path, body).await?;
-        self.reply(&response)
-    }
-
-    fn reply<T: DeserializeOwned>(&self, response: &Response) -> Result<Reply<T>, Error> {
-        let body: &[u8] = match &response.body[..] {
-            [] => b"null",
-            body => body,
-        };
-        Ok(Reply {
-            body: self.parse(body)?,
-            metadata: Metadata::of(&response.headers),
-        })
     }
 
     fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {

@@ -1,0 +1,149 @@
+//! The methods of [`Client`] for Sterna's own command line. They are not part of the public interface.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use sterna_wire::Blob;
+use sterna_wire::json::{LinkState, Links, Results};
+
+use super::json::{ItemResult, JsonReply, Metadata, Page, ReadResult, Siblings, StoredValue};
+use super::{Access, Client, Error, Response, keyspace_path, segment};
+
+#[doc(hidden)]
+impl Client {
+    /// The TLS settings and the token, for connections outside this client.
+    pub fn access(&self) -> Access {
+        self.access.clone()
+    }
+
+    /// A client with the same settings for the node at `authority`, a `host:port`.
+    pub fn at(&self, authority: &str) -> Self {
+        Self {
+            authority: authority.to_owned(),
+            ..self.clone()
+        }
+    }
+
+    /// Sets the time that the node has for each request, unless the user has set one.
+    pub fn or_timeout(self, timeout: Duration) -> Self {
+        let timeout = self.timeout.or(Some(timeout));
+        Self { timeout, ..self }
+    }
+
+    /// Reads the value or the concurrent values at a path from [`key_path`].
+    pub async fn read(&self, path: &str) -> Result<ReadResult, Error> {
+        let response = self.send(Method::GET, path, Bytes::new()).await?;
+        let metadata = Metadata::of(&response.headers);
+        if response.status == StatusCode::MULTIPLE_CHOICES {
+            let body: Siblings = self.parse(&response.body)?;
+            return Ok(ReadResult::Siblings(body.siblings, metadata));
+        }
+        match self.checked(response) {
+            Ok(response) => Ok(ReadResult::Value(StoredValue {
+                metadata,
+                value: response.body,
+            })),
+            Err(error) if error.is_code("not_found") => Ok(ReadResult::Absent(metadata)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes what is at a path from [`key_path`].
+    pub async fn delete_path(&self, path: &str) -> Result<Metadata, Error> {
+        let response = self.request(Method::DELETE, path, Bytes::new()).await?;
+        Ok(Metadata::of(&response.headers))
+    }
+
+    /// Reads one page of a listing. `parameter` is the name of the query parameter for the cursor.
+    pub async fn page<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        limit: usize,
+        parameter: &str,
+        cursor: Option<&str>,
+    ) -> Result<JsonReply<Page<T>>, Error> {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let mut path = format!("{path}{separator}limit={limit}");
+        if let Some(cursor) = cursor {
+            path += &format!("&{parameter}={}", segment(cursor.as_bytes()));
+        }
+        let page: JsonReply<Page<T>> = self.get_json(&path).await?;
+        // Pages may be empty, so only this check stops an endless loop.
+        if cursor.is_some() && page.body.next.as_deref() == cursor {
+            return Err(self.invalid("a page that leads nowhere"));
+        }
+        Ok(page)
+    }
+
+    /// Writes up to 1000 items, which are JSON objects. The results are in the same order.
+    pub async fn post_items(&self, path: &str, items: &[&str]) -> Result<Vec<ItemResult>, Error> {
+        let body = format!("{{\"items\":[{}]}}", items.join(","));
+        self.batch(path, body, items.len()).await
+    }
+
+    /// Reads up to 1000 keys independently of each other. The results are in the same order.
+    pub async fn get_batch(&self, keyspace: &str, keys: &[Blob]) -> Result<Vec<ItemResult>, Error> {
+        let path = format!("{}/get", keyspace_path("batch", keyspace));
+        let body = json!({ "keys": keys }).to_string();
+        self.batch(&path, body, keys.len()).await
+    }
+
+    async fn batch(
+        &self,
+        path: &str,
+        body: String,
+        count: usize,
+    ) -> Result<Vec<ItemResult>, Error> {
+        let response = self.request(Method::POST, path, body.into()).await?;
+        let reply: Results<ItemResult> = self.parse(&response.body)?;
+        if reply.results.len() == count {
+            Ok(reply.results)
+        } else {
+            Err(self.invalid("a batch with another number of results"))
+        }
+    }
+
+    /// Lists the emulated links; `None` if the cluster has real links.
+    pub async fn links(&self) -> Result<Option<Vec<LinkState>>, Error> {
+        match self.get_json::<Links>("/v1/dev/links").await {
+            Ok(reply) => Ok(Some(reply.body.links)),
+            Err(Error::Server { status: 404, .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<JsonReply<T>, Error> {
+        let response = self.request(Method::GET, path, Bytes::new()).await?;
+        self.reply(&response)
+    }
+
+    pub async fn get_text(&self, path: &str) -> Result<String, Error> {
+        let response = self.request(Method::GET, path, Bytes::new()).await?;
+        Ok(String::from_utf8_lossy(&response.body).into_owned())
+    }
+
+    /// Sends a POST request. `T` is `()` where the response has no body.
+    pub async fn post_json<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &Value,
+    ) -> Result<JsonReply<T>, Error> {
+        let body = body.to_string().into();
+        let response = self.request(Method::POST, path, body).await?;
+        self.reply(&response)
+    }
+
+    fn reply<T: DeserializeOwned>(&self, response: &Response) -> Result<JsonReply<T>, Error> {
+        let body: &[u8] = match &response.body[..] {
+            [] => b"null",
+            body => body,
+        };
+        Ok(JsonReply {
+            body: self.parse(body)?,
+            metadata: Metadata::of(&response.headers),
+        })
+    }
+}
